@@ -42,9 +42,9 @@ class Rules:
     """Maximum duration, and maximum distance of a timestamp from now."""
     retries: int = 100
     agent_options: Mapping[str, frozenset[str]] = field(default_factory=dict)
-    """The portable options that each known profile supports."""
+    """For each known profile, the agent options that it supports, such as `model` or `permissions=ask`."""
     providers: Mapping[str, ProviderRules] = field(default_factory=dict)
-    """How the known profiles that have a model reach it."""
+    """For each known profile that uses a model, how its program reaches the model provider."""
 
 
 def validate_text(text: str, *, field_name: str, limit: int, empty: bool = True) -> str:

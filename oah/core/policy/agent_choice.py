@@ -10,9 +10,10 @@ from oah.errors import InvalidRequest
 def choose_agent(
     programs: Iterable[Sequence[str]], available: Collection[str], configured: Collection[str] = ()
 ) -> str:
-    """Return the only available program's profile, or the only one that is `configured`.
+    """Return the profile of the only installed agent program or, if there are several, of the only `configured` one.
 
-    `programs` has the profiles of each program, best first. Raises InvalidRequest, which lists the choices.
+    `programs` lists each program's profiles in order of preference. If no single program stands out, this raises
+    InvalidRequest with the choices.
     """
     best = [name for names in programs if (name := next((each for each in names if each in available), None))]
     for candidates in (best, [name for name in best if name in configured]):

@@ -1,4 +1,7 @@
-"""Decide whether a profile can honour the portable options of a session or run."""
+"""Decide whether a profile supports the *portable* options of a session or run.
+
+A portable option, such as `model`, has the same name for all agents, and each profile translates it for its program.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,10 @@ def requested_options(options: Mapping[str, object]) -> list[str]:
 
 
 def require_support(agent: str, options: Mapping[str, object], supported: Collection[str] | None) -> None:
-    """Raise InvalidRequest `option_unsupported`. `supported` is None if only the workers know the profile."""
+    """Raise InvalidRequest `option_unsupported` if an option is set that the agent does not support.
+
+    `supported` is None if only the workers know the profile. Nothing is checked then.
+    """
     if supported is not None and (missing := [name for name in requested_options(options) if name not in supported]):
         raise InvalidRequest(
             f"the agent '{agent}' does not support {', '.join(missing)}",
@@ -26,7 +32,10 @@ def require_support(agent: str, options: Mapping[str, object], supported: Collec
 
 
 def child_permissions(requested: Permissions | None, parent: SessionOptions) -> Permissions | None:
-    """Return the level of a child session, which a restricted parent passes on. Raises Forbidden if it is higher."""
+    """Return the permission level of a child session, which by default inherits a restricted parent's level.
+
+    Raises Forbidden if the requested level is higher than the parent's.
+    """
     limit, levels = parent.get("permissions", "all"), get_args(Permissions)
     if requested is not None and levels.index(requested) > levels.index(limit):
         raise Forbidden(f"the parent's session has only the permissions '{limit}'", code="child_permissions")

@@ -53,7 +53,7 @@ def parse_answer_rules(tables: Sequence[Mapping[str, Any]], compile_: Compile, *
 
 
 def normalize_answer_rule(rule: Any) -> Any:
-    """Fold the spelling of a rule's keys, action and kinds. Invalid parts are left for `parse_answer_rules`."""
+    """Normalize the spelling of a rule's keys, action and kinds. Invalid parts are left for `parse_answer_rules`."""
     if not isinstance(rule, Mapping):
         return rule
     table = {normalize_name(key): value for key, value in rule.items()}

@@ -92,9 +92,11 @@ def _split_command(command: str) -> list[str]:
 
 
 def _covers(pattern: Pattern, command: str, dialog: list[str]) -> bool:
-    """Return whether the pattern matches every line of the command, or the program's own wording of the dialog.
+    """Return whether an allow pattern matches enough of a dialog to approve its command.
 
-    That wording is the title and a question below the command. Other lines may quote the command or the model.
+    It must match either every line of the command, or a line that the agent program itself wrote. Those lines are the
+    dialog's title and a question below the command. A match elsewhere does not count, because other lines may quote the
+    command or the model.
     """
     lines = [line.strip() for line in _split_command(command)]
     if all(pattern.search(line) or pattern.search(f"$ {line}") for line in lines):
@@ -140,7 +142,7 @@ PERMISSION_RULES: Mapping[str, tuple[Rule, ...]] = {
 
 
 def describe_tool_call(text: str) -> Question:
-    """Present a tool call for which the program opened no dialog as a permission request."""
+    """Build a permission request for a tool call that opened no dialog, so that rules can be matched against it."""
     choices = (Choice("yes", "Yes"), Choice("no", "No"))
     return Question(name="permission", kind=DialogKind.PERMISSION, text=text, choices=choices)
 

@@ -1,7 +1,8 @@
 """Divide ready runs among the workers of a pool.
 
-Workers pull their runs, so each one computes its own share from the offers of the others. A stale offer usually shows
-too little load. That only makes a share smaller, and the worker then asks again.
+Each worker publishes an *offer* with its load and its *room*, the number of runs that it could start now. Workers pull
+their runs, so each one computes its own share from the offers of the others. A stale offer usually shows too little
+load. That only makes this worker's share smaller, and it then computes a new one.
 """
 
 from __future__ import annotations
@@ -15,9 +16,11 @@ from oah.core.model.capacity import Offer
 def compute_share(own: Offer, peers: Sequence[Offer], profiles: Collection[str], *, ready: int, weight: int) -> int:
     """Return how many of the `ready` runs a worker should claim now. Each run needs `weight` slots.
 
-    Runs go one by one to the worker that would then have the lowest load per slot. Ties go to the others, because all
-    workers may decide at once. A worker that is at most one run ahead of the least loaded one may always take a run.
-    Workers of equal size therefore end within two runs of each other, and a single run rarely has to be passed on.
+    The runs are assigned one by one to the worker that would then have the lowest load per slot. A tie goes to another
+    worker, because all workers may decide at once and must not all take the same run.
+
+    As an exception, a worker that is at most one run ahead of the least loaded one may always take one run. Workers of
+    equal size therefore end within two runs of each other, and a single run rarely has to be passed on.
     """
     rooms = [(peer, room) for peer in peers if (room := peer.room_for(profiles))]
     own_room = own.room_for(profiles)

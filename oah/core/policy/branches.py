@@ -1,6 +1,9 @@
-"""Decide how a session's clone follows the server, and what a push may replace.
+"""Decide how a session's clone follows the git server, and what a push may replace.
 
 The caller reads `Branches`, applies the action that `decide` returns, and repeats that until it gets `Proceed`.
+
+The *head* is the commit that the clone has checked out. A *published* commit is one that has reached the session's
+branch on the server. A *protected* commit contains other people's work, whose changes a push must keep.
 """
 
 from __future__ import annotations
@@ -14,7 +17,12 @@ from oah.core.policy.repositories import pushed_commits, was_pushed_by
 
 @dataclass(frozen=True, slots=True)
 class Proceed:
-    """Leave the clone as it is. A push gives up the changes of `dropped`, and has other content for `altered`."""
+    """Leave the clone as it is, and continue with the turn or the push.
+
+    Attributes:
+        dropped: Published commits whose changes a push would remove.
+        altered: Protected commits that a push would replace with copies that have different content.
+    """
 
     dropped: tuple[Commit, ...] = ()
     altered: tuple[Commit, ...] = ()
@@ -34,7 +42,7 @@ class Record:
 
 @dataclass(frozen=True, slots=True)
 class Merge:
-    """Merge the server's `commit`. That brings back the published commits in `restored`, which the head had lost."""
+    """Merge the server's `commit`. `restored` lists the published commits that the head had lost and now regains."""
 
     commit: str
     restored: tuple[Commit, ...] = ()
@@ -42,7 +50,10 @@ class Merge:
 
 @dataclass(frozen=True, slots=True)
 class Pick:
-    """Copy the new commits of the server's `commit`, because a merge would repeat those that the agent rewrote."""
+    """Cherry-pick `picks`, the new commits up to the server's `commit`.
+
+    The agent has rewritten the earlier commits, so a merge would bring their old versions back.
+    """
 
     commit: str
     picks: tuple[str, ...]
@@ -58,12 +69,14 @@ class Replay:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Restart:
-    """Move the work that is not in the histories of `without` onto the base branch, because `merged` was merged.
+    """Restart the branch from the base branch, because the published commit `merged` was merged.
+
+    Work that is not in the history of any commit in `without` is moved onto the base branch.
 
     Attributes:
         since: The newest of the head's commits to leave out.
-        via: The commit that brought `merged` into the base branch. Rewritten copies of merged work vanish when they
-            are moved onto it first, even if the base branch has reverted that work since.
+        via: The commit that brought `merged` into the base branch. The work is moved onto it first. That removes
+            rewritten copies of merged commits, even if the base branch has reverted their changes since.
     """
 
     merged: str
@@ -96,7 +109,10 @@ def decide(branches: Branches, checkout: Checkout, run_id: str, *, pushing: bool
 
 
 def protect(branches: Branches, checkout: Checkout, commit: str) -> Checkout:
-    """Record that the server is at `commit`, and protect it if it has other people's work or a copy of that."""
+    """Return the checkout with the server's `commit` marked as protected, if it may contain other people's work.
+
+    That is the case if no run pushed it, or if it replaces the commits that were protected so far.
+    """
     rewritten = branches.unmerged(checkout.protected_commit) - branches.history(commit)
     return (
         replace(checkout, protected_commit=commit) if rewritten or commit not in pushed_commits(checkout) else checkout
@@ -114,7 +130,7 @@ def find_rejected(branches: Branches, checkout: Checkout) -> str | None:
 
 
 def list_repeated(branches: Branches, commit: str) -> list[Commit]:
-    """Return the commits in the history of `commit` that the head has too, also as rebased copies."""
+    """Return the commits in the history of `commit` that the head also has, either unchanged or as rebased copies."""
     earlier = branches.unmerged(commit)
     missing = _match_copies(branches, earlier).dropped
     return [each for each in branches.list_changes(earlier) if each not in missing]
@@ -136,7 +152,8 @@ def _find_merged(branches: Branches, checkout: Checkout) -> str | None:
 def _restart(branches: Branches, merged: str, checkout: Checkout) -> Restart:
     without = [merged, *filter(None, [branches.retired])]
     synced, head = branches.synced, branches.history(branches.head)
-    # What the clone last saw of the branch is merged, or a person removed it, unless it was pushed after `merged`.
+    # Also leave out `synced`, the branch as the clone last saw it. Its commits were either merged or removed by a
+    # person. The exception is work that was pushed after `merged`, which must be kept.
     is_later = merged in pushed_commits(checkout) or branches.history(merged) <= branches.history(synced)
     if synced is not None and (branches.remote == merged or not is_later):
         without.append(synced)
@@ -150,11 +167,13 @@ def _restart(branches: Branches, merged: str, checkout: Checkout) -> Restart:
 
 
 def _follow_remote(branches: Branches, remote: str, checkout: Checkout, run_id: str) -> Action:
-    """Choose how to take in a server's branch that has moved."""
+    """Choose how to update the clone after the session's branch on the server has moved."""
     head, theirs, known = branches.history(branches.head), branches.unmerged(remote), branches.unmerged(branches.synced)
     if was_pushed_by(checkout, remote, run_id) and not theirs <= head:
         repeated = branches.unmerged(checkout.protected_commit) <= head and known <= head
-        if repeated:  # The files of a lost attempt were lost with it, so this attempt has done the same work again.
+        # An earlier attempt of this run pushed `remote` and was then lost with its files. This attempt has done the
+        # same work again, so its push replaces that one.
+        if repeated:
             return Proceed()
     if branches.synced is not None and (removed := known - theirs):
         taken_in = theirs <= head and (theirs - known or not removed & head)
@@ -172,8 +191,8 @@ def _follow_remote(branches: Branches, remote: str, checkout: Checkout, run_id: 
 def _accept_rewrite(branches: Branches, published: str | None, checkout: Checkout) -> Proceed | None:
     """Return the effect of replacing the published commits with the head, or None if they must be kept.
 
-    Any commit may be amended, squashed or rebased. Only the session's own commits may be removed, and only on its own
-    branch, and not so that nothing remains.
+    Any commit may be amended, squashed or rebased. A commit may be removed only if it is the session's own, the
+    session's branch is checked out, and some change remains.
     """
     if branches.keeps_changes or not branches.unmerged(published):
         return Proceed()
@@ -186,7 +205,10 @@ def _accept_rewrite(branches: Branches, published: str | None, checkout: Checkou
 
 
 def _match_copies(branches: Branches, published: set[str]) -> Proceed:
-    """Look among the head's commits for a copy of each published commit that the head lacks."""
+    """Search the head's commits for a copy of each published commit that the head lacks.
+
+    A commit without a copy is `dropped`, and one whose copy has different content is `altered`.
+    """
     head = branches.history(branches.head)
     candidates = branches.list_changes(head - published - branches.history(branches.synced))
     dropped, altered = [], []

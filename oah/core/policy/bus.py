@@ -181,7 +181,10 @@ def _parse_envelope(body: bytes) -> Envelope:
 
 
 def split_entry(data: bytes) -> list[bytes]:
-    """Split a broker entry into frames. An entry with too many lines stays whole, so that it is rejected once."""
+    """Split a broker entry into frames.
+
+    An entry with too many lines is returned whole, so that it causes one rejection instead of one per line.
+    """
     return [data] if data.count(b"\n") > BATCH_SIZE else data.removesuffix(b"\n").split(b"\n")
 
 

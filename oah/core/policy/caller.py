@@ -20,7 +20,10 @@ SECRET_PREFIX = "CALLER_"
 CALLER_SECRET = "CALLER_ENVIRONMENT"
 """The name of the caller's secret that holds the encoded `Caller`."""
 EXPORTED_ENDPOINTS = "oah.exported_endpoints"
-"""Metadata key for the endpoint variables that a session got from the environment, not from an option or a default."""
+"""Metadata key that lists the endpoint variables that a session took from the user's environment.
+
+An endpoint variable holds the model provider's address. Those that an option or a default set are not listed.
+"""
 
 
 def is_exec_pool(pool: str) -> bool:
@@ -81,7 +84,11 @@ class Caller:
 
 
 def apply_login(session: Session, caller: Caller) -> Caller:
-    """Add the user's stored login, unless the session has a key or another endpoint than the user's."""
+    """Give the agent the login that its program has stored for the user.
+
+    The login is added only for the command's own session, and only if that session has no API key and uses the same
+    provider address as the user's environment.
+    """
     keys = filter(is_key, caller.provider_env)
     has_key = any(name in caller.exported or session.env.get(name, refer_to(name)) != refer_to(name) for name in keys)
     endpoints = filter(is_endpoint, caller.provider_env)
@@ -100,12 +107,13 @@ def _agrees(session: Session, caller: Caller, endpoint: str) -> bool:
 
 
 def combine_environment(session: Session, caller: Caller) -> dict[str, EnvValue]:
-    """Return the session's variables with the caller's current ones.
+    """Return the session's variables, combined with the caller's current ones.
 
-    The caller's keys replace those of earlier commands. A session with a key of its own gets no further one.
+    The caller's API keys replace those of earlier commands. If the session has a key of its own, no other key is added.
 
     Raises:
-        AgentError: `secret_missing` if a key was exported for another endpoint than the session's.
+        AgentError: `secret_missing` if the user's environment names another provider address than the session. The
+            user's key is meant for that address and must not be sent to the session's.
     """
     names = [name for name in caller.provider_env if is_key(name)]
     own = {name: value for name, value in session.env.items() if name not in names or value != refer_to(name)}
@@ -124,7 +132,9 @@ def _require_same_endpoint(session: Session, caller: Caller, keys: str) -> None:
     for name in filter(is_endpoint, caller.provider_env):
         stored, exported = session.env.get(name, ""), caller.exported.get(name, "")
         if not exported and name not in str(session.metadata.get(EXPORTED_ENDPOINTS, "")).split():
-            continue  # The user chose it for this session. Release 0.3.0 recorded no origin, so assume the same.
+            # The user set this address for the session explicitly. Release 0.3.0 did not record where an address came
+            # from, so its sessions are treated the same.
+            continue
         if not _agrees(session, caller, name):
             raise AgentError(
                 f"{keys} was not sent, because {name} is {_describe(exported)} in your environment "

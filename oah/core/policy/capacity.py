@@ -26,7 +26,13 @@ RECENT_PEAKS = 16
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Memory:
-    """A worker's memory in bytes. `headroom` is left below the pressure threshold, and `free` below the real limit."""
+    """A worker's memory in bytes.
+
+    Attributes:
+        headroom: Memory left until the pressure threshold.
+        free: Memory left until the real limit.
+        reserved: Memory that running agents are still expected to allocate.
+    """
 
     headroom: int
     free: int
@@ -62,7 +68,10 @@ class StartedAgent:
 
 
 def compute_room(view: View, *, weight: int, expected_bytes: int) -> Room:
-    """Return the room for runs that each need `weight` slots and `expected_bytes` of memory."""
+    """Return how many more runs fit, and which limit decides that.
+
+    Each run needs `weight` slots and `expected_bytes` of memory.
+    """
     idle = max(view.slots - view.used, 0)
     rooms = [
         Room(idle // weight),
@@ -96,8 +105,9 @@ def count_fitting_agents(view: View, expected_bytes: int) -> int | None:
 def estimate_memory(declared: int, finished: Collection[int], running: Collection[int]) -> int:
     """Return the bytes that a profile's next agent is expected to need.
 
-    This is the largest of the profile's own value and the mean peaks of its finished and its running runs. Running runs
-    count separately, because they may still grow and the first one may take an hour to finish.
+    This is the largest of three values: the profile's declared memory, the mean peak of its finished runs and the mean
+    peak of its running runs. Running runs have their own mean, because they may still grow and would lower the other
+    one. They cannot be ignored, because the first run may take an hour to finish.
     """
     return max(declared, *(sum(peaks) // max(len(peaks), 1) for peaks in (finished, running)))
 

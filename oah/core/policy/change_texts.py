@@ -22,14 +22,14 @@ _BY_CALLER = "caller"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ChangeSummary:
-    """What git says about a change, so that the agent needs no tool to describe it.
+    """Facts from git about a change, so that the agent needs no tool to describe it.
 
     Attributes:
         files: Statistics of the whole change.
         patch: The start of its diff.
         uncommitted: Statistics of the part that is in no commit yet.
         commits: The subjects of its commits.
-        examples: Recent subjects of the base branch.
+        examples: Recent commit subjects of the base branch.
         template: The base branch's template for pull requests.
     """
 
@@ -43,19 +43,26 @@ class ChangeSummary:
 
 @dataclass(frozen=True, slots=True)
 class Text:
-    """A title or a description. A caller's replaces any other text, and only a caller's replaces it."""
+    """A pull request's title or description.
+
+    `by_caller` means that the API's caller supplied the text, not the agent. Such a text replaces any earlier one, and
+    only another caller's text replaces it.
+    """
 
     value: str
     by_caller: bool = False
 
     @property
     def mark(self) -> str:
-        """The record of this text in the description."""
+        """The value that identifies this text in the description's closing HTML comment."""
         return _BY_CALLER if self.by_caller else _digest(self.value)
 
 
 def ask_for_texts(summary: ChangeSummary, *, commit: bool, pull_request: bool) -> str:
-    """Return the prompt. It has no closing tag, so an agent that repeats it has not answered."""
+    """Return the prompt that asks the agent for the texts.
+
+    The prompt contains no closing tags, so a reply that merely echoes it is not mistaken for an answer.
+    """
     wanted = []
     if commit:
         wanted.append(
@@ -87,7 +94,7 @@ def ask_for_texts(summary: ChangeSummary, *, commit: bool, pull_request: bool) -
 
 
 def read_texts(reply: str, asked: ChangeTexts) -> ChangeTexts:
-    """Fill in the texts that a reply has."""
+    """Return `asked` with the commit message, title and description parsed from the agent's reply."""
     reply = "".join(each for each in reply if each.isprintable() or each in "\n\t")
     message, title, body = (_find(reply, tag) for tag in ("commit-message", "pr-title", "pr-description"))
     return replace(

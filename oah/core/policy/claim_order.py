@@ -40,7 +40,7 @@ class View:
     idle: int
     suspect_place: bool = True
     takes_released: bool = True
-    """Whether the worker takes the runs that a rollout has released, which are ready in the class `resume`."""
+    """Whether the worker claims the `resume` class, which holds the runs that a rollout has interrupted."""
 
 
 @cache

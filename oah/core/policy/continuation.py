@@ -13,7 +13,11 @@ from oah.core.model.step import StepKind, StepOutcome
 
 NOTICE_START = "[OAH] Your work on the last request was interrupted because its process stopped."
 TRANSCRIPT_LAG = timedelta(seconds=2)
-"""Covers the delay until a program logs a call that it has reported, and the error in a worker's database time."""
+"""Safety margin by which a checkpoint's timestamp is moved back.
+
+A program may write a tool call to its transcript some time after it has reported the call. The worker's estimate of the
+database time may also be slightly off.
+"""
 WAKE_START = "[OAH] Your process was stopped while it waited for permission, so your last call did not run."
 _APPROVED = (
     "The user has now approved that call. Make it again with exactly the same input, in the same directory, and then"
@@ -40,9 +44,10 @@ def may_continue(run: Run, reason: StartReason, found: OpenTurn, warnings: Itera
 
 
 def plan_continuation(found: OpenTurn, restored: TurnPosition | None, steps: Iterable[Step]) -> Continuation:
-    """Find the calls that the conversation may lack. `restored` is None if the files were still on disk.
+    """Find the tool calls whose results the resumed conversation may lack.
 
-    The calls of attempts before `found.attempt` were named in the notice to which that attempt responded.
+    `restored` is the position of the restored checkpoint, or None if the files were still on disk. Calls of attempts
+    before `found.attempt` are left out, because that attempt's own notice already listed them.
     """
     saved_at = restored.at if restored is not None and restored.attempt == found.attempt else None
 
@@ -71,9 +76,10 @@ def write_notice(
     cwd_is_older: bool = False,
     approved: bool | None = None,
 ) -> str:
-    """Return the text for the agent.
+    """Return the notice that tells the agent to continue its interrupted turn.
 
-    `cwd_is_older` means that the conversation may be ahead of the files. `approved` is the answer that woke the run.
+    `cwd_is_older` means that the working directory may lack changes that the conversation describes. If the run slept
+    while it waited for an approval, `approved` is the answer that woke it.
     """
     lines = [f"{NOTICE_START} Continue that request, and do not redo finished steps."]
     if approved is not None:

@@ -20,24 +20,24 @@ _INTERNAL_NETWORKS = egress.parse_networks(
     ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "198.18.0.0/15", "fc00::/7")
 )
 _METADATA_ADDRESSES = ("100.100.100.200", "fd00:ec2::254", "fd20:ce::254")
-"""Those that lie in internal networks. The usual one is link-local."""
+"""Cloud metadata services inside the allowed internal networks. The usual address is refused as link-local."""
 _URL = re.compile(r"(\w+)://(?:[^/?#@]*@)?([^/?#]+)")
 
 
 @dataclass(frozen=True, slots=True)
 class HostLimits:
-    """The most that a session's agent and its repository's setup may reach."""
+    """The hosts that a session's agent and its repository's setup command may reach at most."""
 
     agent: Hosts = None
     setup: Hosts = None
 
     def narrowed(self, own: Hosts, setup: Sequence[str]) -> HostLimits:
-        """Apply a session's own list and the further hosts of its setup."""
+        """Return the limits after applying a session's own list. Its setup command may also reach the `setup` hosts."""
         return HostLimits(intersect(self.agent, own), intersect(self.setup, None if own is None else [*own, *setup]))
 
 
 def expand(entries: Iterable[str]) -> frozenset[Endpoint]:
-    """Return each host with each of its ports. An entry without a port has those of HTTP and HTTPS."""
+    """Return the (host, port) pairs that the entries allow. An entry without a port allows ports 80 and 443."""
     parsed = map(parse_host, entries)
     return frozenset((host, each) for host, port in parsed for each in (WEB_PORTS if port is None else (port,)))
 
@@ -50,7 +50,7 @@ def allows(endpoints: frozenset[Endpoint], host: str, port: int) -> bool:
 
 
 def intersect(first: Hosts, second: Hosts) -> Hosts:
-    """Return the list of what both lists allow."""
+    """Return the hosts and ports that both lists allow."""
     if first is None or second is None:
         return second if first is None else first
     left, right = expand(first), expand(second)
@@ -83,7 +83,10 @@ def find_endpoint(url: str | None) -> Endpoint | None:
 
 
 def explain_refused_address(host: str, address: str) -> str | None:
-    """Return why an allowed host may not lead to an address. Only an entry that is a loopback address leads to one."""
+    """Return why a connection is refused although its host is allowed, given the address that the host resolves to.
+
+    A loopback address is allowed only if the host is that very address. Returns None if the connection may proceed.
+    """
     if egress.is_loopback(address):
         return None if host == address else f"{address} is a loopback address"
     if address in _METADATA_ADDRESSES:

@@ -25,7 +25,14 @@ class Needs:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Capacity:
-    """Slot counts. `usable` includes `free`. `stalled` slots are like `blocked`, but do not count as occupied."""
+    """A pool's slot counts.
+
+    Attributes:
+        usable: Slots that are in use or free.
+        free: Idle slots that a new run could have.
+        blocked: Idle slots that their worker cannot fill. They count as occupied.
+        stalled: Further slots that cannot be filled, on workers without runs. They do not count as occupied.
+    """
 
     usable: int = 0
     free: int = 0
@@ -39,8 +46,9 @@ def sum_capacity(workers: Sequence[WorkerReport], needs: Needs) -> Capacity:
     A cordoned worker's idle slots are blocked only while the other workers lack room. The pool then grows, and later
     removes the cordoned worker first.
 
-    A worker without runs can only be blocked by its machine or by a failed check, and a new worker may share the cause.
-    Only one such worker counts as blocked, and only while a run is ready, so that the pool tries one more and stops.
+    If a worker has no runs and still cannot fill its slots, the cause is its machine or a failed check. A new worker
+    may have the same problem. Only one such worker therefore counts as blocked, and only while a run is ready. The pool
+    then tries one more worker instead of growing to its maximum.
     """
     serving = [(worker, _count_free(worker, needs)) for worker in workers if not (worker.cordoned or worker.draining)]
     unfilled = [(worker, max(worker.capacity - worker.used_slots - free, 0)) for worker, free in serving]
@@ -58,9 +66,10 @@ def sum_capacity(workers: Sequence[WorkerReport], needs: Needs) -> Capacity:
 
 
 def count_missing_suspect_slots(workers: Sequence[WorkerReport], *, ready: int, demand: int) -> int:
-    """Return the demand to add so that each suspect can have a worker without another suspect.
+    """Return the slots to add to the pool's demand, so that the pool has a separate worker for each suspect run.
 
-    `ready` is the number of ready suspects, and `demand` the slots that the pool's work needs otherwise.
+    A suspect may have crashed a worker, so each worker executes only one at a time. `ready` is the number of ready
+    suspects, and `demand` is the number of slots that the pool needs without this rule.
     """
     serving = [worker for worker in workers if not (worker.cordoned or worker.draining)]
     needed = ready + sum(1 for worker in serving if worker.suspects)

@@ -62,7 +62,10 @@ class Rules:
     hysteresis: float = 0.05
     hold: timedelta = timedelta(seconds=10)
     soft: frozenset[Resource] = frozenset()
-    """Thresholds that an idle worker ignores while there is room for a run, so that a busy laptop makes progress."""
+    """Resources whose thresholds an idle worker ignores while enough is free for one run.
+
+    This lets runs start on a laptop whose memory or disk is mostly used by other programs.
+    """
 
     def threshold(self, resource: Resource) -> float:
         """Return the threshold for one resource."""

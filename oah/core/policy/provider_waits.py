@@ -1,4 +1,4 @@
-"""Decide how long to hold a key's requests after a provider's status 429."""
+"""Decide how long the proxy delays requests with an API key after the model provider has answered 429."""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Decide which of a session's keys stay in its worker's proxy, and to which origin each is sent."""
+"""Decide which of a session's API keys stay in its worker's proxy, and to which origin each is sent.
+
+The agent gets a *placeholder* instead of such a key, and the proxy puts the real key into each request. A *bound*
+secret is one that may be sent only to one origin.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +21,12 @@ _NEVER_AN_ORIGIN = (egress.AddressRange.LINK_LOCAL, egress.AddressRange.UNSPECIF
 
 @dataclass(frozen=True, slots=True)
 class RoutePlan:
-    """The origin of each variable that gets a placeholder. `model_path` is None unless the model is proxied."""
+    """The routes of a session's requests through the proxy.
+
+    Attributes:
+        origins: For each variable that gets a placeholder, the origin to which its key is sent.
+        model_path: The path of the provider's base URL, or None if model requests do not pass the proxy.
+    """
 
     origins: Mapping[str, str]
     model_path: str | None = None
@@ -108,7 +117,10 @@ def _find_endpoint(rules: ProviderRules, env: Mapping[str, str], origins: list[s
 
 
 def exempt_loopback(env: Mapping[str, str]) -> dict[str, str]:
-    """Return the variables that keep an agent from sending its requests for the worker to another proxy."""
+    """Return `NO_PROXY` variables that include 127.0.0.1, if the environment names an HTTP proxy.
+
+    Without them, the agent would send its requests for the worker's own proxy to that other proxy.
+    """
     if not any(name.upper() in _PROXY_VARIABLES for name in env):
         return {}
     either = env.get("NO_PROXY") or env.get("no_proxy", "")

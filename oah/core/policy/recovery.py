@@ -4,11 +4,13 @@ A pending cancellation always wins. A run is requeued at most `max_attempts` tim
 waiting for a tool is requeued only under `requeue_all`, because the tool may already have had effects;
 `requeue_running` quarantines it. An owner row without an active run is simply deleted.
 
-The loss of a worker that had announced a drain is not the run's fault, so its requeue is not counted, up to a cap.
+The loss of a worker that had announced a drain is not the run's fault. Such a requeue uses no recovery attempt, up to
+`MAX_UNCOUNTED_LOSSES` times.
 
-Runs that are lost together resume together. One of them may have crashed the worker, so a run becomes a *suspect* at
-its second counted loss, and a worker executes one suspect at a time. If a loss takes the last attempt of any run, all
-runs of that worker become suspects at once. The run with no attempts left then cannot meet the culprit again.
+Runs that are lost together may start together on the next worker, although one of them may have caused the crash. A run
+therefore becomes a *suspect* at its second counted loss, and a worker executes only one suspect at a time. If a loss
+uses up the last recovery attempt of any run, all runs of that worker become suspects at once. The run with no attempts
+left then cannot share a worker with the culprit again.
 """
 
 from __future__ import annotations

@@ -29,7 +29,7 @@ _INSTRUCTIONS = (
 def check_credential_use(
     stored: Iterable[GitRepository], repository: GitRepository | None, agent_secrets: Collection[str]
 ) -> None:
-    """Keep each stored repository's credential from agents and from other hosts. Raises Forbidden."""
+    """Raise Forbidden if a stored repository's secret would be given to an agent or sent to another host."""
     owners = [(secret, each) for each in stored for secret in each.secrets]
     misused = set(agent_secrets)
     if repository is not None:
@@ -48,7 +48,10 @@ def _hosts(repository: GitRepository) -> tuple[str, str]:
 
 
 def follow_check(checkout: Checkout, digest: str) -> Checkout:
-    """Forget the result of another command. Release 0.3.0 recorded no command, so only its failures are trusted."""
+    """Reset the recorded check result if it came from a different check command than the one with this digest.
+
+    Release 0.3.0 did not record the command. Of its results, only a failure is kept.
+    """
     if checkout.checked_with == digest or (checkout.checked_with is None and checkout.check == "failed"):
         return replace(checkout, checked_with=digest)
     return replace(checkout, check="not_run", checked_tree=None, checked_with=digest)
@@ -60,12 +63,12 @@ def remember_push(checkout: Checkout, commit: str, run_id: str) -> Checkout:
 
 
 def was_pushed_by(checkout: Checkout, commit: str, run_id: str) -> bool:
-    """Return whether an attempt of the run set out to push a commit."""
+    """Return whether an attempt of the run began to push the commit. The push may not have succeeded."""
     return f"{commit} {run_id}" in checkout.pushes
 
 
 def pushed_commits(checkout: Checkout) -> list[str]:
-    """Return the commits that any run recently set out to push."""
+    """Return the commits that any run recently began to push."""
     return [each.split()[0] for each in checkout.pushes]
 
 

@@ -18,7 +18,10 @@ _OVERRIDABLE_IN_0_3 = ("setup", "check", "fix_turns", "timeout_seconds")
 
 
 def combine(definition: Mapping[str, Any], requested: Mapping[str, Any]) -> RepositoryOptions:
-    """Return a new session's option. `definition` is empty if the request has a URL."""
+    """Return the `repository` option for a new session.
+
+    `definition` has the stored repository's fields. It is empty if the request names a URL instead.
+    """
     fields = {**definition, **requested}
     if "pull_request" in requested:  # The pull request decides these.
         fields = {name: value for name, value in fields.items() if name not in ("ref", "base", "branch")}
@@ -29,10 +32,10 @@ def combine(definition: Mapping[str, Any], requested: Mapping[str, Any]) -> Repo
 def follow(
     option: Mapping[str, Any], definition: Mapping[str, Any], previous: Mapping[str, Any] | None = None
 ) -> dict[str, Any]:
-    """Return a session's option with the stored repository's current definition.
+    """Return a session's `repository` option, updated to the stored repository's current definition.
 
-    Release 0.3.0 recorded no overrides. For its sessions, they are the fields that differ from the definition that is
-    being replaced, which is `previous`.
+    The session keeps its starting point and the fields that it overrides. Release 0.3.0 did not record overrides. For
+    its sessions, a field counts as one if it differs from `previous`, the definition that is being replaced.
     """
     fields, baseline = decode_repository(option), previous or definition
     differing = [name for name in _OVERRIDABLE_IN_0_3 if name in fields and fields[name] != baseline.get(name)]

@@ -1,10 +1,12 @@
 """Compute the next step of a rolling restart.
 
-A batch starts only after every worker in the previous batch has a successor that stayed healthy for the settle period.
-Disappearing from the registry does not count as a restart. The first failure ends the rollout, and the remaining
-workers keep serving.
+The workers to restart are the rollout's *members*, and a member's *successor* is the new process with the same name and
+host. A batch starts only after every member in the previous batch has a successor that stayed healthy for the settle
+period. Disappearing from the registry does not count as a restart. The first failure ends the rollout, and the
+remaining workers keep serving.
 
-The first step announces the rollout to all members. They then leave the runs that it releases to restarted workers.
+The first step announces the rollout to all members. From then on, members do not claim the runs that the rollout
+interrupts. Workers that have already restarted take those, so that they are not interrupted again.
 
 Persistent operator cordons carry over to successors independently of the rollout. Other cordons end with their worker.
 """

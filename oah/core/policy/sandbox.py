@@ -18,7 +18,10 @@ class PathPolicy:
     writable: tuple[str, ...] = ()
 
     def rules(self, own: Iterable[str] = ()) -> dict[str, Access]:
-        """Return the rules for a program that may also write to `own`: parents first, and none without effect."""
+        """Return the access for each path, for a program that may also write to its `own` paths.
+
+        A directory comes before the paths below it. Rules that would have no effect are left out.
+        """
         wanted: dict[str, Access] = dict.fromkeys(self.readable, "read")
         wanted.update((path, "write") for path in (*self.writable, *own))
         wanted.update((path, "hidden") for path in self.hidden)

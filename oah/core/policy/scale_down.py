@@ -95,7 +95,10 @@ def can_remove(member: Member, rules: Rules, *, owns: bool, has_run: bool) -> bo
 
 
 def count_kept(members: Sequence[Member], order: Sequence[str]) -> int:
-    """Return the smallest size that keeps every tied worker, if the target removes workers in this order."""
+    """Return the smallest pool size that keeps every `tied` worker, if workers are removed in the given order.
+
+    A worker is tied if a sleeping run can wake only on its host.
+    """
     tied = {member.name for member in members if member.tied}
     return len(members) - len(list(takewhile(lambda name: name not in tied, order))) if tied else 0
 

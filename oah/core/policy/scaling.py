@@ -42,7 +42,8 @@ class Signals:
         running: Runs that hold a slot.
         waiting: Runs that have a live agent but no slot.
         blocked: Idle slots that workers cannot fill, such as for lack of memory. `slots` excludes them.
-        stalled: Further such slots, on workers without runs. New workers may be as useless, so waits then add none.
+        stalled: Further slots that cannot be filled, on workers without runs. New workers may have the same problem, so
+            long waits cause no growth while there are any.
         starting: Units that were requested but are not yet reporting.
         kept: Units that must stay, so that sleeping runs keep their hosts.
         sure: False if the registry or a store did not respond, or reported an unexplained drop.

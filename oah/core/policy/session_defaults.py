@@ -18,8 +18,9 @@ _MERGED_FIELDS = frozenset({"env", "labels", "metadata"})
 def apply_defaults(requested: Mapping[str, Any], defaults: Mapping[str, Any]) -> dict[str, Any]:
     """Fill in the fields that the request omits or sets to null.
 
-    A request that names any kind of directory gets no default one and is not published by default. A request for
-    another agent than the default one does not get that agent's settings, such as its model.
+    If the request sets `cwd`, `worktree` or `repository`, the defaults for all three and for `auto_publish` are
+    skipped. If it names another agent than the default one, the default agent's settings, such as its model, are
+    skipped.
     """
     fields = {name: value for name, value in requested.items() if value is not None}
     skipped = _DIRECTORY_FIELDS | {"auto_publish"} if _DIRECTORY_FIELDS & fields.keys() else frozenset()

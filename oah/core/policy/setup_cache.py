@@ -15,13 +15,16 @@ from datetime import timedelta
 ROOT = "setups"
 MAX_AGE = timedelta(days=7)
 RECORD = "record"
-"""The blob that completes an entry."""
+"""Name of the blob that describes an entry. It is written last, so an entry without it is incomplete."""
 _MAX_AGE_SECONDS = MAX_AGE.total_seconds()
 _ENTRIES_PER_REPOSITORY = 10
 
 
 def name_key(workspace_id: str, url: str, conditions: object) -> str:
-    """Return the directory of the entries for these conditions, which are JSON data."""
+    """Return the cache key, which is also the directory of its entries.
+
+    `conditions` is JSON data that describes everything on which the setup's result depends.
+    """
     parts = (json.dumps(each, sort_keys=True).encode() for each in ([workspace_id, url], conditions))
     return "/".join((ROOT, *(hashlib.sha256(part).hexdigest()[:32] for part in parts)))
 
@@ -49,7 +52,10 @@ def find_expired_entries(entries: Iterable[str], *, now: float) -> set[str]:
 
 
 def list_untouched(paths: Iterable[str], written: Collection[str]) -> tuple[str, ...]:
-    """Return the fewest paths whose omission leaves only the written ones and the directories above them."""
+    """Return the paths to skip, so that only the `written` paths and their parent directories remain.
+
+    A skipped directory is listed without its contents.
+    """
     kept = {""}
     for path in written:
         ancestor = path

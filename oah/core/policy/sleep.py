@@ -1,4 +1,7 @@
-"""Decide when a run that waits for an approval falls asleep, and what its answer allows after it wakes."""
+"""Decide when a run that waits for an approval falls asleep, and what its answer allows after it wakes.
+
+A *sleeping* run keeps its question open, but has no process and no lease. An answer starts a new attempt.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,10 @@ from oah.core.model.question import question_from_dict
 from oah.core.model.run import Step
 
 DRAIN_DELAY = timedelta(seconds=2)
-"""Lets the program log the call. A stopping worker withdraws the question two seconds later."""
+"""Wait before a run on a draining worker falls asleep, in which the program can write the call to its transcript.
+
+It must be shorter than the four seconds after which a stopping worker withdraws the question.
+"""
 PRESSURE_DELAY = timedelta(seconds=10)
 
 

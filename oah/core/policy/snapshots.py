@@ -18,7 +18,10 @@ from oah.core.policy.pressure import Usage
 HOME_CACHES = (
     "~/.cache", "~/.npm", "~/.bun/install/cache", "~/.config/*/node_modules", "~/.config/*/Cache", "~/.*.json.lock",
 )  # fmt: skip
-"""Downloads and locks of agents, which are always left out. Elsewhere in a home, these names may hold a user's work."""
+"""Download caches and lock files in an agent's home, which are always left out.
+
+The patterns are tied to these paths, because a directory of the same name elsewhere may hold a user's work.
+"""
 HOME_SECRETS = ("~/.*/shell_snapshots",)
 """Copies of the environment, with its keys and secrets, that an agent keeps while it runs. They are never saved."""
 REBUILDABLE_NAMES = frozenset(
@@ -61,9 +64,10 @@ def choose_omissions(rebuildable: Mapping[str, int], *, excess: int) -> list[str
 
 
 def find_expired_snapshots(keys: Iterable[str], settled: str, *, now: float, window: timedelta) -> list[str]:
-    """Return the snapshots before `settled` that were replaced more than `window` ago. Checkpoints replace none.
+    """Return the snapshots before `settled` that a later one replaced more than `window` ago.
 
-    A collection reads every remaining snapshot, so none is returned until a fair share has expired.
+    A checkpoint does not count as a replacement. Garbage collection has to read every remaining snapshot, so nothing is
+    returned until at least one in `_COLLECTION_SHARE` snapshots has expired.
     """
     history = sorted(key for key in keys if is_snapshot_key(key) and not is_checkpoint_key(key) and key <= settled)
     cutoff = now - window.total_seconds()
@@ -74,10 +78,11 @@ def find_expired_snapshots(keys: Iterable[str], settled: str, *, now: float, win
 def find_replaced_checkpoints(
     places: Mapping[str, str | None], *, here: str, now: float, window: timedelta | None
 ) -> list[str]:
-    """Choose which of the checkpoints before the recorded snapshot to delete. `places` has the host of each.
+    """Choose which of a session's older checkpoints to delete.
 
-    Another host's last checkpoint is kept for `window`. That host compares its copy of the files with it, and would
-    otherwise report them as unsaved when the session returns.
+    `places` maps each checkpoint's key to the host that saved it, and `here` is this host. The last checkpoint of each
+    other host is kept for `window`. When the session returns to that host, the host compares its files with that
+    checkpoint. Without it, the host would report them as unsaved.
     """
     last = {place: key for key, place in sorted(places.items()) if place not in (here, None)}
     kept = {key for key in last.values() if window is None or snapshot_timestamp(key) > now - window.total_seconds()}
@@ -85,9 +90,10 @@ def find_replaced_checkpoints(
 
 
 def find_related_blobs(keys: Collection[str], replaced: Sequence[str]) -> list[str]:
-    """Return the other blobs that a collection of these checkpoints must examine.
+    """Return the other blobs that garbage collection must examine when it deletes the `replaced` checkpoints.
 
-    Those are the blobs written since the last full snapshot before the checkpoints. No earlier one refers to them.
+    These are the blobs written since the last ordinary snapshot before those checkpoints. An older snapshot cannot
+    refer to any of them.
     """
     if not replaced:
         return []
@@ -98,9 +104,10 @@ def find_related_blobs(keys: Collection[str], replaced: Sequence[str]) -> list[s
 
 
 def find_garbage(keys: Iterable[str], referenced: Collection[str], settled: str) -> list[str]:
-    """Return the packs and old archives that no snapshot needs.
+    """Return the packs and legacy tar archives that no snapshot needs.
 
-    A save in progress uses only the packs of a settled snapshot and packs of a later generation, so those stay.
+    Blobs that are newer than the `settled` snapshot are kept, because a save in progress may have written them. The
+    only other packs that such a save uses are those of a settled snapshot, which are `referenced`.
     """
     newest = blob_generation(settled)
     return [

@@ -1,4 +1,4 @@
-"""Pair the step reports of one attempt, bound their size and detect step timeouts."""
+"""Match the start and end reports of an attempt's steps, limit their size and detect step timeouts."""
 
 from __future__ import annotations
 

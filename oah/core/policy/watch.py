@@ -26,11 +26,14 @@ from oah.core.policy.watch_requests import Request
 
 MAX_AUTOMATIC_TURNS = 3
 MAX_REVIEW_TURNS = 10
-"""A program with an ordinary account looks like a person, and can answer every push with another review."""
+"""Maximum consecutive runs for reviews without a `/oah` comment.
+
+A bot with an ordinary account looks like a person, and could answer every push with another review.
+"""
 CONFLICT_DELAY = timedelta(seconds=20)
 """A conflict must last this long, because Gitea also reports one while it is still comparing the branches."""
 POSTING_TIME = timedelta(seconds=90)
-"""A comment whose response was lost is not sent again before this time, in which the forge may still store it."""
+"""Wait before a comment is sent again after a lost response, because the forge may still store the first one."""
 REFUSAL_PATIENCE = timedelta(days=1)
 """The time for which refused comments are kept, so that an operator can correct the token's rights."""
 IDLE_DELAY = timedelta(minutes=5)
@@ -95,7 +98,11 @@ class CloseSession:
 
 @dataclass(frozen=True, slots=True)
 class Post:
-    """Claim the right to post for `POSTING_TIME` by saving the thread. Then post the comment and give up the claim."""
+    """Post a comment.
+
+    The caller first saves the thread with a claim, which keeps other polls from posting for `POSTING_TIME`. It then
+    posts the comment and clears the claim.
+    """
 
     key: str
     text: str
@@ -175,7 +182,7 @@ def follows_checks(thread: Thread, item: Item) -> bool:
 
 
 def list_failures(view: View) -> list[Check]:
-    """Return the unhandled failures of the current head that the base branch does not share."""
+    """Return the failed checks of the head commit that are not handled yet and do not also fail on the base branch."""
     shared = {each.name for each in view.base_checks if each.state == "failed"}
     return [
         each
@@ -188,7 +195,10 @@ def list_failures(view: View) -> list[Check]:
 
 
 def next_read_delay(view: View) -> timedelta:
-    """Return how long an active thread can go unread. Checks and conflicts change without updating the item."""
+    """Return the delay until an active thread's item is polled again, even if the forge reports no update.
+
+    This polling is needed because checks and conflicts change without updating the item.
+    """
     thread, quiet_for = view.thread, view.now - view.item.updated_at
     is_working = view.session.busy or thread.run_id or thread.outbox or thread.ended or thread.posting_until
     awaits_checks = any(each.state == "pending" for each in view.checks) and quiet_for < _LONGEST_CHECK
@@ -234,7 +244,10 @@ def _close_session(view: View) -> Action | None:
 
 
 def _adopt(view: View) -> Action | None:
-    """Follow the pull request of a session. One that has already ended is adopted once, to close its session."""
+    """Start following a pull request that an open session works on.
+
+    A pull request that is already closed or merged is adopted only once, so that its session gets closed.
+    """
     thread, item, proposal = view.thread, view.item, view.proposal
     if proposal is None or item.from_fork or thread.is_live or thread.run_id is not None:
         return None
@@ -257,7 +270,10 @@ def _adopt(view: View) -> Action | None:
 
 
 def _dismiss(view: View) -> Action | None:
-    """Record the candidates that are no requests, so that a later promotion or reopening does not revive them."""
+    """Mark the candidate events that were not accepted as handled.
+
+    Otherwise they would become requests once their author gains write access or the item is reopened.
+    """
     thread = view.thread
     candidates = watch_requests.list_candidates(view.item, thread, view.since)
     accepted = _list_requests(view)
@@ -301,7 +317,10 @@ def _start_run(view: View) -> Action | None:
 
 
 def _pause_reviews(thread: Thread, causes: tuple[str, ...]) -> Action | None:
-    """Say so once. The reviews stay unhandled, so the next `/oah` brings them along."""
+    """Queue one comment that says that reviews no longer start runs.
+
+    The reviews stay unhandled, so the run for the next `/oah` comment includes them.
+    """
     if thread.review_turns > MAX_REVIEW_TURNS:
         return None
     note = Note(f"paused-{digest(*causes)}", watch_texts.write_paused(MAX_REVIEW_TURNS))

@@ -1,4 +1,7 @@
-"""Find the requests in an issue or a pull request, and decide whose words reach the agent."""
+"""Find the requests in an issue or a pull request, and decide whose text reaches the agent.
+
+A *writer* is a person who may instruct the agent. Only a writer's label, comment or review counts as a request.
+"""
 
 from __future__ import annotations
 
@@ -49,7 +52,7 @@ def read_digest(comment: Comment) -> str | None:
 def list_candidates(item: Item, thread: Thread, since: datetime) -> list[Request]:
     """Return the unhandled events that are requests if a writer made them, oldest first.
 
-    This reads only the raw text, so a stranger's comment costs little.
+    This only searches the raw text and parses no Markdown, so comments from outsiders cost little time.
     """
     if item.from_fork:
         return []
@@ -109,7 +112,7 @@ def list_later_revisions(requests: Sequence[Request], revisions: Sequence[Revisi
 
 
 def _is_review(comment: Comment) -> bool:
-    """The summary of an approval is praise, not a request."""
+    """Return whether a comment is review feedback. The summary of an approving review is not."""
     return comment.kind in ("review", "line")
 
 

@@ -17,7 +17,7 @@ def list_script_agents(rules: Rules) -> set[str]:
 
 
 def require_model(agent: str, rules: Rules) -> None:
-    """Keep the forge's text from a program such as a shell. Raises `InvalidRequest` (`cannot_watch`)."""
+    """Raise `InvalidRequest` (`cannot_watch`) if the agent, such as a shell, may execute text from the forge."""
     if agent in list_script_agents(rules):
         raise InvalidRequest(
             f"the agent '{agent}' may execute its input, so it cannot take text from a forge",
