@@ -111,7 +111,11 @@ class ProcessUsage(Protocol):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WorkerContext:
-    """A worker's dependencies and settings. `witness_broker` has its own connection and timeout for renewals."""
+    """A worker's dependencies and settings.
+
+    `witness_broker` is a second Redis broker for lease renewals. It has its own connection and timeout, so that other
+    calls cannot delay a renewal.
+    """
 
     worker_id: WorkerId
     name: str

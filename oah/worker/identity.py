@@ -19,7 +19,10 @@ from oah.errors import Conflict
 NAME_SUFFIX_LIMIT = 1_000
 """Exclusive upper bound for the numeric suffix of a worker name."""
 _FOLLOWS_LINKS = "follows-links"
-"""Holds the PID of a worker that can use session directories which another worker's sandbox has moved."""
+"""Name of the file in which a worker records its PID to show that it is newer than release 0.3.0.
+
+Only such a worker can use a session directory that another worker's sandbox has moved and replaced with a link.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,7 +74,8 @@ def has_older_worker(data_dir: Path) -> bool:
     for lock in data_dir.glob("workers/*/lock"):
         pid = _read(lock)
         if pid.isdecimal() and pid != _read(lock.with_name(_FOLLOWS_LINKS)) and os.path.exists(f"/proc/{pid}"):
-            # The PID may have been reused. Testing the lock itself could keep a starting worker from its name.
+            # The PID may have been reused, so check in /proc/locks that it holds the lock. Trying to take the lock
+            # instead could make a starting worker find its name taken.
             with contextlib.suppress(OSError):
                 if re.search(rf"FLOCK .* {pid} \w+:\w+:{lock.stat().st_ino} ", _read(Path("/proc/locks"))):
                     return True

@@ -34,7 +34,10 @@ _SPAWN_HINT = (
 
 @dataclass(slots=True, kw_only=True)
 class Preflight:
-    """Starts a process in `directory` as an agent is started, and writes to `writable` and `blobs`. Thread-safe."""
+    """Checks that the worker can start a process like an agent, and write to its directories and the blob store.
+
+    The test process runs in `directory`, and `writable` lists the directories to check. Thread-safe.
+    """
 
     host: AgentHost
     clock: Clock
@@ -63,7 +66,8 @@ class Preflight:
     def check_if_due(self) -> timedelta:
         """Run the checks if their last result is too old, and return the time until the next call."""
         if self._time_until_due() <= timedelta(0):
-            # A spawn that times out restarts the PTY host, so a routine check does not put live agents at risk.
+            # A spawn that times out restarts the PTY host, which kills its agents. A routine check therefore skips the
+            # spawn while agents are alive, unless that check is already failing.
             self.check(spawn=WorkerCheck.SPAWN in self.failures or not self.host.live_agent_ids())
         return self._time_until_due()
 
@@ -73,7 +77,8 @@ class Preflight:
         checks |= {WorkerCheck.FILES: self._check_files, WorkerCheck.BLOBS: self._check_blobs}
         requested_at = self.clock.monotonic()
         with self._lock:
-            if self.failures and self._checked_at > requested_at:  # slots must not each wait for the same timeout
+            # Reuse a failure found while this thread waited for the lock, so that each slot does not repeat a timeout.
+            if self.failures and self._checked_at > requested_at:
                 return self.failures
             failures = {}
             for name, check in checks.items():

@@ -412,7 +412,7 @@ class Worker(ThreadComponent):
                 steps.callback(step)
 
     def _record_shutdown(self) -> None:
-        """Record an orderly shutdown in SQL, so that the runs pay no recovery attempt if the machine vanishes."""
+        """Record an orderly shutdown in SQL, so that the runs use no recovery attempt if the machine then vanishes."""
         if self._phase is WorkerState.STOPPING and self._crash is None and not self._shutdown_recorded:
             self._context.store.recovery.record_shutdown(self.id)
             self._shutdown_recorded = True

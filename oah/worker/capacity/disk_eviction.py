@@ -22,14 +22,17 @@ from oah.worker.context import WorkerContext
 
 log = logging.getLogger(__name__)
 _SIGNIFICANT_SHARE = 0.1
-"""The share of the free space from which a session's directories are worth its warm agent."""
+"""A warm agent is closed to free disk space only if its session uses more than this fraction of the free space."""
 _RETRY_SECONDS = 30
 """Wait before examining a directory again that could not be evicted."""
 
 
 @dataclass(slots=True, kw_only=True)
 class DiskEviction:
-    """Thread-safe. A caller waits for a pass that is in progress."""
+    """Deletes idle sessions' directories that a snapshot can restore.
+
+    Thread-safe: only one pass runs at a time, and other callers wait for it.
+    """
 
     store: Store
     homes: Homes

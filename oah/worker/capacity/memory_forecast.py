@@ -22,7 +22,11 @@ SHORTAGE_SECONDS = 2.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Sample:
-    """Measurements from one instant. Memory that an agent allocates later is still part of its reservation."""
+    """Memory measurements from one instant.
+
+    The machine's free memory and the sessions' usage are read together. Memory that an agent allocates after the sample
+    is therefore still counted as reserved for it.
+    """
 
     headroom: int
     free: int

@@ -14,7 +14,10 @@ from oah.worker.state.waiting_runs import WaitingRuns
 
 
 class RoomMeter:
-    """Computes the room for new runs, for the claimer and the heartbeat. Thread-safe."""
+    """Computes the worker's *room*, the number of runs of each profile that it could start now.
+
+    The claimer and the heartbeat both use it. Thread-safe.
+    """
 
     def __init__(
         self, context: WorkerContext, slots: Slots, *, waiting: WaitingRuns, shares: LaneShares, memory: MemoryForecast
@@ -25,7 +28,7 @@ class RoomMeter:
         self._shares = shares
         self.memory = memory
         self.making_room_for: str | None = None
-        """A profile whose ready run has not fitted for a long time. Until it does, no other profile has room."""
+        """A profile whose ready run has not fitted in memory for a long time. Until it fits, others have no room."""
 
     @property
     def waiting_count(self) -> int:
@@ -33,7 +36,7 @@ class RoomMeter:
         return len(self._waiting)
 
     def find_limits(self) -> dict[str, Room]:
-        """Return the room of each profile that cannot fill the idle slots."""
+        """Return the room of each profile that is limited by memory or by waiting runs, rather than by idle slots."""
         return {profile: room for profile, room in self._compute_rooms(self._read_view()).items() if room.limit}
 
     def count_fitting_agents(self, profiles: Iterable[str]) -> dict[str, int]:
@@ -43,7 +46,7 @@ class RoomMeter:
         return {profile: count for profile, count in counts.items() if count is not None}
 
     def build_offer(self, *, accepting: bool) -> Offer:
-        """Describe the load, and the room outside the slots that are reserved for subagents."""
+        """Build the offer that tells other workers this worker's load and room. It omits the subagents' slots."""
         context, view = self._context, self._read_view()
         rooms = self._compute_rooms(view) if accepting else {}
         unreserved = view.slots - view.used - context.claim_rules.subagent_reserve

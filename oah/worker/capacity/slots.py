@@ -157,7 +157,7 @@ class Slots:
                 return
             try:
                 self._execute(item)
-            except Exception as error:  # noqa: BLE001  the component that owns us decides
+            except Exception as error:  # noqa: BLE001 - the worker handles the crash
                 self._crashed(error)
             finally:
                 with self._lock:

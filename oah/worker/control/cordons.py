@@ -98,7 +98,8 @@ class CordonState:
             # heartbeat.
             self._next_poll_at = now + left if self._prepared else 0.0
             self._prepared = True
-            if changed or self._is_cordoned is not self._applied:  # heartbeats also report its author
+            # Apply a new stored cordon even if the worker is already cordoned, because heartbeats report who set it.
+            if changed or self._is_cordoned is not self._applied:
                 self._apply()
 
     @property

@@ -73,7 +73,8 @@ class OpenQuestions:
         if assignment.sleeps_on is not None:  # The question stays open.
             return
         assignment.unanswered = untouched and _is_untouched(assignment, turn)
-        with contextlib.suppress(Unavailable):  # The release reports an answer that is stored nevertheless.
+        # If the withdrawal fails and an answer is still stored, the run's release reports that answer.
+        with contextlib.suppress(Unavailable):
             self._context.store.questions.withdraw_question(assignment.fence, turn.number)
 
 

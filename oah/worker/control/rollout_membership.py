@@ -1,7 +1,8 @@
 """Keep the runs that a rollout interrupts away from the workers that it has yet to restart.
 
-A draining member makes its released runs ready in the class `resume`. Members do not claim that class. Restarted
-workers are no longer members, and claim it before any other. If they leave a run waiting, members take it after all.
+A worker that still awaits its restart is a *member* of the rollout. When a member drains, it releases its unfinished
+runs into the `resume` class, which members do not claim. Restarted workers are no longer members, and claim that class
+before any other. If a released run has waited for `RELEASED_RUN_WAIT`, members claim it too.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Put the runs that have waited long enough for an approval to sleep."""
+"""Put runs to sleep that have waited long enough for an approval.
+
+A sleeping run keeps its question open, but its agent is killed and its worker gives up the session.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +25,7 @@ from oah.worker.state.waiting_runs import WaitingRuns
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SleepTimer:
-    """Called once a second, from the thread that polls the waiting runs."""
+    """Finds the waiting runs that should sleep. Called once a second, from the thread that polls them."""
 
     context: WorkerContext
     waiting: WaitingRuns
@@ -31,7 +34,7 @@ class SleepTimer:
     memory_pressure: Callable[[], bool]
 
     def __call__(self) -> None:
-        """Start to stop each run that is due, and whose agent does nothing but wait."""
+        """Begin to end the attempt of each run that is due, if its agent does nothing but wait for the approval."""
         due: dict[SessionId, tuple[Assignment, str]] = {}
         for assignment in self.waiting.all():
             turn = assignment.waited
@@ -59,7 +62,12 @@ class SleepTimer:
         return sleep.is_due(view, self.context.rules.sleep)
 
     def _may_sleep(self, assignment: Assignment) -> bool:
-        """Only the run's own turn can be continued. Only a worker can plan the retry after a wait timeout."""
+        """Return whether the run can sleep.
+
+        Only the turn for the run's own input can be continued later, not one for a message, a fix or a slash command. A
+        run also stays awake while a viewer is attached, or if it would be retried after a wait timeout. Only a worker
+        can plan that retry.
+        """
         run, session = assignment.started.run, assignment.started.session
         is_own_turn = assignment.current_message is None and assignment.follow_up is None and not run.allows_command
         if not is_own_turn or assignment.is_withdrawn() or self.context.is_watched(session.id):

@@ -1,9 +1,13 @@
 """Limit each claim to the worker's share of the ready runs, and to the agents that fit in its memory.
 
-Only runs that any worker could take are shared. Parked sessions, sessions bound to this host, suspects and runs that
-a rollout has released are not.
+Before a claim, the worker publishes its *offer* (its load and its room for new runs) in Redis and reads the offers of
+its *peers*, the other workers of its pool. This round trip is the *exchange*.
 
-Balance never stalls a run for long: a worker ignores peers that do not react, and in the end it ignores all of them.
+Only runs that any worker could take are shared. Parked sessions, sessions bound to this host, suspects and runs that a
+rollout has released are not.
+
+Balancing never delays a run for long. A worker first ignores peers that do not react to a notification, and after a few
+seconds it ignores all of them.
 """
 
 from __future__ import annotations
@@ -27,13 +31,16 @@ from oah.worker.context import WorkerContext
 log = logging.getLogger(__name__)
 
 PUBLISH_INTERVAL_SECONDS = 0.1
-"""Minimum time between offers that only announce a change, and between checks of runs that were left to others."""
+"""Minimum time between offers that are published without a claim, and between retries of runs left to peers."""
 UNCONTESTED_SECONDS = 0.25
-"""How long claims skip the exchange after it showed no other worker, or a backlog that fills all of them."""
+"""How long claims skip the exchange after one has shown no peers, or a backlog that fills every worker."""
 PATIENCE_SECONDS = 2.0
 """How long a peer has to react to a notification. After twice this time, the worker claims regardless of balance."""
 MAKE_ROOM_AFTER_SECONDS = 120.0
-"""How long smaller agents may overtake one that fits on no worker. A pool that can grow has a new worker by then."""
+"""How long smaller agents may overtake a run whose agent fits in no worker's memory.
+
+After that, one worker stops starting others until it fits. A pool that can grow has a new worker by then.
+"""
 MAX_NOTIFIED_PEERS = 4
 """Peers that one worker notifies at a time. Their claims wake the rest."""
 
@@ -161,9 +168,10 @@ class Balancer:
     def _choose_overdue(
         self, searched: Collection[str], unplaced: Collection[str], peers: Sequence[PeerOffer]
     ) -> str | None:
-        """Return the profile for which to make room, so that a stream of smaller agents cannot starve it.
+        """Return the profile for which this worker should free memory, so that smaller agents cannot starve it.
 
-        A worker with waiting runs leaves that to others, because it may not become empty for a day.
+        Only one worker of a pool does this. A worker with waiting runs leaves it to others, because those runs may keep
+        their memory for a day.
         """
         now, meter, earlier = self._context.clock.monotonic(), self._meter, self._too_large_since
         since = {profile: at for profile, at in earlier.items() if profile not in searched}
@@ -201,7 +209,7 @@ class Balancer:
         return 0
 
     def _select_responsive(self, peers: Sequence[PeerOffer], now: float) -> list[PeerOffer]:
-        """Omit the peers that have not published their offer again since they were notified some time ago."""
+        """Omit unresponsive peers: those that were notified some time ago and have not published an offer since."""
         if not peers:
             return []
         versions = {peer.offer.worker_id: peer.version for peer in peers}

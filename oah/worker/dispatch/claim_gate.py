@@ -47,7 +47,10 @@ class ClaimGate:
             self._listener.resume_lanes()
 
     def use_spare_capacity(self) -> None:
-        """Claim from a known backlog, or else resume listening, which costs Redis round trips."""
+        """Find work for idle slots while the listener is not watching all lanes.
+
+        With a known backlog, claim directly. Otherwise restart the listener's wait, which costs Redis round trips.
+        """
         if not self._listener.skipping_lanes or self._claimer.new_run_capacity() <= 0:
             return
         if self._claimer.has_backlog:

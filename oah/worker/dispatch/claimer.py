@@ -35,7 +35,11 @@ PROMOTION_STALE_AFTER = timedelta(seconds=2)
 DUE_PROMOTION_STALE_AFTER = timedelta(milliseconds=250)
 """The same limit while a run is due, so that it starts on time without a leader."""
 HANDOVER_SECONDS = 0.02
-"""Longest wait for slot threads to pick up the previous batch. Claiming ahead of them keeps a split batch split."""
+"""Longest wait for slot threads to pick up the previous batch before the next claim.
+
+Without it, the claimer runs ahead of the slots. A batch that was split once then stays split, and each part needs its
+own transactions.
+"""
 
 
 @dataclass(slots=True)
@@ -118,7 +122,10 @@ class Claimer:
 
     @property
     def has_backlog(self) -> bool:
-        """Whether the last claim left sessions that fit any slot, so that the next claim needs no wake token."""
+        """Whether the last claim left ready sessions behind, so that the next claim need not wait for a wake token.
+
+        This is always false if the lanes have different slot weights, because those sessions may not fit.
+        """
         return self._more and not self._shares.mixed
 
     def max_idle_slots(self) -> int:

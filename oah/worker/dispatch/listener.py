@@ -104,7 +104,11 @@ class DispatchListener(ThreadComponent):
         self._claimer.notify_work()
 
     def _handle_control(self) -> None:
-        """Poll SQL, throttling after self-notifications, which look like any other and occur with every batch."""
+        """Poll SQL after a control notification.
+
+        The worker also notifies itself to restart the wait, which happens with every batch. Those notifications look
+        like any other, so polls are throttled while a restart is pending.
+        """
         now = self._context.clock.monotonic()
         if self._restart_requested.is_set() and now - self._polled_at < MIN_POLL_INTERVAL_SECONDS:
             return

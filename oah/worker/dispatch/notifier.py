@@ -1,7 +1,8 @@
 """Publish best-effort event notifications to Redis from a background thread.
 
-The thread also pops started runs from their sessions' hint lists. Batching both saves the claimer and settler a round
-trip. A lost notification delays an event stream until its next SQL poll.
+The thread also removes each started run from its session's advisory list of queued runs in Redis (the *hint list*).
+Doing both here, in batches, saves the claimer and the settler a round trip. A lost notification delays an event stream
+until its next SQL poll.
 """
 
 from __future__ import annotations
@@ -15,9 +16,12 @@ from oah.runtime.component import ThreadComponent
 from oah.worker.context import WorkerContext
 
 GATHER_SECONDS = 0.01
-"""How long the notification of a start may wait for others, and the gap between messages under sustained load."""
+"""How long the notification of a run's start may wait, so that it can be batched with others.
+
+Under sustained load, this is also the gap between two messages to Redis.
+"""
 BURST = 8
-"""Number of messages that are sent without a gap."""
+"""Number of messages that may be sent back to back before `GATHER_SECONDS` applies between them."""
 
 
 class Notifier(ThreadComponent):

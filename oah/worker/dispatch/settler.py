@@ -177,7 +177,8 @@ class Settler:
             self._step()
         finally:
             self._stepping = False
-        if had_suspect and not self._table.suspects:  # Redis sends no wake token for a suspect that was passed over.
+        # The worker can take a suspect again. Redis sends no new wake token for one that an earlier claim skipped.
+        if had_suspect and not self._table.suspects:
             self.on_work_ready()
 
     def _step(self) -> None:
@@ -336,7 +337,9 @@ class Settler:
             self._queue_placement(item.fence.session_id, item.fence.token, self._route_released(after))
 
     def _record_sleep(self, items: Sequence[SleepingAttempt]) -> None:
-        for item in items:  # After a repeated write, the leader frees the session when its lease has expired.
+        # A write that is repeated after a lost reply is not applied again, so the session is not freed here. The leader
+        # frees it once its lease has expired.
+        for item in items:
             after = self._context.store.questions.record_sleep(item.fence, item.number, item.call)
             self._queue_placement(item.fence.session_id, item.fence.token, after)
 

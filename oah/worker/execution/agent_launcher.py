@@ -44,7 +44,10 @@ _CONVERSATION_LOSSES = {
     "transcript_broken": "the earlier one's transcript is damaged",
     "cwd_changed": "the path of its working directory has changed",
 }
-"""Causes by `ResumeInfo.reason`. A lost home already has a file warning, and a rollback is the caller's request."""
+"""Explanations of why an agent lost its conversation, by `ResumeInfo.reason`.
+
+Two reasons need no warning: a lost home already has a file warning, and the caller asked for a rollback.
+"""
 
 
 class AgentLauncher:
@@ -114,7 +117,11 @@ class AgentLauncher:
         return auto_answer.Rules(self._context.workspace_answers(session.workspace_id), profile + own)
 
     def _resolve_environment(self, assignment: Assignment, warm: Agent | None) -> dict[str, str]:
-        """Return the agent's variables. A session of `oah exec` also gets its user's, and the attempt a `caller`."""
+        """Return the agent's environment variables.
+
+        For a session of `oah exec`, this adds the variables of the user who ran the command, and sets
+        `assignment.caller`.
+        """
         session = assignment.started.session
         if secrets := self._callers.find_secrets(session):
             assignment.caller = apply_login(session, Caller.decode(secrets[CALLER_SECRET]))
@@ -142,7 +149,11 @@ class AgentLauncher:
         return True
 
     def _begin(self, assignment: Assignment, entry: LeaseEntry, place: PreparedHome, env: dict[str, str]) -> None:
-        """Prepare the repository under the session's limits, and before the baseline of the run's diff."""
+        """Prepare the session's files for the run.
+
+        The order matters. Resource limits start first, so that they cover the repository's setup. The baseline of the
+        run's diff is taken last, so that the diff does not include the setup's changes.
+        """
         self._reporter.start_measuring(assignment)
         self._repositories.prepare(assignment, entry, place, env)
         self._reporter.begin(assignment, place)
@@ -154,7 +165,7 @@ class AgentLauncher:
             return {"agent": kind}
         opening = agent.resume_info
         warm = kind == AgentKind.WARM
-        if not warm:  # A headless program refuses to resume only during the turn.
+        if not warm:  # Check again, because a headless program's refusal to resume shows only during the turn.
             _warn_about_lost_conversation(assignment, opening)
         found: dict[str, Any] = {
             "agent": kind if warm else str(opening.kind),
@@ -271,7 +282,10 @@ def _launch_options(session: Session) -> dict[str, object]:
 
 
 def _warn_about_lost_conversation(assignment: Assignment, opening: ResumeInfo) -> None:
-    """Add a warning if the agent has forgotten earlier runs. A first run that is repeated has none to forget."""
+    """Add a warning if the agent has forgotten earlier runs.
+
+    A later attempt of the session's first run gets no warning, because there are no earlier runs.
+    """
     run, cause = assignment.started.run, _CONVERSATION_LOSSES.get(opening.reason or "")
     if cause and opening.resumable and not (run.position == 1 and run.attempt > 1):
         warning = f"the agent started a new conversation and does not remember earlier prompts, because {cause}"

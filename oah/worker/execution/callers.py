@@ -13,9 +13,10 @@ from oah.runtime.exec_records import ExecRecords
 
 
 class Callers:
-    """Gives a user's secrets only to a recorded session, its children and its forks.
+    """Gives a user's secrets only to a session that `oah exec` recorded as its own, and to its children and forks.
 
-    `read_secrets` returns the secrets for a recorded session, or none if this worker cannot get them.
+    The records are files in the data directory. `read_secrets` returns the secrets for a recorded session, or none if
+    this worker cannot get them.
     """
 
     def __init__(self, store: Store, records: ExecRecords, read_secrets: Callable[[str], Mapping[str, str]]) -> None:

@@ -18,11 +18,14 @@ from oah.worker.state.assignments import Assignment, CheckpointThread, Suspended
 
 log = logging.getLogger(__name__)
 _FIRST_DELAY_SHARE = 3
-"""The first checkpoint comes this many times sooner, because a new session is tied to its host until it has one."""
+"""The first checkpoint is taken after the interval divided by this number.
+
+It comes early because no other host can restore a new session until it has one.
+"""
 
 
 class TurnCheckpoints:
-    """Called from slot threads, under the session's lease."""
+    """Starts and stops a turn's checkpoint thread. Called from slot threads, under the session's lease."""
 
     def __init__(self, context: WorkerContext, files: AttemptFiles) -> None:
         self._context = context
@@ -37,7 +40,8 @@ class TurnCheckpoints:
             return
         steps, restored = self._read_steps(assignment), assignment.restored
         continuation = policy.plan_continuation(found, restored, steps)
-        # An older checkpoint would lack the call that the answer is about.
+        # Pass on the answer that woke a sleeping run only if the conversation is complete up to the call that it is
+        # about. An older checkpoint would lack that call.
         answer = find_answer(steps, started.run.attempt) if policy.lacks_only_open_call(continuation, steps) else None
         if answer is not None:
             continuation = replace(continuation, unknown_steps=())
@@ -82,7 +86,8 @@ class TurnCheckpoints:
             due, waiting = clock.monotonic() + interval, assignment.waited
             if (waiting is None or waiting is not saved_wait) and self._take(assignment, agent):
                 saved_wait = waiting
-            due = max(due, clock.monotonic() + interval / _FIRST_DELAY_SHARE)  # A slow disk gets a pause.
+            # Pause between checkpoints even if one took longer than the interval.
+            due = max(due, clock.monotonic() + interval / _FIRST_DELAY_SHARE)
 
     def _take(self, assignment: Assignment, agent: Agent) -> bool:
         try:

@@ -237,7 +237,8 @@ class AttemptExecutor:
         self, assignment: Assignment, entry: LeaseEntry, agent: Agent, kind: str, started_at: float
     ) -> ExecutionResult | None:
         """Deliver pending messages one turn at a time, then the run's input unless it is a wake."""
-        if assignment.waited is None and assignment.notice is None:  # Messages wait for an interrupted turn.
+        # A suspended or interrupted turn continues before any message is delivered.
+        if assignment.waited is None and assignment.notice is None:
             self.messages.take_next(assignment)
         while True:
             result = self._next_turn(assignment, entry, agent, kind, started_at)
@@ -304,7 +305,8 @@ class AttemptExecutor:
         opened = self._acquire_agent(assignment, entry, started_at)
         if assignment.held_result is None or not isinstance(opened, FinishedAttempt) or opened.settlement.hold:
             return opened
-        # A launch that fails, as it does after a usage limit, costs only the description.
+        # The agent was relaunched only to describe its change for publishing. If that launch fails, as it does after a
+        # usage limit, the run keeps its result and only the description is missing.
         error = opened.settlement.outcome.error
         message = None if error is None else error.message
         assignment.finished_turn = TurnResult(status=TurnStatus.FAILED, error_message=message, tree_empty=True)
@@ -482,7 +484,10 @@ class AttemptExecutor:
 
 
 def _describe(agent: Agent, request: TurnRequest, control: WorkerTurnControl) -> TurnResult:
-    """Run a describing turn. A question ends it, because the run's work is done and nobody expects one."""
+    """Run the extra turn in which the agent writes the commit message and the pull request's texts.
+
+    If the agent asks a question, the turn fails. The run's work is done, so no user expects to be asked.
+    """
     result = agent.run_turn(request, control)
     if result.status is not TurnStatus.WAITING:
         return result

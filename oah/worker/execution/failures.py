@@ -30,7 +30,10 @@ CLOSE_GRACE = timedelta(seconds=2)
 """Grace period for closing an agent after its turn."""
 
 NOT_STARTED = ("deadline_passed", "host_away", FILES_MISSING)
-"""An expired lease, a missing PTY host or a held session. Nothing ran, so the run is released without penalty."""
+"""Error codes for an expired lease, a missing PTY host and missing session files.
+
+Nothing ran in these cases, so the run is released without counting a failure.
+"""
 
 _POSSIBLE_WORKER_FAULTS = ("spawn_failed", "home_unavailable", "worktree_failed", "upload_failed", "agent_error")
 
@@ -69,7 +72,10 @@ class FailureHandler:
         return error_code in NOT_STARTED or (error_code == "spawn_failed" and self._fails_checks())
 
     def _fails_checks(self) -> bool:
-        """Run the worker's checks. A failed one stops claiming, so a released run does not come straight back."""
+        """Run the worker's preflight checks, and return whether any fails.
+
+        A failed check stops claiming, so this worker does not take a released run straight back.
+        """
         preflight = self._context.preflight
         return preflight is not None and bool(preflight.check())
 

@@ -107,7 +107,7 @@ class MessageDeliverer:
         assignment.may_have_messages = accepts_messages and not number
 
     def take_next(self, assignment: Assignment) -> bool:
-        """Load the next message into `assignment.letter`. Return False if none is available."""
+        """Load the next message into `assignment.current_message`. Return False if none is available."""
         assignment.current_message, assignment.typed = None, False
         if not assignment.may_have_messages:
             return False

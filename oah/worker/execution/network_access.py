@@ -1,7 +1,7 @@
-"""Give a session that has a host list a private network.
+"""Give a session with `allowed_hosts` a private network, from which only those hosts can be reached.
 
-The list is the intersection of the session's own, its ancestors' and its workspace's. It is computed for each attempt,
-so it also applies to sessions that an earlier release created, or that are older than the workspace's list.
+The effective list is the intersection of the session's own, its ancestors' and its workspace's. It is computed for each
+attempt, so it also applies to sessions that an earlier release created, or that are older than the workspace's list.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from oah.worker.state.session_network import SessionNetwork
 
 
 class NetworkAccess:
-    """Called from slot threads."""
+    """Computes the allowed hosts of each attempt. Called from slot threads."""
 
     def __init__(self, context: WorkerContext, start_proxy: Callable[[], Proxy]) -> None:
         self._context = context
@@ -53,7 +53,8 @@ class NetworkAccess:
         limits = inherited.narrowed(own, self._read_setup_hosts(session))
         listed = hosts.expand(limits.agent or ())
         services = {hosts.find_endpoint(url) for url in (context.api_url(), context.nats_url)}
-        # The option outlasts the link to the parent, which a fork lacks and retention removes.
+        # The stored option `INHERITED_HOSTS` shows that a parent limited the list. It is needed because the parent may
+        # be unknown: a fork has no link to it, and retention may have deleted it.
         is_chosen_freely = inherited.agent is None and INHERITED_HOSTS not in session.options
         services.add(self._find_provider(assignment, env, listed, is_chosen_freely=is_chosen_freely))
         implied = frozenset(filter(None, services))
@@ -71,7 +72,8 @@ class NetworkAccess:
 
     def _inherit(self, session: Session, workspace_list: Hosts) -> HostLimits:
         store, limits = self._context.store, HostLimits(workspace_list, workspace_list)
-        with suppress(NotFound):  # Retention has deleted an ancestor. The session's own list came from it.
+        # Retention may have deleted an ancestor. The session's own list was derived from that ancestor's list.
+        with suppress(NotFound):
             while session.parent_run_id is not None:
                 session = store.sessions.get_session(store.runs.get_run(session.parent_run_id, None).session_id, None)
                 if (own := session.options.get("allowed_hosts")) is not None:
@@ -85,7 +87,11 @@ class NetworkAccess:
     def _find_provider(
         self, assignment: Assignment, env: Mapping[str, str], listed: frozenset[Endpoint], *, is_chosen_freely: bool
     ) -> Endpoint | None:
-        """Return the provider that the program reaches itself. A base URL must not widen an inherited list."""
+        """Return the model provider's endpoint if the program connects to it directly, so that it can be allowed too.
+
+        A session must not use its base URL to get around a list that it inherited. Unless `is_chosen_freely`, the
+        provider must therefore be the profile's default or be on the list. Raises AgentError `hosts_forbidden`.
+        """
         rules = self._context.provider_rules(assignment.started.session.lane.profile)
         if rules is None or assignment.has_bound_provider:
             return None

@@ -1,7 +1,8 @@
-"""Replace a session's keys with placeholders that work only through this worker's proxy.
+"""Replace a session's API keys with placeholders that work only through this worker's proxy.
 
-A session uses the proxy if it has a bound secret or a limit. The proxy starts with the first such session. A
-placeholder is valid while the worker holds the session's lease, which covers a warm agent between its runs.
+A session uses the proxy if it has a limit on tokens or cost, or a *bound* secret, which may be sent to only one origin.
+The proxy starts with the first such session. A placeholder is valid while the worker holds the session's lease, which
+covers a warm agent between its runs.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ from oah.worker.state.provider_requests import ProviderRequests, Route
 
 @dataclass(frozen=True, slots=True)
 class _Grant:
-    """A session's placeholders by variable, the route of each placeholder, and the attempt that pays."""
+    """A session's placeholders by variable, the route of each placeholder, and the attempt charged for the usage."""
 
     placeholders: Mapping[str, str]
     routes: Mapping[str, Route]
@@ -39,7 +40,7 @@ class _Grant:
 
 
 class ProviderAccess:
-    """Issues placeholders to slot threads, and tickets to the proxy."""
+    """Issues placeholders to slot threads. For each request, gives the proxy a `Ticket` that admits and meters it."""
 
     def __init__(self, context: WorkerContext, table: LeaseTable) -> None:
         self._context = context
@@ -95,10 +96,12 @@ class ProviderAccess:
     def _must_stay(
         self, assignment: Assignment, rules: ProviderRules, env: Mapping[str, str], earlier: _Grant | None
     ) -> bool:
-        """Return whether the session has used the proxy for its model, and keeps doing so without a limit.
+        """Return whether model requests must pass the proxy even without a limit, because earlier ones did.
 
-        Leaving the proxy would restart a warm agent. With a pinned provider from the user's own settings, entering or
-        leaving it would discard the conversation. Raises AgentError `limit_unenforceable` for entering it.
+        Leaving the proxy would restart a warm agent. Some programs also tie a conversation to its provider
+        (`pins_provider`), and see the proxy as a separate provider. If such a session has the user's own settings,
+        entering or leaving the proxy would discard the conversation. A new limit that would make it enter the proxy
+        raises AgentError `limit_unenforceable`.
         """
         if earlier is not None and earlier.requests.has_model:
             return True
@@ -114,7 +117,10 @@ class ProviderAccess:
         return False
 
     def _check_limits(self, assignment: Assignment, rules: ProviderRules | None, variables: Set[str]) -> bool:
-        """Return whether a limit applies. An agent without a model spends nothing of an ancestor's or the budget."""
+        """Return whether a limit on tokens or cost applies. Raises AgentError if it is reached or cannot be enforced.
+
+        An agent without a model uses no tokens, so its ancestors' limits and the workspace's budget do not apply to it.
+        """
         run, session = assignment.started.run, assignment.started.session
         if rules is None and not _has_own_limit(assignment):
             return False

@@ -27,7 +27,7 @@ _CONTINUATIONS = (StartReason.RETRIED, StartReason.RECOVERED, StartReason.RELEAS
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AttemptReporter:
-    """Called from slot threads, under the session's lease."""
+    """Collects an attempt's usage and file changes. Called from slot threads, under the session's lease."""
 
     uploads: UploadStore
     directories: LocalDirectories
@@ -80,7 +80,8 @@ class AttemptReporter:
 
     def finish(self, assignment: Assignment, settlement: Settlement) -> Settlement:
         """Add the attempt's usage, source, diff and branch to its outcome."""
-        if assignment.requests is not None and (metered := assignment.requests.total):  # Also outside the turns.
+        # The proxy's total also includes requests that were sent outside the turns.
+        if assignment.requests is not None and (metered := assignment.requests.total):
             assignment.usage = assignment.usage.at_least(metered)
         if assignment.network is not None:
             refused = map(assignment.mask.text, assignment.network.take_warnings())

@@ -42,10 +42,13 @@ log = logging.getLogger(__name__)
 
 _POLL_SECONDS = 0.1
 _MIN_TIME_TO_DESCRIBE = timedelta(seconds=30)
-"""A run that cannot spare this time publishes with the fallback texts."""
+"""Minimum time for the extra turn in which the agent describes its change. With less, fallback texts are used."""
 _MAX_TIME_TO_DESCRIBE = timedelta(minutes=3)
 NO_ATTEMPT = 0
-"""Commands, and an agent that starts only to describe, use this attempt number to leave the run's recording alone."""
+"""Attempt number for setup and check commands, and for an agent that is started only to describe its change.
+
+With the real number, these processes would overwrite the attempt's terminal recording.
+"""
 
 
 class RunStopped(Exception):
@@ -96,7 +99,8 @@ class RepositorySteps:
             from_forge=from_forge,
             closes=read_issue_number(session.labels),
         )
-        # An upload that is written again here would undo the finished turn's edits of that file.
+        # An earlier attempt's finished turn can be reused only if no upload has to be written on this host. Writing it
+        # again would undo that turn's edits of the file.
         rewrites = session.has_uploads and self.context.store.uploads.missing_from(session.id, place.state.place)
         if finished := assignment.workflow.prepare(
             omitted=place.omitted, requeues=_count_requeues(assignment), may_resume=not rewrites, cache=cache
@@ -133,7 +137,10 @@ class RepositorySteps:
             return replace(result, status=TurnStatus.FAILED, error_code="repository_failed", error_message=repr(error))
 
     def time_to_describe(self, assignment: Assignment) -> timedelta:
-        """Return the limit for a describing turn, which leaves half of the run's remaining time for the push."""
+        """Return the time limit for the turn in which the agent describes its change.
+
+        It leaves at least half of the run's remaining time for the push.
+        """
         timeout = assignment.started.run.timeout
         limits = (
             None if timeout is None else timeout - assignment.spent,
@@ -212,7 +219,7 @@ def _find_publish_options(assignment: Assignment) -> PublishOptions | None:
 
 
 def _join_replies(assignment: Assignment, result: TurnResult) -> TurnResult:
-    """Put the replies before a fix turn in front of that turn's own."""
+    """Prepend the run's earlier replies to the reply of a turn that fixed a failed check or hook."""
     is_text = "output_schema" not in assignment.started.run.options and not result.output_blob
     if assignment.first_reply and is_text and result.status is TurnStatus.COMPLETED:
         return replace(result, output=f"{assignment.first_reply}\n\n{result.output}")
@@ -220,7 +227,10 @@ def _join_replies(assignment: Assignment, result: TurnResult) -> TurnResult:
 
 
 def _end_description(assignment: Assignment, held: TurnResult, described: TurnResult) -> TurnResult:
-    """Combine the run's result with the agent's state after describing. A failure to describe does not fail the run."""
+    """Combine the run's result (`held`) with the state of the agent after it has described its change.
+
+    A failure to describe the change adds a warning, but does not fail the run.
+    """
     assignment.source = held.source
     result = replace(
         held,
@@ -258,7 +268,7 @@ def _describe_turn(assignment: Assignment, result: TurnResult) -> FinishedTurn:
 
 
 def _resume_after(assignment: Assignment, turn: FinishedTurn, reply: str) -> None:
-    """Continue an earlier attempt's conversation, and let its result stand in for the turn."""
+    """Reuse the result and the conversation of a turn that an earlier attempt finished, instead of repeating it."""
     started = assignment.started
     session_ref = turn.session_ref or started.session.session_ref
     assignment.started = replace(started, session=replace(started.session, session_ref=session_ref))
@@ -273,7 +283,7 @@ def _resume_after(assignment: Assignment, turn: FinishedTurn, reply: str) -> Non
 
 
 class _AttemptTools:
-    """Implements `AttemptTools`."""
+    """Implements `AttemptTools`, through which the repository workflow runs commands, records steps and saves state."""
 
     def __init__(
         self,

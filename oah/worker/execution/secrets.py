@@ -63,7 +63,11 @@ class AgentSecrets:
         return env | self._providers.grant(assignment, env, bound, warm=warm is not None)
 
     def _require(self, assignment: Assignment, warm: Agent | None, name: str) -> ResolvedSecret:
-        """Return a secret. After a failure the launcher stops the warm agent, which may hold a deleted one."""
+        """Return a secret, or raise if it cannot be read.
+
+        After an error, the launcher stops the warm agent, which may still hold a deleted secret. If that agent's state
+        cannot be resumed, the run gets a warning.
+        """
         try:
             return require_resolved(self._secrets, name, assignment.started.session.workspace_id)
         except OahError:

@@ -22,7 +22,10 @@ log = logging.getLogger(__name__)
 
 
 class AttemptFiles:
-    """Called from slot threads and their checkpoint threads, under the session's lease."""
+    """Restores and saves an attempt's directories.
+
+    Called from slot threads and their checkpoint threads, under the session's lease.
+    """
 
     def __init__(self, context: WorkerContext) -> None:
         self._context = context
@@ -51,7 +54,8 @@ class AttemptFiles:
             if error.code == FILES_MISSING and session.home is not None:
                 self._hold(assignment, session.home, error.message)
             raise
-        if place.warnings:  # Recorded now, because a later attempt on this host could not tell.
+        # Record the warnings now, because a later attempt on this host could no longer detect their cause.
+        if place.warnings:
             context.store.conversations.record_files(assignment.fence, place.state, place.warnings)
         if is_checkpoint_key(place.state.snapshot):
             position = context.homes.resume(place, session, rules, turn_key(assignment.started.run))
@@ -117,7 +121,10 @@ class AttemptFiles:
         return assignment.launched and rules is not None and bool(rules.transcripts)
 
     def keep_restored(self, assignment: Assignment) -> None:
-        """Protect restored files once a turn starts on them. Until then, a repeated restore repeats their repairs."""
+        """Mark restored directories as in use once a turn starts, so that a later attempt on this disk keeps them.
+
+        Before that, a later attempt restores them again, which also repeats the repairs that follow a restore.
+        """
         session, place = assignment.started.session, assignment.place
         rules = self._context.home_rules(session.lane.profile)
         if place is not None and place.restored and rules is not None:
@@ -127,7 +134,9 @@ class AttemptFiles:
     def save_live(self, assignment: Assignment, session_ref: str | None) -> None:
         """Record a checkpoint of the running turn. Its usage counts even if that fails. Raises OahError."""
         if assignment.restored is not None and not assignment.progress.answered:
-            return  # Nothing is new yet. A response during the save would be stored with the earlier position.
+            # The model has not responded since the restore, so nothing is new. If it responded during a save, the
+            # checkpoint would contain that response but record the earlier position.
+            return
         try:
             home = self._save_checkpoint(assignment, session_ref, live=True)
         except AgentError:
@@ -157,7 +166,10 @@ class AttemptFiles:
         return self._context.homes.checkpoint(place, session, rules, position, live=live)
 
     def _find_position(self, assignment: Assignment, place: PreparedHome, *, live: bool) -> TurnPosition:
-        """Until the model responds to the notice, the conversation is no further than the restored checkpoint."""
+        """Return a checkpoint's position: its turn, its attempt and the time up to which it is complete.
+
+        After a restore, this stays the restored checkpoint's position until the model has responded to the notice.
+        """
         if assignment.restored is not None and not assignment.progress.answered:
             return assignment.restored
         run, clock = assignment.started.run, self._context.clock
@@ -168,7 +180,11 @@ class AttemptFiles:
         return TurnPosition(turn=turn_key(run), attempt=run.attempt, at=at, cwd=place.cwd, place=place.state.place)
 
     def _record_checkpoint(self, assignment: Assignment, home: SessionHome | None) -> None:
-        """Build on a checkpoint only once SQL has it, because the next save deletes the earlier ones."""
+        """Record a checkpoint and the usage so far in SQL.
+
+        The checkpoint becomes the base of the next save only if SQL accepted it, because that save deletes the earlier
+        checkpoints.
+        """
         session, place = assignment.started.session, assignment.place
         usage = assignment.usage + assignment.progress.usage.sanitized()
         uploads_saved = home is not None and session.has_uploads and session.cwd is None

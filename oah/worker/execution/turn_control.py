@@ -32,11 +32,17 @@ class WorkerTurnControl:
     policy: auto_answer.Rules = auto_answer.ASK_ALWAYS
     asked_at: float | None = None
     stops_when_withdrawn: bool = False
-    """Set for a command beside the agent, which a drain or a lost lease does not close."""
+    """Whether a drain or a lost lease counts as a stop request.
+
+    This is set for repository steps. Those events close only the agent, not a setup or check command.
+    """
     abandons_turn: bool = False
     """Set to cancel the turn, but not its run."""
     stops_at_limit: bool = False
-    """Set for the agent's turn. A check or a push sends no model requests, so a reached limit does not end it."""
+    """Whether a reached usage limit stops the work.
+
+    This is set only for the agent's turns, because a check or a push sends no model requests.
+    """
 
     def cancel_requested(self) -> bool:
         """Return whether the run was asked to stop for a reason other than a timeout or lease loss.

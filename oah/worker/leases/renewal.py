@@ -1,4 +1,4 @@
-"""Confirm leases independently through Redis renewals and SQL liveness marks.
+"""Confirm leases independently through Redis renewals and SQL liveness marks, the two *witnesses*.
 
 Each has its own thread, bypasses write queues and times out after half a renewal period. Either confirmation extends
 the session's deadline, which is sent to the PTY host immediately. Agents are killed if the host stops acknowledging or
@@ -64,9 +64,10 @@ class HealthMonitor:
         return True
 
     def _is_host_hung(self, witness: str, now: float) -> bool:
-        """Return whether an acknowledgement was found a period overdue, and is still missing half a period later.
+        """Return whether the PTY host has stopped acknowledging deadlines.
 
-        The first period may have been a pause of the whole machine, in which the host could not answer.
+        An acknowledgement must be one renewal period late, and still be missing half a period after that was noticed.
+        The second wait is needed because the whole machine may have been paused during the first.
         """
         host, period = self._context.agent_host, self._context.rules.period.total_seconds()
         with self._lock:
@@ -78,7 +79,7 @@ class HealthMonitor:
             return now - requested_at >= period and now - self._overdue_at.setdefault(witness, now) >= period / 2
 
     def _discount_suspension(self, now: float) -> None:
-        """Restart the timers if neither confirmation thread has run either, as when the machine slept."""
+        """Restart the hang timers if the renewal and mark threads have also been stopped, as when the machine slept."""
         with self._lock:
             if now - self._checked_at > 2 * self._context.rules.period.total_seconds():
                 self._progress_at = now

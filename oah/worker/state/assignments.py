@@ -111,29 +111,32 @@ class Assignment:
     caller: Caller | None = None
     """The environment of the user whose `oah exec` started the session."""
     has_bound_provider: bool = False
-    """Whether a bound secret decides where those requests go."""
+    """Whether the model provider's key is a bound secret, whose origin decides where model requests go."""
     network: SessionNetwork | None = None
-    """Set if the session has a host list."""
+    """The agent's private network. Set if `allowed_hosts` restricts the session."""
     setup_network: SessionNetwork | None = None
     """The network of the repository's setup, which may reach further hosts."""
     setup_hosts: tuple[str, ...] | None = None
-    """The list of that network, without the provider and OAH's own addresses."""
+    """The hosts that the setup may reach, without the model provider and OAH's own addresses."""
     meter: AttemptMeter | None = None
     baseline: Baseline | None = None
     """The state of the git working tree before the run."""
     workflow: RepositoryWorkflow | None = None
     follow_up: str | None = None
-    """The prompt that replaces the run's input after a failed check."""
+    """The prompt of an extra turn, which fixes a failed check or git hook, or describes the change for publishing."""
     first_reply: str = ""
-    """The agent's replies before that prompt."""
+    """The agent's replies before the `follow_up` prompt."""
     held_result: TurnResult | None = None
-    """The run's result, while the agent describes its work for a publication. That turn's output is not the run's."""
+    """The run's result, kept during the extra turn in which the agent describes its change for publishing.
+
+    That turn's output is not part of the run's output.
+    """
     finished_turn: TurnResult | None = None
-    """The result of a turn that an earlier attempt completed, which stands in for the run's input."""
+    """The result of a turn that an earlier attempt completed. If set, the run's input is not sent again."""
     notice: str | None = None
     """The text that replaces the run's input, because the agent continues an interrupted turn."""
     approval: Approval | None = None
-    """The approval that woke the run, for the turn that the notice starts."""
+    """The approval that woke the sleeping run. It applies only to the turn that `notice` starts."""
     sleeps_on: str | None = None
     """The digest of the call that awaits approval, once the run is falling asleep. `requeue` is then set too."""
     restored: TurnPosition | None = None
@@ -186,7 +189,10 @@ class ReleasedAttempt:
 
 @dataclass(frozen=True, slots=True)
 class SleepingAttempt:
-    """A run that falls asleep on question `number`, about the call with this digest. Its tree is verified empty."""
+    """A run that falls asleep while question `number` stays open. Its process tree is verified empty.
+
+    `call` is the digest of the tool call that awaits approval.
+    """
 
     fence: RunFence
     number: int

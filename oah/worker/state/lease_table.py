@@ -348,7 +348,7 @@ class LeaseTable:
 
     @property
     def suspects(self) -> int:
-        """The number of previously recovered runs that this worker is executing."""
+        """The number of suspects that this worker is executing: runs that may have crashed an earlier worker."""
         with self._lock:
             return sum(map(attrgetter("suspect"), self._entries.values()))
 

@@ -29,19 +29,22 @@ from oah.ports.store.types import RunFence
 log = logging.getLogger(__name__)
 
 _POLL = timedelta(seconds=5)
-"""Longest time between two admissions of a held request, which may find a new key or a reached limit."""
+"""Longest wait before a delayed request is checked again. Its key may have changed, or a limit may be reached."""
 _STOP_GRACE_SECONDS = 10
 """Time for the program to end its turn after a refusal, before it is interrupted."""
 _SETTLE_SECONDS = 2
-"""Longest wait at the end of a turn for model requests beside the conversation, such as the one for a title."""
+"""Longest wait at the end of a turn for model requests that are still open, such as one that generates a title."""
 _SHOWN_SECONDS = 0.5
-"""Precision of the wait that a run shows."""
+"""The end of a rate limit wait is written to SQL again only if it has moved by at least this many seconds."""
 _BYPASSED = "the worker's proxy saw none of the usage that the program reported, so no limit could stop the run"
 
 
 @dataclass(slots=True)
 class Route:
-    """Where a placeholder leads. `key` is the latest known value, and `secret` names a bound secret."""
+    """The origin and the real key for one placeholder.
+
+    `key` is the latest known value. If it comes from a bound secret, `secret` is that secret's name.
+    """
 
     origin: str
     key: str = field(repr=False)
@@ -55,7 +58,7 @@ class ProviderRequests:
     Args:
         limited: Whether a limit applies. Requests then wait while the database is unavailable.
         has_model: Whether the program's model requests pass the proxy.
-        unreported_cost: That property of the warm agent's previous attempt.
+        unreported_cost: The `unreported_cost` that the warm agent's previous attempt left.
     """
 
     def __init__(
@@ -93,7 +96,10 @@ class ProviderRequests:
 
     @property
     def unreported_cost(self) -> float:
-        """The metered cost that the program has not reported. It may report a title's with a later turn."""
+        """The cost that the proxy has metered but the program has not reported yet.
+
+        A program may report a cost with a later turn, such as that of generating a title. It must not be charged twice.
+        """
         return self._unreported_cost + (self.total.since(self._counted).cost_usd or 0)
 
     def must_interrupt(self) -> bool:
@@ -120,7 +126,11 @@ class ProviderRequests:
         return replace(result, status=TurnStatus.FAILED, error_code=error.code, error_message=error.message)
 
     def _combine(self, metered: Usage, reported: Usage) -> Usage:
-        """Take the proxy's tokens, and the program's cost as far as it exceeds what has been charged."""
+        """Combine the usage that the proxy metered with the usage that the program reported.
+
+        Token counts come from the proxy. The program's cost is added only as far as it exceeds the metered cost,
+        including metered cost from earlier turns that it had not reported.
+        """
         if not (self.has_model and metered):
             return reported + metered
         excess = (reported.cost_usd or 0) - (metered.cost_usd or 0) - self._unreported_cost
@@ -164,7 +174,11 @@ class ProviderRequests:
             self._saved = total
 
     def admit(self, routes: Mapping[str, Route], *, own_wait: timedelta) -> Forward | Hold | Refuse:
-        """Check the limits, read the current keys and look for a rate limit. `own_wait` is the request's own one."""
+        """Decide whether to forward, delay or refuse a request.
+
+        This checks the usage limits, reads the current keys and looks in SQL for a rate limit on them. `own_wait` is
+        the rest of a rate limit that this request has hit itself, which applies even while SQL is unavailable.
+        """
         wait = own_wait
         try:
             if error := self._find_reached_limit():
