@@ -120,11 +120,13 @@ class AgentLauncher:
         """Return the agent's environment variables.
 
         For a session of `oah exec`, this adds the variables of the user who ran the command, and sets
-        `assignment.caller`.
+        `assignment.caller` and `assignment.links_settings`.
         """
         session = assignment.started.session
         if secrets := self._callers.find_secrets(session):
-            assignment.caller = apply_login(session, Caller.decode(secrets[CALLER_SECRET]))
+            caller = Caller.decode(secrets[CALLER_SECRET])
+            assignment.links_settings = any(caller.home_links.values())  # The link to a login names no provider.
+            assignment.caller = apply_login(session, caller)
             session = replace(session, env=combine_environment(session, assignment.caller))
             assignment.started = replace(assignment.started, session=session)
         return self._secrets.resolve(assignment, warm, secrets)

@@ -5,8 +5,10 @@ from unittest.mock import Mock
 
 import pytest
 
+from oah.core.policy.caller import CALLER_SECRET, Caller
 from oah.errors import AgentError
 from oah.ports.agent import RESUME_REFUSED, ResumeInfo, TurnResult, TurnStatus
+from oah.runtime.exec_records import ExecRecords
 from oah.worker.execution.agent_launcher import AgentLauncher
 from tests.support.claimer_harness import ClaimerHarness, S, T
 from tests.support.worker_doubles import ScriptedStore, WarmAgent, started
@@ -26,6 +28,27 @@ def test_new_definition_of_the_repository_does_not_restart_the_agent(change, kin
     warm.take.return_value, _ = launch(assignment, harness.table.get(S, T))
     assignment.started = replace(assignment.started, session=replace(assignment.started.session, options=change))
     assert launch(assignment, harness.table.get(S, T))[1] == kind
+
+
+@pytest.mark.parametrize(
+    ("fields", "linked"),
+    [
+        ({"home_links": {".codex/config.toml": "/users/config.toml"}}, True),
+        ({"home_links": {".codex/auth.json": ""}, "login": {"home_links": {".codex/auth.json": "/users/auth"}}}, False),
+    ],
+)
+def test_proxy_learns_of_linked_settings_before_it_chooses_a_provider(tmp_path, fields, linked):
+    harness = ClaimerHarness(store=ScriptedStore(start=[[started(S, T)]]))
+    harness.claim()
+    [assignment], seen = harness.slots.working, []
+    ExecRecords(tmp_path).add(S, "default")
+    secrets = {CALLER_SECRET: Caller(session_id=S, **fields).encode()}
+    agents = Mock(open=lambda spec: WarmAgent())
+    context = replace(harness.context, agents=agents, data_dir=tmp_path, caller_secrets=lambda _: secrets)
+    providers = Mock(grant=lambda attempt, *_, **__: seen.append(attempt.links_settings) or {})
+    warm, files = Mock(take=Mock(return_value=None)), Mock(prepare=lambda _: None)
+    AgentLauncher(context, harness.table, warm, None, files, None, providers)(assignment, harness.table.get(S, T))
+    assert seen == [linked]
 
 
 def launch_with(*openings, position=2, attempt=1):
