@@ -171,7 +171,7 @@ class WorkerShutdown:
         """
         self._wait_until(lambda: self._settler.idle or self._settler.stuck, FLUSH_TIMEOUT_SECONDS)
         if not self._settler.idle:
-            log.warning("the database or Redis is unavailable; keeping finished results in memory")
+            log.warning("the database or Redis is unavailable; saving finished results to disk")
             self._settler.spool_pending()
 
     def _stop_components(self, components: Sequence[Component]) -> None:

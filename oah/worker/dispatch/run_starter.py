@@ -53,6 +53,8 @@ class RunResumer:
         events.
         """
         fences = [self._table.get_resuming_fence(claim.session_id, claim.token) for claim in claimed]
+        # Another thread may have ended a run since it was claimed. That thread also frees the session.
+        claimed = [claim for claim, fence in zip(claimed, fences, strict=True) if fence is not None]
         waits = [(fence, self._waiting.get_step_number(fence.session_id)) for fence in fences if fence is not None]
         try:
             replies = self._context.store.questions.resume_answered(self._context.worker_id, waits)

@@ -203,6 +203,15 @@ def test_answered_run_resumes_with_same_agent() -> None:
     assert harness.broker.called("free") == 0
 
 
+def test_run_that_ends_while_it_is_claimed_is_not_resumed(monkeypatch) -> None:
+    harness = WaitingHarness(resume_answered=[[]])
+    harness.park()
+    monkeypatch.setattr(harness.table, "get_resuming_fence", lambda *_, reads=iter([harness.fence]): next(reads, None))
+    harness.claimer.notify_work()
+    harness.claimer.step()
+    assert harness.assigned == [] and harness.broker.called("free") == 0
+
+
 def test_unanswered_claimed_session_is_parked_again() -> None:
     harness = WaitingHarness(resume_answered=[[None]])
     harness.park()
