@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import importlib
 import shutil
 from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, TypeAlias
@@ -26,7 +25,7 @@ PtyDriver: TypeAlias = "MarkerAgent | CommandAgent | ScreenAgent | HeadlessAgent
 def preload_drivers(profiles: Iterable[Profile]) -> None:
     """Import the ACP driver now if an ACP program is on the PATH, so that the first run does not wait for it."""
     if any(profile.kind is Kind.ACP and shutil.which(profile.argv[0]) for profile in profiles):
-        importlib.import_module("oah.adapters.agents.acp.agent")
+        import oah.adapters.agents.acp.agent  # noqa: F401, PLC0415 - the schema takes a second to import
 
 
 def _create_acp_agent(spec: AgentSpec, profile: Profile, context: DriverContext) -> AcpAgent:
