@@ -135,14 +135,17 @@ def _inject_faults(stage: ChaosEnvironment, plan: Plan, users: Users) -> None:
 
 
 def _end_skewed(stage: ChaosEnvironment, plan: Plan, witness: StateInspector) -> None:
-    """Cancel runs delayed while the database clock was ahead, so that the fleet can become idle."""
+    """Cancel runs whose delay or retry was timed while the database clock was ahead, so that the fleet can become idle.
+
+    No planned delay or backoff is as long as eight seconds. Each of these runs must name its time as its wait reason.
+    """
     if not any(action.harm is FaultKind.SQL_CLOCK for action in plan.actions):
         return
     for row in witness.sql(
         "SELECT id FROM runs WHERE status = 'queued' AND due_at > clock_timestamp() + interval '8 seconds'"
     ):
         reason = str(_retry_unavailable(lambda row=row: stage.fleet.client.run(row["id"])).get("wait_reason"))
-        if "delayed" in reason:
+        if any(text in reason for text in ("delayed until", "retry scheduled for", "backoff until")):
             stage.log(f"cancelled {row['id']}: {reason}")
             _retry_unavailable(lambda row=row: stage.fleet.client.cancel(row["id"]))
             stage.skewed.add(str(row["id"]))
