@@ -17,6 +17,7 @@ from oah.core.dialogue.input.message_format import format_agent_message
 from oah.core.model.delivery import InjectionOutcome
 from oah.core.model.ids import SessionId
 from oah.core.model.message import AgentMessage, WakeMode
+from oah.core.model.provider_error import ProviderError
 from oah.core.model.run import RunKind
 from oah.core.policy.wake import UNRECOVERABLE
 from oah.errors import AgentError, OahError, Unavailable
@@ -36,6 +37,8 @@ NOT_ATTEMPTED_CODES = frozenset({"composer_not_empty", "agent_blocked"})
 WORKER_FAILURE_CODES = frozenset({"host_lost", *NOT_STARTED})
 """Error codes for worker failures, after which the run is recovered or released."""
 DELIVERY_FAILURE_CODES = frozenset({"delivery_failed", "delivery_unconfirmed", "agent_lost"})
+NO_MODEL_CODES = frozenset(ProviderError) - {ProviderError.CONTEXT_TOO_LONG, ProviderError.OTHER}
+"""Error codes for provider failures that have nothing to do with the input."""
 MAX_WRITE_ATTEMPTS = 20
 """Attempts to record a delivery result while SQL is unavailable, half a second apart."""
 
@@ -49,6 +52,11 @@ class NextAction(Enum):
     """End the attempt with this turn's result."""
     BACK = "back"
     """Release the run, because the agent is gone and the run's input was not sent."""
+
+
+def _lacks_model(assignment: Assignment, code: str | None) -> bool:
+    """Return whether a turn failed because the provider or a usage limit refuses the agent's model requests."""
+    return code in NO_MODEL_CODES or (assignment.requests is not None and assignment.requests.is_stopped)
 
 
 class MessageDeliverer:
@@ -153,7 +161,10 @@ class MessageDeliverer:
     def finish_turn(self, assignment: Assignment, message: AgentMessage, result: TurnResult) -> NextAction:
         """Record the result of a message's turn and decide how the attempt continues."""
         code, status = result.error_code, result.status
-        turn_finished = status is TurnStatus.COMPLETED or (status is TurnStatus.FAILED and result.keep_warm)
+        stopped = status is TurnStatus.FAILED and _lacks_model(assignment, code)
+        turn_finished = status is TurnStatus.COMPLETED or (
+            status is TurnStatus.FAILED and result.keep_warm and not stopped
+        )
         cancelled = status is TurnStatus.CANCELLED
         refused = code if code in REJECTED_CODES else None
         untried = not assignment.typed and ((code in NOT_ATTEMPTED_CODES and result.keep_warm) or cancelled)
@@ -179,6 +190,8 @@ class MessageDeliverer:
         assignment.current_message = None
         if untried and assignment.is_wake:
             self._abandon_wake(assignment)
+        if stopped:  # The agent can answer neither the next message nor the run's input.
+            return NextAction.END
         return self._choose_next_action(
             assignment, result, goes_on=turn_finished and (refused is not None or not failed), untried=untried
         )

@@ -102,6 +102,11 @@ class ProviderRequests:
         """
         return self._unreported_cost + (self.total.since(self._counted).cost_usd or 0)
 
+    @property
+    def is_stopped(self) -> bool:
+        """Whether a limit or a missing key has stopped the attempt. All its further requests are refused."""
+        return self._stop is not None
+
     def must_interrupt(self) -> bool:
         """Return whether the program has ignored a refusal for too long."""
         return self._stop is not None and self._clock.monotonic() - self._stop[1] >= _STOP_GRACE_SECONDS

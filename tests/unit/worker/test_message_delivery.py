@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -130,6 +131,17 @@ def test_turn_result_determines_outcome_and_next_action(
     assert not (done.untried and typed)
     assert given.current_message is None
     assert notifications == [(F.session_id, 7)]
+
+
+@pytest.mark.parametrize("kind", [RunKind.WAKE, RunKind.PROMPT])
+@pytest.mark.parametrize("code", ["token_limit", "provider_authentication", "provider_unavailable"])
+def test_turn_without_a_model_ends_the_attempt_and_keeps_the_message(kind, code):
+    delivery, store = make_delivery()
+    given = assignment(kind)
+    given.typed, given.requests = True, Mock(is_stopped=code == "token_limit")
+    result = TurnResult(status=FAILED, error_code=code, output="API Error: 429", keep_warm=True)
+    assert delivery.finish_turn(given, LETTER, result) is NextAction.END
+    assert (recorded_injection(store).turn_over, given.replies) == (False, [])
 
 
 def test_rejected_message_does_not_block_next() -> None:
