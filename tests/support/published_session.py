@@ -144,7 +144,7 @@ class PublishedSession:
         self.repository = GitRepository(url=f"ssh://127.0.0.1{self.server.path}", api_secret="TOKEN", **fields)
         self.stored, self.disk, self.runs, self.requeues = None, "first", 0, 0
         self.publishing, self.describe, self.prompts, self.values = {}, None, [], {}
-        self.origin = {}
+        self.origin, self.mid_turn = {}, False
         self.blobs, self.limit, self.hosts, self.proxy_url = None, 2**30, None, None
         self.paused, self.unsaved, self._omitted = [], (), ()
         self._steps_left, self._result = None, Result()
@@ -221,7 +221,8 @@ class PublishedSession:
         cache = (
             caches.open(session, place, self.repository, clone, self, self.hosts, self.proxy_url) if is_cached else None
         )
-        if workflow.prepare(omitted=omitted, requeues=self.requeues, cache=cache) is None and script is not None:
+        finished = workflow.prepare(omitted=omitted, requeues=self.requeues, mid_turn=self.mid_turn, cache=cache)
+        if finished is None and script is not None:
             result.turns += 1
             done = self.shell(script)
             assert done.returncode == 0, done.stdout + done.stderr

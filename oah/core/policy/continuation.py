@@ -43,6 +43,13 @@ def may_continue(run: Run, reason: StartReason, found: OpenTurn, warnings: Itera
     return reason in _INTERRUPTIONS and found.turn == turn_key(run) and intact and not run.allows_command
 
 
+def has_begun_turn(run: Run, reason: StartReason, steps: Iterable[Step]) -> bool:
+    """Return whether the previous attempt was interrupted after its agent had made a tool call."""
+    return reason in _INTERRUPTIONS and any(
+        step.attempt == run.attempt - 1 and step.kind == StepKind.TOOL for step in steps
+    )
+
+
 def plan_continuation(found: OpenTurn, restored: TurnPosition | None, steps: Iterable[Step]) -> Continuation:
     """Find the tool calls whose results the resumed conversation may lack.
 

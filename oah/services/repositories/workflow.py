@@ -84,13 +84,22 @@ class RepositoryWorkflow:
         self._own_commit: str | None = None
 
     def prepare(
-        self, *, omitted: Sequence[str], requeues: int, may_resume: bool = True, cache: SetupCache | None = None
+        self,
+        *,
+        omitted: Sequence[str],
+        requeues: int,
+        may_resume: bool = True,
+        mid_turn: bool = False,
+        cache: SetupCache | None = None,
     ) -> tuple[FinishedTurn, str] | None:
         """Create the clone if it is missing, follow the server, and run the setup if needed.
 
         Returns the turn and its reply if an earlier attempt of this run has finished it on these files, and the run
         has not been requeued manually since. `requeues` counts those requeues. `omitted` has the paths that were left
         out of a snapshot that this attempt has restored. `cache` is given only if no agent has run in the session.
+
+        With `mid_turn`, the agent continues an interrupted turn, so the clone does not follow the server. The files and
+        refs must be those that the agent saw, and for which a person may have approved a command.
         """
         finished = self._find_finished_turn(requeues, omitted, may_resume=may_resume)
         has_result = self._state.check != "not_run"
@@ -99,18 +108,11 @@ class RepositoryWorkflow:
             self._check_out()
         else:
             cache = None
-            self._clone.set_author(self.repository.author)
-            if omitted:
-                self._restore_tracked(omitted)
-            self._clone.finish_command()
-            if not self._state.base_commit:
-                self._update(base_commit=self._clone.adopt())
-            if self._retry(self._remote.has_moved):
-                self._follow_move()
-            if finished is None:
-                self._pull()
-            else:
+            self._reopen_clone(omitted)
+            if finished is not None:
                 self.descriptions.recover()
+            elif not mid_turn:
+                self._pull()
         if finished is None:
             self._copy_review()
         self._set_up_before_turn(cache, lost_directories=bool(omitted))
@@ -267,6 +269,17 @@ class RepositoryWorkflow:
                 "the snapshot left out tracked files, which were restored from git without any unstaged edits: "
                 + policy.name_files(restored)
             )
+
+    def _reopen_clone(self, omitted: Sequence[str]) -> None:
+        """Repair what a snapshot or a lost worker left incomplete, and apply the repository's current definition."""
+        self._clone.set_author(self.repository.author)
+        if omitted:
+            self._restore_tracked(omitted)
+        self._clone.finish_command()
+        if not self._state.base_commit:
+            self._update(base_commit=self._clone.adopt())
+        if self._retry(self._remote.has_moved):
+            self._follow_move()
 
     def _pull(self) -> None:
         """Follow the server if possible. The agent can work without it, and is the one to resolve a conflict."""

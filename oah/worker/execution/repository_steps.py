@@ -103,7 +103,11 @@ class RepositorySteps:
         # again would undo that turn's edits of the file.
         rewrites = session.has_uploads and self.context.store.uploads.missing_from(session.id, place.state.place)
         if finished := assignment.workflow.prepare(
-            omitted=place.omitted, requeues=_count_requeues(assignment), may_resume=not rewrites, cache=cache
+            omitted=place.omitted,
+            requeues=_count_requeues(assignment),
+            may_resume=not rewrites,
+            mid_turn=self.files.are_mid_turn(assignment, place),
+            cache=cache,
         ):
             _resume_after(assignment, *finished)
 

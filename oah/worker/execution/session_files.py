@@ -10,7 +10,7 @@ from datetime import timedelta
 from oah.core.model.artifact import is_checkpoint_key
 from oah.core.model.checkpoint import TurnPosition
 from oah.core.model.home import FileWarning, FileWarningCode, SessionHome, carry_warnings
-from oah.core.policy.continuation import TRANSCRIPT_LAG, turn_key
+from oah.core.policy.continuation import TRANSCRIPT_LAG, has_begun_turn, turn_key
 from oah.errors import AgentError, OahError
 from oah.ports.agent import AgentKind
 from oah.ports.homes import FILES_MISSING, PreparedHome
@@ -117,8 +117,21 @@ class AttemptFiles:
 
     def takes_checkpoints(self, assignment: Assignment) -> bool:
         """Return whether the attempt's agent has started, and can continue an interrupted turn."""
+        return assignment.launched and self._can_continue(assignment)
+
+    def are_mid_turn(self, assignment: Assignment, place: PreparedHome) -> bool:
+        """Return whether the files are as this run's interrupted turn left them. Raises Unavailable."""
+        started = assignment.started
+        if started.run.attempt == 1 or place.cwd_is_older or not self._can_continue(assignment):
+            return False
+        if assignment.restored is not None:
+            return True
+        steps = () if place.restored else self._context.store.runs.list_steps(started.run.id)
+        return has_begun_turn(started.run, started.reason, steps)
+
+    def _can_continue(self, assignment: Assignment) -> bool:
         rules = self._context.home_rules(assignment.started.session.lane.profile)
-        return assignment.launched and rules is not None and bool(rules.transcripts)
+        return rules is not None and bool(rules.transcripts)
 
     def keep_restored(self, assignment: Assignment) -> None:
         """Mark restored directories as in use once a turn starts, so that a later attempt on this disk keeps them.

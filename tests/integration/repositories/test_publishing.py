@@ -24,6 +24,15 @@ def session(tmp_path):
     return PublishedSession(tmp_path, forge=False)
 
 
+def test_continued_turn_sees_no_new_commits_until_it_publishes(session):
+    session.run(edit(1, "agent"))
+    seen = session.server.head()
+    session.server.on(BRANCH, edit(9, "person"))
+    session.mid_turn = True
+    result = session.run(f"test $(git rev-parse origin/{BRANCH}) = {seen}; test $(tail -1 app) = 9; {edit(2, 'more')}")
+    assert (result.error, lines(session)) == (None, ["agent", "more", *"345678", "person"])
+
+
 def test_files_that_the_check_generates_are_named_until_the_agent_adds_them(tmp_path):
     generate = "for each in *.in; do cp $each ${each%.in}.out; done"
     session = PublishedSession(tmp_path, {"a.in": b"1", "a.out": b"1"}, check=generate)

@@ -10,7 +10,7 @@ from oah.core.dialogue.marker import find_input_error
 from oah.core.model.checkpoint import OpenTurn, TurnPosition
 from oah.core.model.home import FileWarning, FileWarningCode
 from oah.core.model.run import COMMAND_METADATA_KEY, StartReason, Step
-from oah.core.policy.continuation import may_continue, plan_continuation, turn_key, write_notice
+from oah.core.policy.continuation import has_begun_turn, may_continue, plan_continuation, turn_key, write_notice
 from oah.errors import InvalidRequest
 from tests.support.worker_doubles import started
 
@@ -27,6 +27,13 @@ def call(number, attempt, ended, outcome="completed", kind="tool", text=None):
 
 def position(attempt, seconds):
     return TurnPosition(turn=KEY, attempt=attempt, at=START + timedelta(seconds=seconds), cwd="/w", place="p")
+
+
+@pytest.mark.parametrize("reason", StartReason)
+def test_turn_has_begun_once_the_interrupted_attempt_called_a_tool(reason):
+    third = replace(RUN, attempt=3)
+    assert has_begun_turn(third, reason, [call(1, 2, None)]) == (reason in ("recovered", "released"))
+    assert not has_begun_turn(third, reason, [call(1, 1, 5), call(2, 2, 6, kind="step")])
 
 
 @pytest.mark.parametrize("reason", StartReason)
