@@ -16,6 +16,7 @@ _PATH_RULE = re.compile(r"(Read|Edit|Write|MultiEdit|NotebookEdit|Glob|Grep)\((~
 _READ_RULE = re.compile(r"(Read|Glob|Grep|LS)\b")
 _LOCAL_EDIT_RULE = re.compile(r"(Edit|Write|MultiEdit|NotebookEdit)\((?![~/]|\.\.)")
 _BASE_URL = re.compile(r"""base_url\s*=\s*["']([^"']+)""")
+_RULE_FUNCTIONS = ("prefix_rule", "network_rule")
 _HINT = "correct the file, because its deny rules would not apply"
 
 
@@ -125,8 +126,13 @@ class _AllowRemover(ast.NodeTransformer):
         self._source = source
         self.kept = self.removed = False
 
+    def visit_Name(self, node: ast.Name) -> ast.AST:
+        if node.id in _RULE_FUNCTIONS:  # Under another name, its deny rules would be dropped or its allow rules kept.
+            raise InvalidRequest(f"{self._source}, line {node.lineno}: call {node.id} directly", hint=_HINT)
+        return node
+
     def visit_Call(self, node: ast.Call) -> ast.AST:
-        if not (isinstance(node.func, ast.Name) and node.func.id in ("prefix_rule", "network_rule")):
+        if not (isinstance(node.func, ast.Name) and node.func.id in _RULE_FUNCTIONS):
             return self.generic_visit(node)
         position = 1 if node.func.id == "prefix_rule" else 2
         given = [*node.args[position:], *(each.value for each in node.keywords if each.arg in ("decision", None))]

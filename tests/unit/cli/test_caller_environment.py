@@ -263,6 +263,7 @@ def test_codex_gets_current_rules_without_those_that_allow(user):
         (f"{SETTINGS}/file", ""),
         (RULES, "prefix_rule(['rm'], decision="),
         (RULES, "prefix_rule(['rm'], decision=chosen)"),
+        (RULES, "rule = prefix_rule\nrule(['rm'], decision='forbidden')"),
     ],
 )
 def test_unreadable_rules_stop_the_command(user, name, content):
