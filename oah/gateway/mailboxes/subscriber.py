@@ -26,8 +26,6 @@ MIN_READ_BATCH, MAX_READ_BATCH = 4, 256
 """Bounds on the number of messages per read."""
 READ_BATCH_BYTES = 65_536
 """Payload bytes per read. A larger message is read on its own."""
-MAX_BATCH_AGE_SECONDS = 0.5
-"""An older batch is read again, because its messages may have expired."""
 READ_RETRY_SECONDS = 0.5
 """Delay before retrying after a store error."""
 
@@ -101,7 +99,6 @@ class MailboxSubscriber:
 
     async def _deliver_pending(self) -> None:
         while not self._subscription.gone:
-            read_at = self._mail.now()
             try:
                 messages = await self._mail.read(
                     self._mailbox.id, self._watermarks, self._limit, self._priorities, READ_BATCH_BYTES
@@ -111,7 +108,7 @@ class MailboxSubscriber:
                 return
             if not messages:
                 return
-            self._write(messages, read_at)
+            self._write(messages)
             self._limit = (
                 min(MAX_READ_BATCH, self._limit * 2)
                 if len(messages) == self._limit
@@ -119,10 +116,11 @@ class MailboxSubscriber:
             )
             await self._subscription.connection.wait_writable()
 
-    def _write(self, found: Sequence[Message], read_at: float) -> None:
+    def _write(self, found: Sequence[Message]) -> None:
+        """Write messages until the client's buffer is full. The rest are read again, because they may expire."""
         connection = self._subscription.connection
         for message in found:
-            if connection.buffer_full or self._mail.now() - read_at > MAX_BATCH_AGE_SECONDS:
+            if connection.buffer_full:
                 return
             subject = message_subject(self._mailbox.address, message.priority)
             if not self._subscription.deliver(

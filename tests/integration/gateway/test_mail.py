@@ -10,7 +10,7 @@ import pytest
 
 from oah.core.model.message import Message, Priority
 from oah.ports.store.mailboxes import OutgoingMessage
-from oah.services.messaging.mailboxes import MailRules
+from oah.services.messaging.mailboxes import MailboxService, MailRules
 from tests.support.gateway import Gateway, MakeGateway, RawNatsClient, subject
 from tests.support.mail_driver import MINUTE, MailDriver
 from tests.support.waiting import eventually
@@ -100,6 +100,22 @@ def test_a_critical_message_overtakes_what_has_not_been_sent(make_gateway: MakeG
     at = next(at for at, each in enumerate(got) if each.payload == b"now")
     assert at < 200, f"{at} messages came before it"
     assert [each.number for each in got if each.payload != b"now"] == list(range(2, 401))
+
+
+def test_reader_gets_messages_from_a_slow_store(gateway, monkeypatch):
+    read_messages = MailboxService.read_messages
+
+    def read_slowly(*arguments, **options):
+        time.sleep(0.6)
+        return read_messages(*arguments, **options)
+
+    monkeypatch.setattr(MailboxService, "read_messages", read_slowly)
+    line, sender, box = gateway.line(headers=True), gateway.line(), gateway.box()
+    for body in (b"one", b"two"):
+        sender.publish(subject(box), body)
+    sender.settle()
+    read(line, subject(box))
+    assert [each.number for each in line.messages(2)] == [1, 2]
 
 
 def test_list_returns_paginated_metadata(gateways: MakeGateway) -> None:
