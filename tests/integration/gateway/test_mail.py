@@ -9,6 +9,7 @@ from itertools import pairwise
 import pytest
 
 from oah.core.model.message import Message, Priority
+from oah.gateway.mailboxes.async_service import AsyncMailboxService
 from oah.ports.store.mailboxes import OutgoingMessage
 from oah.services.messaging.mailboxes import MailboxService, MailRules
 from tests.support.gateway import Gateway, MakeGateway, RawNatsClient, subject
@@ -103,13 +104,14 @@ def test_a_critical_message_overtakes_what_has_not_been_sent(make_gateway: MakeG
 
 
 def test_reader_gets_messages_from_a_slow_store(gateway, monkeypatch):
-    read_messages = MailboxService.read_messages
+    read_messages, delays = MailboxService.read_messages, []
 
     def read_slowly(*arguments, **options):
-        time.sleep(0.6)
+        delays.append(5)
         return read_messages(*arguments, **options)
 
     monkeypatch.setattr(MailboxService, "read_messages", read_slowly)
+    monkeypatch.setattr(AsyncMailboxService, "now", lambda _: time.monotonic() + sum(delays))
     line, sender, box = gateway.line(headers=True), gateway.line(), gateway.box()
     for body in (b"one", b"two"):
         sender.publish(subject(box), body)
