@@ -60,7 +60,7 @@ class KeyFilter:
         return [(name, self.mask(value)) for name, value in headers if name.lower() not in _NOT_RETURNED]
 
     def mask(self, data: bytes) -> bytes:
-        """Mask the keys in complete data."""
+        """Replace each API key in `data` with asterisks. Use `feed` for a stream, where a key can span two chunks."""
         for key in self._keys:
             data = data.replace(key, b"*" * len(key))
         return data

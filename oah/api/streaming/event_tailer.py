@@ -76,7 +76,7 @@ class EventTailer(ThreadComponent):
                 self._cursors.pop(session_id, None)
 
     def interrupt(self) -> None:
-        """Publish a dummy hint to unblock the thread."""
+        """Wake the thread from its wait on Redis, by publishing a notification that refers to no event."""
         with suppress(Unavailable, LeaseError):
             self._broker.publish_event_hints([(WAKEUP_SESSION_ID, 0)])
 

@@ -46,7 +46,10 @@ class _PendingPublish:
 
 
 class Parser:
-    """Parser for one connection. While `locked`, it accepts only CONNECT, PING and PONG."""
+    """Parses the NATS commands of one connection.
+
+    The connection sets `locked` until its client has authenticated. Only CONNECT, PING and PONG are accepted then.
+    """
 
     def __init__(self, *, max_payload: int, max_control: int = MAX_CONTROL) -> None:
         self.locked = False

@@ -58,7 +58,7 @@ class AttemptReporter:
         assignment.baseline = self.changes.begin(started.session, started.run, place, continues=continues)
 
     def add_turn(self, assignment: Assignment, result: TurnResult) -> None:
-        """Count the usage of a finished turn."""
+        """Add a finished turn's token usage and warnings to its attempt."""
         assignment.source = result.source
         logged, assignment.progress = assignment.progress.usage, replace(assignment.progress, usage=UNKNOWN_USAGE)
         if logged and not result.usage:  # A checkpoint may already have counted it.

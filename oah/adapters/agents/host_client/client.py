@@ -172,7 +172,7 @@ class PtyHostClient:
         return process
 
     def _next_tag(self) -> int:
-        """Return a tag from this worker's block that no live agent uses."""
+        """Return an unused tag, the number that marks one agent's processes. Each worker has its own range of tags."""
         tags_in_use = {process.tree.tag for process in self._processes.values()}
         while True:
             self._spawned = self._spawned % (TAG_BLOCK - 1) + 1
