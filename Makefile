@@ -6,7 +6,7 @@ VENV   ?= .venv
 ARGS   ?=
 # Test files run in parallel. Many tests wait for leases to expire, so this can exceed the number of cores.
 JOBS   ?= 4
-CHECK_JOBS ?= 3
+CHECK_JOBS ?= 2
 # System tests start many processes each. Chaos tests also bound real time, so they run last, with a core each.
 SYSTEM_JOBS ?= 3
 CHAOS_JOBS  ?= 2
@@ -79,7 +79,7 @@ demo: $(RUN_OK) ## Run a local demo: queue runs, kill a worker and watch its run
 check: $(DEV_OK) ## Run ruff and the tests that need no server, in about 90 seconds
 	@$(VENV)/bin/ruff check
 	@$(VENV)/bin/ruff format --check
-	@$(call PYTEST,$(CHECK_JOBS)) -m quick -o testpaths="tests/unit tests/contract" $(ARGS)
+	@$(call PYTEST,$(CHECK_JOBS)) -m quick --hypothesis-profile quick -o testpaths="tests/unit tests/contract" $(ARGS)
 
 test: $(DEV_OK) ## Run the tests that need only Python (narrow them with ARGS="tests/unit -x")
 	@$(call PYTEST,$(JOBS)) -m "not system" $(ARGS)

@@ -111,6 +111,7 @@ SECONDS: dict[str, int] = {
     "process/fleet/test_scale_processes.py": 14,
     "contract/store/messaging/test_mail_parallel.py": 14,
     "integration/cli/test_api.py": 14,
+    "integration/git/test_worktree_moves.py": 18,
     "architecture/test_tests.py": 13,
     "process/terminals/test_terminal_views.py": 13,
     "integration/maintenance/test_dead_letters.py": 13,

@@ -31,6 +31,15 @@ def _fixture_parameters(item):
     return [value for value in parameters.values() if isinstance(value, str)]
 
 
+@pytest.hookimpl(tryfirst=True)
+def pytest_configure(config):
+    """Register the profile of `make check` only on request, because importing Hypothesis slows every other run."""
+    if config.getoption("--hypothesis-profile", default=None) == "quick":
+        from tests.support.examples import register_quick_profile
+
+        register_quick_profile()
+
+
 def pytest_ignore_collect(collection_path, config):
     is_full_only = any(collection_path == config.rootpath / "tests" / name for name in FULL_FILES)
     return True if is_full_only and not os.environ.get("OAH_TEST_FULL") else None

@@ -3,7 +3,7 @@
 import itertools
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from oah.gateway.protocol.commands import (
@@ -21,6 +21,7 @@ from oah.gateway.protocol.commands import (
     Unsubscribe,
 )
 from oah.gateway.protocol.parser import MAX_CONTROL, MAX_HEADERS, Parser
+from tests.support.examples import examples
 
 BLOCK = b"NATS/1.0\r\nA: b\r\n\r\n"
 ALL = (
@@ -86,7 +87,7 @@ def test_byte_by_byte() -> None:
 
 
 @given(st.lists(st.integers(0, len(ALL)), max_size=30))
-@settings(max_examples=100, deadline=None)
+@examples(100)
 def test_parses_arbitrary_chunks(cuts: list[int]) -> None:
     edges = [0, *sorted(cuts), len(ALL)]
     pieces = [ALL[a:b] for a, b in itertools.pairwise(edges)]
@@ -157,7 +158,7 @@ def _words() -> st.SearchStrategy[bytes]:
 
 
 @given(_words(), st.integers(1, 64))
-@settings(max_examples=400, deadline=None)
+@examples(400)
 def test_arbitrary_input_parses_or_fails_with_bounded_buffer(data: bytes, step: int) -> None:
     parser = Parser(max_payload=64)
     try:

@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections import Counter
 from itertools import cycle
 
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from oah.core.model.lane import Lane
 from oah.worker.capacity.lane_shares import RESERVE_AFTER_SECONDS, LaneShare, LaneShares
+from tests.support.examples import examples
 from tests.support.worker_components import build
 
 LIGHT, HEAVY, HUGE = Lane("default", "light"), Lane("default", "heavy"), Lane("default", "huge")
@@ -81,7 +82,7 @@ def test_reservation_ends_when_lane_empties() -> None:
     assert (of.reserved_lanes, of.claimable_lanes(2)) == ((), (LIGHT,))
 
 
-@settings(max_examples=60, deadline=None)
+@examples(60)
 @given(
     st.integers(2, 16),
     st.lists(st.sampled_from([LIGHT, HEAVY, HUGE]), min_size=1, max_size=20),

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from oah.core.model.lane import Lane
@@ -20,6 +20,7 @@ from oah.errors import Unavailable
 from oah.ports.broker.types import BrokerQueueStats, LaneDepth
 from oah.worker.capacity.slot_scaler import SlotScaler
 from tests.support.clock import ManualClock
+from tests.support.examples import examples
 from tests.support.worker_components import build
 from tests.support.worker_doubles import Scripted, context, started
 
@@ -282,7 +283,7 @@ def test_view_reports_usage_and_recent_resizes() -> None:
 moments = st.tuples(st.integers(0, 10), st.integers(0, 30), st.booleans(), st.booleans())
 
 
-@settings(max_examples=60, deadline=None)
+@examples(60)
 @given(st.integers(1, 8), st.lists(moments, min_size=1, max_size=40), st.integers(0, 20))
 def test_size_stays_in_bounds_and_converges(minimum: int, life: list[Any], constant: int) -> None:
     """Each step gives slots used (possibly over capacity), ready sessions, memory pressure and broker outage."""

@@ -6,11 +6,12 @@ import resource
 import time
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from oah.adapters.agents.terminal.emulator import ScreenEmulator
 from oah.core.dialogue.terminal.screen import Screen, fold_text
+from tests.support.examples import examples
 
 
 def render_screen(data: bytes, *, piece: int = 1 << 20, rows: int = 6, columns: int = 20) -> Screen:
@@ -41,7 +42,7 @@ def test_alternate_screen_has_no_scrollback() -> None:
     assert (screen.above, screen.scrolled) == ((), 0)
 
 
-@settings(max_examples=100, deadline=None)
+@examples(100)
 @given(st.text(alphabet="aé漢字🙂한 ", min_size=1, max_size=40), st.integers(1, 7))
 def test_wide_characters_whole_or_byte_by_byte(text: str, piece: int) -> None:
     data = text.encode()
@@ -123,7 +124,7 @@ def test_rendering_continues_after_dropped_output() -> None:
     assert "after" in model.capture().text
 
 
-@settings(max_examples=300, deadline=None)
+@examples(300)
 @given(st.binary(max_size=200), st.integers(1, 9))
 def test_arbitrary_output_does_not_raise(data: bytes, piece: int) -> None:
     model = ScreenEmulator(rows=6, columns=20)

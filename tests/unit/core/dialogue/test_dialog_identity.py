@@ -9,7 +9,7 @@ from importlib.resources import files
 from types import SimpleNamespace
 
 import pytest
-from hypothesis import assume, given, settings
+from hypothesis import assume, given
 from hypothesis import strategies as st
 
 from oah.adapters.agents.drivers.pending_question import PendingQuestion
@@ -35,9 +35,10 @@ from oah.core.dialogue.screens.turn import (
 from oah.core.dialogue.terminal.screen import Screen
 from oah.core.model.question import DialogKind
 from tests.support.clock import ManualClock
+from tests.support.examples import examples
 from tests.support.screens import RULES, pattern, screen
 
-FEW = settings(max_examples=60, deadline=None)
+FEW = examples(60)
 
 FRAMED = DialogRule(
     name="permission",

@@ -7,11 +7,12 @@ import re
 
 import pyte
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from oah.core.dialogue.terminal.escapes import MAX_QUERY_LENGTH, EscapeFilter, ModeSet, Query, QueryKind, TerminalToken
 from oah.core.dialogue.terminal.query_replies import TerminalState, reply_to_query
+from tests.support.examples import examples
 
 NASTY = (
     b"\x1b\x1b\x1b[]P_^X;:?>=<0123456789ABCHJKLMPXcdefghlmnrqtu$+! "
@@ -40,7 +41,7 @@ def text(data: bytes) -> str:
     return "".join(piece for piece in parse_chunks(data) if isinstance(piece, str))
 
 
-@settings(max_examples=600, deadline=None)
+@examples(600)
 @given(noise, cuts)
 def test_parsing_is_independent_of_chunk_boundaries(data: bytes, at: list[int]) -> None:
     assert parse_chunks(data, *at) == parse_chunks(data)
@@ -51,7 +52,7 @@ _WHITELIST = re.compile(
 )
 
 
-@settings(max_examples=600, deadline=None)
+@examples(600)
 @given(noise)
 def test_output_is_allowlisted_and_safe_for_emulator(data: bytes) -> None:
     clean = text(data)
@@ -60,7 +61,7 @@ def test_output_is_allowlisted_and_safe_for_emulator(data: bytes) -> None:
     pyte.Stream(screen).feed(clean)
 
 
-@settings(max_examples=200, deadline=None)
+@examples(200)
 @given(st.text(alphabet=st.characters(blacklist_categories=["Cc", "Cs"]), max_size=40), cuts)
 def test_multibyte_characters_survive_chunking(raw_text: str, at: list[int]) -> None:
     assert "".join(str(piece) for piece in parse_chunks(raw_text.encode(), *at)) == raw_text

@@ -7,7 +7,7 @@ import os
 from pathlib import Path
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from oah.adapters.agents.drivers.resume import Conversation
@@ -17,6 +17,7 @@ from oah.core.dialogue.transcripts.json_paths import parse_selector
 from oah.core.dialogue.transcripts.reply import SUFFIX_MATCH_LENGTH, TranscriptReplyRules, extract_transcript_reply
 from oah.errors import InvalidRequest
 from oah.ports.agent import AgentSpec
+from tests.support.examples import examples
 
 REPLY_SELECTOR, PROMPT_SELECTOR = "said if who=me", "said if who=you"
 _SPOTS = (parse_selector(REPLY_SELECTOR), parse_selector(PROMPT_SELECTOR))
@@ -66,7 +67,7 @@ def test_repeated_prompt_uses_latest_reply() -> None:
     assert extract_transcript_reply(twice, "go", "first " * 9, RULES) is None
 
 
-@settings(max_examples=60, deadline=None)
+@examples(60)
 @given(st.text(min_size=1, max_size=300), st.text(max_size=300))
 def test_recovered_reply_always_matches_screen_tail(full_reply: str, shown: str) -> None:
     found = extract_transcript_reply(record(("you", "go"), ("me", full_reply)), "go", shown, RULES)

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from oah.core.model.cordon import Cordon
@@ -16,6 +16,7 @@ from oah.core.model.ids import WorkerId
 from oah.core.model.rollout import Rollout, RolloutRules, RolloutState, Stage
 from oah.core.model.worker import WorkerReport, WorkerState
 from oah.core.policy import rollout as policy
+from tests.support.examples import examples
 
 BEGIN = datetime(2030, 1, 1, tzinfo=UTC)
 RULES = RolloutRules(
@@ -344,7 +345,7 @@ EVENTS = st.lists(st.tuples(st.sampled_from("abcd"), st.sampled_from(["end", "st
 
 
 @given(EVENTS, st.integers(1, 4))
-@settings(max_examples=60, deadline=None)
+@examples(60)
 def test_concurrent_drains_never_exceed_batch_size(events: Sequence[tuple[str, str]], batch: int) -> None:
     w = make_simulation("a", "b", "c", "d", batch=batch)
     lives = dict.fromkeys("abcd", 1)

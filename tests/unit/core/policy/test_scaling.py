@@ -7,10 +7,11 @@ from datetime import timedelta
 from itertools import pairwise
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from oah.core.policy.scaling import Decision, History, Reason, Rules, Signals, decide
+from tests.support.examples import examples
 
 SECOND = timedelta(seconds=1)
 counts = st.integers(0, 400)
@@ -109,7 +110,7 @@ class TestAlways:
         if decision.desired == 0 and law.maximum > 0:
             assert not (seen.ready or seen.running or seen.waiting or seen.subagent_ready)
 
-    @settings(max_examples=60, deadline=None)
+    @examples(60)
     @given(st.integers(0, 200), rules, st.integers(0, 30))
     def test_constant_load_converges_and_stays(self, load: int, law: Rules, current: int) -> None:
         """Excess runs keep ageing in the queue. The size must converge from any starting value."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 import random
 from dataclasses import dataclass, field
 
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from oah.core.model.run import RunStatus
@@ -23,6 +23,7 @@ from oah.core.policy.recovery import (
     decide,
     takes_last_attempt,
 )
+from tests.support.examples import examples
 
 WORKERS, SLOTS, HARMLESS = 3, 4, 6
 Step = tuple[int, int]
@@ -103,7 +104,7 @@ limits = st.integers(1, 5)
 
 
 @given(steps, st.lists(limits, min_size=1, max_size=4), st.lists(limits, min_size=HARMLESS, max_size=HARMLESS))
-@settings(max_examples=150)
+@examples(150)
 def test_poison_runs_stay_within_the_documented_bounds(
     moves: list[Step], killers: list[int], harmless: list[int]
 ) -> None:

@@ -1,0 +1,16 @@
+"""Scale the example counts of property tests with the active Hypothesis profile."""
+
+from hypothesis import settings
+
+DEFAULT_EXAMPLES = 100
+QUICK_EXAMPLES = 15
+
+
+def examples(count):
+    """Return the settings of a test that tries `count` examples in `make test`, and fewer in `make check`."""
+    return settings(max_examples=max(1, count * settings.default.max_examples // DEFAULT_EXAMPLES), deadline=None)
+
+
+def register_quick_profile():
+    """Define the profile of `make check`."""
+    settings.register_profile("quick", settings.get_profile("ci"), max_examples=QUICK_EXAMPLES)
