@@ -104,24 +104,23 @@ class MailDriver:
 
     def audit(self) -> None:
         """Assert that counters and leases match the stored rows."""
-        counted = dict(self.behind.query("SELECT mailbox_id, count(*) FROM messages GROUP BY mailbox_id"))
-        for box, number in self.behind.query("SELECT id, messages FROM mailboxes WHERE session_id IS NULL"):
-            assert number == counted.get(box, 0), f"{box} counts {number}, has {counted.get(box, 0)}"
-        strays = self.behind.query(
-            "SELECT l.mailbox_id, l.seq FROM group_leases l WHERE NOT EXISTS (SELECT 1 FROM messages m"
-            " WHERE m.mailbox_id = l.mailbox_id AND m.priority = l.priority AND m.seq = l.seq)"
-        )
-        assert not strays, f"leases of nothing: {strays}"
-        per_workspace = self.behind.query(
-            "SELECT workspace_id, count(*) FROM mailboxes WHERE counted GROUP BY workspace_id"
-        )
-        kept = self.behind.query("SELECT workspace_id, mailboxes FROM mailbox_counters WHERE mailboxes <> 0")
-        assert dict(kept) == dict(per_workspace), "a workspace's mailbox count is wrong"
-        wrong = self.behind.query(
-            "SELECT address FROM mailboxes WHERE counted AND (session_id IS NOT NULL OR address LIKE '%#%')"
-            " OR NOT counted AND expires_at IS NULL AND session_id IS NULL"
-        )
-        assert not wrong, f"counted, or not, that should be otherwise: {wrong}"
+        with self.behind.connect() as query:
+            counted = dict(query("SELECT mailbox_id, count(*) FROM messages GROUP BY mailbox_id"))
+            for box, number in query("SELECT id, messages FROM mailboxes WHERE session_id IS NULL"):
+                assert number == counted.get(box, 0), f"{box} counts {number}, has {counted.get(box, 0)}"
+            strays = query(
+                "SELECT l.mailbox_id, l.seq FROM group_leases l WHERE NOT EXISTS (SELECT 1 FROM messages m"
+                " WHERE m.mailbox_id = l.mailbox_id AND m.priority = l.priority AND m.seq = l.seq)"
+            )
+            assert not strays, f"leases of nothing: {strays}"
+            per_workspace = query("SELECT workspace_id, count(*) FROM mailboxes WHERE counted GROUP BY workspace_id")
+            kept = query("SELECT workspace_id, mailboxes FROM mailbox_counters WHERE mailboxes <> 0")
+            assert dict(kept) == dict(per_workspace), "a workspace's mailbox count is wrong"
+            wrong = query(
+                "SELECT address FROM mailboxes WHERE counted AND (session_id IS NOT NULL OR address LIKE '%#%')"
+                " OR NOT counted AND expires_at IS NULL AND session_id IS NULL"
+            )
+            assert not wrong, f"counted, or not, that should be otherwise: {wrong}"
 
 
 def priorities(*words: str) -> list[Priority]:

@@ -7,9 +7,10 @@ from __future__ import annotations
 
 import sqlite3
 from collections import Counter, defaultdict
-from collections.abc import Sequence
-from contextlib import closing
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, contextmanager
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from itertools import count
 from typing import Any
 
@@ -41,6 +42,7 @@ from oah.ports.store.protocol import (
 EPOCH = EpochId("epoch-1")
 LANE = Lane("default", "shell")
 ACTIVE = ("running", "waiting_tool")
+Query = Callable[..., list[tuple[Any, ...]]]
 
 
 class RawDatabase:
@@ -51,15 +53,18 @@ class RawDatabase:
 
     def query(self, statement: str, *arguments: Any) -> list[tuple[Any, ...]]:
         """Run a statement with `?` placeholders and return its rows."""
+        with self.connect() as query:
+            return query(statement, *arguments)
+
+    @contextmanager
+    def connect(self) -> Iterator[Query]:
+        """Yield a function like `query` that keeps its connection. Connecting takes longer than most statements."""
         if self._url.startswith("sqlite"):
             with closing(sqlite3.connect(self._url.removeprefix("sqlite:///"), timeout=10)) as connection:
-                rows = connection.execute(statement, arguments).fetchall()
-                connection.commit()
-                return rows
-        with psycopg.connect(self._url, autocommit=True) as connection:
-            given = (statement.replace("?", "%s"), arguments) if arguments else (statement,)
-            cursor = connection.execute(*given)  # type: ignore[arg-type]
-            return cursor.fetchall() if cursor.description else []
+                yield partial(_query_sqlite, connection)
+        else:
+            with psycopg.connect(self._url, autocommit=True) as connection:
+                yield partial(_query_postgres, connection)
 
     def age_owner(self, session_id: str, by: timedelta) -> None:
         """Backdate the liveness mark of a session's owner."""
@@ -68,6 +73,17 @@ class RawDatabase:
             self.query("UPDATE session_owners SET seen_at = seen_at - ? WHERE session_id = ?", us, session_id)
         else:
             self.query("UPDATE session_owners SET seen_at = seen_at - ? WHERE session_id = ?", by, session_id)
+
+
+def _query_sqlite(connection, statement, *arguments):
+    rows = connection.execute(statement, arguments).fetchall()
+    connection.commit()
+    return rows
+
+
+def _query_postgres(connection, statement, *arguments):
+    cursor = connection.execute(*((statement.replace("?", "%s"), arguments) if arguments else (statement,)))
+    return cursor.fetchall() if cursor.description else []
 
 
 class StoreDriver:
@@ -173,11 +189,16 @@ def fence_of(start: StartedRun) -> RunFence:
 
 def audit(behind: RawDatabase) -> None:
     """Raise AssertionError with the first broken invariant."""
-    runs = behind.query(
+    with behind.connect() as query:
+        _audit_tables(query)
+
+
+def _audit_tables(query: Query) -> None:
+    runs = query(
         "SELECT id, session_id, workspace_id, status, attempt, worker_id, claim_token, started_at IS NULL,"
         " ended_at IS NULL, position, deferred FROM runs"
     )
-    owners = {row[0]: row[1:] for row in behind.query("SELECT session_id, claim_token, parked FROM session_owners")}
+    owners = {row[0]: row[1:] for row in query("SELECT session_id, claim_token, parked FROM session_owners")}
     active = [run for run in runs if run[3] in ACTIVE]
     assert max(Counter(run[1] for run in active).values(), default=0) <= 1, "I2: two active runs in a session"
     for run in runs:
@@ -187,10 +208,10 @@ def audit(behind: RawDatabase) -> None:
         # A parked session has no active run, or one that waits without a slot.
         fits = there in ([], ["waiting_tool"]) if parked else bool(there)
         assert fits, f"owner of {session}: parked {parked}, active {there}"
-    _audit_counts(behind, runs)
-    _audit_events(behind)
-    attempts = Counter(row[0] for row in behind.query("SELECT run_id FROM run_attempts"))
-    unended = {row[0] for row in behind.query("SELECT run_id FROM run_attempts WHERE ended_at IS NULL")}
+    _audit_counts(query, runs)
+    _audit_events(query)
+    attempts = Counter(row[0] for row in query("SELECT run_id FROM run_attempts"))
+    unended = {row[0] for row in query("SELECT run_id FROM run_attempts WHERE ended_at IS NULL")}
     for run in runs:
         assert attempts[run[0]] == run[4], f"{run[0]}: attempt {run[4]}, recorded {attempts[run[0]]}"
     assert unended == {run[0] for run in active if run[6]}, "only active runs that are awake may have an open attempt"
@@ -209,22 +230,22 @@ def _audit_run(run: Sequence[Any], owners: dict[str, tuple[Any, ...]]) -> None:
         assert status != "queued" or not_started, f"queued {run_id} has a start time"
 
 
-def _audit_counts(behind: RawDatabase, runs: Sequence[Sequence[Any]]) -> None:
+def _audit_counts(query: Query, runs: Sequence[Sequence[Any]]) -> None:
     queued = Counter(run[1] for run in runs if run[3] == "queued")
-    for session, counted in behind.query("SELECT id, queued_count FROM sessions"):
+    for session, counted in query("SELECT id, queued_count FROM sessions"):
         assert counted == queued[session], f"{session} counts {counted} queued, has {queued[session]}"
     by_workspace = Counter(run[2] for run in runs if run[3] == "queued")
-    kept = behind.query("SELECT workspace_id, sum(queued) FROM workspace_counters GROUP BY workspace_id")
+    kept = query("SELECT workspace_id, sum(queued) FROM workspace_counters GROUP BY workspace_id")
     assert Counter({name: int(number) for name, number in kept if number}) == by_workspace, "workspace counters"
     places = Counter((run[1], run[9]) for run in runs)
     assert max(places.values(), default=1) == 1, "two runs of a session have the same position"
 
 
-def _audit_events(behind: RawDatabase) -> None:
+def _audit_events(query: Query) -> None:
     numbers = defaultdict(list)
-    for session, number in behind.query("SELECT session_id, number FROM run_events ORDER BY session_id, number"):
+    for session, number in query("SELECT session_id, number FROM run_events ORDER BY session_id, number"):
         numbers[session].append(number)
-    for session, last in behind.query("SELECT id, event_seq FROM sessions"):
+    for session, last in query("SELECT id, event_seq FROM sessions"):
         assert numbers[session] == list(range(1, last + 1)), f"events of {session} have gaps: {numbers[session]}"
 
 
