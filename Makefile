@@ -76,7 +76,7 @@ setup: $(DEV_OK) ## Create the environment with everything that tests and lint n
 demo: $(RUN_OK) ## Run a local demo: queue runs, kill a worker and watch its run recover
 	@$(DEMO)
 
-check: $(DEV_OK) ## Run ruff and the tests that need no server, in about 90 seconds
+check: $(DEV_OK) ## Run ruff and the tests that need no server, in one to two minutes
 	@$(VENV)/bin/ruff check
 	@$(VENV)/bin/ruff format --check
 	@$(call PYTEST,$(CHECK_JOBS)) -m quick --hypothesis-profile quick -o testpaths="tests/unit tests/contract" $(ARGS)

@@ -143,6 +143,14 @@ def test_approve_with_one_click(page, client):
     assert client.result(run)["output"] == "allow_once"
 
 
+def test_step_is_not_shown_as_running_before_its_approval(page, client):
+    run = submit(client, "coder", json.dumps([["ask", "rm -r dist"]]))
+    page.goto(f"#/sessions/{run['session_id']}")
+    expect(page.locator(".step .badge")).to_have_text("Waiting")
+    button(page.locator(".question"), "Yes").click()
+    assert reaches(client, run, "completed")
+
+
 def test_markup_stays_text_and_pages_are_accessible(page, client, fleet, tmp_path):
     npm("install", "--no-audit", "--no-fund", "--prefix", str(tmp_path), "axe-core@4.14.1")
     page.evaluate((tmp_path / "node_modules/axe-core/axe.min.js").read_text() + ";null")

@@ -36,6 +36,7 @@ test("edits are found in each form that agents report", () => {
   assert.deepEqual(findEdits({ input: { file_path: "a.py", edits: [change, change] } }), [edit, edit]);
   assert.deepEqual(findEdits({ input: { file_path: "a.py", content: "y" } }), [{ ...edit, old: "" }]);
   assert.deepEqual(findEdits({ input: "Edit a.py", edits: [edit] }), [edit]);
+  assert.deepEqual(findEdits({ input: { file_path: "a.py", patch: "-x +y" }, edits: [edit] }), [edit]);
   assert.deepEqual(findEdits({ input: { file_path: "a.py" } }), []);
   assert.deepEqual(findEdits({ edits: "truncated" }), []);
 });

@@ -25,19 +25,23 @@ function StepDetails({ data, outcome }) {
   ];
 }
 
-function Step({ name, outcome, data = {} }) {
+function Step({ name, outcome, data = {}, waiting }) {
   const [open, setOpen] = useState(false);
   return html`<details class="step" onToggle=${(event) => setOpen(event.target.open)}>
     <summary>
       <span class="clip">${name}<small class="after id">${describeStep(data) !== name && describeStep(data)}</small></span>
-      <${Badge} state=${outcome ?? "running"} />
+      <${Badge} state=${outcome ?? (waiting ? "waiting" : "running")} />
     </summary>
     ${open && html`<${StepDetails} data=${data} outcome=${outcome} />`}
   </details>`;
 }
 
-/** Show all messages, and the recent or unsuccessful steps. `markdown` says that a model wrote the messages. */
-function Entries({ entries, markdown }) {
+/**
+ * Show all messages, and the recent or unsuccessful steps.
+ *
+ * `markdown` says that a model wrote the messages. `waiting` says that the run waits, for example for an approval.
+ */
+function Entries({ entries, markdown, waiting }) {
   const [all, setAll] = useState(false);
   const shown = entries.filter(
     ({ text, outcome }, index) =>
@@ -50,14 +54,14 @@ function Entries({ entries, markdown }) {
       shown.length < entries.length &&
       html`<button class="quiet" onClick=${() => setAll(true)}>Show ${count(entries.length - shown.length, "earlier step")}</button>`
     }
-    ${shown.map((entry) => (entry.text ? message(entry.text.trim()) : html`<${Step} key=${entry.step ?? entry.number} ...${entry} />`))}
+    ${shown.map((entry) => (entry.text ? message(entry.text.trim()) : html`<${Step} key=${entry.step ?? entry.number} waiting=${waiting} ...${entry} />`))}
   </div>`;
 }
 
 export function LiveActivity(/** @type {Props} */ { run }) {
   const entries = useRunEvents(run.id, addEvent, []);
   const agent = useApi("agents", {}, 0).data?.items.find(({ name }) => name === run.agent);
-  return html`<${Entries} entries=${entries} markdown=${agent?.options.includes("model")} />`;
+  return html`<${Entries} entries=${entries} markdown=${agent?.options.includes("model")} waiting=${run.status === "waiting_tool"} />`;
 }
 
 /** Load the steps of a finished run's last attempt, with the messages between them. */

@@ -59,7 +59,7 @@ export function Hunks({ path, patch, edit, split, loadFile, onLine, below }) {
   const gapLine = (gap, text) =>
     loadFile
       ? html`<button class="gap info" disabled=${open.busy} onClick=${() => open.run(gap)}>Show ${text}</button>`
-      : html`<div class="gap info">${text}</div>`;
+      : html`<div class="gap neutral">${text}</div>`;
   function show(entry) {
     if (entry.hidden) return gapLine(entry.gap, count(entry.hidden, "unchanged line"));
     if (!split) return [line(entry, ["before", "after"]), comment(entry)];

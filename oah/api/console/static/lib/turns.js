@@ -46,7 +46,7 @@ export function findEdits({ input, edits }) {
     old: each?.old_string ?? "",
     new: each?.new_string ?? each?.content,
   });
-  const found = isText(input?.file_path) ? [input.edits ?? input].flat().map(fromInput) : [edits ?? []].flat();
+  const found = [edits ?? (isText(input?.file_path) ? [input.edits ?? input].flat().map(fromInput) : [])].flat();
   return found.every((edit) => [edit?.path, edit?.old, edit?.new].every(isText)) ? found : [];
 }
 
