@@ -38,7 +38,9 @@ test("edits are found in each form that agents report", () => {
   assert.deepEqual(findEdits({ input: "Edit a.py", edits: [edit] }), [edit]);
   assert.deepEqual(findEdits({ input: { file_path: "a.py", patch: "-x +y" }, edits: [edit] }), [edit]);
   assert.deepEqual(findEdits({ input: { file_path: "a.py" } }), []);
+  assert.deepEqual(findEdits({ input: { file_path: "a.py", ...change }, edits: "truncated" }), [edit]);
   assert.deepEqual(findEdits({ edits: "truncated" }), []);
+  assert.deepEqual(findEdits({}), []);
 });
 
 test("a path at the start of a prompt is not a command", () => {

@@ -97,14 +97,8 @@ def _awaits_input(call: Json) -> bool:
 
 
 def _describe_input(call: Json) -> Json:
-    given = call.get("rawInput")
-    edits = () if _contains_edits(given) else list_edits(call)
-    return {"input": given or get_text(call, "title"), **({"edits": list(edits)} if edits else {})}
-
-
-def _contains_edits(given: object) -> bool:
-    """Return whether the input has Claude Code's form, which the console shows as a diff without a second copy."""
-    return isinstance(given, dict) and "file_path" in given and bool(given.keys() & {"new_string", "content", "edits"})
+    edits = list_edits(call)
+    return {"input": call.get("rawInput") or get_text(call, "title"), **({"edits": list(edits)} if edits else {})}
 
 
 def _describe_output(call: Json) -> Json:

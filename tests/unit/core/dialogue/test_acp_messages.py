@@ -130,21 +130,13 @@ def test_invalid_table_names_the_file_and_key(table: dict) -> None:
         parse_acp_rules(table, source="my.toml")
 
 
-@pytest.mark.parametrize(
-    ("given", "repeated"),
-    [
-        (None, True),
-        ({"filePath": "a.py", "oldString": "x", "newString": "y"}, True),
-        ({"file_path": "a.py"}, True),
-        ({"file_path": "a.py", "old_string": "x", "new_string": "y"}, False),
-    ],
-)
-def test_step_has_its_edits_unless_the_console_can_read_them_from_the_input(given, repeated):
+@pytest.mark.parametrize("given", [None, {"filePath": "a.py", "oldString": "x", "newString": "y"}])
+def test_step_has_its_edits_with_or_without_raw_input(given):
     steps = StepLog()
     content = [{"type": "diff", "path": "a.py", "oldText": "x", "newText": "y"}]
     steps.update_tool({**tool("a", "completed"), "kind": "edit", "rawInput": given, "content": content})
     end = [each for each in steps.take_reports() if each.call_id == "a"][-1]
-    assert end.data.get("edits") == ([{"path": "a.py", "old": "x", "new": "y"}] if repeated else None)
+    assert end.data["edits"] == [{"path": "a.py", "old": "x", "new": "y"}]
 
 
 @pytest.mark.parametrize(("kind", "shown"), [("execute", {"command": "make"}), ("other", "Title")])

@@ -42,12 +42,13 @@ const isText = (value) => typeof value === "string";
 /** Return the file changes in a step's data as `{path, old, new}`, or none if one of them is incomplete. */
 export function findEdits({ input, edits }) {
   const fromInput = (each) => ({
-    path: input.file_path,
+    path: input?.file_path,
     old: each?.old_string ?? "",
     new: each?.new_string ?? each?.content,
   });
-  const found = [edits ?? (isText(input?.file_path) ? [input.edits ?? input].flat().map(fromInput) : [])].flat();
-  return found.every((edit) => [edit?.path, edit?.old, edit?.new].every(isText)) ? found : [];
+  const isComplete = (edit) => [edit?.path, edit?.old, edit?.new].every(isText);
+  const forms = [[input?.edits ?? input].flat().map(fromInput), [edits].flat()];
+  return forms.find((found) => found.every(isComplete)) ?? [];
 }
 
 /** Return the name of the agent program's command that a prompt starts with, such as "/compact". */
