@@ -65,8 +65,9 @@ def cli(fleet: Fleet, *arguments: str, code: int = 0, stdin: bytes | None = None
 
 
 def start_exec(fleet: Fleet, *script: list) -> subprocess.Popen[str]:
-    """Start `oah exec` as a process, with the SIGINT handler that it has in a terminal."""
-    main = "import signal, oah.cli.main as m; signal.signal(signal.SIGINT, signal.default_int_handler); m.main()"
+    """Start `oah exec` as a process, with the signal handlers that it has in a terminal, even under `nohup`."""
+    handlers = "signal.signal(signal.SIGINT, signal.default_int_handler); signal.signal(signal.SIGHUP, signal.SIG_DFL)"
+    main = f"import signal, oah.cli.main as m; {handlers}; m.main()"
     argv = [sys.executable, "-c", main, "exec", "--agent", "coder", json.dumps(script)]
     env = {**os.environ, "OAH_API_URL": fleet.url, "OAH_API_KEY": fleet.key}
     return subprocess.Popen(argv, env=env, text=True, **dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE))
