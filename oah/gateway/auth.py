@@ -51,7 +51,7 @@ class Identity:
         return self.run is None or not address.startswith(SESSION_PREFIX) or address == self.run.session_id
 
     def can_subscribe(self, pattern: str) -> bool:
-        """Return whether the client may subscribe to an ordinary subject pattern.
+        """Return whether the client may subscribe to a NATS subject pattern outside the mailbox protocol.
 
         Agents cannot use broad wildcards, which would expose other clients' replies.
         """

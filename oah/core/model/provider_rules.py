@@ -1,4 +1,4 @@
-"""The part of a profile that the worker's proxy needs."""
+"""Describe how an agent program finds its model provider, so that the worker can route it through the proxy."""
 
 from __future__ import annotations
 

@@ -75,7 +75,7 @@ class Balancer:
         """The version of each notified peer's offer, and the time of the notification."""
 
     def mark_changed(self) -> None:
-        """Signal that the worker's load or room may have changed."""
+        """Signal that the worker's load or free capacity may have changed."""
         if not self._changed:
             self._changed = True
             self._wake()

@@ -80,7 +80,10 @@ class FailureHandler:
         return preflight is not None and bool(preflight.check())
 
     def handle_late_start(self, assignment: Assignment, started_at: float, reason: TimeoutReason) -> ExecutionResult:
-        """Time out a run before launch. Any warm agent is closed, because parking it again requires a turn."""
+        """Time out a run whose time limit passed before its agent was launched.
+
+        The session's warm agent is closed, because a worker can keep an agent warm only after a turn.
+        """
         if not self.close_warm_agent(assignment.fence.session_id):
             return self.handle_unkillable(assignment, started_at, "")
         outcome = Outcome(RunStatus.TIMED_OUT, error=reason.error, agent="")

@@ -16,7 +16,7 @@ _TAIL_BYTES = 1024 * 1024
 
 
 class CallDigests:
-    """The calls of one conversation."""
+    """Computes a digest of each tool call that asks for permission, so that an answer applies only to that call."""
 
     def __init__(self, spec: AgentSpec, rules: AcpRules, ref: str | None) -> None:
         self._cwd, self._transcript, self._ref = spec.cwd, rules.transcript, ref

@@ -133,8 +133,9 @@ def create_wake_run(
     run_class: RunClass = RunClass.INTERACTIVE,
     by: str | None = None,
 ) -> AcceptedRun:
-    """Create a wake run and set the earliest time of the next.
+    """Queue a wake run, which starts a session's agent so that it reads its new messages.
 
+    The run can start once `after` has passed. The session's next wake must wait for a further `pause`.
     The run has no input and no retries; the wake policy decides when to try again.
     """
     metadata = {} if by is None else {"by_hand": by}
