@@ -15,8 +15,6 @@ from oah.testing.fleet import Fleet
 from tests.support import eventually
 
 RELEASES = Path(__file__).parent / "releases"
-COMMITS = {"0.1.0": "66030c2", "0.2.0": "8a492adb", "0.3.0": "e1ac93f6"}
-PREVIOUS = list(COMMITS)[-1]
 FINISHED = ("completed", "failed", "cancelled", "timed_out")
 SETTINGS = {
     "OAH_WORKER__PROFILES": '["shell", "diary-local", "diary-archived", "diary-shared"]',

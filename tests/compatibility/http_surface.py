@@ -179,7 +179,8 @@ class Responses:
         self.call("POST /secrets:reencrypt", typed=True)
         self.call("PUT /pools/reserved/reservation", {"workspaces": ["team"]}, typed=True)
         self.get("/secrets", "/repositories", "/pools/reserved/reservation", "/identity", typed=True)
-        self.get("/workspaces/default/usage")
+        self.call("PUT /secrets/BOUND", {"value": "dummy-value", "origin": "https://llm.example.com"}, typed=True)
+        self.get("/workspaces/default/usage", "/watches")
         self.call("DELETE /repositories/shop")
         self.call("DELETE /secrets/TOKEN")
 

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from oah.testing.fleet import Fleet
-from tests.compatibility import stored_data
+from tests.compatibility import stored_data, stored_turns, stored_watch
 from tests.compatibility.deployment import RELEASES, Api, run_cli
 from tests.support.warm import warm
 
@@ -20,6 +20,8 @@ def unpack(archive_name: str, directory: Path) -> dict[str, Any]:
     with tarfile.open(RELEASES / f"{archive_name}.tar.gz") as archive:
         archive.extraction_filter = getattr(tarfile, "tar_filter", None)  # Filters are new in Python 3.11.4.
         archive.extractall(directory)
+    stored_turns.install_profile(directory)
+    stored_watch.install_profile(directory)
     return json.loads((directory / "manifest.json").read_text())
 
 

@@ -29,6 +29,7 @@ def settings(directory: Path) -> dict[str, str]:
         **{f"OAH_RETENTION__{kind}_DAYS": "0" for kind in RETAINED},
         "OAH_RETENTION__IDEMPOTENCY_HOURS": str(50 * 365 * 24),
         "OAH_HOMES_DIR": str(directory / "shared"),
+        "OAH_WORKER__PROFILES": json.dumps([*json.loads(SETTINGS["OAH_WORKER__PROFILES"]), "continuing", "coder"]),
         "OAH_JOBS__PROCESSES": "0",
     }
 

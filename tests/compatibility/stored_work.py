@@ -13,7 +13,6 @@ from tests.support.gitea import Gitea, gitea_server
 
 SECRET = "stored-before-the-upgrade"
 REPOSITORY = "/repos/bot/shop"
-BUNDLE = "shop.bundle"
 # The stored URL must not name a port, because each Gitea gets a new one. Workers reach it as their HTTP proxy instead.
 ORIGIN = "http://git.localhost"
 
@@ -30,14 +29,14 @@ def settings(server: Gitea) -> dict[str, str]:
     return {"OAH_WORKER__REPOSITORIES": f"{ORIGIN}/", "http_proxy": server.url, "no_proxy": "127.0.0.1"}
 
 
-def remote_url(server: Gitea) -> str:
-    return f"{server.url}/bot/shop.git".replace("//", f"//bot:{server.token}@")
+def remote_url(server: Gitea, name: str = "shop") -> str:
+    return f"{server.url}/bot/{name}.git".replace("//", f"//bot:{server.token}@")
 
 
-def _push_branches(server: Gitea, clone: Path) -> None:
-    git(clone, "push", "-q", remote_url(server), "main")
-    git(clone, "push", "-q", remote_url(server), "--all")
-    eventually(lambda: not server.call("GET", REPOSITORY)["empty"], within=60, every=0.1)
+def push_branches(server: Gitea, clone: Path, name: str = "shop") -> None:
+    git(clone, "push", "-q", remote_url(server, name), "main")
+    git(clone, "push", "-q", remote_url(server, name), "--all")
+    eventually(lambda: not server.call("GET", f"/repos/bot/{name}")["empty"], within=60, every=0.1)
 
 
 def write_work(api: Api, server: Gitea) -> dict[str, Any]:
@@ -49,7 +48,7 @@ def write_work(api: Api, server: Gitea) -> dict[str, Any]:
     second = api.finish(api.submit(files, "echo two > note"))
     fork = api.create(f"/v1/sessions/{files}/fork", run_id=first)
 
-    _push_branches(server, create_repository(server.directory / "clone", {"README": b"shop\n"}))
+    push_branches(server, create_repository(server.directory / "clone", {"README": b"shop\n"}))
     api.call("PUT", "/v1/secrets/GIT_TOKEN", {"value": server.token})
     repository = {"url": f"{ORIGIN}/bot/shop.git", "secret": "GIT_TOKEN", "check": "test -s installed"}
     api.call("PUT", "/v1/repositories/shop", repository | {"setup": "echo once >> installed"})
@@ -73,15 +72,19 @@ def remove_local_files(directory: Path, session: str) -> None:
             shutil.rmtree(path) if path.is_dir() else path.unlink()
 
 
-def save_forge(server: Gitea, directory: Path) -> None:
+def save_forge(server: Gitea, directory: Path, name: str = "shop") -> None:
     """Write the repository's branches to a bundle in the data directory."""
-    git(server.directory, "clone", "-q", "--bare", remote_url(server), "copy.git")
-    git(server.directory / "copy.git", "bundle", "create", "-q", str(directory / BUNDLE), "--branches")
+    git(server.directory, "clone", "-q", "--bare", remote_url(server, name), f"{name}.git")
+    git(server.directory / f"{name}.git", "bundle", "create", "-q", str(directory / f"{name}.bundle"), "--branches")
+
+
+def clone_bundle(server: Gitea, directory: Path, name: str = "shop") -> Path:
+    git(server.directory, "clone", "-q", "--bare", str(directory / f"{name}.bundle"), f"{name}.git")
+    return server.directory / f"{name}.git"
 
 
 def restore_forge(server: Gitea, directory: Path, session: str) -> None:
     """Give a new server the saved branches and the session's open pull request."""
-    git(server.directory, "clone", "-q", "--bare", str(directory / BUNDLE), "copy.git")
-    _push_branches(server, server.directory / "copy.git")
+    push_branches(server, clone_bundle(server, directory))
     eventually(lambda: len(server.call("GET", f"{REPOSITORY}/branches")) == 2, within=60, every=0.1)
     server.call("POST", f"{REPOSITORY}/pulls", title="Before the upgrade", base="main", head=f"oah/{session}")

@@ -4,8 +4,9 @@ import pytest
 
 from oah import __version__
 from tests.compatibility import surface
-from tests.compatibility.deployment import COMMITS, RELEASES
+from tests.compatibility.deployment import RELEASES
 from tests.compatibility.surface import breaking_changes
+from tests.compatibility.versions import COMMITS
 from tests.support.warm import warm
 
 

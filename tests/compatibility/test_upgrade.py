@@ -6,11 +6,12 @@ from typing import Any
 import pytest
 
 from tests.compatibility import restored, stored_data
-from tests.compatibility.deployment import COMMITS, Api, bearer, short_directory
+from tests.compatibility.deployment import Api, bearer, short_directory
+from tests.compatibility.versions import list_cases
 
 pytestmark = [pytest.mark.process, pytest.mark.system]
 
-STORED = [f"{version}/{database}" for version in COMMITS for database in ("sqlite", "postgresql")]
+STORED = list_cases("sqlite", "postgresql")
 Upgraded = tuple[Api, dict[str, Any]]
 
 

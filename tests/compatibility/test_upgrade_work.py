@@ -6,18 +6,18 @@ import shutil
 import pytest
 
 from tests.compatibility import restored, stored_work
-from tests.compatibility.deployment import COMMITS, short_directory
+from tests.compatibility.deployment import short_directory
+from tests.compatibility.versions import list_cases
 from tests.support.git_repos import git
 
 pytestmark = [pytest.mark.process, pytest.mark.system]
 
-VERSIONS = [version for version in COMMITS if version not in ("0.1.0", "0.2.0")]
-CASES = ("sqlite", "postgresql", "sqlite-without-the-checkout")
+CASES = list_cases("sqlite", "postgresql", "sqlite-without-the-checkout", since="0.3.0")
 SHOW_FILES = "cat link ~/kept; ./tool; ls -d empty; sha256sum < large"
 OTHER_FILES = ["home", "ran", "empty", hashlib.sha256(b"oah\n" * 375_000).hexdigest(), "-"]
 
 
-@pytest.fixture(scope="module", params=[f"{version}/{case}" for version in VERSIONS for case in CASES])
+@pytest.fixture(scope="module", params=CASES)
 def upgraded(request):
     archive, _, checkout_lost = request.param.partition("-")
     with short_directory() as directory, stored_work.forge() as server:

@@ -10,7 +10,7 @@ from itertools import count
 import pytest
 
 from oah.bus import Caller, Runtime
-from tests.compatibility.deployment import COMMITS
+from tests.compatibility.versions import COMMITS
 from tests.support.bus import open_engine, send
 from tests.support.replicated import SentinelGroup
 from tests.support.source import ROOT

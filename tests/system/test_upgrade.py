@@ -1,5 +1,6 @@
 """Upgrade from each release: the package, a running deployment, and the scripts that were written for it."""
 
+import json
 import os
 import shutil
 import signal
@@ -14,7 +15,9 @@ from oah import __version__
 from oah.adapters.sql.migrate import list_revisions
 from oah.cli.supervisor.process import spawn_child
 from oah.testing.fleet import Fleet
-from tests.compatibility.deployment import COMMITS, PREVIOUS, RELEASES, run_cli, short_directory
+from tests.compatibility.deployment import RELEASES, run_cli, short_directory
+from tests.compatibility.versions import COMMITS, PREVIOUS, list_versions
+from tests.support import continuing_agent
 from tests.support.gitea import gitea_server
 from tests.support.traffic import under_load
 from tests.support.waiting import eventually
@@ -172,7 +175,7 @@ def test_released_worker_never_starts_a_session_without_its_snapshot(release, po
         assert turn() == "x" * 7
 
 
-@pytest.mark.parametrize("release", [PREVIOUS], indirect=True)
+@pytest.mark.parametrize("release", ["0.3.0"], indirect=True)
 def test_session_keeps_its_paths_and_files_beside_the_release_and_after_a_rollback(release, short_tmp):
     releases = Releases(release)
     releases.old = False
@@ -202,6 +205,33 @@ def test_session_keeps_its_paths_and_files_beside_the_release_and_after_a_rollba
         other = fleet.client.create_session("shell")["id"]
         fleet.client.execute("true", session=other, timeout=120, check=True)
         assert not any(path.is_symlink() for path in work.parent.iterdir())
+
+
+@pytest.mark.parametrize("release", [PREVIOUS], indirect=True)
+def test_sleeping_run_keeps_its_approvals_across_an_upgrade_and_a_rollback(release, short_tmp):
+    releases = Releases(release)
+    continuing_agent.install(short_tmp)
+    settings = {"OAH_WORKER__SLEEP_SECONDS": "1"}
+    with Fleet(short_tmp, workers=1, lease_seconds=30, env=settings, starter=releases, ready_within=180) as fleet:
+
+        def approve_on_the_other_release(attempt):
+            def is_asleep():
+                found = fleet.client.run(run)
+                return found["attempt"] == attempt and (found["wait_reason"] or {}).get("asleep")
+
+            eventually(is_asleep, within=60, every=0.2)
+            fleet.kill("worker-1", signal.SIGTERM, reap=90)
+            releases.old = not releases.old
+            fleet.restart("worker-1")
+            fleet.client.send_input(run, "yes")
+
+        session = fleet.client.create_session(continuing_agent.NAME)["id"]
+        commands = ["echo 1 >> log", "ASK echo 2 >> log", "ASK echo 3 >> log"]
+        run = fleet.client.submit(session, json.dumps(commands))["id"]
+        approve_on_the_other_release(attempt=1)
+        approve_on_the_other_release(attempt=2)
+        assert fleet.client.wait(run, timeout=120)["status"] == "completed"
+        assert fleet.client.download_file(session, "log") == b"1\n2\n3\n"
 
 
 @pytest.fixture(scope="module")
@@ -240,15 +270,15 @@ def gitea():
 
 
 @pytest.mark.parametrize("server", ["released", "current"])
-def test_script_for_a_release_keeps_working(release, server, gitea):
+def test_script_for_a_release_keeps_working(release, server, gitea, short_tmp):
     """The released server proves that the script is right. The current one serves both the old and the new client."""
     starter = Releases(release)
     starter.old = server == "released"
     settings = {"OAH_SECRETS_KEY": "dummy-" * 8, "OAH_WORKER__REPOSITORIES": f'["{gitea.url}/"]'}
-    with (
-        short_directory() as directory,
-        Fleet(directory, workers=1, lease_seconds=30, env=settings, starter=starter) as fleet,
-    ):
+    if release.name in list_versions(since="0.4.0"):
+        continuing_agent.install(short_tmp)
+        settings |= {"OAH_WORKER__SLEEP_SECONDS": "1", "OAH_WATCH__POLL_SECONDS": "1"}
+    with Fleet(short_tmp, workers=1, lease_seconds=30, env=settings, starter=starter) as fleet:
         for client in (release,) if starter.old else (release, ROOT):
             env = {"PATH": os.environ["PATH"], "PYTHONPATH": client, "OAH_API_URL": fleet.url, "OAH_API_KEY": fleet.key}
             env |= {"GIT_URL": gitea.create({"README": b"shop\n"}).url, "GIT_TOKEN": gitea.token}

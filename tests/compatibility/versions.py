@@ -1,0 +1,14 @@
+"""The released versions and their commits."""
+
+COMMITS = {"0.1.0": "66030c2", "0.2.0": "8a492adb", "0.3.0": "e1ac93f6", "0.4.0": "730db08d"}
+PREVIOUS = list(COMMITS)[-1]
+
+
+def list_versions(*, since: str) -> list[str]:
+    versions = list(COMMITS)
+    return versions[versions.index(since) :]
+
+
+def list_cases(*variants: str, since: str = "0.1.0") -> list[str]:
+    """Return a test parameter such as `0.2.0/sqlite` for each variant of each release."""
+    return [f"{version}/{variant}" for version in list_versions(since=since) for variant in variants]
