@@ -34,7 +34,7 @@ PATHS   = $(filter tests/% ./tests/% /%,$(subst ::, ,$(subst --ignore ,--ignore=
 ONE_FILE = $(if $(word 2,$(PATHS)),,$(if $(findstring *,$(PATHS)),,$(filter %.py,$(PATHS))))
 # ARGS may select no test in one part of a suite. pytest then exits with 5.
 OR_NONE = $(if $(ARGS),|| [ $$? = 5 ])
-SYSTEM_TESTS = $(call PYTEST,$(SYSTEM_JOBS)) -m "system and not chaos$(PART_$(PART))" $(ARGS) $(OR_NONE)
+SYSTEM_TESTS = $(call PYTEST,$(SYSTEM_JOBS)) -m "system and not release and not chaos$(PART_$(PART))" $(ARGS) $(OR_NONE)
 CHAOS_TESTS  = $(call PYTEST,$(CHAOS_JOBS)) -m chaos -o testpaths=tests/chaos $(ARGS) $(OR_NONE)
 PART_servers = $() and not agents
 PART_agents  = $() and agents
@@ -45,7 +45,7 @@ DEV_OK := $(VENV)/.installed-dev
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo check test test-oldest-postgres system-packages test-system test-full test-image agents test-agents chaos lint format reference docs coverage hooks bench clean
+.PHONY: help setup demo check test test-oldest-postgres system-packages test-system test-release test-full test-image agents test-agents chaos lint format reference docs coverage hooks bench clean
 
 help: ## List the targets
 	@grep -E '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /  make \1\t/' | expand -t 30
@@ -76,7 +76,7 @@ setup: $(DEV_OK) ## Create the environment with everything that tests and lint n
 demo: $(RUN_OK) ## Run a local demo: queue runs, kill a worker and watch its run recover
 	@$(DEMO)
 
-check: $(DEV_OK) ## Run ruff and the tests that need no server, in one to two minutes
+check: $(DEV_OK) ## Run ruff and the tests that need no server
 	@$(VENV)/bin/ruff check
 	@$(VENV)/bin/ruff format --check
 	@$(call PYTEST,$(CHECK_JOBS)) -m quick --hypothesis-profile quick -o testpaths="tests/unit tests/contract" $(ARGS)
@@ -96,6 +96,10 @@ test-system: system-packages ## Install servers and agent programs, then run the
 	  $(if $(filter chaos,$(PART)),,$(SYSTEM_TESTS) || status=1;) \
 	  $(if $(filter-out chaos,$(PART)),,$(CHAOS_TESTS) || status=1;) \
 	  exit $$status
+
+test-release: system-packages ## Run the matrices and long variants of the system tests, with all releases (needs root)
+	@$(VENV)/bin/python -m tests.support.real_agents quick
+	@$(call PYTEST,$(SYSTEM_JOBS)) -m release $(ARGS)
 
 test-full: system-packages ## Run all tests at full size: thousands of runs, 200 MB of output (about twice as long)
 	@OAH_TEST_FULL=1 $(call PYTEST,$(JOBS)) $(ARGS)

@@ -64,12 +64,21 @@ def test_workflow_runs_everything_that_the_script_runs_and_the_oldest_postgres(c
     assert (done.returncode, set(targets)) == (0, set(ci()[1]) - {"test-system"} | parts | {"test-oldest-postgres"})
 
 
+def test_workflow_runs_the_release_group_every_night(ci, make):
+    workflow = yaml.load((ROOT / ".github/workflows/ci.yml").read_text(), yaml.BaseLoader)
+    job = workflow["jobs"]["release"]
+    assert workflow["on"]["schedule"][0]["cron"].endswith(" * * *") and "'schedule'" in job["if"]
+    _, targets = ci(*job["steps"][-1]["run"].removeprefix(".ci/run").split())
+    done, [command] = make(*targets, failing="*pytest*")
+    assert done.returncode != 0 and command.endswith("-m release")
+
+
 @pytest.mark.parametrize(
     ("part", "selections"),
     [
-        ("", ["system and not chaos", "chaos"]),
-        ("servers", ["system and not chaos and not agents"]),
-        ("agents", ["system and not chaos and agents"]),
+        ("", ["system and not release and not chaos", "chaos"]),
+        ("servers", ["system and not release and not chaos and not agents"]),
+        ("agents", ["system and not release and not chaos and agents"]),
         ("chaos", ["chaos"]),
     ],
 )

@@ -2,18 +2,19 @@
 
 A test is a `system` test if it needs root, a system package, the npm registry, a heavy server or a fleet of processes.
 All other tests run in `make test`. Of those, the unit and contract tests that need no server are `quick`, and also run
-in `make check`. The files in `FULL_FILES` run only in `make test-full`, or when a command names them.
+in `make check`. The system tests that `release_group.py` selects run in `make test-release`.
 """
 
 import os
 
 import pytest
 
+from tests.support import release_group
+
 SYSTEM_FOLDERS = ("system", "chaos", "process/fleet")
 SYSTEM_FIXTURES = {"redis7", "redis7_server", "certificate"}
 AGENT_FOLDERS = ("system/agents", "process/agents")
 QUICK_FOLDERS = ("unit", "contract")
-FULL_FILES = ("system/test_watch_faults.py", "system/agents/test_long_work.py")
 POSTGRES = {"postgres_server", "postgres", "postgresql", "postgresql+valkey", "servers"}
 """The fixture that starts PostgreSQL, and the parameters for which other fixtures request it."""
 REDIS = {"valkey_server", "valkey", "redis"}
@@ -34,15 +35,11 @@ def _fixture_parameters(item):
 @pytest.hookimpl(tryfirst=True)
 def pytest_configure(config):
     """Register the profile of `make check` only on request, because importing Hypothesis slows every other run."""
+    config.addinivalue_line("markers", "release: a matrix or a long system test; runs in make test-release")
     if config.getoption("--hypothesis-profile", default=None) == "quick":
         from tests.support.examples import register_quick_profile
 
         register_quick_profile()
-
-
-def pytest_ignore_collect(collection_path, config):
-    is_full_only = any(collection_path == config.rootpath / "tests" / name for name in FULL_FILES)
-    return True if is_full_only and not os.environ.get("OAH_TEST_FULL") else None
 
 
 def pytest_itemcollected(item):
@@ -57,6 +54,8 @@ def pytest_itemcollected(item):
     if item.get_closest_marker("system"):
         if is_in(AGENT_FOLDERS):
             item.add_marker(pytest.mark.agents)
+        if release_group.includes(item.nodeid):
+            item.add_marker(pytest.mark.release)
     elif is_in(QUICK_FOLDERS) and not needs & (POSTGRES | REDIS):
         item.add_marker(pytest.mark.quick)
 
@@ -66,7 +65,7 @@ def pytest_report_header(config):
     selection = config.option.markexpr
     if selection == "not system":
         return "Tests that need root, system packages, a fleet or real agents run in `make test-system`."
-    if selection.startswith("system") or os.environ.get("OAH_TEST_AGENTS"):
+    if selection.startswith(("system", "release")) or os.environ.get("OAH_TEST_AGENTS"):
         from tests.support.real_agents import summary_line
 
         return summary_line()

@@ -1,0 +1,85 @@
+"""Select the system tests of `make test-release`: the matrices and the long variants.
+
+Every feature, server and ACP agent must keep one real journey in `make test-system`. Each comment below names the
+journey that stays there. A pattern matches a test's ID below `tests/`, and `*` is its only wildcard.
+"""
+
+import re
+from functools import cache
+
+from tests.compatibility.versions import PREVIOUS
+
+MOVED = (
+    # The previous release keeps its stored data, its script and a rolling upgrade.
+    "compatibility/test_upgrade*",
+    "system/test_upgrade.py::*",
+    # `make test` runs these on Valkey. Redis 7, Sentinel and clusters keep the claim contract and their failovers.
+    "contract/broker/*",
+    "integration/maintenance/*[redis7*",
+    "model/test_fairness.py::*",
+    # Each ACP agent keeps its conformance cells, and each other driver keeps a turn.
+    "system/agents/test_conformance.py::*",
+    "system/agents/test_daily_work.py::*",
+    # The same journey stays with the other agent.
+    "process/agents/test_real_homes.py::*[claude-code]",
+    "system/agents/test_pull_requests.py::*[claude-code-acp]",
+    "system/agents/test_quick_start.py::test_one_command_*[codex]",
+    "system/agents/test_session_directories.py::*[claude-code-acp]",
+    # test_continuation.py, test_sleep.py and test_watched_repository.py are the short forms.
+    "system/agents/test_long_work.py::*",
+    "system/test_watch_faults.py::*",
+    # Kubernetes keeps the guide.
+    "system/test_cluster.py::*",
+    # The bus keeps its faults on NATS, and the contract of both transports.
+    "system/test_bus_operations.py::*",
+    "system/test_bus_chaos.py::*[redis-*",
+    # Backups keep the guide for `oah up`, and S3 keeps its contract.
+    "system/test_routine_operations.py::test_guide_for_postgresql_and_s3",
+    "system/test_routine_operations.py::test_suspend_*",
+    # The wheel keeps its installation with the lowest versions.
+    "system/test_wheel.py::test_demo_runs_on_the_newest_python",
+    # This is a matrix of every JSON column and every route.
+    "system/test_damaged_json.py::*",
+    # Another case of the same test stays.
+    "system/test_isolation.py::*[root*",
+    "system/test_memory_limit.py::*[ordinary-user]",
+    "system/test_worker_capabilities.py::*[kustomize]",
+    "system/test_worker_capabilities.py::*[compose]",
+    # A single run that loses its worker stays.
+    "system/test_repositories.py::test_batch_*",
+    # The leak test with busy threads stays.
+    "process/terminals/test_terminal_leaks.py::test_thousands_*",
+    "process/terminals/test_terminal_leaks.py::test_programs_*",
+)
+KEPT = (
+    f"compatibility/test_upgrade.py::*[{PREVIOUS}/*",
+    f"compatibility/test_upgrade_turns.py::*[{PREVIOUS}/postgresql]",
+    f"compatibility/test_upgrade_work.py::*[{PREVIOUS}/sqlite]",
+    f"system/test_upgrade.py::test_rolling_*[{PREVIOUS}-fresh]",
+    f"system/test_upgrade.py::test_script_*[{PREVIOUS}-current]",
+    "system/test_upgrade.py::test_sleeping_*",
+    "contract/broker/test_claim.py::*",
+    "system/agents/test_conformance.py::*-acp:*",
+    "system/agents/test_conformance.py::*[claude-code:exact_reply]",
+    "system/agents/test_conformance.py::*[claude-code:approval]",
+    "system/agents/test_conformance.py::*[codex:exact_reply]",
+    "system/agents/test_conformance.py::*[codex:check]",
+    "system/agents/test_conformance.py::*[codex-headless:exact_reply]",
+    "system/agents/test_daily_work.py::*[claude-code-acp:*",
+    "system/agents/test_daily_work.py::*[codex-acp:mcp_server]",
+    "system/test_cluster.py::test_guide_*",
+)
+"""Exceptions to `MOVED`."""
+
+
+@cache
+def _compile(patterns):
+    return re.compile("|".join(re.escape(f"tests/{each}").replace(r"\*", ".*") for each in patterns))
+
+
+def matches(test_id, *patterns):
+    return _compile(patterns).fullmatch(test_id) is not None
+
+
+def includes(test_id):
+    return matches(test_id, *MOVED) and not matches(test_id, *KEPT)
