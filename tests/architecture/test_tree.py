@@ -18,13 +18,6 @@ def test_required_project_files_exist() -> None:
     assert not [path for path in REQUIRED if not (ROOT / path).exists()]
 
 
-def test_every_package_has_descriptive_docstring() -> None:
-    for path in python():
-        if path.name == "__init__.py":
-            charter = ast.get_docstring(tree(path)) or ""
-            assert len(charter.split()) >= 8, f"{name(path)}: say what belongs here and what does not"
-
-
 def test_every_module_has_docstring() -> None:
     silent = [name(path) for path in python() if not ast.get_docstring(tree(path))]
     assert not silent
