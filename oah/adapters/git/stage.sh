@@ -18,18 +18,32 @@ stage() {
   # In OAH's own clones, two kinds of file stay out unless the agent has staged them: a file from a setup or check
   # command whose content is unchanged, and a file that only a conversion makes different.
   if g rev-parse -q --verify refs/oah/base >/dev/null; then
-    GIT_INDEX_FILE=.git/index g ls-files -sz | tr '\0' '\n' > "$GIT_INDEX_FILE.staged"
     if [ -s .git/oah-generated ]; then
       list_generated | g update-index --add -z --stdin || [ $status != 0 ] || status=1
     fi
-    { list_converted; g ls-files -sz | grep -szFxf .git/oah-generated | tr '\0' '\n'; } |
-      grep -avFxf "$GIT_INDEX_FILE.staged" | cut -f2- > "$GIT_INDEX_FILE.paths"
+    { list_converted; list_unchanged_generated; } | omit_staged | cut -f2- > "$GIT_INDEX_FILE.paths"
     if [ -s "$GIT_INDEX_FILE.paths" ]; then
       g --literal-pathspecs reset -q HEAD --pathspec-from-file="$GIT_INDEX_FILE.paths" || status=128
     fi
-    rm -f "$GIT_INDEX_FILE.paths" "$GIT_INDEX_FILE.staged"
+    rm -f "$GIT_INDEX_FILE.paths"
   fi
   return $status
+}
+
+# Print the entries from standard input that the agent's own index lacks. Only these few entries serve as patterns,
+# because grep needs seconds to compile a large repository's whole index.
+omit_staged() {
+  candidates=$GIT_INDEX_FILE.candidates
+  cat > "$candidates"
+  if [ -s "$candidates" ]; then
+    GIT_INDEX_FILE=.git/index g ls-files -sz | tr '\0' '\n' | grep -aFxf "$candidates" | grep -avFxf - "$candidates"
+  fi
+  rm -f "$candidates"
+}
+
+# Print the index entries of the files that are still as a setup or check command left them.
+list_unchanged_generated() {
+  [ ! -s .git/oah-generated ] || g ls-files -sz | grep -szFxf .git/oah-generated | tr '\0' '\n'
 }
 
 # Print the index entries of modified files that still have their committed bytes. Git shows a file as modified if it
