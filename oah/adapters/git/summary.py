@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from oah.adapters.git.command import BASE_REF, UPSTREAM_REF
+from oah.core.parsing.text import remove_controls
 from oah.core.policy.change_texts import ChangeSummary
 
 _TEMPLATES = r"((\.github|\.gitea|\.forgejo|docs)/)?pull_request_template(\.md|\.txt)?"
@@ -25,8 +26,8 @@ template=$(g ls-tree --name-only "$upstream" . .github/ .gitea/ .forgejo/ docs/ 
 
 def parse_summary(output: str) -> ChangeSummary:
     """Parse the output of `SUMMARIZE`, without the characters that a terminal would interpret."""
-    text = "".join(each for each in output if each.isprintable() or each in "\0\n\t")
-    files, patch, uncommitted, commits, examples, template, *_ = (each.rstrip() for each in (text + "\0").split("\0"))
+    parts = (remove_controls(each).rstrip() for each in (output + "\0").split("\0"))
+    files, patch, uncommitted, commits, examples, template, *_ = parts
     return ChangeSummary(
         files=files, patch=patch, uncommitted=uncommitted, commits=commits, examples=examples, template=template
     )

@@ -1,8 +1,9 @@
-"""Decode text files as editors and shells on any platform save them."""
+"""Decode text files as editors and shells on any platform save them, and remove control characters from text."""
 
 from __future__ import annotations
 
 import codecs
+import re
 
 from oah.errors import InvalidRequest
 
@@ -13,6 +14,23 @@ _BYTE_ORDER_MARKS = (
     (codecs.BOM_UTF16_LE, "utf-16-le"),
     (codecs.BOM_UTF16_BE, "utf-16-be"),
 )
+_LINE_BREAK = re.compile(r"\r\n|[\r\v\f\x85\u2028\u2029]")
+_UNDECODED_BYTE = re.compile(r"[\ud800-\udfff]")
+_CONTROL = re.compile(
+    r"[\x00-\x08\x0b-\x1f\x7f-\x9f"  # A terminal interprets these.
+    r"\u202a-\u202e\u2066-\u2069"  # These reorder the text that follows.
+    r"\u200b\u2060-\u2064\ufeff\U000e0000-\U000e007f]"  # These are invisible and can hide a message.
+)
+
+
+def remove_controls(text: str) -> str:
+    """Return text with LF line endings and without control characters.
+
+    Unlike a filter on `str.isprintable`, this keeps non-breaking spaces, joiners and characters newer than Python.
+    """
+    text = _LINE_BREAK.sub("\n", text)
+    text = _UNDECODED_BYTE.sub("\ufffd", text)
+    return _CONTROL.sub("", text)
 
 
 def decode_text(data: bytes, *, source: str) -> str:

@@ -11,6 +11,7 @@ import re
 from dataclasses import dataclass, replace
 
 from oah.core.model.repository import ChangeTexts
+from oah.core.parsing.text import remove_controls
 from oah.core.policy.repositories import MAX_DESCRIPTION_CHARACTERS
 
 _MAX_TITLE_CHARACTERS = 200
@@ -95,7 +96,7 @@ def ask_for_texts(summary: ChangeSummary, *, commit: bool, pull_request: bool) -
 
 def read_texts(reply: str, asked: ChangeTexts) -> ChangeTexts:
     """Return `asked` with the commit message, title and description parsed from the agent's reply."""
-    reply = "".join(each for each in reply if each.isprintable() or each in "\n\t")
+    reply = remove_controls(reply)
     message, title, body = (_find(reply, tag) for tag in ("commit-message", "pr-title", "pr-description"))
     return replace(
         asked,

@@ -2,12 +2,25 @@
 
 import pytest
 
+from oah.adapters.git.summary import parse_summary
 from oah.core.model.repository import ChangeTexts
 from oah.core.policy.change_texts import ChangeSummary, Text, ask_for_texts, enclose, read_texts, revise
 from oah.core.policy.repositories import add_trailer, reports_failure
 
 NEW = (Text("New title"), Text("New body"))
 DESCRIPTION = enclose(Text("Title"), Text("- [ ] Tested\nBody")) + "\n\nFooter"
+UNCHANGED = (
+    "Describe\u00a0the\u202fchange",
+    "変更\u3000内容",
+    "\U0001f469\u200d\U0001f4bb and \U0001fae8",  # A joined emoji, and one that Python 3.11 does not know.
+    "\u0645\u06cc\u200c\u0634\u0648\u062f\u200f",
+)
+PROSE = [
+    *((each, each) for each in UNCHANGED),
+    ("one\rtwo\r\nthree\u2028four", "one\ntwo\nthree\nfour"),
+    ("\ufeffa\x1b\x03\x9b\u202e\U000e0041b", "ab"),
+    ("caf\udce9", "caf\ufffd"),
+]
 
 
 def test_agent_that_repeats_the_prompt_has_given_no_texts():
@@ -20,6 +33,19 @@ def test_description_cannot_imitate_the_status_run_commands_or_hide_the_rest():
     found = read_texts(f"<pr-title> A\n\x00title </pr-title><pr-description>{body}</pr-description>", ChangeTexts())
     assert (found.title, reports_failure(found.body)) == ("A title", False)
     assert found.body.splitlines()[1:] == ["\\/merge", "/usr/bin is a path", "```", "```"]
+
+
+@pytest.mark.parametrize(("written", "expected"), PROSE)
+def test_agents_texts_lose_only_control_characters(written, expected):
+    reply = f"<commit-message>{written}</commit-message><pr-description>{written}</pr-description>"
+    found = read_texts(reply, ChangeTexts())
+    assert (found.commit_message, found.body) == (expected, expected)
+
+
+@pytest.mark.parametrize(("written", "expected"), PROSE)
+def test_template_and_patch_lose_only_control_characters(written, expected):
+    summary = parse_summary("\0".join(["", written, "", "", "", written, ""]))
+    assert (summary.template, summary.patch) == (expected, expected)
 
 
 def test_text_that_contains_the_markers_is_still_replaced_whole():
