@@ -22,6 +22,10 @@ def test_workflow_passes_actionlint():
     run(conda_bin("actionlint") / "actionlint", ".github/workflows/ci.yml")
 
 
+def test_git_scripts_pass_shellcheck():
+    run(conda_bin("shellcheck") / "shellcheck", "--shell=sh", "--severity=warning", *ROOT.glob("oah/adapters/**/*.sh"))
+
+
 def test_console_passes_the_javascript_linter(tmp_path):
     npm("install", "--no-audit", "--no-fund", "--prefix", str(tmp_path), "oxlint@1.99.0")
     linter = tmp_path / "node_modules/.bin/oxlint"

@@ -14,9 +14,8 @@ from datetime import timedelta
 from pathlib import Path
 from typing import IO
 
-from oah.adapters.git.command import BASE_REF, OBJECT_ID, git_environment, shell_prelude
-from oah.adapters.git.merges import EXTRACT_OWN_CHANGES
-from oah.adapters.git.summary import SUMMARIZE, parse_summary
+from oah.adapters.git.command import BASE_REF, OBJECT_ID, RETIRED_REF, SYNCED_REF, git_environment, shell_prelude
+from oah.adapters.git.summary import parse_summary
 from oah.adapters.homes.workdir.agent_user import AgentUser
 from oah.core.policy.change_texts import ChangeSummary
 from oah.core.policy.repositories import REVIEW_FILE
@@ -25,178 +24,13 @@ from oah.errors import AgentError
 from oah.ports.repositories import CloneState
 
 _MAX_TRACKED_FILES = 200
-SYNCED_REF = "refs/oah/synced"
-"""The last head of the server's branch that the clone has pushed or taken in."""
-RETIRED_REF = "refs/oah/retired"
-"""The last merged commit, after which the clone restarted from the base branch."""
 _TURN_NOTE = ".git/oah-turn"
 _DESCRIPTION_NOTE = ".git/oah-describing"
 _COMMAND_NOTE = ".git/oah-command"
 _SETUP_DONE = ".git/oah-setup-done"
 _SETUP_ONCE = ".git/oah-setup-once"
 _MESSAGE = ".git/oah-message"
-# The agent's own index stays as it is.
-_STAGE_PRIVATELY = """
-export GIT_INDEX_FILE="$PWD/.git/oah-index"
-rm -f .git/oah-index .git/oah-index.lock
-trap 'rm -f .git/oah-index' EXIT
-cp -p .git/index .git/oah-index 2>/dev/null
-stage
-staged=$?
-[ $staged -le 1 ] || exit 1
-"""
-_CHECK_COMPLETE = f"""
-if [ -n "$(g ls-files -u)" ] || [ -d .git/rebase-merge ] || [ -d .git/rebase-apply ]; then
-  echo 'a merge or rebase is unfinished' >&2; exit 1
-fi
-{_STAGE_PRIVATELY}
-[ $staged = 0 ] || exit 1
-g ls-files -sz | grep -z ^160000 | cut -zf2- | tr '\\0' '\\n' | while IFS= read -r path; do
-  [ -e "$path/.git" ] || continue
-  base=$(g rev-parse -q --verify "{BASE_REF}:$path")
-  unset GIT_INDEX_FILE
-  if recorded=$(g rev-parse -q --verify ":0:$path") &&
-    ! (g -C "$path" rev-parse HEAD; g -C "$path" reflog show --format=%H HEAD --) | grep -qFx "$recorded"; then
-    echo "submodule $path is behind the branch; run git submodule update, or git add to keep it there" >&2; exit 1
-  fi
-  if [ -n "$(g -C "$path" status --porcelain; g -C "$path" rev-list -1 HEAD --not --remotes $base)" ] ||
-    ! g config -f .gitmodules --get-regexp 'path$' | grep -qF ".path $path"; then
-    echo "$path is a nested repository, or a submodule with changes that are not on its server" >&2; exit 1
-  fi
-done
-"""
-# A submodule that stays at its old commit would revert the merged update in the next commit.
-_UPDATE_SUBMODULES = r"""
-g -c core.quotePath=false diff-tree -r "$1" HEAD | sed -n 's/^:160000 160000 \([0-9a-f]*\) [^\t]*\t/\1 /p' |
-  while read -r old path; do
-    [ "$(g -C "$path" rev-parse HEAD)" != "$old" ] ||
-      g --literal-pathspecs submodule -q update --no-fetch --checkout --recursive -- "$path" </dev/null || :
-  done
-"""
-# The real index is replaced in one step, and only with the tree $1, which is the one that was checked.
-_PREPARE_COMMIT = """
-unset GIT_INDEX_FILE
-g read-tree --reset "$1" || exit
-g update-index -q --refresh >/dev/null
-[ ! -e .git/MERGE_HEAD ] && g diff --cached --quiet ||"""
-# A fork's clone is on its source's branch.
-_ADOPT = """
-case $(g branch --show-current) in oah/* | "$(g config --local oah.branch || echo :)") g branch -M "$1" || exit;; esac
-g config oah.branch "$1"
-"""
-_SET_AUTHOR = """
-[ "$(g config --local oah.author)" != "$1" ] || exit 0
-if [ -n "$1" ]; then
-  g config user.name "$2" && g config user.email "$3" && g config oah.author "$1"
-else
-  for name in user.name user.email oah.author; do g config --unset "$name" || :; done
-fi
-"""
-_ENSURE_DIRECTORY = f"""
-[ "$(realpath -m -- "./$1")" = "$(pwd -P)/$1" ] || exit 0
-if [ -n "$2" ] || [ -n "$(g --literal-pathspecs ls-tree -d {BASE_REF} -- "$1")" ]; then mkdir -p -- "$1" || :; fi
-[ ! -d "./$1" ] || echo yes
-"""
-_DIGEST_FILES = """
-{ g ls-files -oz --exclude-per-directory=.gitignore -- "$@"; g ls-files -z --recurse-submodules -- "$@"; } | sort -uz |
-  xargs -0r sh -c 'for path; do [ ! -f "$path" ] || sha256sum "./$path"; done' sh
-"""
 _READ_HISTORY = "g for-each-ref; g rev-parse HEAD --symbolic-full-name HEAD; g ls-files -sv; ls .git/modules 2>&1 || :"
-_CONFIGURE = """
-name=$1; shift
-g config --unset-all -- "$name" || :
-for value; do g config --add -- "$name" "$value" || exit; done
-"""
-_UNDO_UNPUSHED = f"""
-[ -n "$(g rev-list -1 HEAD --not --remotes=origin --ignore-missing {BASE_REF} {SYNCED_REF})" ] &&
-  ! g rev-parse -q --verify HEAD^2 >/dev/null && [ ! -e .git/MERGE_HEAD ] || exit 0
-g cat-file commit HEAD | grep -qFx -- "$1" || exit 0
-[ "$(g log -1 --no-show-signature --format=%s)" = "$2" ] || g reset -q --soft HEAD^
-"""
-# Only the files that differ between the two trees are written, so those of the setup and the check stay.
-_RESTORE = f"""{_STAGE_PRIVATELY}
-now=$(g write-tree) || exit
-[ "$now" != "$1" ] || [ "$(g rev-parse HEAD)" != "$2" ] || exit 0
-kept=$(g commit-tree --no-gpg-sign -m 'Changes that OAH set aside' -p HEAD "$now") &&
-  g update-ref "refs/oah/set-aside/$kept" "$kept" || exit
-g update-index -q --refresh >/dev/null
-g read-tree -m -u "$now" "$1" || exit
-unset GIT_INDEX_FILE
-g reset -q --soft "$2" && g read-tree --reset "$1" && echo "$kept"
-"""
-# `g` would find no hooks.
-_FIND_HOOK = """
-hook=$(git -c 'safe.directory=*' rev-parse --git-path "hooks/$1") || exit
-[ ! -f "$hook" ] || [ ! -x "$hook" ] || echo "$hook"
-"""
-_LIST_OMITTED = """
-g ls-files -oz --directory --no-empty-directory --exclude-per-directory=.gitignore
-g ls-files -mz | tr '\\0' '\\n' | while IFS= read -r path; do
-  [ "$(g hash-object --no-filters -- "$path" 2>/dev/null)" = "$(g rev-parse ":0:$path")" ] || printf '%s\\0' "$path"
-done
-"""
-_LIST_MISSING = """
-export GIT_INDEX_FILE="$PWD/.git/oah-index"
-rm -f .git/oah-index .git/oah-index.lock
-trap 'rm -f .git/oah-index' EXIT
-g read-tree "$1" && g ls-files -dz
-"""
-# Runs before the branch moves to commit $1. A setup's or check's file gives way to that commit's version, and the setup
-# is then due again. Conversions are turned off for files that they alone make different, which git would not move.
-_PREPARE_MOVE = r"""
-if [ -n "$(g ls-files -u)" ] || [ -e .git/MERGE_HEAD ] || [ -d .git/rebase-merge ] || [ -d .git/rebase-apply ]; then
-  echo 'a merge or rebase is unfinished' >&2; exit 1
-fi
-before=$(g rev-parse HEAD)
-if [ -s .git/oah-generated ]; then
-  cut -f2- .git/oah-generated > .git/oah-paths
-  g diff-tree -r -z --name-only HEAD "$1" | grep -zFxf .git/oah-paths | tr '\0' '\n' | while IFS= read -r path; do
-    [ -f "$path" ] && grep -qF " $(g hash-object -- "$path") 0	$path" .git/oah-generated &&
-      g --literal-pathspecs diff --cached --quiet -- "$path" || continue
-    rm -f -- "$path"
-    [ ! -e .git/oah-setup-done ] || mv -f .git/oah-setup-done .git/oah-setup-once
-    g checkout-index -q -u -- "$path"
-  done
-fi
-mkdir -p .git/info && touch .git/info/attributes
-trap 'rm -f .git/oah-paths; sed -i "/ oah-unconverted$/d" .git/info/attributes' EXIT
-g ls-files -mz | tr '\0' '\n' | while IFS= read -r path; do
-  [ "$(g hash-object --no-filters -- "$path" 2>/dev/null)" != "$(g rev-parse ":0:$path")" ] ||
-    printf '"/%s" -text -eol -filter oah-unconverted\n' "$path" >> .git/info/attributes
-done
-g update-index -q --refresh >/dev/null
-"""
-_MERGE = """
-g merge -q --no-edit --no-gpg-sign --ff -m "Merge the server's changes" "$1" >&2 ||
-  { g merge --abort 2>/dev/null; exit 1; }
-"""
-_PICK = """
-shift
-g diff --cached --quiet || { echo 'the index has staged changes' >&2; exit 1; }
-[ $# = 0 ] || g cherry-pick --no-gpg-sign --keep-redundant-commits "$@" >&2 ||
-  { g cherry-pick --abort 2>/dev/null; exit 1; }
-"""
-# Move the commits that are in none of the other arguments' histories onto $1. A temporary commit joins those histories.
-# A rebase omits merge commits, so it gets a list of commits in which their own changes take their place.
-# Git reports success even if the uncommitted files then conflict.
-_REBASE = r"""
-onto=$1
-upstream=$(g commit-tree --no-gpg-sign -m upstream $(printf -- '-p %s\n' "$@" | sort -u) "$onto^{tree}") || exit
-set --
-if [ -n "$(g rev-list -1 --merges "$upstream..HEAD")" ]; then
-  commits=$(g rev-list --reverse --topo-order --parents --right-only --cherry-pick "$upstream...HEAD") || exit
-  picks=$(echo "$commits" | while read -r commit _ merged; do
-    [ -z "$merged" ] || commit=$(extract_own_changes "$commit" </dev/null) || exit
-    [ -z "$commit" ] || echo "pick $commit"
-  done) || exit
-  printf 'noop\n%s\n' "$picks" > .git/oah-paths || exit
-  export GIT_SEQUENCE_EDITOR='cp .git/oah-paths'
-  set -- --interactive --empty=drop
-fi
-g -c rebase.missingCommitsCheck=ignore rebase -q "$@" --autostash --no-autosquash --no-gpg-sign \
-  --onto "$onto" "$upstream" >&2 || { g rebase --abort 2>/dev/null; exit 1; }
-[ -z "$(g ls-files -u)" ] || { g reset -q --hard "$before" && g stash pop -q --index; exit 1; }
-"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -220,20 +54,20 @@ class GitClone:
 
     def adopt(self) -> str:
         """Give a clone that a fork inherited this session's branch, and return its base commit."""
-        return self._object_id(f"{_ADOPT}g rev-parse --verify {BASE_REF}", self.branch)
+        return self._object_id(f'adopt "$1"; g rev-parse --verify {BASE_REF}', self.branch)
 
     def set_author(self, author: str | None) -> None:
         """Make `NAME <EMAIL>` the identity of the agent's and OAH's commits, or remove the one set earlier."""
         name, _, email = (author or "").removesuffix(">").rpartition(" <")
-        self.shell(_SET_AUTHOR, author or "", name, email)
+        self.call("set_author", author or "", name, email)
 
     def ensure_directory(self, path: str, *, create: bool) -> bool:
         """Return whether a path is a directory that no link leads to. A missing one that git knows is created."""
-        return bool(self.shell(_ENSURE_DIRECTORY, path, "yes" if create else ""))
+        return bool(self.call("ensure_directory", path, "yes" if create else ""))
 
     def digest_files(self, patterns: Sequence[str]) -> str:
         """Identify the current content of the files that match these globs."""
-        listing = self.shell(_DIGEST_FILES, *(f":(glob){each}" for each in patterns)) if patterns else ""
+        listing = self.call("digest_files", *(f":(glob){each}" for each in patterns)) if patterns else ""
         return hashlib.sha256(os.fsencode(listing)).hexdigest()
 
     def list_tracked(self, patterns: Sequence[str]) -> frozenset[str]:
@@ -252,7 +86,7 @@ class GitClone:
 
     def configure(self, name: str, values: Sequence[str]) -> None:
         """Replace all values of one of the clone's settings."""
-        self.shell(_CONFIGURE, name, *values)
+        self.call("configure", name, *values)
 
     def read_setup(self) -> str | None:
         """Return the key of the setup that has succeeded on these files. Release 0.3.0 left an empty key."""
@@ -288,12 +122,12 @@ class GitClone:
 
     def list_omitted(self) -> list[str]:
         """Return the paths that differ from the head, and that the repository's own rules do not ignore."""
-        return sorted(filter(None, self.shell(_LIST_OMITTED).split("\0")))
+        return sorted(filter(None, self.call("list_omitted").split("\0")))
 
     def lacks_files(self, tree: str, head: str) -> bool:
         """Return whether a file of `tree` is missing from the directory, although no commit since `head` removed it."""
         removed = self.shell('g diff-tree -r -z --name-only --diff-filter=D "$1" HEAD', head).split("\0")
-        return bool(set(self.shell(_LIST_MISSING, tree).split("\0")) - {"", *removed})
+        return bool(set(self.call("list_missing", tree).split("\0")) - {"", *removed})
 
     def restore_tracked(self, paths: Collection[str]) -> list[str]:
         """Check out the tracked files that are missing at or below these paths, and return their names."""
@@ -330,11 +164,11 @@ class GitClone:
         """Return the ID of a commit's tree, or of the tree that a commit would have now."""
         if commit is not None:
             return self._object_id('g rev-parse --verify "$1^{tree}"', commit)
-        return self._object_id(_STAGE_PRIVATELY + "g write-tree")
+        return self._object_id("stage_privately; g write-tree")
 
     def commit(self, message: str, tree: str | None = None) -> str:
         """Commit `tree`, or else the outstanding changes, and return the head. No change makes no commit."""
-        script = f"{_PREPARE_COMMIT} g commit -q --no-gpg-sign -F - || exit\ng rev-parse HEAD"
+        script = 'prepare_commit "$1"; has_nothing_to_commit || g commit -q --no-gpg-sign -F - && g rev-parse HEAD'
         return self._object_id(script, tree or self._complete_tree(), stdin=message.encode())
 
     def commit_alone(self, tree: str, message: str) -> str:
@@ -343,13 +177,13 @@ class GitClone:
 
     def stage(self, message: str, tree: str | None = None) -> str | None:
         """Prepare what `commit` would commit. Return a shell command that commits it with the hooks, if one is due."""
-        script = f"{_PREPARE_COMMIT} {{ cat > {_MESSAGE} && echo due; }}"
+        script = f'prepare_commit "$1"; has_nothing_to_commit || {{ cat > {_MESSAGE} && echo due; }}'
         due = self.shell(script, tree or self._complete_tree(), stdin=message.encode())
         return f"git commit -q --no-gpg-sign -F {_MESSAGE}" if due else None
 
     def pre_push_command(self, commit: str, replaces: str | None) -> str | None:
         """Return a shell command that runs the pre-push hook, if the clone has one. OAH pushes the LFS files."""
-        if not (hook := self.shell(_FIND_HOOK, "pre-push")):
+        if not (hook := self.call("find_hook", "pre-push")):
             return None
         refs = f"refs/heads/{self.branch} {commit} refs/heads/{self.branch} {replaces or '0' * len(commit)}"
         run = f'GIT_LFS_SKIP_PUSH=1 {shlex.quote(os.path.join(".", hook))} origin "$(git remote get-url origin)"'
@@ -357,15 +191,15 @@ class GitClone:
 
     def undo_unpushed(self, trailer: str, subject: str) -> None:
         """Undo the head, but keep its changes, if it is unpushed and has this trailer and another subject."""
-        self.shell(_UNDO_UNPUSHED, trailer, subject)
+        self.call("undo_unpushed", trailer, subject)
 
     def summarize(self, tree: str) -> ChangeSummary:
         """Describe the difference between a tree and the base branch."""
-        return parse_summary(self.shell(SUMMARIZE, tree))
+        return parse_summary(self.call("summarize", tree))
 
     def restore(self, tree: str, head: str) -> str | None:
         """Return to an earlier tree and head. If that changes anything, return a commit with the discarded state."""
-        return self.shell(_RESTORE, tree, head) or None
+        return self.call("restore", tree, head) or None
 
     def head(self) -> str:
         """Return the current commit."""
@@ -398,18 +232,18 @@ class GitClone:
 
     def merge(self, commit: str) -> None:
         """Merge a commit."""
-        self._move(_MERGE, commit)
+        self._move("merge_commit", commit)
 
     def pick(self, commit: str, picks: Sequence[str]) -> None:
         """Copy some commits from the history of `commit` onto the head."""
-        self._move(_PICK, commit, *picks)
+        self._move("pick_commits", commit, *picks)
 
     def rebase(self, onto: str, *, without: Sequence[str]) -> None:
         """Move the uncommitted changes, and the commits that are in no history of `without`, onto a commit.
 
         A merge commit's own changes become an ordinary commit.
         """
-        self._move(EXTRACT_OWN_CHANGES + _REBASE, onto, *without)
+        self._move("rebase_onto", onto, *without)
 
     def lacks_submodule_commit(self, path: str, commit: str) -> bool:
         """Return whether a submodule is checked out and cannot be updated to a commit."""
@@ -420,6 +254,10 @@ class GitClone:
         """Store a pack from a submodule's server, if the submodule is checked out."""
         store = 'g -C "$1" index-pack --stdin && g -C "$1" update-ref "refs/remotes/oah/$2" "$2"'
         self.shell(f'[ ! -e "$1/.git" ] || {{ {store}; }}', path, commit, stdin=pack)
+
+    def call(self, function: str, *arguments: str) -> str:
+        """Run one of the shell functions in `scripts/` and return its output."""
+        return self.shell(f'{function} "$@"', *arguments)
 
     def shell(self, script: str, *arguments: str, stdin: bytes | IO[bytes] = b"", into: IO[bytes] | None = None) -> str:
         """Run a script in which `g` is git, and return its output unless that goes `into` a file."""
@@ -441,13 +279,13 @@ class GitClone:
 
     def _complete_tree(self) -> str:
         try:
-            return self._object_id(f"{_CHECK_COMPLETE.rstrip()} || exit\ng write-tree")
+            return self._object_id("check_complete && g write-tree")
         except AgentError as error:
             raise AgentError(f"a commit would leave out work: {error.message}", code="publish_incomplete") from error
 
-    def _move(self, script: str, target: str, *arguments: str) -> None:
+    def _move(self, function: str, target: str, *arguments: str) -> None:
         self._refuse_overwrite(target)
-        self.shell(f'{_PREPARE_MOVE}{script}set -- "$before"{_UPDATE_SUBMODULES}', target, *arguments)
+        self.shell(f'prepare_move "$1"; {function} "$@"; update_submodules "$before"', target, *arguments)
 
     def _record_generated(self, untracked: set[str], changed: set[str], *, setup: bool) -> None:
         self._exclude(sorted(filter(self._holds_dependencies, self._untracked() - untracked)))
@@ -483,7 +321,7 @@ class GitClone:
 
     def _changes(self, kinds: str) -> dict[str, str]:
         """Return the uncommitted files of these kinds, each with its line in `git ls-files --stage`."""
-        fields = self.shell(_STAGE_PRIVATELY + 'g diff-index --cached -z --diff-filter="$1" HEAD', kinds).split("\0")
+        fields = self.shell('stage_privately; g diff-index --cached -z --diff-filter="$1" HEAD', kinds).split("\0")
         rows = zip(map(str.split, fields[::2]), fields[1::2], strict=False)
         return {path: f"{mode} {blob} 0\t{path}" for (_, mode, _, blob, _), path in rows}
 

@@ -13,11 +13,16 @@ BASE_REF = "refs/oah/base"
 """The commit at which OAH checked out a session's repository, or from which it restarted after a merge."""
 UPSTREAM_REF = "refs/oah/upstream"
 """The head of the base branch at the last fetch."""
+SYNCED_REF = "refs/oah/synced"
+"""The last head of the server's branch that the clone has pushed or taken in."""
+RETIRED_REF = "refs/oah/retired"
+"""The last merged commit, after which the clone restarted from the base branch."""
 OBJECT_ID = re.compile(r"[0-9a-f]{64}|[0-9a-f]{40}")
+_LIBRARIES = ("stage.sh", "clone.sh", "moves.sh", "history.sh")
 
 
 def shell_prelude(*settings: str) -> str:
-    """Return shell code that defines `g` as git with these `NAME=VALUE` settings, and the functions of `stage.sh`."""
+    """Return shell code that defines `g` as git with these `NAME=VALUE` settings, OAH's refs and functions."""
     own = ("core.splitIndex=false", "core.safecrlf=false", "gc.auto=0", *settings)
     git = shlex.join((*GIT, *(word for setting in own for word in ("-c", setting))))
     return f'g() {{ {git} "$@"; }}\n{_read_functions()}\n'
@@ -25,7 +30,9 @@ def shell_prelude(*settings: str) -> str:
 
 @functools.cache
 def _read_functions() -> str:
-    return Path(__file__).with_name("stage.sh").read_text(encoding="utf-8")
+    refs = f"BASE_REF={BASE_REF} UPSTREAM_REF={UPSTREAM_REF} SYNCED_REF={SYNCED_REF} RETIRED_REF={RETIRED_REF}"
+    scripts = Path(__file__).with_name("scripts")
+    return "\n".join([refs, *((scripts / name).read_text(encoding="utf-8") for name in _LIBRARIES)])
 
 
 def git_environment(top: Path, search_path: str) -> dict[str, str]:

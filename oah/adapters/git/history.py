@@ -6,36 +6,12 @@ import re
 from collections.abc import Collection
 from dataclasses import replace
 
-from oah.adapters.git.clone import RETIRED_REF, SYNCED_REF, GitClone
-from oah.adapters.git.command import BASE_REF, OBJECT_ID
-from oah.adapters.git.merges import EXTRACT_OWN_CHANGES
+from oah.adapters.git.clone import GitClone
+from oah.adapters.git.command import OBJECT_ID
 from oah.core.model.branches import Branches, Commit, Position
 from oah.errors import AgentError
 
 _MAX_LANDING_CANDIDATES = 50
-# `includes A B` succeeds if merging B into A would change no file. Before git 2.38, B's files must be identical in A.
-_FUNCTIONS = f"""
-includes() {{
-  g diff-tree -r --name-only "$(g merge-base "$1" "$2")" "$2" > .git/oah-paths || return
-  ! g diff-tree -r --name-only "$1" "$2" | grep -qFxf .git/oah-paths ||
-    {{ tree=$(g merge-tree --write-tree "$1" "$2" 2>/dev/null) && [ "$tree" = "$(g rev-parse "$1^{{tree}}")" ]; }}
-}}
-trap 'rm -f .git/oah-paths' EXIT
-log() {{
-  g -c core.quotePath=true -c log.showSignature=false log --topo-order --no-color --raw --no-abbrev --no-renames \\
-    --no-relative --ignore-submodules=none --ignore-missing --format='%x00%H %P%n%ae %at%n%s' "$@" --
-}}
-show() {{ g rev-parse -q --verify "$1" || echo; }}
-synced=$(show {SYNCED_REF})
-"""
-_READ = f"""
-branch=$1 base=$2; shift 2
-g symbolic-ref -q HEAD || echo
-for ref in HEAD "refs/heads/$branch" {SYNCED_REF} {RETIRED_REF}; do show "$ref"; done
-[ -n "$synced" ] && {{ g merge-base --is-ancestor "$synced" HEAD || includes HEAD "$synced"; }} && echo yes || echo
-g diff-tree --quiet "$(g merge-base HEAD "$base" {BASE_REF})" HEAD || includes "$base" HEAD && echo yes || echo
-log HEAD "refs/heads/$branch" {SYNCED_REF} {RETIRED_REF} "$@" "^$base" ^{BASE_REF}
-"""
 _LOG_OWN_CHANGES = 'own=$(extract_own_changes "$1") || exit; [ -z "$own" ] || log -1 "$own"'
 _FIND_LANDING = 'commit=$1; shift; for each; do if includes "$each" "$commit"; then echo "$each"; break; fi; done'
 
@@ -51,7 +27,7 @@ def read_branches(
 ) -> Branches:
     """Compare the clone with the server. `closed` is the last commit of a pull request that is no longer open."""
     others = filter(None, (remote, closed, protected))
-    output = clone.shell(_FUNCTIONS + _READ, clone.branch, base, *others)
+    output = clone.call("read_branches", clone.branch, base, *others)
     header, _, log = output.partition("\0")
     current, head, local, synced, retired, keeps, empty = (header.split("\n") + [""] * 7)[:7]
     if not head or not all(OBJECT_ID.fullmatch(each) for each in (head, local, synced, retired) if each):
@@ -85,14 +61,14 @@ def _read_merges(clone: GitClone, branches: Branches) -> Branches:
         return branches
     commits = dict(branches.commits)
     for merge in (*missing, *branches.list_merges(head - published)):
-        for own in _parse_log(clone.shell(_FUNCTIONS + EXTRACT_OWN_CHANGES + _LOG_OWN_CHANGES, merge.id)):
+        for own in _parse_log(clone.shell(_LOG_OWN_CHANGES, merge.id)):
             commits[merge.id] = replace(merge, files=own.files)
     return replace(branches, commits=commits)
 
 
 def _find_landings(clone: GitClone, branches: Branches, tip: str, published: set[str]) -> dict[str, str]:
     """Search the base branch's new commits for the first that has all changes of each published commit."""
-    log = clone.shell(_FUNCTIONS + 'log --first-parent -m --reverse "$1" "^$2"', branches.base, tip)
+    log = clone.shell('log --first-parent -m --reverse "$1" "^$2"', branches.base, tip)
     upstream, landings = _parse_log(log), {}
     changed_upstream = {path for each in upstream for path in each.files}
     for commit in published:
@@ -107,7 +83,7 @@ def _find_landings(clone: GitClone, branches: Branches, tip: str, published: set
             if not untouched and paths & each.files.keys():
                 candidates.append(each.id)
         if candidates:
-            found = clone.shell(_FUNCTIONS + _FIND_LANDING, commit, *candidates[:_MAX_LANDING_CANDIDATES])
+            found = clone.shell(_FIND_LANDING, commit, *candidates[:_MAX_LANDING_CANDIDATES])
             if found in candidates:
                 landings[commit] = found
     return landings

@@ -12,8 +12,8 @@ import tempfile
 from collections.abc import Mapping
 from pathlib import Path
 
-from oah.adapters.git.clone import SYNCED_REF, GitClone
-from oah.adapters.git.command import BASE_REF, OBJECT_ID
+from oah.adapters.git.clone import GitClone
+from oah.adapters.git.command import BASE_REF, OBJECT_ID, SYNCED_REF
 from oah.adapters.git.transport import GitTransport
 from oah.errors import AgentError
 

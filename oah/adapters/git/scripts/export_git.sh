@@ -59,6 +59,7 @@ branches=$(
 )
 set -f
 {
+    # shellcheck disable=SC2046 # The output is a list of arguments.
     git for-each-ref --format='%(objectname) %(refname)' $(printf 'refs/heads/%s\n' $branches)
     git for-each-ref --format='%(objectname) %(refname)' --merged HEAD --no-merged "$base" refs/heads refs/tags |
         grep -v ' refs/heads/oah/' || :

@@ -4,6 +4,7 @@
 list_untracked() {
   untracked=
   g ls-files -z --others --exclude-standard > "$GIT_INDEX_FILE.untracked" || return
+  # shellcheck disable=SC2034 # The caller reads it.
   if [ -s "$GIT_INDEX_FILE.untracked" ]; then untracked=1; cat "$GIT_INDEX_FILE.untracked"; fi
 }
 
@@ -63,6 +64,7 @@ list_generated() (
   set -f
   IFS='
 '
+  # shellcheck disable=SC2046 # Each line is an argument.
   g --literal-pathspecs ls-files -oz --exclude-per-directory=.gitignore -- $(cut -f2- .git/oah-generated | sort -u)
 )
 

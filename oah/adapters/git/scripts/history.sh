@@ -1,0 +1,44 @@
+# Shell functions that read a clone's history. `shell_prelude` defines `g` and the refs.
+
+# `includes A B` succeeds if merging B into A would change no file. Before git 2.38, B's files must be identical in A.
+includes() {
+  trap 'rm -f .git/oah-paths' EXIT
+  g diff-tree -r --name-only "$(g merge-base "$1" "$2")" "$2" > .git/oah-paths || return
+  ! g diff-tree -r --name-only "$1" "$2" | grep -qFxf .git/oah-paths ||
+    { tree=$(g merge-tree --write-tree "$1" "$2" 2>/dev/null) && [ "$tree" = "$(g rev-parse "$1^{tree}")" ]; }
+}
+
+log() {
+  g -c core.quotePath=true -c log.showSignature=false log --topo-order --no-color --raw --no-abbrev --no-renames \
+    --no-relative --ignore-submodules=none --ignore-missing --format='%x00%H %P%n%ae %at%n%s' "$@" --
+}
+
+show() { g rev-parse -q --verify "$1" || echo; }
+
+# Print the facts about branch $1 and base commit $2, and then the log of all arguments.
+read_branches() {
+  branch=$1 base=$2; shift 2
+  synced=$(show "$SYNCED_REF")
+  g symbolic-ref -q HEAD || echo
+  for ref in HEAD "refs/heads/$branch" "$SYNCED_REF" "$RETIRED_REF"; do show "$ref"; done
+  [ -n "$synced" ] && { g merge-base --is-ancestor "$synced" HEAD || includes HEAD "$synced"; } && echo yes || echo
+  g diff-tree --quiet "$(g merge-base HEAD "$base" "$BASE_REF")" HEAD || includes "$base" HEAD && echo yes || echo
+  log HEAD "refs/heads/$branch" "$SYNCED_REF" "$RETIRED_REF" "$@" "^$base" "^$BASE_REF"
+}
+
+# Print the parts of a `ChangeSummary` for tree $1. The template comes from the base branch, as on a forge.
+summarize() {
+  upstream=$(g rev-parse -q --verify "$UPSTREAM_REF" || g rev-parse --verify "$BASE_REF") &&
+    base=$(g merge-base HEAD "$upstream" "$BASE_REF") || exit
+  part() { limit=$1; shift; g "$@" | head -c "$limit" | tr -d '\0'; printf '\0'; }
+  part 3000 diff-tree -r -M --stat=120 --stat-count=40 "$base" "$1"
+  part 8000 diff-tree -r -M -p --no-ext-diff --no-textconv "$base" "$1"
+  part 3000 diff-tree -r -M --stat=120 --stat-count=40 HEAD "$1"
+  part 2000 log --no-show-signature --no-merges --reverse -30 --format=%s HEAD "^$upstream" "^$BASE_REF" --
+  part 1000 log --no-show-signature --no-merges -8 --format=%s "$upstream" --
+  templates='((\.github|\.gitea|\.forgejo|docs)/)?pull_request_template(\.md|\.txt)?'
+  gitlab='\.gitlab/merge_request_templates/default\.md'
+  template=$(g ls-tree --name-only "$upstream" . .github/ .gitea/ .forgejo/ docs/ .gitlab/merge_request_templates/ |
+    grep -iExm1 "$templates|$gitlab")
+  [ -z "$template" ] || part 6000 cat-file blob "$upstream:$template"
+}

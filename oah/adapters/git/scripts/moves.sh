@@ -1,0 +1,98 @@
+# Shell functions that move a session's branch to the server's commits. `shell_prelude` defines `g` and the refs.
+
+# Runs before the branch moves to commit $1. A setup's or check's file gives way to that commit's version, and the setup
+# is then due again. Conversions are turned off for files that they alone make different, which git would not move.
+prepare_move() {
+  if [ -n "$(g ls-files -u)" ] || [ -e .git/MERGE_HEAD ] || [ -d .git/rebase-merge ] || [ -d .git/rebase-apply ]; then
+    echo 'a merge or rebase is unfinished' >&2; exit 1
+  fi
+  before=$(g rev-parse HEAD)
+  if [ -s .git/oah-generated ]; then
+    cut -f2- .git/oah-generated > .git/oah-paths
+    g diff-tree -r -z --name-only HEAD "$1" | grep -zFxf .git/oah-paths | tr '\0' '\n' | while IFS= read -r path; do
+      [ -f "$path" ] && grep -qF " $(g hash-object -- "$path") 0	$path" .git/oah-generated &&
+        g --literal-pathspecs diff --cached --quiet -- "$path" || continue
+      rm -f -- "$path"
+      [ ! -e .git/oah-setup-done ] || mv -f .git/oah-setup-done .git/oah-setup-once
+      g checkout-index -q -u -- "$path"
+    done
+  fi
+  mkdir -p .git/info && touch .git/info/attributes
+  trap 'rm -f .git/oah-paths; sed -i "/ oah-unconverted$/d" .git/info/attributes' EXIT
+  g ls-files -mz | tr '\0' '\n' | while IFS= read -r path; do
+    [ "$(g hash-object --no-filters -- "$path" 2>/dev/null)" != "$(g rev-parse ":0:$path")" ] ||
+      printf '"/%s" -text -eol -filter oah-unconverted\n' "$path" >> .git/info/attributes
+  done
+  g update-index -q --refresh >/dev/null
+}
+
+merge_commit() {
+  g merge -q --no-edit --no-gpg-sign --ff -m "Merge the server's changes" "$1" >&2 ||
+    { g merge --abort 2>/dev/null; exit 1; }
+}
+
+pick_commits() {
+  shift
+  g diff --cached --quiet || { echo 'the index has staged changes' >&2; exit 1; }
+  [ $# = 0 ] || g cherry-pick --no-gpg-sign --keep-redundant-commits "$@" >&2 ||
+    { g cherry-pick --abort 2>/dev/null; exit 1; }
+}
+
+# Move the commits that are in none of the other arguments' histories onto $1. A temporary commit joins those histories.
+# A rebase omits merge commits, so it gets a list of commits in which their own changes take their place.
+# Git reports success even if the uncommitted files then conflict.
+rebase_onto() {
+  onto=$1
+  # shellcheck disable=SC2046 # Each parent gives two arguments.
+  upstream=$(g commit-tree --no-gpg-sign -m upstream $(printf -- '-p %s\n' "$@" | sort -u) "$onto^{tree}") || exit
+  set --
+  if [ -n "$(g rev-list -1 --merges "$upstream..HEAD")" ]; then
+    commits=$(g rev-list --reverse --topo-order --parents --right-only --cherry-pick "$upstream...HEAD") || exit
+    picks=$(echo "$commits" | while read -r commit _ merged; do
+      [ -z "$merged" ] || commit=$(extract_own_changes "$commit" </dev/null) || exit
+      [ -z "$commit" ] || echo "pick $commit"
+    done) || exit
+    printf 'noop\n%s\n' "$picks" > .git/oah-paths || exit
+    export GIT_SEQUENCE_EDITOR='cp .git/oah-paths'
+    set -- --interactive --empty=drop
+  fi
+  g -c rebase.missingCommitsCheck=ignore rebase -q "$@" --autostash --no-autosquash --no-gpg-sign \
+    --onto "$onto" "$upstream" >&2 || { g rebase --abort 2>/dev/null; exit 1; }
+  [ -z "$(g ls-files -u)" ] || { g reset -q --hard "$before" && g stash pop -q --index; exit 1; }
+}
+
+# A submodule that stays at its old commit would revert the merged update in the next commit.
+update_submodules() {
+  g -c core.quotePath=false diff-tree -r "$1" HEAD | sed -n 's/^:160000 160000 \([0-9a-f]*\) [^\t]*\t/\1 /p' |
+    while read -r old path; do
+      [ "$(g -C "$path" rev-parse HEAD)" != "$old" ] ||
+        g --literal-pathspecs submodule -q update --no-fetch --checkout --recursive -- "$path" </dev/null || :
+    done
+}
+
+# `git merge-tree --write-tree` needs git 2.38. This merge uses a private index and an empty working tree instead, into
+# which git writes only the files that it changes. Conflicts stay in the result, so a resolution counts as a change.
+merge_automatically() (
+  export GIT_DIR="$PWD/.git" GIT_WORK_TREE="$PWD/.git/oah-merge/files" GIT_INDEX_FILE="$PWD/.git/oah-merge/index"
+  export GIT_LFS_SKIP_SMUDGE=1
+  trap 'rm -rf "$GIT_DIR/oah-merge"' EXIT
+  rm -rf .git/oah-merge && mkdir -p "$GIT_WORK_TREE" && cd "$GIT_WORK_TREE" && g read-tree "$1" || exit
+  # shellcheck disable=SC2046 # Each merge base is an argument.
+  g -c core.sparseCheckout=false merge-recursive $(g merge-base --all "$1" "$2") -- "$1" "$2" >/dev/null
+  [ $? -le 1 ] || exit 1
+  g ls-files -uz | cut -zf2- | uniq -z > ../conflicts
+  g update-index --add --remove --replace -z --stdin < ../conflicts && tree=$(g write-tree) &&
+    g commit-tree --no-gpg-sign -m merge -p "$1" -p "$2" "$tree"
+)
+
+# Print an ordinary commit with the author, message and own changes of merge $1, or nothing if it has no own changes.
+# These are its differences from the merge that git would have made automatically.
+extract_own_changes() (
+  merged=$(g rev-parse "$1^1") && tree=$(g rev-parse "$1^{tree}") || exit
+  for parent in $(g rev-parse "$1^@" | tail -n +2); do
+    merged=$(merge_automatically "$merged" "$parent") || exit
+  done
+  [ "$(g rev-parse "$merged^{tree}")" = "$tree" ] ||
+    { printf 'tree %s\nparent %s\n' "$tree" "$merged"; g cat-file commit "$1" | sed -n '/^author /,$p'; } |
+    g hash-object -t commit -w --stdin
+)
