@@ -194,6 +194,25 @@ def test_guide_keeps_an_agents_conversation_files_and_recording_across_an_upgrad
     assert b"periwinkle" in recording and oah.client.recording(first) == recording
 
 
+def test_upgrade_keeps_a_scale_to_zero_until_the_values_change(plane):
+    oah = Installation(plane, "zero", kubelet=None, stack=None, urls={})
+    workloads = "deploy/oah-api sts/oah-worker-default"
+
+    def upgrade(options=""):
+        oah.deploy({"migration": {"enabled": False}}, f"--create-namespace {options}")
+        return oah.kubectl(f"get {workloads} -o jsonpath={{.items[*].spec.replicas}}").split()
+
+    assert upgrade() == ["1", "1"]
+    oah.kubectl(f"scale {workloads} --replicas=0")
+    assert [upgrade("--set image.tag=next"), upgrade()] == [["0", "0"]] * 2
+    assert upgrade("--set worker.replicas=2") == ["0", "2"]
+
+    # A pool that its autoscaler has emptied gets its fixed size back.
+    upgrade("--set worker.scaling.by=controller")
+    oah.kubectl("scale sts/oah-worker-default --replicas=0")
+    assert upgrade() == ["0", "1"]
+
+
 def test_restricted_pool_on_s3_survives_scaling_to_zero_and_a_lost_pod(namespace):
     oah = namespace("restricted", "restricted", **CREDENTIALS)
     with seaweedfs() as endpoint:

@@ -66,7 +66,11 @@ cannot take the field back and would fail halfway through the upgrade, so a conf
 {{- $live := lookup "apps/v1" $kind .root.Release.Namespace .name -}}
 {{- $scaled := false -}}
 {{- range dig "metadata" "managedFields" list $live }}{{ if eq (get . "subresource") "scale" }}{{ $scaled = true }}{{ end }}{{ end -}}
-{{- if $scaled -}}
+{{- /* Kubernetes records no owner for a scale to zero. A size of zero that an autoscaler chose is not kept. */ -}}
+{{- $previous := dig "metadata" "annotations" dict $live -}}
+{{- if and (eq (get $previous "oah/replicas") (toString $size)) (not (get $previous "oah/scaler")) (not (dig "spec" "replicas" 1 $live)) -}}
+{{- $size = 0 -}}
+{{- else if $scaled -}}
 {{- if eq (dig "metadata" "annotations" "oah/replicas" (toString $size) $live) (toString $size) -}}
 {{- $size = int $live.spec.replicas -}}
 {{- else if and (ne $size (int $live.spec.replicas)) (not (hasPrefix "v3" .root.Capabilities.HelmVersion.Version)) -}}

@@ -21,7 +21,11 @@ kind: {{ $of.kind }}
 metadata:
   name: {{ $name }}
   labels: {{ include "oah.labels" $scope | nindent 4 }}
-  annotations: {oah/replicas: {{ $of.replicas | quote }}}
+  annotations:
+    oah/replicas: {{ $of.replicas | quote }}
+    {{- with $scaler }}
+    oah/scaler: {{ . | quote }}
+    {{- end }}
 spec:
   {{- if not $scaler }}
   replicas: {{ include "oah.replicas" $scope }}
