@@ -27,6 +27,7 @@ from oah.ports.worker_server import EndpointConnection, EndpointRequest, Endpoin
 _SEND_SECONDS = 30
 _PING_SECONDS = 20.0
 _SHUTDOWN_SECONDS = 2.0
+_THREAD_RETRY_SECONDS = 0.2
 _MAX_QUEUED_FRAMES = 16
 
 _log = logging.getLogger(__name__)
@@ -47,9 +48,15 @@ class WebSocketServer:
         self._address: tuple[str, int] = bound.getsockname()[:2]
         self._http_handler = page
         self._websocket_handler = websocket_handler
-        self._server: Server = serve(
+        self._bound = bound
+        self._lock = threading.Lock()
+        self._stopping = threading.Event()
+        self._server = self._create_server()
+
+    def _create_server(self) -> Server:
+        return serve(
             self._handle,
-            sock=bound,
+            sock=self._bound,
             process_request=self._process_request,
             compression=None,
             server_header=None,
@@ -69,10 +76,22 @@ class WebSocketServer:
 
     def serve(self) -> None:
         """Serve until shutdown. If called from a daemon thread, the connection threads are daemons too."""
-        self._server.serve_forever()
+        while True:
+            try:
+                return self._server.serve_forever()
+            except RuntimeError as error:  # The container is at its process limit.
+                _log.warning("cannot serve a connection: %s", error)
+            self._stopping.wait(_THREAD_RETRY_SECONDS)
+            with self._lock:
+                if self._stopping.is_set():
+                    return None
+                # The library's server cannot resume. Its open connections continue on their own threads.
+                self._server = self._create_server()
 
     def shutdown(self) -> None:
         """Shut down the server, waiting at most two seconds."""
+        with self._lock:
+            self._stopping.set()
         shutdown_thread = threading.Thread(target=self._server.shutdown, name="endpoint-shut", daemon=True)
         shutdown_thread.start()
         shutdown_thread.join(_SHUTDOWN_SECONDS)
