@@ -67,6 +67,32 @@ def test_worker_egress_allows_dns_and_pods_without_ip_blocks():
         assert {"ports": [{"port": 53, "protocol": "UDP"}, {"port": 53, "protocol": "TCP"}]} in egress
 
 
+def test_each_pool_is_selected_only_by_the_policy_with_its_egress_rules():
+    own = [{"ports": [{"port": 5432}]}]
+    common = [{"ports": [{"port": 443}]}]
+    values = {"networkPolicy": {"enabled": True, "workerEgress": common}, "pools": {"4090": {"egress": own}}}
+    documents = render(SECRET | values)
+
+    def find_policy(pool):
+        labels = by_name(documents, "StatefulSet")[f"oah-worker-{pool}"]["spec"]["template"]["metadata"]["labels"]
+        policies = [each["spec"] for each in by_name(documents, "NetworkPolicy").values()]
+        [policy] = [each for each in policies if selects(each["podSelector"], labels)]
+        return policy
+
+    def selects(selector, labels):
+        rules = selector.get("matchExpressions", [])
+        passes = all((labels[rule["key"]] in rule["values"]) == (rule["operator"] == "In") for rule in rules)
+        return passes and selector["matchLabels"].items() <= labels.items()
+
+    assert (find_policy("4090")["egress"], find_policy("default")["egress"]) == (own, common)
+    assert find_policy("4090")["ingress"] == find_policy("default")["ingress"]
+
+
+def test_egress_rules_without_network_policies_are_refused():
+    with pytest.raises(helm_python.HelmError, match=r"networkPolicy\.enabled"):
+        worker_pods(pools={"java": {"egress": [{"ports": [{"port": 443}]}]}})
+
+
 def test_chart_can_be_copied_on_its_own():
     """It holds copies of the alerts and dashboards, which `make reference` refreshes."""
     assert [path for path in CHART.rglob("*") if path.is_symlink()] == []

@@ -152,6 +152,7 @@ worker:
   securityContext: {} # merged over the worker container's defaults
   runtimeClassName: "" # for example gvisor or kata
   initContainers: []
+  egress: [] # NetworkPolicy egress rules that replace networkPolicy.workerEgress; needs networkPolicy.enabled
   agentUid: 10002
   agentGid: 10002
   persistence:

@@ -1,3 +1,12 @@
+{{- $poolEgress := dict }}
+{{- range $pool := keys .Values.pools }}
+{{- with (include "oah.pool" (dict "root" $ "pool" $pool) | fromJson).egress }}
+{{- if not ($.Values.networkPolicy).enabled }}
+{{- fail (printf "pool %s has egress rules, which need networkPolicy.enabled" $pool) }}
+{{- end }}
+{{- $_ := set $poolEgress $pool . }}
+{{- end }}
+{{- end }}
 {{- with .Values.networkPolicy }}
 {{- if .enabled }}
 {{- $monitoring := dict "namespaceSelector" (dict "matchLabels" (dict "kubernetes.io/metadata.name" .monitoringNamespace)) }}
@@ -12,6 +21,10 @@ metadata:
 spec:
   podSelector:
     matchLabels: {{ include "oah.selector" (dict "root" $ "component" "worker") | nindent 6 }}
+    {{- with $poolEgress }}
+    # Policies add up, so this one must not select a pool that has its own.
+    matchExpressions: [{key: pool, operator: NotIn, values: {{ keys . | sortAlpha | toJson }}}]
+    {{- end }}
   policyTypes: [Ingress, Egress]
   ingress:
     - from: {{ toJson (list $api $monitoring) }}
@@ -27,6 +40,23 @@ spec:
     # DNS may be node-local, or share the metadata address as on GKE.
     - ports: [{port: 53, protocol: UDP}, {port: 53, protocol: TCP}]
     {{- end }}
+{{- range $pool, $egress := $poolEgress }}
+{{- $scope := dict "root" $ "component" "worker" "pool" $pool }}
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: {{ include "oah.poolName" $scope }}
+  labels: {{ include "oah.labels" $scope | nindent 4 }}
+spec:
+  podSelector:
+    matchLabels: {{ include "oah.selector" $scope | nindent 6 }}
+  policyTypes: [Ingress, Egress]
+  ingress:
+    - from: {{ toJson (list $api $monitoring) }}
+      ports: [{port: 8789}]
+  egress: {{ toJson $egress }}
+{{- end }}
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
