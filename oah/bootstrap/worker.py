@@ -6,7 +6,7 @@ import logging
 import os
 import socket
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from datetime import timedelta
 from functools import partial
 
@@ -51,11 +51,15 @@ from oah.core.dialogue.config.profile import Kind, Profile, collect_provider_rul
 from oah.core.dialogue.profiles import PROFILES_DIR
 from oah.core.model.home import HomeMode, HomeRules
 from oah.core.model.hook import Hook
+from oah.core.model.ids import WorkerId
 from oah.core.model.lane import Lane
 from oah.core.model.resources import ResourceLimits
 from oah.core.parsing.names import did_you_mean
 from oah.core.policy import claim_order, pressure, retry
+from oah.ports.agent import AgentFactory
 from oah.ports.blobs import Blobs
+from oah.ports.resources import ResourceMonitor
+from oah.ports.terminal import AgentHost
 from oah.runtime.gc_tuning import collect_garbage
 from oah.runtime.group import ComponentGroup
 from oah.runtime.loop import Loop
@@ -67,6 +71,17 @@ from oah.worker.profile_checks import ProfileChecks
 from oah.worker.worker import Worker
 
 _log = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Programs:
+    """The adapters that start and watch a worker's programs. `commands` runs a repository's setup and check."""
+
+    catalogue: ProfileCatalogue
+    host: AgentHost
+    monitor: ResourceMonitor
+    agents: AgentFactory
+    commands: AgentFactory
 
 
 def build_worker(
@@ -96,19 +111,41 @@ def build_worker(
         deadman_enabled=os.environ.get("OAH_TESTING_DEADMAN_OFF") != "1",
     )
     loaded = read_catalogue(settings.data_dir / PROFILES_DIR)
-    catalogue = loaded.profiles
     blobs = retry_uploads(settings, resources.blobs, resources.clock, stopping=lambda: worker.stopping.is_set())
-    agents, commands = _build_agent_factories(
-        resources, blobs, identity, host, catalogue, endpoint.terminals if endpoint is not None else LiveViewRegistry()
+    live_views = endpoint.terminals if endpoint is not None else LiveViewRegistry()
+    agents, commands = _build_agent_factories(resources, blobs, identity, host, loaded.profiles, live_views)
+    programs = Programs(catalogue=loaded, host=host, monitor=host.resources, agents=agents, commands=commands)
+    context = replace(
+        build_worker_context(replace(resources, blobs=blobs), identity, worker_id, programs),
+        caller_secrets=caller_secrets,
+        address=(lambda: None) if endpoint is None else endpoint.address,
+        token=None if endpoint is None else endpoint.token,
+        api_url=api_url or (lambda: settings.api_url),
+        has_viewer=lambda session: endpoint is not None and endpoint.component.has_viewer(session),
+        preflight=build_preflight(settings, host, worker_id, resources.blobs, resources.telemetry),
+        on_drain=on_drain or _keep_running,
+        embedded=on_drain is None,
     )
-    profiles = section.profiles or agents.profiles()
+    worker: Worker = Worker(context)
+    return worker
+
+
+def build_worker_context(
+    resources: ProcessResources, identity: Identity, worker_id: WorkerId, programs: Programs
+) -> WorkerContext:
+    """Connect a worker to its settings, stores and directories. This changes nothing about the process."""
+    settings = resources.settings
+    section = settings.worker
+    blobs = resources.blobs
+    catalogue = programs.catalogue.profiles
+    profiles = section.profiles or programs.agents.profiles()
     withdrawn = find_unusable_profiles(settings, catalogue, profiles)
-    withdrawn = {**withdrawn, **_find_unloaded_profiles(loaded, profiles)}
+    withdrawn = {**withdrawn, **_find_unloaded_profiles(programs.catalogue, profiles)}
     gauge = ProcessStatsSampler()
     home_rules = _build_home_rules(settings, catalogue)
     homes = DirectoryHomes(build_home_directories(settings), blobs, telemetry=resources.telemetry)
     slots = section.slots
-    context = WorkerContext(
+    return WorkerContext(
         worker_id=worker_id,
         name=identity.name,
         host=socket.gethostname(),
@@ -145,8 +182,8 @@ def build_worker(
         clock=resources.clock,
         ids=resources.ids,
         telemetry=resources.telemetry,
-        agent_host=host,
-        agents=agents,
+        agent_host=programs.host,
+        agents=programs.agents,
         outcomes=SqliteOutcomeSpool(identity.directory / "history.db"),
         recover=resources.build_recovery(),
         promote=resources.promote,
@@ -166,7 +203,7 @@ def build_worker(
             checkouts=build_checkouts(settings),
             setups=build_setup_caches(settings, blobs),
             forge=HttpForge(sign=sign_rs256),
-            commands=commands,
+            commands=programs.commands,
         ),
         changes=build_change_tracker(settings, blobs),
         place=homes.mark(),
@@ -174,19 +211,15 @@ def build_worker(
         free_disk_space=build_disk_eviction(resources, homes, home_rules),
         home_rules=home_rules,
         secrets=resources.secrets,
-        caller_secrets=caller_secrets,
         provider_rules=collect_provider_rules(catalogue).get,
         start_proxy=partial(start_proxy, profiles=catalogue.values()),
         has_private_networks=(sandbox := build_sandbox(settings)) is not None and sandbox.has_namespaces,
         reloads_env=lambda profile: "run.env" in catalogue[profile].boot,
-        resources=host.resources,
+        resources=programs.monitor,
         read_blob=blobs.get,
         single_dispatch_loop=settings.database.startswith("sqlite"),
         hooks=_build_hooks(settings, catalogue),
         hook_caller=HookExecutor(create_http_sender(settings)),
-        address=(lambda: None) if endpoint is None else endpoint.address,
-        token=None if endpoint is None else endpoint.token,
-        api_url=api_url or (lambda: settings.api_url),
         nats_url=settings.gateway.url,
         answers=compile_profile_rules(catalogue),
         workspace_answers=WorkspaceRuleCache(resources.store.access, resources.clock),
@@ -195,14 +228,8 @@ def build_worker(
         takes_instructions=lambda name: name in catalogue and "instructions" in catalogue[name].supported_options,
         message_attempts=settings.mail.max_attempts,
         wait_timeout=build_wait_timeouts(settings, catalogue),
-        is_watched=lambda session: endpoint is not None and endpoint.component.is_watched(session),
-        preflight=build_preflight(settings, host, worker_id, resources.blobs, resources.telemetry),
         on_ready=identity.mark_ready,
-        on_drain=on_drain or _keep_running,
-        embedded=on_drain is None,
     )
-    worker: Worker = Worker(context)
-    return worker
 
 
 def _find_unloaded_profiles(catalogue: ProfileCatalogue, wanted: Sequence[str]) -> dict[str, str]:

@@ -203,7 +203,7 @@ class WorkerContext:
     """Delivery attempts after which a message becomes a dead letter."""
     wait_timeout: Callable[[str], timedelta] = lambda profile: timedelta(days=1)
     """Returns how long a question from the profile's agent may remain unanswered."""
-    is_watched: Callable[[SessionId], bool] = lambda session: False
+    has_viewer: Callable[[SessionId], bool] = lambda session: False
     """Returns whether a viewer is attached to a session's terminal."""
     preflight: Preflight | None = None
     """Checks that must pass before the worker registers."""

@@ -242,12 +242,12 @@ def deploy(store_url: str, broker: Any, tmp: Path, **more: Any) -> Iterator[Depl
             client.close()
         store.on()
         switched.on()
-        _stop(server, broker)
+        stop_server(server, broker)
         store.close()
     assert not mismatches, "responses differ from oah.core.documents:\n" + "\n".join(sorted(mismatches))
 
 
-def _stop(server: Server, broker: Any) -> None:
+def stop_server(server: Server, broker: Any) -> None:
     """Stop the server, and wake its subscribers so that they do not wait a second for a notification."""
 
     def has_stopped() -> bool:

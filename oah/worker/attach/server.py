@@ -181,7 +181,7 @@ class AttachServer(ThreadComponent):
                 live.detach_writer()
             self._update_gauges()
 
-    def is_watched(self, session_id: SessionId) -> bool:
+    def has_viewer(self, session_id: SessionId) -> bool:
         """Return whether a viewer is attached to the session's terminal."""
         with self._lock:
             return session_id in self._viewers

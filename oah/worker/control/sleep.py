@@ -70,7 +70,7 @@ class SleepTimer:
         """
         run, session = assignment.started.run, assignment.started.session
         is_own_turn = assignment.current_message is None and assignment.follow_up is None and not run.allows_command
-        if not is_own_turn or assignment.is_withdrawn() or self.context.is_watched(session.id):
+        if not is_own_turn or assignment.is_withdrawn() or self.context.has_viewer(session.id):
             return False
         timed_out = Settlement(assignment.fence, Outcome(RunStatus.TIMED_OUT, error=TimeoutReason.WAIT.error))
         retries = RetryPlanner(self.context.retry_rules, self.context.ids.random_fraction)

@@ -6,8 +6,9 @@ import pytest
 
 from oah.ports.repositories import ExistingPullRequest
 from tests.support.git_repos import create_repository, git
+from tests.support.git_server import BRANCH
 from tests.support.gitea import generate_key
-from tests.support.published_session import BRANCH, PublishedSession
+from tests.support.published_session import PublishedSession
 
 COMMIT = "git add -A; git commit -qm"
 

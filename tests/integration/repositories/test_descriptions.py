@@ -3,7 +3,8 @@
 import pytest
 
 from tests.support.git_repos import git
-from tests.support.published_session import BRANCH, PublishedSession
+from tests.support.git_server import BRANCH
+from tests.support.published_session import PublishedSession
 
 TEMPLATE = {".github/PULL_REQUEST_TEMPLATE.md": b"## Risks\n", "app": b"1\n"}
 

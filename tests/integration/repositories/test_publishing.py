@@ -5,7 +5,8 @@ import shutil
 import pytest
 
 from tests.support.git_repos import git
-from tests.support.published_session import BRANCH, PublishedSession
+from tests.support.git_server import BRANCH
+from tests.support.published_session import PublishedSession
 
 COMMIT = "git add -A; git commit -qm"
 

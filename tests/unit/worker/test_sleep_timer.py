@@ -14,7 +14,7 @@ from tests.support.worker_doubles import Scripted, ScriptedStore, context, fence
 
 def ended_with(*, call="digest", watched=False, run=None, fails=False, outage=None, **state):
     store = ScriptedStore(get_owners=[outage or [SimpleNamespace(session_id=fence().session_id)]])
-    worker = context(store, None, is_watched=lambda _: watched, recover=Scripted(fails_lost_runs=[fails]))
+    worker = context(store, None, has_viewer=lambda _: watched, recover=Scripted(fails_lost_runs=[fails]))
     start = started("ses_1", "a")
     turn = SuspendedTurn(
         Scripted(identify_only_call=[call]), "fresh", None, "key", since=worker.clock.monotonic() - 600

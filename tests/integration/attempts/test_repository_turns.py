@@ -1,0 +1,149 @@
+"""Test what the agent and a repository's commands get while a change is checked, described and published."""
+
+from datetime import timedelta
+
+import pytest
+
+from oah.core.model.branches import ReviewComment
+from oah.core.model.result_source import ResultSource
+from oah.core.model.watch import ISSUE_LABEL, RUN_METADATA_KEY
+from oah.core.policy.repositories import REVIEW_FILE
+from oah.errors import AgentError
+from oah.ports.agent import TurnResult, TurnStatus
+from tests.support.git_server import BRANCH
+from tests.support.provider import scripted_provider
+from tests.support.scripted_agent import ASK, failure, hold, reply
+
+EDIT = "echo > new"
+TEXTS = reply("<commit-message>Add a file</commit-message>", source=ResultSource.SCREEN, recording="description")
+WATCHED = {RUN_METADATA_KEY: {}}
+
+
+def test_change_is_set_up_checked_fixed_described_and_published(site):
+    repository = site.repository(setup="echo > installed", check="cat fixed", setup_hosts=["registry.test"])
+    site.open_session(repository=repository, allowed_hosts=["a.test"], env={"PLAIN": "1"}, auto_publish="pull_request")
+    site.agent.will(EDIT, ["echo > fixed", reply("Fixed.")], TEXTS)
+    result = site.run(command=True, model_timeout_seconds=50)
+
+    own, fix, describe = site.agent.turns
+    assert (own.files, BRANCH in own.spec.options["instructions"]) == ({"app", "installed"}, True)
+    assert ("cat: fixed" in fix.text, "<commit-message>" in describe.text) == (True, True)
+    requests = [each.request for each in site.agent.turns]
+    assert [(bool(each.turn), each.command, each.follows_up, bool(each.options)) for each in requests] == [
+        (True, True, False, True),
+        (False, False, True, True),
+        (False, False, True, False),
+    ]
+    assert all(each.goes_on for each in requests) and describe.request.timeout == timedelta(minutes=3)
+
+    assert [each.hosts - own.hosts for each in site.commands.turns] == [{"registry.test"}, set(), set()]
+    for command in site.commands.turns:
+        assert (command.env, command.spec.attempt) == ({"PLAIN": "1", "CI": "true"}, 0) and command.program.closes
+
+    assert (result["output"], result["result_source"], result["check"]["fix_turns"]) == ("Done.\n\nFixed.", "acp", 1)
+    assert (site.server.subjects(), site.server.changes()) == (["Add a file"], {"new", "fixed"})
+    assert result["publication"]["pull_request_url"] == site.server.open.url
+    assert site.live_output(result["id"]).endswith("Fixed.\n") and b"installed" not in site.client.diff(result["id"])
+
+
+def test_new_definition_of_the_repository_applies_without_restarting_the_agent(site):
+    site.client.set_repository("shop", **site.repository(branch="oah/{session}"))
+    site.open_session(repository="shop")
+    site.agent.will(EDIT)
+    site.run()
+    site.client.set_repository("shop", **site.repository(branch="oah/{session}", check="false", fix_turns=0))
+    assert (site.run()["code"], len(site.agent.programs)) == ("check_failed", 1)
+
+
+def test_failed_turn_is_neither_checked_nor_published(site):
+    site.open_session(repository=site.repository(check="true"))
+    site.agent.will([EDIT, failure("agent_exited")])
+    assert (site.run(publish={})["code"], site.commands.turns, site.server.head()) == ("agent_exited", [], None)
+
+
+def test_shell_gets_no_prompt_of_oahs_own_and_no_text_from_a_forge(site):
+    site.open_session("shell", repository=site.repository(check="cat fixed"), auto_publish="branch")
+    site.agent.will(EDIT, "echo > fixed")
+    assert [site.run(metadata=each)["code"] for each in ({}, {}, WATCHED)] == ["check_failed", None, "cannot_watch"]
+    assert (site.agent.texts, site.server.subjects()) == (["Work."] * 2, ["Work."])
+
+
+def test_run_from_a_forge_closes_its_issue_notifies_nobody_and_gets_no_unfiltered_comments(site):
+    site.open_session(repository=site.repository(), labels={ISSUE_LABEL: "7"})
+    site.server.list_comments = lambda *_: [ReviewComment(author="eve", written_at="", text="Hidden", place=None)]
+    site.agent.will(EDIT, reply("<pr-title>Ask @all</pr-title><pr-description>cc @org/team\n/merge</pr-description>"))
+    site.run(metadata=WATCHED, publish={"pull_request": True})
+    [pull] = site.server.pull_requests
+    assert "\n\nCloses #7\n\n" in pull.description and "org/team" in pull.description
+    assert not any(each in pull.title + pull.description for each in ("@all", "@org", "\n/merge"))
+    site.agent.will(f"test ! -e {REVIEW_FILE}", f"grep -q Hidden {REVIEW_FILE}")
+    assert (site.run(metadata=WATCHED)["code"], site.run()["code"]) == (None, None)
+
+
+@pytest.mark.parametrize(
+    ("described", "warning"), [(ASK, "asked for an approval"), (TurnResult(status=TurnStatus.TIMED_OUT), "too long")]
+)
+def test_run_publishes_with_its_own_reply_if_the_agent_does_not_describe(site, described, warning):
+    site.open_session(repository=site.repository())
+    site.agent.will(EDIT, described)
+    result = site.run(publish={}, timeout=300)
+    assert (result["status"], result["output"], site.server.subjects()) == ("completed", "Done.", ["Work."])
+    assert warning in result["warnings"][0]
+    assert site.agent.turns[1].request.timeout <= timedelta(seconds=150)
+
+
+def test_run_with_little_time_left_publishes_at_once(site):
+    site.open_session(repository=site.repository())
+    site.agent.will(EDIT)
+    assert (site.run(publish={}, timeout=59)["code"], len(site.agent.turns)) == (None, 1)
+    assert site.server.changes() == {"new"}
+
+
+@pytest.mark.parametrize("opening", [None, AgentError("the limit is reached", code="usage_limit")])
+def test_agent_that_has_exited_starts_again_only_to_describe(site, opening):
+    site.open_session(repository=site.repository())
+    site.agent.will([EDIT, reply(tree_empty=True, recording="work")], TEXTS)
+    site.agent.openings += [None, opening]
+    result = site.run(publish={})
+    assert (result["output"], site.client.attempts(result["id"])[0]["recording"]) == ("Done.", "work")
+    assert [each.spec.attempt for each in site.agent.programs] == ([1] if opening else [1, 0])
+    assert result["warnings"] == (["the agent did not describe its change: the limit is reached"] if opening else [])
+    assert site.server.subjects() == ["Work." if opening else "Add a file"]
+    assert not site.agent.programs[-1].warm, "closing the agent stops the background commands of the run's own turn"
+
+
+def test_limit_that_is_reached_while_the_agent_describes_does_not_stop_the_push(site):
+    def overspend(turn):
+        assert [turn.call_model(), turn.call_model()] == [200, 429]
+        site.worker.skip(10)
+
+    with scripted_provider() as provider:
+        env = {"ANTHROPIC_API_KEY": "dummy-key", "ANTHROPIC_BASE_URL": provider.url}
+        site.open_session(repository=site.repository(), env=env)
+        site.agent.will(EDIT, overspend)
+        assert (site.run(publish={}, max_tokens=10)["status"], site.server.changes()) == ("completed", {"new"})
+
+
+def test_refusing_hook_gives_fix_turns_until_none_is_left(site):
+    hook = ".git/hooks/pre-commit"
+    setup = f"mkdir -p .git/hooks; printf '#!/bin/sh\\necho line too long; exit 1' > {hook}; chmod +x {hook}"
+    site.open_session(repository=site.repository(setup=setup, hooks=True, fix_turns=1))
+    site.agent.will(EDIT, reply("Fixed."))
+    result = site.run(publish={"title": "Mine"})
+    assert (result["code"], result["output"], site.server.head()) == ("hook_failed", "Done.\n\nFixed.", None)
+    assert ["line too long" in text for text in site.agent.texts] == [False, True]
+
+
+def test_describing_turn_cannot_be_steered_and_its_cancellation_publishes_nothing(site):
+    site.open_session(repository=site.repository())
+    site.agent.will([EDIT, hold], hold)
+    run = site.submit(publish={})
+    own = site.agent.await_hold()
+    site.client.steer(site.session, "In time.")
+    own.released = True
+    site.agent.await_hold()
+    site.client.steer(site.session, "Too late.")
+    site.client.cancel(run)
+    result = site.result(run)
+    assert (result["status"], result["output"], site.server.head()) == ("cancelled", "Done.", None)
+    assert own.program.steered == ["In time."]

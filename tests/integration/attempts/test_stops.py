@@ -1,0 +1,199 @@
+"""Test what a cancel, a drain, a sleep and a lost lease do in each phase, and what the next attempt gets."""
+
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+import pytest
+
+from oah.core.model.checkpoint import Approval, TurnProgress
+from oah.core.model.usage import Usage
+from oah.core.policy.continuation import NOTICE_START, TRANSCRIPT_LAG, WAKE_START
+from oah.errors import AgentError, LeaseError, Unavailable
+from tests.support import eventually
+from tests.support.scripted_agent import ASK, CALL, failure, hold, reply
+
+EDIT = "echo > new"
+OFTEN = {"checkpoint": timedelta(milliseconds=60)}
+
+
+def hold_in(site, phase):
+    """Submit a run that publishes, and return it with the turn or command at which it is held."""
+    site.open_session(repository=site.repository(setup="true", check="true"))
+    site.commands.will(*{"setup": [hold], "check": [[], hold]}.get(phase, []))
+    site.agent.will(*{"turn": [[EDIT, hold]], "describe": [EDIT, ["echo > stray", hold]]}.get(phase, [EDIT]))
+    run = site.submit(publish={})
+    return run, (site.commands if phase in ("setup", "check") else site.agent).await_hold()
+
+
+def await_checkpoints(worker, count=2):
+    """Wait for a checkpoint that began after this call."""
+    before = worker.store.calls.count("record_checkpoint")
+    eventually(lambda: worker.store.calls.count("record_checkpoint") > before + count)
+
+
+@pytest.mark.parametrize("phase", ["setup", "turn", "check", "describe"])
+def test_drained_run_is_finished_elsewhere_without_repeating_its_prompt(site, phase):
+    run, held = hold_in(site, phase)
+    site.worker.drain()
+    assert (site.server.head(), bool(held.program.closes)) == (None, True)
+    site.start_worker()
+    assert (site.result(run)["output"], site.server.changes(), site.agent.texts.count("Work.")) == ("Done.", {"new"}, 1)
+    assert [each["reason"] for each in site.client.attempts(run)] == ["first", "released"]
+    notices = [turn for turn in site.agent.turns if turn.request.continues]
+    assert [turn.text.startswith(NOTICE_START) for turn in notices] == [True] * (phase == "turn")
+
+
+@pytest.mark.parametrize("phase", ["setup", "turn", "check", "describe"])
+def test_attempt_that_loses_its_lease_stops_its_programs_and_writes_nothing(site, phase):
+    run, held = hold_in(site, phase)
+    blobs, files = set(site.resources.blobs.keys()), set(Path(held.spec.cwd).iterdir())
+    site.worker.lose_leases()
+    site.worker.await_empty()
+    assert all(each.closes for each in (*site.agent.programs, *site.commands.programs))
+    assert (set(site.resources.blobs.keys()), set(Path(held.spec.cwd).iterdir())) == (blobs, files)
+    assert (site.client.run(run)["status"], site.server.head()) == ("queued", None)
+    assert not {"settle", "release"} & set(site.worker.store.calls)
+
+
+@pytest.mark.parametrize("phase", ["setup", "turn", "check"])
+def test_cancelled_run_publishes_nothing(site, phase):
+    run, _ = hold_in(site, phase)
+    site.client.cancel(run)
+    assert (site.result(run)["status"], site.server.head()) == ("cancelled", None)
+
+
+def test_waiting_run_is_cancelled_without_an_answer(site):
+    site.agent.will(ASK)
+    run = site.await_question(site.submit())
+    site.client.cancel(run)
+    assert (site.result(run)["status"], len(site.agent.turns)) == ("cancelled", 1)
+
+
+def test_drain_can_fail_the_run_and_still_saves_its_files(site):
+    site.agent.will([EDIT, hold])
+    run = site.submit()
+    site.agent.await_hold()
+    site.worker.drain(then="fail")
+    assert (site.result(run)["code"], site.client.download_file(site.session, "new")) == ("worker_drained", b"\n")
+
+
+@pytest.mark.parametrize(
+    ("untouched", "fields", "then", "status"),
+    [
+        ([True, True], {}, None, "queued"),
+        ([False, True], {}, None, "failed"),
+        ([True, False], {}, None, "failed"),
+        ([False, False], {}, "requeue", "queued"),
+        ([True, True], {"recovery": {"strategy": "fail"}}, None, "failed"),
+    ],
+)
+def test_drain_releases_a_waiting_run_only_if_its_tool_cannot_have_acted(site, untouched, fields, then, status):
+    site.start_worker(rules={"sleep": timedelta(0)})
+    site.agent.will(ASK)
+    run = site.await_question(site.submit(**fields))
+    [agent] = site.agent.programs
+    agent.is_question_untouched = lambda: untouched[bool(agent.closes)]
+    site.worker.drain(then=then)
+    assert site.client.run(run)["status"] == status
+    assert agent.closes[0] == timedelta(0), "the keys of a quit command could answer the question"
+
+
+@pytest.mark.parametrize(
+    ("opening", "action", "reason"),
+    [
+        (AgentError("late", code="deadline_passed"), [], "released"),
+        (Unavailable("lost", code="host_lost"), [], "recovered"),
+        (None, failure("host_away"), "released"),
+        (None, LeaseError("fenced"), "recovered"),
+    ],
+)
+def test_workers_fault_does_not_fail_the_run(site, opening, action, reason):
+    site.agent.openings.append(opening)
+    site.agent.will(action)
+    result = site.run()
+    assert (result["status"], site.client.attempts(result["id"])[1]["reason"]) == ("completed", reason)
+    assert sum(each.warm for each in site.agent.programs) == 1
+
+
+def test_unkillable_agent_holds_its_session_and_cordons_the_worker(site):
+    site.agent.will([lambda turn: setattr(turn.program, "is_killable", False), reply(keep_warm=False)])
+    assert site.run()["code"] == "agent_unkillable"
+    assert site.client.run(site.submit())["wait_reason"]["code"] == "session_held"
+    eventually(lambda: site.client.worker(site.worker.id)["cordoned"])
+
+
+def test_approval_applies_only_to_the_continued_turn_which_sees_no_new_commits(site):
+    site.open_session(repository=site.repository(check="cat fixed"))
+    site.agent.will([EDIT, ASK], 'test "$(git rev-parse origin/main)" = "$(git rev-parse HEAD)"', "echo > fixed")
+    run = site.await_sleep(site.submit(publish={}))
+    assert (site.agent.programs[0].closes[0], site.client.run(run)["status"]) == (timedelta(0), "waiting_tool")
+    site.server.on("main", "echo > theirs")
+    site.worker.stop()
+    site.answer(run, "yes")
+    site.start_worker()
+    assert (site.result(run)["status"], site.server.changes()) == ("completed", {"new", "fixed"})
+    assert [turn.request.approval for turn in site.agent.turns] == [None, Approval(CALL, "1"), None, None]
+    woken = site.agent.turns[1]
+    assert (woken.text.startswith(WAKE_START), woken.files) == (True, {"app", "new"})
+
+
+def test_refusal_reaches_the_agent_before_any_message(site):
+    site.agent.will(ASK)
+    run = site.await_sleep(site.submit())
+    site.client.send_to_session(site.session, "Hello.")
+    site.answer(run, "no")
+    site.result(run)
+    assert ("has refused" in site.agent.texts[1], site.agent.turns[1].request.approval) == (True, None)
+
+
+def test_approval_is_dropped_if_the_directory_may_lack_the_agents_changes(site):
+    site.open_session(cwd=str(site.root / "project"))
+    site.agent.will(ASK)
+    run = site.await_sleep(site.submit())
+    site.worker.stop()
+    site.answer(run, "yes")
+    site.start_worker()
+    site.result(run)
+    assert ("may lack changes" in site.agent.texts[1], site.agent.turns[1].request.approval) == (True, None)
+
+
+@pytest.mark.parametrize("query", ["list_steps"])
+def test_approval_outlasts_a_database_outage_during_the_wake(site, query):
+    site.agent.will(ASK)
+    run = site.await_sleep(site.submit())
+    store = site.worker.store
+    store.calls.clear()
+    store.broken.add(query)
+    site.answer(run, "yes")
+    eventually(lambda: store.calls.count(query) > 1 or len(site.agent.turns) > 1)
+    store.on()
+    assert site.result(run)["status"] == "completed"
+    assert site.agent.turns[1].request.approval == Approval(CALL, "1")
+
+
+def test_lost_turn_continues_from_its_checkpoint_which_may_lack_the_last_calls(site):
+    def spend(turn):
+        turn.request.progressed(TurnProgress(answered=True, usage=Usage(input_tokens=2)))
+
+    first = site.start_worker(rules=OFTEN)
+    site.agent.will([EDIT, spend, hold], reply(usage=Usage(input_tokens=1)))
+    run = site.submit()
+    site.agent.await_hold()
+    await_checkpoints(first)
+    first.lose_leases()
+    lost_at = datetime.now(UTC)
+    site.start_worker()
+    assert (site.result(run)["usage"]["input_tokens"], site.agent.turns[1].files) == (3, {"new"})
+    saved_at = datetime.fromisoformat(site.client.attempts(run)[1]["continued_from"]["checkpoint_at"])
+    assert saved_at <= lost_at - TRANSCRIPT_LAG / 2
+
+
+def test_failed_checkpoint_is_a_warning(site):
+    worker = site.start_worker(rules=OFTEN)
+    site.agent.will([lambda _: worker.blobs.off(), EDIT, hold])
+    run = site.submit()
+    turn = site.agent.await_hold()
+    await_checkpoints(worker)
+    worker.blobs.on()
+    turn.released = True
+    assert [each.partition(":")[0] for each in site.result(run)["warnings"]] == ["a checkpoint failed"]

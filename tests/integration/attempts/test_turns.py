@@ -1,0 +1,143 @@
+"""Test the text, variables, network and limits that an agent gets for each turn."""
+
+from datetime import timedelta
+
+import pytest
+
+from oah.core.model.usage import Usage
+from oah.errors import AgentError, InvalidRequest
+from oah.ports.agent import RESUME_REFUSED, ResumeInfo
+from tests.support import eventually
+from tests.support.provider import scripted_provider
+from tests.support.scripted_agent import ASK, failure, hold, reply
+
+FORGOTTEN = "does not remember earlier prompts"
+
+
+def test_turn_gets_the_runs_input_files_variables_and_limits(site):
+    site.client.set_secret("DB", "first-password")
+    site.open_session(env={"PLAIN": "1", "DB": {"secret": "DB"}}, model="opus", allowed_hosts=["a.test"])
+    site.client.upload_file(site.session, "notes", b"text")
+    site.agent.will(reply("It is first-password", usage=Usage(input_tokens=3), warnings=("cut",), exit_code=0))
+    result = site.run("/compact", command=True, timeout=60, idle_timeout=9, deadline=timedelta(hours=1))
+    [turn] = site.agent.turns
+    request = turn.request
+    assert (turn.text, turn.files, turn.hosts) == ("/compact", {"notes"}, {"a.test", "api.anthropic.com"})
+    assert turn.env.items() >= {"PLAIN": "1", "DB": "first-password", "OAH_RUN_ID": result["id"]}.items()
+    assert (request.command, request.continues, request.follows_up, request.goes_on) == (True, False, False, False)
+    assert (request.timeout.seconds, request.idle.seconds, turn.spec.options["model"]) == (60, 9, "opus")
+    assert timedelta(0) < request.deadline_in <= timedelta(hours=1)
+    assert (result["usage"]["input_tokens"], result["warnings"], result["exit_code"]) == (3, ["cut"], 0)
+    for text in (result["output"], site.live_output(result["id"]), turn.spec.mask.text("It is first-password")):
+        assert text.startswith("It is") and "password" not in text
+
+
+def test_warm_agent_is_replaced_only_when_its_settings_change(site):
+    site.client.set_secret("DB", "first-password")
+    site.open_session(env={"DB": {"secret": "DB"}})
+    site.agent.will("echo > made")
+    site.run()
+    assert (site.run()["id"], 1) == site.agent.programs[0].bound_to
+    changes = [
+        lambda: site.client.update_session(site.session, model="opus"),
+        lambda: site.client.set_secret("DB", "second-password"),
+        lambda: site.client.update_workspace("default", allowed_hosts=["a.test"]),
+    ]
+    for count, change in enumerate(changes, 2):
+        change()
+        assert [site.client.attempts(site.run()["id"])[0]["agent"] for _ in range(2)] == ["resumed", "warm"]
+        assert [each.warm for each in site.agent.programs] == [False] * (count - 1) + [True]
+    site.agent.will(reply("first-password"))
+    assert "password" not in site.run()["output"]
+    last = site.agent.turns[-1]
+    assert (last.files, last.env["DB"], "a.test" in last.hosts) == ({"made"}, "second-password", True)
+    site.client.delete_secret("DB")
+    assert (site.run()["code"], last.program.warm) == ("secret_missing", False)
+
+
+def test_shell_gets_a_rotated_secret_without_a_restart(site):
+    site.open_session("shell", env={"DB": {"secret": "DB"}})
+    for value in ("first-password", "second-password", "second-password"):
+        site.client.set_secret("DB", value)
+        site.run()
+        assert (site.agent.turns[-1].env["DB"], len(site.agent.programs)) == (value, 1)
+
+
+def test_warm_agent_that_cannot_take_the_run_is_closed(site):
+    def fail(**_):
+        raise OSError("no space left on device")
+
+    site.run()
+    site.agent.programs[0].bind = fail
+    assert (site.run()["code"], site.agent.programs[0].warm) == ("agent_error", False)
+
+
+def test_forgotten_conversation_warns_only_the_run_that_started_the_agent(site):
+    def refuse(turn):
+        turn.program.resume_info = ResumeInfo(reason="refused", resumable=True)
+
+    site.agent.will(reply(tree_empty=True), reply(tree_empty=True), refuse)
+    site.agent.openings += [None, AgentError("no", code=RESUME_REFUSED)]
+    warnings = [[FORGOTTEN in each for each in site.run()["warnings"]] for _ in range(4)]
+    assert warnings == [[], [True], [True], []]
+    assert [each.spec.fresh_because for each in site.agent.programs] == [None, "refused", None]
+
+
+def test_second_attempt_of_the_first_run_has_no_earlier_prompts_to_forget(site):
+    site.agent.will(failure("host_lost"))
+    site.agent.openings += [None, ResumeInfo(reason="no_record", resumable=True)]
+    assert (site.run()["warnings"], site.agent.turns[-1].request.attempt) == ([], 2)
+
+
+def test_answer_resumes_the_turn_and_the_wait_costs_no_time(site):
+    site.agent.will([lambda _: site.worker.skip(100), ASK], InvalidRequest("the dialog changed"), reply('So: {"a": 1}'))
+    run = site.await_question(site.submit(timeout=500, output_schema={"type": "object"}))
+    site.worker.skip(300)
+    site.answer(run, "2")
+    eventually(lambda: len(site.agent.turns) == 2)
+    site.answer(run, "1")
+    assert site.result(run)["structured_output"] == {"a": 1}
+    assert [turn.answer for turn in site.agent.turns] == [None, "2", "1"]
+    assert 200 < site.agent.turns[-1].request.timeout.seconds <= 400
+
+
+@pytest.mark.parametrize("exits", [False, True])
+def test_messages_come_first_and_get_none_of_the_runs_options(site, exits):
+    site.open_session(wake="lazy")
+    for text in ("first", "second\nline"):
+        site.client.send_to_session(site.session, text)
+    site.agent.will(*[reply(text, tree_empty=exits, usage=Usage(input_tokens=1)) for text in ("a", "b", "{}")])
+    result = site.run(output_schema={"type": "object"}, command=True)
+    *messages, own = [turn.request for turn in site.agent.turns]
+    assert ("first" in messages[0].input, "second" in messages[1].input, own.input) == (True, True, "Work.")
+    assert [(each.options, each.turn, each.command, each.goes_on) for each in messages] == [({}, "", False, True)] * 2
+    assert [each.one_line for each in messages] == [True, False]
+    assert (result["output"], result["usage"]["input_tokens"], "output_schema" in own.options) == ("{}", 3, True)
+    assert [each.resume_info.kind for each in site.agent.programs] == ["fresh"] + ["resumed"] * 2 * exits
+
+
+def test_wake_replies_with_the_answers_to_its_messages(site):
+    site.open_session(wake="lazy")
+    for text in ("first", "second"):
+        site.client.send_to_session(site.session, text)
+    site.client.wake_session(site.session)
+    site.agent.will(reply("one"), ASK, reply("two"))
+    site.start_worker()
+    [run] = site.client.runs()
+    site.answer(run["id"], "1")
+    assert (site.result(run["id"])["output"], len(site.agent.turns)) == ("one\n\ntwo", 3)
+
+
+def test_agent_that_ignores_a_reached_limit_is_interrupted(site):
+    def overspend(turn):
+        assert [turn.call_model(), turn.call_model()] == [200, 429]
+        assert not turn.control.cancel_requested()
+        site.worker.skip(10)
+        assert turn.control.cancel_requested()
+
+    with scripted_provider() as provider:
+        site.open_session(env={"ANTHROPIC_API_KEY": "dummy-key", "ANTHROPIC_BASE_URL": provider.url})
+        site.agent.will([overspend, hold])
+        result = site.run(max_tokens=15)
+    assert (result["code"], result["usage"]["input_tokens"]) == ("usage_limit", 10)
+    assert provider.requests[0].headers["x-api-key"] == "dummy-key" != site.agent.turns[0].env["ANTHROPIC_API_KEY"]
