@@ -1,11 +1,10 @@
-"""Build auto-answer rules and question timeouts from profiles, workspaces and settings."""
+"""Build auto-answer rules from profiles and workspaces."""
 
 from __future__ import annotations
 
 import logging
 import threading
-from collections.abc import Callable, Mapping, Sequence
-from datetime import timedelta
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from oah.adapters.agents.terminal.matching import compile_re2
@@ -16,7 +15,6 @@ from oah.core.policy.auto_answer import Action, Rule
 from oah.errors import InvalidRequest, OahError
 from oah.ports.clock import Clock
 from oah.ports.store.protocol import AccessStore
-from oah.settings import Settings
 
 log = logging.getLogger(__name__)
 
@@ -32,17 +30,9 @@ def compile_workspace_rules(tables: Sequence[Mapping[str, Any]]) -> tuple[Rule, 
         raise InvalidRequest(error.message, code="invalid_answers", hint=error.hint) from None
 
 
-def compile_profile_rules(catalogue: Mapping[str, Profile]) -> Callable[[str], tuple[Rule, ...]]:
-    """Compile all profiles' rules and return a lookup by name. Invalid rules raise InvalidRequest at startup."""
-    rules = {name: parse_answer_rules(profile.answers, compile_re2, source=name) for name, profile in catalogue.items()}
-    return lambda profile: rules.get(profile, ())
-
-
-def build_wait_timeouts(settings: Settings, catalogue: Mapping[str, Profile]) -> Callable[[str], timedelta]:
-    """Return a lookup of question timeouts by profile, falling back to the deployment's default."""
-    default = timedelta(seconds=settings.worker.wait_timeout_seconds)
-    by_profile = {name: profile.wait for name, profile in catalogue.items() if profile.wait is not None}
-    return lambda profile: by_profile.get(profile, default)
+def compile_profile_rules(profile: Profile) -> tuple[Rule, ...]:
+    """Compile a profile's auto-answer rules. Raises InvalidRequest."""
+    return parse_answer_rules(profile.answers, compile_re2, source=profile.name)
 
 
 class WorkspaceRuleCache:

@@ -27,7 +27,7 @@ from oah.adapters.system.cipher import sign_rs256
 from oah.adapters.system.host_stats import HostStatsSampler
 from oah.adapters.system.process_stats import ProcessStatsSampler
 from oah.bootstrap.agent_path import agent_path
-from oah.bootstrap.auto_answer import WorkspaceRuleCache, build_wait_timeouts, compile_profile_rules
+from oah.bootstrap.auto_answer import WorkspaceRuleCache, compile_profile_rules
 from oah.bootstrap.blobs import retry_uploads
 from oah.bootstrap.endpoint import PrivateEndpoint
 from oah.bootstrap.hardening import harden_worker
@@ -49,8 +49,7 @@ from oah.core.dialogue.config.home_and_limits import parse_home_rules
 from oah.core.dialogue.config.hooks import parse_hooks
 from oah.core.dialogue.config.profile import Kind, Profile, collect_provider_rules
 from oah.core.dialogue.profiles import PROFILES_DIR
-from oah.core.model.home import HomeMode, HomeRules
-from oah.core.model.hook import Hook
+from oah.core.model.home import HomeMode
 from oah.core.model.ids import WorkerId
 from oah.core.model.lane import Lane
 from oah.core.model.resources import ResourceLimits
@@ -64,7 +63,7 @@ from oah.runtime.gc_tuning import collect_garbage
 from oah.runtime.group import ComponentGroup
 from oah.runtime.loop import Loop
 from oah.settings import PressureSettings, Settings
-from oah.worker.context import RepositoryAdapters, WorkerContext, WorkerRules
+from oah.worker.context import ProfileRules, RepositoryAdapters, WorkerContext, WorkerRules
 from oah.worker.control.drain import resolve_shutdown_grace
 from oah.worker.identity import Identity, reserve_name
 from oah.worker.profile_checks import ProfileChecks
@@ -142,7 +141,7 @@ def build_worker_context(
     withdrawn = find_unusable_profiles(settings, catalogue, profiles)
     withdrawn = {**withdrawn, **_find_unloaded_profiles(programs.catalogue, profiles)}
     gauge = ProcessStatsSampler()
-    home_rules = _build_home_rules(settings, catalogue)
+    profile_rules = build_profile_rules(settings, catalogue)
     homes = DirectoryHomes(build_home_directories(settings), blobs, telemetry=resources.telemetry)
     slots = section.slots
     return WorkerContext(
@@ -175,6 +174,7 @@ def build_worker_context(
             agent_uid=section.agent_uid,
             agent_gid=section.agent_gid,
         ),
+        profile=profile_rules,
         store=resources.store,
         broker=resources.broker,
         witness_broker=resources.renewal_broker,
@@ -190,12 +190,9 @@ def build_worker_context(
         claim_rules=claim_order.Rules(
             **section.class_weights.model_dump(), subagent_reserve=min(section.subagent_reserve, slots - 1)
         ),
-        retry_rules=build_retry_rules(settings, catalogue),
         process_usage=gauge.read,
         machine=HostStatsSampler(settings.data_dir).read,
         pressure=build_pressure_rules(section.pressure),
-        slot_weight=resources.slot_weights(),
-        declared_memory=lambda profile: catalogue[profile].memory_mib * 2**20,
         data_dir=settings.data_dir,
         homes=homes,
         directories=build_host_directories(settings),
@@ -208,26 +205,17 @@ def build_worker_context(
         changes=build_change_tracker(settings, blobs),
         place=homes.mark(),
         cleanup=build_local_home_cleanup(resources),
-        free_disk_space=build_disk_eviction(resources, homes, home_rules),
-        home_rules=home_rules,
+        free_disk_space=build_disk_eviction(resources, homes, lambda name: profile_rules(name).home),
         secrets=resources.secrets,
-        provider_rules=collect_provider_rules(catalogue).get,
         start_proxy=partial(start_proxy, profiles=catalogue.values()),
         has_private_networks=(sandbox := build_sandbox(settings)) is not None and sandbox.has_namespaces,
-        reloads_env=lambda profile: "run.env" in catalogue[profile].boot,
         resources=programs.monitor,
         read_blob=blobs.get,
         single_dispatch_loop=settings.database.startswith("sqlite"),
-        hooks=_build_hooks(settings, catalogue),
         hook_caller=HookExecutor(create_http_sender(settings)),
         nats_url=settings.gateway.url,
-        answers=compile_profile_rules(catalogue),
         workspace_answers=WorkspaceRuleCache(resources.store.access, resources.clock),
-        takes_messages=_build_message_support(catalogue),
-        has_model=lambda name: name in catalogue and catalogue[name].has_model,
-        takes_instructions=lambda name: name in catalogue and "instructions" in catalogue[name].supported_options,
         message_attempts=settings.mail.max_attempts,
-        wait_timeout=build_wait_timeouts(settings, catalogue),
         on_ready=identity.mark_ready,
     )
 
@@ -273,18 +261,41 @@ def build_profile_checks(settings: Settings, profiles: Sequence[Profile]) -> Pro
     return ProfileChecks({profile.name: partial(gate.find_fault, profile) for profile in checkable})
 
 
-def build_retry_rules(settings: Settings, catalogue: Mapping[str, Profile]) -> Callable[[str], retry.Rules]:
-    """Return a lookup of retry rules by profile, with profile options overriding the deployment's."""
-    section = settings.retry
-    deployment = retry.Rules(
-        max_retries=section.max_retries,
-        initial=timedelta(seconds=section.initial_seconds),
-        factor=section.factor,
-        maximum=timedelta(seconds=section.max_seconds),
-        jitter=section.jitter,
+def build_profile_rules(settings: Settings, catalogue: Mapping[str, Profile]) -> Callable[[str], ProfileRules]:
+    """Return a lookup of rules by profile. Raises InvalidRequest for an invalid hook or auto-answer rule."""
+    defaults = ProfileRules(
+        retry=retry.Rules(
+            max_retries=settings.retry.max_retries,
+            initial=timedelta(seconds=settings.retry.initial_seconds),
+            factor=settings.retry.factor,
+            maximum=timedelta(seconds=settings.retry.max_seconds),
+            jitter=settings.retry.jitter,
+        ),
+        hooks=parse_hooks([hook.model_dump(exclude_none=True) for hook in settings.hooks], source="settings"),
+        wait_timeout=timedelta(seconds=settings.worker.wait_timeout_seconds),
     )
-    rules = {name: retry.apply_retry_options(deployment, profile.retry) for name, profile in catalogue.items()}
-    return lambda profile: rules.get(profile, deployment)
+    providers = collect_provider_rules(catalogue)
+    home_mode = HomeMode(settings.homes_mode)
+    # A blob directory may be on this host alone. A deployment that sets a mode or a wait has chosen its placement.
+    movable = bool(settings.blobs_url) and not settings.model_fields_set & {"homes_mode", "home_wait_seconds"}
+    rules = {
+        name: ProfileRules(
+            slot_weight=profile.slot_weight,
+            memory_bytes=profile.memory_mib * 2**20,
+            home=None if profile.kind is Kind.NOOP else parse_home_rules(profile.tables, home_mode, movable=movable),
+            provider=providers.get(name),
+            retry=retry.apply_retry_options(defaults.retry, profile.retry),
+            hooks=(*defaults.hooks, *profile.hooks),
+            answers=compile_profile_rules(profile),
+            wait_timeout=defaults.wait_timeout if profile.wait is None else profile.wait,
+            reloads_env="run.env" in profile.boot,
+            takes_messages=profile.accepts_messages,
+            takes_instructions="instructions" in profile.supported_options,
+            has_model=profile.has_model,
+        )
+        for name, profile in catalogue.items()
+    }
+    return lambda name: rules.get(name, defaults)
 
 
 def build_pressure_rules(section: PressureSettings) -> pressure.Rules:
@@ -299,19 +310,6 @@ def build_pressure_rules(section: PressureSettings) -> pressure.Rules:
     )
 
 
-def _build_message_support(catalogue: Mapping[str, Profile]) -> Callable[[str], bool]:
-    refused = {name for name, profile in catalogue.items() if not profile.accepts_messages}
-    return lambda profile: profile not in refused
-
-
-def _build_hooks(settings: Settings, catalogue: Mapping[str, Profile]) -> Callable[[str], tuple[Hook, ...]]:
-    """Return a lookup of hooks by profile, with deployment hooks first. Raises InvalidRequest `invalid_hook`."""
-    tables = [hook.model_dump(exclude_none=True) for hook in settings.hooks]
-    global_hooks = parse_hooks(tables, source="settings")
-    profile_hooks = {name: profile.hooks for name, profile in catalogue.items()}
-    return lambda profile: (*global_hooks, *profile_hooks.get(profile, ()))
-
-
 def _find_profiles_missing_shared_home(settings: Settings, profiles: Sequence[Profile]) -> dict[str, str]:
     """Return the profiles that need shared homes, with a reason, if no shared directory is configured."""
     if settings.homes_dir is not None:
@@ -322,14 +320,6 @@ def _find_profiles_missing_shared_home(settings: Settings, profiles: Sequence[Pr
         profile for profile in with_home if parse_home_rules(profile.tables, default).mode is HomeMode.SHARED
     ]
     return {profile.name: "the profile uses shared homes, but OAH_HOMES_DIR is not set" for profile in with_shared_home}
-
-
-def _build_home_rules(settings: Settings, catalogue: Mapping[str, Profile]) -> Callable[[str], HomeRules | None]:
-    default = HomeMode(settings.homes_mode)
-    # A blob directory may be on this host alone. A deployment that sets a mode or a wait has chosen its placement.
-    movable = bool(settings.blobs_url) and not settings.model_fields_set & {"homes_mode", "home_wait_seconds"}
-    profiles = {name: profile for name, profile in catalogue.items() if profile.kind is not Kind.NOOP}
-    return {name: parse_home_rules(each.tables, default, movable=movable) for name, each in profiles.items()}.get
 
 
 def _build_agent_factories(

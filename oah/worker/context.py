@@ -14,9 +14,11 @@ from oah.core.model.hook import Hook
 from oah.core.model.ids import SessionId, WorkerId, WorkspaceId
 from oah.core.model.lane import Lane
 from oah.core.model.provider_rules import ProviderRules
-from oah.core.policy import claim_order, pressure, retry
+from oah.core.model.session import Session
+from oah.core.policy import auto_answer, claim_order, pressure
 from oah.core.policy.auto_answer import Rule
 from oah.core.policy.pressure import Usage
+from oah.core.policy.retry import Rules as RetryRules
 from oah.ports.agent import AgentFactory, KillEscalation
 from oah.ports.broker.epochs import EpochSource
 from oah.ports.broker.protocol import Broker
@@ -91,6 +93,33 @@ class WorkerRules:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class ProfileRules:
+    """What a worker needs to know about one agent profile, merged over the deployment's defaults."""
+
+    slot_weight: int = 1
+    """The number of slots that its agent occupies."""
+    memory_bytes: int = 0
+    """The memory that it says its agent needs, or 0."""
+    home: HomeRules | None = None
+    """None if its agents have no files."""
+    provider: ProviderRules | None = None
+    """How its program reaches its model, or None if it has no model."""
+    retry: RetryRules = field(default_factory=RetryRules)
+    hooks: tuple[Hook, ...] = ()
+    """The deployment's hooks followed by its own."""
+    answers: tuple[Rule, ...] = ()
+    wait_timeout: timedelta = timedelta(days=1)
+    """How long a question may remain unanswered."""
+    reloads_env: bool = False
+    """Whether its program reads its variables from `run.env` before each run."""
+    takes_messages: bool = True
+    takes_instructions: bool = False
+    """Whether it can add text to its agent's system prompt."""
+    has_model: bool = False
+    """Whether its program is known to pass its input to a model, instead of executing it."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class RepositoryAdapters:
     """The adapters for sessions with a repository. `commands` runs setup and check commands with the profile `exec`."""
 
@@ -127,6 +156,8 @@ class WorkerContext:
     """Profiles that this worker does not serve, each with the reason."""
     profile_checks: ProfileChecks = field(default_factory=ProfileChecks)
     rules: WorkerRules
+    profile: Callable[[str], ProfileRules]
+    """Returns the rules of a profile by its name."""
     store: Store
     broker: Broker
     witness_broker: Broker
@@ -141,17 +172,11 @@ class WorkerContext:
     """Recovers runs whose owner is known to be dead, without waiting for lease expiry."""
     promote: Callable[[], None]
     claim_rules: claim_order.Rules
-    retry_rules: Callable[[str], retry.Rules] = lambda profile: retry.Rules()
-    """Returns a profile's retry rules, merged over the deployment defaults."""
     process_usage: Callable[[], ProcessUsage]
     """Returns the CPU percentage and resident bytes of the worker and its PTY host."""
     machine: Callable[[], Usage] = Usage
     """Returns the machine's memory, CPU and disk usage."""
     pressure: pressure.Rules = field(default_factory=pressure.Rules)
-    slot_weight: Callable[[str], int] = lambda profile: 1
-    """Returns the number of slots that a profile's agent occupies."""
-    declared_memory: Callable[[str], int] = lambda profile: 0
-    """Returns the bytes of memory that a profile says its agent needs, or 0."""
     pid: int
     data_dir: Path
     homes: Homes
@@ -162,17 +187,11 @@ class WorkerContext:
     """Deletes one batch of closed sessions' directories on this host."""
     free_disk_space: Callable[[], bool] = lambda: True
     """Evicts idle directories if the disk is filling up, and returns whether it then has enough space."""
-    home_rules: Callable[[str], HomeRules | None]
-    """Returns a profile's home settings, or None if its agents have no files."""
     resources: ResourceMonitor = field(default_factory=NullResourceMonitor)
     read_blob: Callable[[str], bytes | None] = lambda key: None
-    reloads_env: Callable[[str], bool] = lambda profile: False
-    """Whether a profile's program reads its variables from `run.env` before each run."""
     secrets: Secrets = field(default_factory=NullSecrets)
     caller_secrets: Callable[[str], Mapping[str, str]] = lambda session_id: {}
     """Returns the keys and rules of the user whose `oah exec` started a session, if this worker can get them."""
-    provider_rules: Callable[[str], ProviderRules | None] = lambda profile: None
-    """Returns how a profile's program reaches its model, or None if it has no model."""
     start_proxy: Callable[[TicketOffice], Proxy] | None = None
     has_private_networks: bool = False
     """Whether the sandbox can give a program a network of its own."""
@@ -182,27 +201,15 @@ class WorkerContext:
     """Returns the attach server's `host:port` once it is listening."""
     token: str | None = field(default=None, repr=False)
     """The token required by the attach server."""
-    hooks: Callable[[str], tuple[Hook, ...]] = lambda profile: ()
-    """Returns the deployment's hooks followed by the profile's."""
     hook_caller: HookCaller = field(default_factory=NullHookCaller)
     api_url: Callable[[], str | None] = lambda: None
     """Returns the API URL passed to agents as `OAH_API_URL`."""
     nats_url: str | None = None
     """The gateway URL passed to agents as `OAH_NATS_URL`."""
-    answers: Callable[[str], tuple[Rule, ...]] = lambda profile: ()
-    """Returns a profile's auto-answer rules."""
     workspace_answers: Callable[[WorkspaceId], tuple[Rule, ...]] = lambda workspace: ()
     """Returns a workspace's auto-answer rules, which may be slightly stale."""
-    takes_messages: Callable[[str], bool] = lambda profile: True
-    """Returns whether a profile's agent accepts messages as input."""
-    has_model: Callable[[str], bool] = lambda profile: False
-    """Returns whether a profile's program is known to pass its input to a model, instead of executing it."""
-    takes_instructions: Callable[[str], bool] = lambda profile: False
-    """Returns whether a profile can add text to its agent's system prompt."""
     message_attempts: int = 5
     """Delivery attempts after which a message becomes a dead letter."""
-    wait_timeout: Callable[[str], timedelta] = lambda profile: timedelta(days=1)
-    """Returns how long a question from the profile's agent may remain unanswered."""
     has_viewer: Callable[[SessionId], bool] = lambda session: False
     """Returns whether a viewer is attached to a session's terminal."""
     preflight: Preflight | None = None
@@ -216,6 +223,16 @@ class WorkerContext:
     place: str | None = None
     """Identifies this host's home storage. None disables host affinity."""
 
+    def slot_weight(self, profile: str) -> int:
+        """Return the number of slots that a profile's agent occupies."""
+        return self.profile(profile).slot_weight
+
+    def answer_rules(self, session: Session) -> auto_answer.Rules:
+        """Return the auto-answer rules of a session's workspace, profile and permission level."""
+        own = auto_answer.PERMISSION_RULES.get(session.options.get("permissions", "ask"), ())
+        profile = self.profile(session.lane.profile).answers
+        return auto_answer.Rules(self.workspace_answers(session.workspace_id), profile + own)
+
     @property
     def served_lanes(self) -> tuple[Lane, ...]:
         """The lanes whose profile has no pending or failed check."""
@@ -227,7 +244,7 @@ class WorkerContext:
         """Host-specific lanes for sessions whose home is on this host."""
         if self.place is None:
             return ()
-        rules = ((lane, self.home_rules(lane.profile)) for lane in self.served_lanes)
+        rules = ((lane, self.profile(lane.profile).home) for lane in self.served_lanes)
         return tuple(
             lane.with_host(self.place) for lane, each in rules if each is not None and each.mode != HomeMode.SHARED
         )

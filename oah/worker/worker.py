@@ -43,7 +43,7 @@ from oah.worker.dispatch.warm_agent_evictor import WarmAgentEvictor
 from oah.worker.dispatch_loop import DispatchLoop
 from oah.worker.execution.executor import AttemptExecutor
 from oah.worker.execution.hooks import HookRunner
-from oah.worker.execution.message_delivery import MessageDeliverer
+from oah.worker.execution.provider_access import ProviderAccess
 from oah.worker.heartbeat import send_heartbeat
 from oah.worker.leases.loss_handler import LeaseLossHandler
 from oah.worker.leases.renewal import HealthMonitor, LeaseRenewer, LivenessMarker
@@ -175,6 +175,7 @@ class Worker(ThreadComponent):
 
     def _build_execution(self) -> None:
         context = self._context
+        self._providers = ProviderAccess(context, self.table)
         self._executor = AttemptExecutor(
             context,
             self.table,
@@ -184,7 +185,8 @@ class Worker(ThreadComponent):
             draining=lambda: self._draining,
             refresh_deadlines=self._refresh_deadlines,
             hooks=self._hooks,
-            messages=MessageDeliverer(context, on_events=self._notifier.notify_events),
+            providers=self._providers,
+            on_events=self._notifier.notify_events,
         )
         self._child_waits = ChildWaitHandler(context, self.table, self._slots, self._waiting, freed=self._on_slot_freed)
         self._waiting_loop = self._build_loop("waiting", self._poll_waiting, timedelta(seconds=1))
@@ -360,7 +362,7 @@ class Worker(ThreadComponent):
         self._phase = WorkerState.STOPPING
         self._heartbeat_loop.wake()
         self._shutdown((self._listener, *self._loops, *reversed(self._dispatch_loops), self._notifier))
-        self._executor.providers.stop()
+        self._providers.stop()
 
     def _prepare(self) -> None:
         prepare_worker(
@@ -447,7 +449,6 @@ class Worker(ThreadComponent):
         self._child_waits()
 
     def _finish_waiting(self, assignment: Assignment) -> None:
-        self._shutdown.questions.kill_agent(assignment)
         self._executor(assignment)
 
     def _notify_work(self) -> None:

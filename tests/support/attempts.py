@@ -20,6 +20,7 @@ from oah.core.policy.pressure import Usage
 from oah.ports.resources import NullResourceMonitor
 from oah.ports.terminal import SweepReport
 from oah.services.access import api_keys
+from oah.services.dispatch.relay import RelayRuns
 from oah.settings import Settings
 from oah.worker.identity import reserve_name
 from oah.worker.worker import Worker
@@ -143,7 +144,7 @@ class Site(ExitStack):
 
     def build_settings(self, disk, **fields):
         worker = {
-            "profiles": (AGENT, "shell", "python"),
+            "profiles": (AGENT, "codex-acp", "shell"),
             "slots": 2,
             "check_profiles": "off",
             "isolation": "off",
@@ -229,6 +230,11 @@ class Site(ExitStack):
 
     def answer(self, run, text):
         self.client.send_input(self.await_question(run), text)
+        self.relay()
+
+    def relay(self):
+        """Enqueue the runs that the API leaves to the leader."""
+        RelayRuns(self.store.queues, self.resources.placement, self.resources.telemetry, timedelta(0))(EPOCH)
 
     def live_output(self, run):
-        return "".join(event["data"]["text"] for event in self.client.stream(run) if event["type"] == "run.output")
+        return "".join(event.data["text"] for event in self.client.stream(run) if event.type == "run.output")

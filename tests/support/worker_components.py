@@ -8,7 +8,6 @@ from oah.worker.capacity.room_meter import RoomMeter
 from oah.worker.control.run_commands import RunCommandHandler
 from oah.worker.dispatch.balancer import Balancer
 from oah.worker.dispatch.claimer import Claimer
-from oah.worker.execution.message_delivery import MessageDeliverer
 from oah.worker.state.waiting_runs import WaitingRuns
 
 INERT = {
@@ -39,8 +38,6 @@ def build(component, *args, **given):
                 )
             case "max_idle_slots":
                 return lambda: given["slots"]
-            case "messages":
-                return build(MessageDeliverer, args[0])
         return INERT.get(name, lambda *_, **__: None)
 
     for name, parameter in inspect.signature(component).parameters.items():

@@ -18,8 +18,8 @@ from oah.ports.agent import Agent, ResumeInfo, TurnControl, TurnRequest, TurnRes
 from oah.ports.broker.offers import Demand
 from oah.ports.store.protocol import RunFence, RunTransitionResult, Settlement, StartedRun
 from oah.ports.telemetry import NullTelemetry
-from oah.worker.context import WorkerContext, WorkerRules
-from oah.worker.state.assignments import FinishedAttempt
+from oah.worker.context import ProfileRules, WorkerContext, WorkerRules
+from oah.worker.state.assignments import FinishedAttempt, SuspendedTurn
 from tests.support.clock import ManualClock
 from tests.support.store_doubles import PORTS, RepositoryDouble
 
@@ -133,7 +133,7 @@ def context(store: Any, broker: Any, *, clock: ManualClock | None = None, **rest
         "homes": None,
         "directories": None,
         "changes": Scripted(begin=[None]),
-        "home_rules": lambda profile: None,
+        "profile": lambda name: ProfileRules(),
         "single_dispatch_loop": False,
     }
     return WorkerContext(**{**parts, **rest})
@@ -180,6 +180,13 @@ def started(session_id: SessionId, token: ClaimToken) -> StartedRun:
         claim_token=token,
     )
     return StartedRun(session, run, StartReason.FIRST, 2)
+
+
+def suspended(agent, question, *, since=0.0, number=0) -> SuspendedTurn:
+    """Build a waiting turn that belongs to no attempt."""
+    return SuspendedTurn(
+        agent=agent, question=question, key="key", since=since, number=number, is_portable=bool, resume=lambda: None
+    )
 
 
 class WarmAgent:

@@ -80,34 +80,27 @@ class RepositoryWorkflow:
         )
         self.descriptions = Descriptions(clone, self._record, tools)
         self._saved_head: str | None = None
+        self._had_check_result = self._state.check != "not_run"
         self._fix_turns = 0
         self._own_commit: str | None = None
 
-    def prepare(
-        self,
-        *,
-        omitted: Sequence[str],
-        requeues: int,
-        may_resume: bool = True,
-        mid_turn: bool = False,
-        cache: SetupCache | None = None,
+    def check_out(
+        self, *, omitted: Sequence[str], requeues: int, may_resume: bool, mid_turn: bool
     ) -> tuple[FinishedTurn, str] | None:
-        """Create the clone if it is missing, follow the server, and run the setup if needed.
+        """Create the clone if it is missing, or else follow the server.
 
         Returns the turn and its reply if an earlier attempt of this run has finished it on these files, and the run
         has not been requeued manually since. `requeues` counts those requeues. `omitted` has the paths that were left
-        out of a snapshot that this attempt has restored. `cache` is given only if no agent has run in the session.
+        out of a snapshot that this attempt has restored.
 
         With `mid_turn`, the agent continues an interrupted turn, so the clone does not follow the server. The files and
         refs must be those that the agent saw, and for which a person may have approved a command.
         """
         finished = self._find_finished_turn(requeues, omitted, may_resume=may_resume)
-        has_result = self._state.check != "not_run"
         self._record.state = policy.follow_check(self._state, _digest(self.repository.check or ""))
         if not self._clone.exists():
-            self._check_out()
+            self._create_clone()
         else:
-            cache = None
             self._reopen_clone(omitted)
             if finished is not None:
                 self.descriptions.recover()
@@ -115,10 +108,22 @@ class RepositoryWorkflow:
                 self._pull()
         if finished is None:
             self._copy_review()
-        self._set_up_before_turn(cache, lost_directories=bool(omitted))
-        if has_result:  # If this attempt ends early, its files are unchecked.
-            self._tools.save(replace(self._state, check="not_run", checked_tree=None))
         return finished
+
+    def set_up(self, cache: SetupCache | None, *, lost_directories: bool) -> None:
+        """Run the setup. If changed inputs break it, only the agent can repair them, so its turn goes ahead.
+
+        `cache` is given only for a new clone, in which no agent has run.
+        """
+        is_repeated = bool(self.repository.setup_inputs) and self._clone.was_set_up()
+        try:
+            self._set_up_if_needed(force=lost_directories, cache=cache)
+        except AgentError as error:
+            if error.code != "setup_failed" or not is_repeated:
+                raise
+            self._record.warn(f"the run started although {error.message}")
+        if self._had_check_result:  # If this attempt ends early, its files are unchecked.
+            self._tools.save(replace(self._state, check="not_run", checked_tree=None))
 
     def start_directory(self) -> str | None:
         """Return the subdirectory in which the agent and the commands start, after making sure that it exists."""
@@ -214,7 +219,7 @@ class RepositoryWorkflow:
         if self.check is not None:
             self.check = replace(self.check, fix_turns=count)
 
-    def _check_out(self) -> None:
+    def _create_clone(self) -> None:
         base, is_new = self._state.base_commit or None, not self._state.pushes
         with self._tools.step("checkout", self.repository.url) as data:
             data["output"] = self._retry(lambda: self._remote.check_out(base, continues=is_new))
@@ -309,16 +314,6 @@ class RepositoryWorkflow:
             with contextlib.suppress(AgentError):
                 return self._forge.read(repository.web_address, read_token(self._tools, repository.token_secret), url)
         return None
-
-    def _set_up_before_turn(self, cache: SetupCache | None, *, lost_directories: bool) -> None:
-        """Run the setup. If changed inputs break it, only the agent can repair them, so its turn goes ahead."""
-        is_repeated = bool(self.repository.setup_inputs) and self._clone.was_set_up()
-        try:
-            self._set_up_if_needed(force=lost_directories, cache=cache)
-        except AgentError as error:
-            if error.code != "setup_failed" or not is_repeated:
-                raise
-            self._record.warn(f"the run started although {error.message}")
 
     def _set_up_if_needed(self, *, force: bool = False, cache: SetupCache | None = None) -> None:
         command, inputs = self.repository.setup, self.repository.setup_inputs

@@ -57,7 +57,7 @@ class MemoryForecast:
 
     def record_peak(self, assignment: Assignment) -> None:
         """Remember the peak memory of a run that has left its slot, unless it only waits for an answer."""
-        if assignment.waited is None and assignment.meter is not None and assignment.meter.peak_memory_bytes:
+        if assignment.suspended is None and assignment.meter is not None and assignment.meter.peak_memory_bytes:
             with self._lock:
                 self._peaks[_profile(assignment)].append(assignment.meter.peak_memory_bytes)
 
@@ -117,8 +117,9 @@ class MemoryForecast:
     def _estimate(self, profile: str, working: Sequence[Assignment]) -> int:
         meters = (each.meter for each in working if _profile(each) == profile)
         running = [meter.peak_memory_bytes for meter in meters if meter is not None and meter.peak_memory_bytes]
+        declared = self._context.profile(profile).memory_bytes
         with self._lock:
-            return capacity.estimate_memory(self._context.declared_memory(profile), self._peaks[profile], running)
+            return capacity.estimate_memory(declared, self._peaks[profile], running)
 
 
 def _profile(assignment: Assignment) -> str:

@@ -53,8 +53,7 @@ class ChildWaitHandler:
         if assignment is None or not self._table.set_waiting_for_children(assignment.fence):
             return
         fence = assignment.fence
-        assignment.lent = int(command.data["number"])
-        self._waiting.add_child_wait(assignment)
+        self._waiting.add_child_wait(assignment, int(command.data["number"]))
         if not self._slots.lend(assignment):  # the turn has just ended
             self._waiting.remove_child_wait(assignment)
             return

@@ -13,8 +13,7 @@ from datetime import timedelta
 
 from oah.core.model.drain import AtDeadline, DrainOptions
 from oah.worker.context import WorkerContext
-from oah.worker.execution.executor import close_in_background
-from oah.worker.state.assignments import Assignment
+from oah.worker.state.assignments import Assignment, Drain
 
 log = logging.getLogger(__name__)
 
@@ -130,13 +129,9 @@ class DrainController:
 
 
 def interrupt_assignments(working: Sequence[Assignment], at_deadline: AtDeadline | None) -> None:
-    """Close each active agent once. Its slot thread then determines the run's result."""
+    """Stop each attempt. Its slot thread then determines the run's result."""
     for assignment in working:
-        if assignment.requeue:
-            continue
-        assignment.drained = at_deadline
-        assignment.requeue = True
-        close_in_background(assignment.agent)
+        assignment.stop(Drain(at_deadline))
 
 
 UNLIMITED_GRACE = timedelta(days=3650)

@@ -7,13 +7,10 @@ therefore either stored before that and delivered, or refused with an error.
 
 from __future__ import annotations
 
-import contextlib
 from collections.abc import Callable
-from datetime import timedelta
 
-from oah.errors import Unavailable
 from oah.worker.context import WorkerContext
-from oah.worker.state.assignments import Assignment, SuspendedTurn
+from oah.worker.state.assignments import Drain
 from oah.worker.state.waiting_runs import WaitingRuns
 
 ANSWER_WINDOW_SECONDS = 4.0
@@ -44,10 +41,10 @@ class OpenQuestions:
         due = {
             assignment.fence.session_id: (assignment, turn.number)
             for assignment in self._waiting.all()
-            if (turn := assignment.waited) is not None
-            and not assignment.is_withdrawn()
+            if (turn := assignment.suspended) is not None
+            and not assignment.is_stopped()
             and max(turn.since, self._stopping_since) <= asked_by
-            and _is_untouched(assignment, turn)
+            and turn.is_untouched()
         }
         if not due:
             return
@@ -56,28 +53,5 @@ class OpenQuestions:
             if self._context.recover.fails_lost_runs(owner):
                 continue  # The run can only fail, so it keeps the whole grace period to get its answer.
             if self._context.store.questions.withdraw_question(assignment.fence, number):
-                assignment.requeue = True
+                assignment.stop(Drain())
                 self._waiting.end(assignment)
-
-    def kill_agent(self, assignment: Assignment) -> None:
-        """Kill the agent of a waiting run that a drain ends, and record whether its tool may have acted.
-
-        The agent gets no quit command, because those keys could answer the question.
-        """
-        turn = assignment.waited
-        if turn is None or not assignment.requeue:
-            return
-        untouched = _is_untouched(assignment, turn)
-        turn.agent.close(timedelta(0))
-        assignment.agent = turn.agent
-        if assignment.sleeps_on is not None:  # The question stays open.
-            return
-        assignment.unanswered = untouched and _is_untouched(assignment, turn)
-        # If the withdrawal fails and an answer is still stored, the run's release reports that answer.
-        with contextlib.suppress(Unavailable):
-            self._context.store.questions.withdraw_question(assignment.fence, turn.number)
-
-
-def _is_untouched(assignment: Assignment, turn: SuspendedTurn) -> bool:
-    """Return whether the agent has received no answer at its terminal."""
-    return assignment.answered_at_terminal != turn.number and turn.agent.is_question_untouched()

@@ -25,6 +25,7 @@ from oah.worker.dispatch.settler import Settler
 from oah.worker.dispatch.warm_agent_evictor import WarmAgentEvictor
 from oah.worker.execution.hooks import HookRunner
 from oah.worker.leases.renewal import HealthMonitor
+from oah.worker.state.assignments import Drain
 from oah.worker.state.waiting_runs import WaitingRuns
 from oah.worker.state.warm_agents import WarmAgents
 
@@ -147,9 +148,7 @@ class WorkerShutdown:
     def _end_waiting(self, at_deadline: AtDeadline | None) -> None:
         """End waiting runs, which cannot move mid-turn."""
         for assignment in self._waiting.all():
-            if not assignment.requeue:
-                assignment.drained = at_deadline
-                assignment.requeue = True
+            assignment.stop(Drain(at_deadline))
             self._waiting.end(assignment)
 
     def _close_warm_agents(self) -> None:

@@ -13,13 +13,14 @@ from datetime import timedelta
 from oah.core.model.ids import SessionId
 from oah.core.model.run import Outcome, RunStatus
 from oah.core.model.timeout import TimeoutReason
+from oah.core.model.turn import Continue, Prompt
 from oah.core.policy import sleep
 from oah.errors import Unavailable
 from oah.ports.store.types import Settlement
 from oah.worker.context import WorkerContext
 from oah.worker.control.drain import DrainController
 from oah.worker.execution.retries import RetryPlanner
-from oah.worker.state.assignments import Assignment, SuspendedTurn
+from oah.worker.state.assignments import Assignment, Sleep, SuspendedTurn
 from oah.worker.state.waiting_runs import WaitingRuns
 
 
@@ -37,8 +38,8 @@ class SleepTimer:
         """Begin to end the attempt of each run that is due, if its agent does nothing but wait for the approval."""
         due: dict[SessionId, tuple[Assignment, str]] = {}
         for assignment in self.waiting.all():
-            turn = assignment.waited
-            if turn is None or not self._is_due(assignment, turn) or not self._may_sleep(assignment):
+            turn = assignment.suspended
+            if turn is None or not self._is_due(turn) or not self._may_sleep(assignment):
                 continue
             if (call := turn.agent.identify_only_call()) is not None:
                 due[assignment.fence.session_id] = (assignment, call)
@@ -48,13 +49,12 @@ class SleepTimer:
             for owner in self.context.store.owners.get_owners(list(due)):
                 if not self.context.recover.fails_lost_runs(owner):  # `fail` allows no second attempt.
                     assignment, call = due[owner.session_id]
-                    self.waiting.end(assignment, sleeps_on=call)
+                    self.waiting.end(assignment, sleep=Sleep(call))
 
-    def _is_due(self, assignment: Assignment, turn: SuspendedTurn) -> bool:
-        place = assignment.place
+    def _is_due(self, turn: SuspendedTurn) -> bool:
         view = sleep.View(
             waited=timedelta(seconds=self.context.clock.monotonic() - turn.since),
-            portable=place is not None and assignment.started.session.cwd is None and not place.state.pinned_location,
+            portable=turn.is_portable(),
             memory_pressure=self.memory_pressure(),
             draining=self.draining(),
             drain_then=self.drains.named_action,
@@ -69,9 +69,9 @@ class SleepTimer:
         can plan that retry.
         """
         run, session = assignment.started.run, assignment.started.session
-        is_own_turn = assignment.current_message is None and assignment.follow_up is None and not run.allows_command
-        if not is_own_turn or assignment.is_withdrawn() or self.context.has_viewer(session.id):
+        is_own_turn = isinstance(assignment.turn, Prompt | Continue) and not run.allows_command
+        if not is_own_turn or assignment.is_stopped() or self.context.has_viewer(session.id):
             return False
         timed_out = Settlement(assignment.fence, Outcome(RunStatus.TIMED_OUT, error=TimeoutReason.WAIT.error))
-        retries = RetryPlanner(self.context.retry_rules, self.context.ids.random_fraction)
+        retries = RetryPlanner(lambda name: self.context.profile(name).retry, self.context.ids.random_fraction)
         return retries(timed_out, run, session.lane.profile, left=None).retry is None

@@ -13,6 +13,7 @@ from datetime import timedelta
 from oah.core.dialogue.input.message_format import format_agent_message
 from oah.core.model.ids import SessionId
 from oah.core.model.message import Sender
+from oah.core.model.turn import Describe
 from oah.errors import OahError, Unavailable
 from oah.ports.store.commands import CommandKind, InputDelivery, WorkerCommand
 from oah.ports.store.steps import RunCaller
@@ -99,23 +100,23 @@ class SteeringHandler:
 
     def _is_active(self, assignment: Assignment) -> bool:
         entry = self._table.get_by_fence(assignment.fence)
-        return entry is not None and not entry.cancel_requested and not assignment.is_withdrawn()
+        return entry is not None and not entry.cancel_requested and not assignment.is_stopped()
 
     def _deliver(self, assignment: Assignment, command: WorkerCommand) -> InputDelivery:
         clock = self._context.clock
         started_at = clock.monotonic()
-        while assignment.agent is None:
+        while (agent := assignment.agent) is None:
             if clock.monotonic() - started_at > AGENT_WAIT_SECONDS or not self._is_active(assignment):
                 return InputDelivery.MISSED
             threading.Event().wait(0.05)
         try:
             text, is_answer = _format_input(command), command.kind is CommandKind.INPUT
             profile = assignment.started.session.lane.profile
-            if "message_id" in command.data and not self._context.takes_messages(profile):
+            if "message_id" in command.data and not self._context.profile(profile).takes_messages:
                 return InputDelivery.UNSUPPORTED
-            if assignment.held_result is not None and not is_answer:  # The run's own turn has ended.
+            if isinstance(assignment.turn, Describe) and not is_answer:  # The run's own turn has ended.
                 return InputDelivery.MISSED
-            return assignment.agent.steer(text, CONFIRMATION_TIMEOUT, is_answer=is_answer)
+            return agent.steer(text, CONFIRMATION_TIMEOUT, is_answer=is_answer)
         except Exception:
             log.exception("failed to send input to the agent of %s", assignment.fence.session_id)
             return InputDelivery.UNVERIFIED

@@ -17,7 +17,7 @@ from oah.services.dispatch.settle import SettledSession, SettleRuns
 from oah.worker.context import WorkerContext
 from oah.worker.state.assignments import AutoAnswer, SuspendedAttempt
 from oah.worker.state.lease_table import LeaseTable
-from oah.worker.state.waiting_runs import WaitingRuns, set_question_number
+from oah.worker.state.waiting_runs import WaitingRuns
 
 
 class QuestionRecorder:
@@ -69,27 +69,28 @@ class QuestionRecorder:
         for item, reply in zip(items, replies, strict=True):
             if not reply.after.applied:
                 self._waiting.withdraw(item.fence.session_id)
-                refused(item.fence, item.waited.agent)
+                refused(item.fence, item.suspended.agent)
                 continue
-            kind = item.waited.question.kind.value
+            kind = item.suspended.question.kind.value
             self._context.telemetry.count("oah_questions_total", kind=kind, outcome="asked")
-            self._waiting.put(set_question_number(item.assignment, reply.number))
+            item.suspended.number = reply.number
+            self._waiting.put(item.assignment)
             self._table.set_waiting(item.fence)
             ended.append(SettledSession(item.fence.session_id, item.fence.token, reply.after, parked=True, waits=True))
         return ended
 
     def _build_record(self, item: SuspendedAttempt) -> NewQuestion:
-        waited = item.waited
+        suspended = item.suspended
         return NewQuestion(
-            item.fence, waited.key, _summarize_question(item), waited.question.to_dict(), self._wait_timeout(item)
+            item.fence, suspended.key, _summarize_question(item), suspended.question.to_dict(), self._wait_timeout(item)
         )
 
     def _wait_timeout(self, item: SuspendedAttempt) -> timedelta:
-        return self._context.wait_timeout(item.assignment.started.session.lane.profile)
+        return self._context.profile(item.assignment.started.session.lane.profile).wait_timeout
 
 
 def _summarize_question(item: SuspendedAttempt) -> str:
     """Summarize a question in one line."""
-    question = item.waited.question
+    question = item.suspended.question
     first = next((line.strip() for line in question.text.splitlines() if line.strip()), "")
     return f"{question.kind.value}: {first}"[:500]

@@ -22,7 +22,7 @@ from oah.services.dispatch.start import StartRuns
 from oah.worker.capacity.slots import Slots
 from oah.worker.context import WorkerContext
 from oah.worker.dispatch.wait_stats import WaitStats
-from oah.worker.state.assignments import Assignment
+from oah.worker.state.assignments import Assignment, LeaseLost
 from oah.worker.state.lease_table import LeaseTable
 from oah.worker.state.waiting_runs import WaitingRuns
 
@@ -73,27 +73,21 @@ class RunResumer:
         self, claim: ClaimedSession, fence: RunFence, resumed: ResumedAnswer, started: StartedCallback
     ) -> bool:
         """Give a resumed run a slot, unless it is being ended. Always returns True."""
-        assignment = self._waiting.take(claim.session_id)
+        assignment, suspended = self._waiting.take(claim.session_id) or (None, None)
         if assignment is None or assignment.fence != fence:
             return True  # another thread is ending the run
         run = assignment.started.run
         if self._table.set_running(fence, suspect=is_suspect(run.recovery_attempts, run.recovery)) is None:
-            assignment.lost = True
-        if assignment.lent is not None:  # the turn is still running and only needs its slot back
-            assignment.lent = None
+            assignment.stop(LeaseLost())
+        if suspended is None:  # the turn is still running and only needs its slot back
             self._slots.reclaim(assignment)
         else:
-            assignment.answer = resumed.answer or None  # empty if answered at the terminal
-            self._context.telemetry.count("oah_questions_total", kind=_question_kind(assignment), outcome="answered")
+            suspended.answer = resumed.answer or None  # empty if answered at the terminal
+            self._context.telemetry.count("oah_questions_total", kind=suspended.question.kind.value, outcome="answered")
             self._slots.assign(assignment)
         if resumed.event_number:
             started([(claim.session_id, resumed.event_number)])
         return True
-
-
-def _question_kind(assignment: Assignment) -> str:
-    assert assignment.waited is not None  # the run has an open question
-    return assignment.waited.question.kind.value
 
 
 class RunStarter:

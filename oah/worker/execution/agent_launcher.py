@@ -6,34 +6,29 @@ takes that agent before launching another.
 
 from __future__ import annotations
 
-import itertools
 import logging
-from dataclasses import replace
-from typing import Any
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass, field
+from functools import partial
 from weakref import WeakKeyDictionary
 
-from oah.core.model.ids import RunId
-from oah.core.model.session import Session
-from oah.core.options import SessionOptions
-from oah.core.policy import auto_answer
-from oah.core.policy.caller import CALLER_SECRET, Caller, apply_login, combine_environment
+from oah.core.model.checkpoint import OpenTurn
+from oah.core.model.ids import RunId, WorkerId, WorkspaceId
+from oah.core.model.record import record
+from oah.core.model.report import EMPTY_REPORT, RunReport
+from oah.core.model.run import Outcome, RunError, RunStatus
 from oah.core.policy.repositories import with_git_instructions
 from oah.errors import AgentError, LeaseError, NotFound, OahError
-from oah.ports.agent import RESUME_REFUSED, Agent, AgentKind, AgentSpec, ResumeInfo, TurnResult
+from oah.ports.agent import RESUME_REFUSED, Agent, AgentFactory, AgentKind, AgentSpec, TurnResult
 from oah.ports.homes import PreparedHome
-from oah.ports.store.resume_state import OpenedAgent
-from oah.runtime.exec_records import ExecRecords
-from oah.worker.context import WorkerContext
-from oah.worker.execution.callers import Callers
-from oah.worker.execution.network_access import NetworkAccess
-from oah.worker.execution.provider_access import ProviderAccess
-from oah.worker.execution.reporter import AttemptReporter
-from oah.worker.execution.repository_steps import NO_ATTEMPT, RepositorySteps
-from oah.worker.execution.secrets import AgentSecrets
-from oah.worker.execution.session_files import AttemptFiles
+from oah.ports.store.protocol import RunStore
+from oah.ports.store.resume_state import ConversationStore, OpenedAgent
+from oah.ports.telemetry import Telemetry
+from oah.services.repositories.workflow import RepositoryWorkflow
+from oah.worker.context import ProfileRules
+from oah.worker.execution.access import Access
 from oah.worker.state.assignments import Assignment
-from oah.worker.state.lease_table import LeaseEntry, LeaseTable
-from oah.worker.state.session_network import SessionNetwork
+from oah.worker.state.lease_table import LeaseTable
 from oah.worker.state.warm_agents import CLOSE_GRACE, WarmAgents
 
 log = logging.getLogger(__name__)
@@ -48,252 +43,296 @@ _CONVERSATION_LOSSES = {
 
 Two reasons need no warning: a lost home already has a file warning, and the caller asked for a rollback.
 """
+_RESTARTED = "a secret changed, so the agent was restarted without the state of its earlier runs"
+_STOPPED = "a secret could not be read, so the agent was stopped and lost the state of its earlier runs"
+NO_ATTEMPT = 0
+"""Attempt number for setup and check commands, and for an agent that is started only to describe its change.
+
+With the real number, these processes would overwrite the attempt's terminal recording.
+"""
 
 
+@record
+class _Given:
+    """What a running agent has received. `rotated` has the variables whose secrets have changed since it started."""
+
+    access: Access
+    home: PreparedHome | None
+    rotated: Mapping[str, str] = field(repr=False)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class AgentLauncher:
-    """Provides agents to slot threads."""
+    """The means to start a worker's programs. `numbers` begins at a random value, so IDs differ between workers."""
 
-    def __init__(
-        self,
-        context: WorkerContext,
-        table: LeaseTable,
-        parked: WarmAgents,
-        reporter: AttemptReporter,
-        files: AttemptFiles,
-        repositories: RepositorySteps,
-        providers: ProviderAccess,
-    ) -> None:
-        self._reporter = reporter
-        self._files = files
-        self._repositories = repositories
-        self._secrets = AgentSecrets(context.secrets, context.reloads_env, providers)
-        self._callers = Callers(context.store, ExecRecords(context.data_dir), context.caller_secrets)
-        self._network_access = NetworkAccess(context, providers.start_proxy)
-        self._context = context
-        self._table = table
-        self._warm_agents = parked
-        self._homes: WeakKeyDictionary[Agent, PreparedHome] = WeakKeyDictionary()
-        self._deny_patterns: WeakKeyDictionary[Agent, tuple[str, ...]] = WeakKeyDictionary()
-        self._settings: WeakKeyDictionary[Agent, tuple[dict[str, object], Caller | None]] = WeakKeyDictionary()
-        self._networks: WeakKeyDictionary[Agent, SessionNetwork] = WeakKeyDictionary()
-        self._agent_numbers = itertools.count(int(context.ids.nonce()[:11], 16))
-        """Starts at a random value, so that agent IDs differ between workers."""
+    agents: AgentFactory
+    warm_agents: WarmAgents
+    leases: LeaseTable
+    runs: RunStore
+    conversations: ConversationStore
+    telemetry: Telemetry
+    worker_id: WorkerId
+    uid: int | None
+    gid: int | None
+    numbers: Iterator[int]
+    given: WeakKeyDictionary[Agent, _Given] = field(default_factory=WeakKeyDictionary)
 
-    def __call__(self, assignment: Assignment, entry: LeaseEntry) -> tuple[Agent, str]:
-        """Return an agent and its kind, such as `warm` or `resumed`.
-
-        Raises any agent factory error, or `AgentError` (`home_unavailable`, `secret_missing`, `upload_failed`).
-        """
-        session = assignment.started.session
-        patterns = self.answer_rules(session).deny_patterns
-        agent = self._warm_agents.take(session.id)
-        try:
-            env = self._resolve_environment(assignment, agent)
-            self._network_access.restrict(assignment, env)
-            session = assignment.started.session
-            reused = agent is not None and self._reuse(assignment, entry, agent, env, patterns)
-        except Exception:
-            _close(agent)
-            raise
-        if agent is not None and reused:
-            kind = AgentKind.WARM
-        else:
-            _close(agent)
-            agent = self._launch(assignment, entry, env)
-            kind, self._settings[agent] = agent.resume_info.kind, (_launch_options(session), assignment.caller)
-            if assignment.network is not None:
-                self._networks[agent] = assignment.network
-            if agent.resume_info.resumable:
-                self._deny_patterns[agent] = patterns
-        self._secrets.record(assignment, agent, env)
-        self._context.telemetry.count("oah_agents_opened_total", agent=str(kind))
-        assignment.agent, assignment.launched = agent, True
-        return agent, str(kind)
-
-    def answer_rules(self, session: Session) -> auto_answer.Rules:
-        """Return the rules of the session's workspace, profile and permission level."""
-        own = auto_answer.PERMISSION_RULES.get(session.options.get("permissions", "ask"), ())
-        profile = self._context.answers(session.lane.profile)
-        return auto_answer.Rules(self._context.workspace_answers(session.workspace_id), profile + own)
-
-    def _resolve_environment(self, assignment: Assignment, warm: Agent | None) -> dict[str, str]:
-        """Return the agent's environment variables.
-
-        For a session of `oah exec`, this adds the variables of the user who ran the command, and sets
-        `assignment.caller` and `assignment.links_settings`.
-        """
-        session = assignment.started.session
-        if secrets := self._callers.find_secrets(session):
-            caller = Caller.decode(secrets[CALLER_SECRET])
-            assignment.links_settings = any(caller.home_links.values())  # The link to a login names no provider.
-            assignment.caller = apply_login(session, caller)
-            session = replace(session, env=combine_environment(session, assignment.caller))
-            assignment.started = replace(assignment.started, session=session)
-        return self._secrets.resolve(assignment, warm, secrets)
-
-    def _reuse(
-        self, assignment: Assignment, entry: LeaseEntry, agent: Agent, env: dict[str, str], patterns: tuple[str, ...]
-    ) -> bool:
-        """Bind a warm agent to the run, unless it must restart to get new options, hosts, rules or secrets."""
-        settings = _launch_options(assignment.started.session), assignment.caller
-        if self._settings.get(agent, settings) != settings:
-            return False
-        if self._deny_patterns.get(agent, patterns) != patterns or not self._secrets.refresh(assignment, agent, env):
-            return False
-        if (network := self._networks.get(agent)) != assignment.network:
-            return False
-        if network is not None and assignment.setup_network is not None:
-            assignment.network = network
-            assignment.setup_network = replace(assignment.setup_network, refusals=network.refusals)
-        if (place := self._homes.get(agent)) is not None:
-            self._begin(assignment, entry, self._files.reuse(assignment, place), env)
-        agent.bind(run_id=assignment.fence.run_id, attempt=assignment.fence.attempt)
-        return True
-
-    def _begin(self, assignment: Assignment, entry: LeaseEntry, place: PreparedHome, env: dict[str, str]) -> None:
-        """Prepare the session's files for the run.
-
-        The order matters. Resource limits start first, so that they cover the repository's setup. The baseline of the
-        run's diff is taken last, so that the diff does not include the setup's changes.
-        """
-        self._reporter.start_measuring(assignment)
-        self._repositories.prepare(assignment, entry, place, env)
-        self._reporter.begin(assignment, place)
-
-    def collect_outcome_fields(self, assignment: Assignment, result: TurnResult, kind: str) -> dict[str, Any]:
-        """Return the outcome fields for the agent and its conversation."""
-        agent = assignment.agent
-        if agent is None:
-            return {"agent": kind}
-        opening = agent.resume_info
-        warm = kind == AgentKind.WARM
-        if not warm:  # Check again, because a headless program's refusal to resume shows only during the turn.
-            _warn_about_lost_conversation(assignment, opening)
-        found: dict[str, Any] = {
-            "agent": kind if warm else str(opening.kind),
-            "agent_reason": opening.reason if not warm or opening.reason == "forked" else None,
-        }
-        if opening.resumable:
-            found["session_ref"] = result.session_ref or opening.session_ref
-        return found
-
-    # --- launching ---
-
-    def _launch(self, assignment: Assignment, entry: LeaseEntry, env: dict[str, str]) -> Agent:
-        session = assignment.started.session
-        place = self._files.prepare(assignment)
-        if place is not None:
-            self._begin(assignment, entry, place, env)
-        lost = None if place is None else place.lost
-        try:
-            agent = self._open(assignment, entry, place, env, fresh_because=lost)
-        except AgentError as error:
-            if error.code != RESUME_REFUSED:
-                raise
-            log.warning("session %s: %s; starting a new conversation", session.id, error.message)
-            agent = self._open(assignment, entry, place, env, fresh_because="refused")
-        _warn_about_lost_conversation(assignment, agent.resume_info)
-        if place is not None:
-            self._homes[agent] = place
-            self._record_launch(assignment, agent, place)
-        return agent
-
-    def _open(
-        self,
-        assignment: Assignment,
-        entry: LeaseEntry,
-        place: PreparedHome | None,
-        env: dict[str, str],
-        *,
-        fresh_because: str | None,
-    ) -> Agent:
-        run, session = assignment.started.run, assignment.started.session
-        agent_id = f"{session.id}.{next(self._agent_numbers):012x}"
-        self._table.set_agent(session.id, entry.token, agent_id)
-        deadline = self._table.deadline(session.id, entry.token)
+    def begin_spec(self, access: Access, home: PreparedHome | None) -> partial[AgentSpec]:
+        """Fill in the fields that an agent and a command have in common. Raises LeaseError."""
+        fence = access.fence
+        deadline = self.leases.deadline(fence.session_id, fence.token)
         if deadline is None:
-            raise LeaseError("the session's lease was lost before its agent started")
-        caller = assignment.caller
-        return self._context.agents.open(
-            AgentSpec(
-                agent_id=agent_id,
-                session_id=session.id,
-                workspace_id=session.workspace_id,
-                profile=session.lane.profile,
-                run_id=run.id,
-                attempt=run.attempt if assignment.held_result is None else NO_ATTEMPT,
-                worker_id=self._context.worker_id,
-                cwd="/" if place is None else place.cwd,
-                own_cwd=place is not None and place.own_cwd,
-                subdirectory=None if assignment.workflow is None else assignment.workflow.start_directory(),
-                home="/" if place is None else place.home,
-                tmp=None if place is None else place.tmp,
-                deadline_boottime=deadline,
-                env=env,
-                proxy_url=assignment.proxy_url,
-                network=assignment.network,
-                mask=assignment.mask,
-                options=self._choose_options(assignment),
-                deny_patterns=self.answer_rules(session).deny_patterns,
-                user_rules=caller.rules if caller else {},
-                home_files=caller.home_files if caller and place else {},
-                home_links=caller.home_links if caller and place else {},
-                session_ref=session.session_ref,
-                fresh_because=fresh_because,
-                uid=self._context.rules.agent_uid,
-                gid=self._context.rules.agent_gid,
-                is_voided=lambda run_id: self._is_voided(run_id, session),
-            )
+            raise LeaseError("the session's lease was lost before its program started")
+        return partial(
+            AgentSpec,
+            agent_id=f"{fence.session_id}.{next(self.numbers):012x}",
+            session_id=fence.session_id,
+            workspace_id=access.session.workspace_id,
+            run_id=fence.run_id,
+            worker_id=self.worker_id,
+            cwd="/" if home is None else home.cwd,
+            home="/" if home is None else home.home,
+            tmp=None if home is None else home.tmp,
+            deadline_boottime=deadline,
+            env=access.env,
+            mask=access.mask,
+            uid=self.uid,
+            gid=self.gid,
         )
 
-    def _choose_options(self, assignment: Assignment) -> SessionOptions:
-        session, workflow = assignment.started.session, assignment.workflow
-        if workflow is None or not self._context.takes_instructions(session.lane.profile):
-            return session.options
-        return with_git_instructions(session.options, workflow.branch)
-
-    def _is_voided(self, run_id: str, session: Session) -> bool:
+    def is_voided(self, workspace_id: WorkspaceId, run_id: str) -> bool:
+        """Return whether a run was rolled back."""
         try:
-            return self._context.store.runs.get_run(RunId(run_id), session.workspace_id).voided
+            return self.runs.get_run(RunId(run_id), workspace_id).voided
         except NotFound:
             return False
 
-    def _record_launch(self, assignment: Assignment, agent: Agent, place: PreparedHome) -> None:
-        """Store resume state before the turn, for recovery. If this fails, it is stored with the outcome."""
-        opening = agent.resume_info
-        if not opening.resumable:
-            return
-        try:
-            self._context.store.conversations.record_agent_opened(
-                assignment.fence,
-                OpenedAgent(
-                    agent=str(opening.kind),
-                    reason=opening.reason,
-                    session_ref=opening.session_ref,
-                    home=place.state,
-                    before=opening.before,
-                ),
-            )
-        except OahError as error:
-            log.warning("session %s: cannot record its agent: %s", assignment.fence.session_id, error)
 
+class AttemptAgent:
+    """The agent of one attempt. Its process is replaced if it is outdated, or if the program exits after each turn.
 
-def _launch_options(session: Session) -> dict[str, object]:
-    """Return the options whose change needs a new agent. A repository's definition is read for each run."""
-    return {name: value for name, value in session.options.items() if name != "repository"}
-
-
-def _warn_about_lost_conversation(assignment: Assignment, opening: ResumeInfo) -> None:
-    """Add a warning if the agent has forgotten earlier runs.
-
-    A later attempt of the session's first run gets no warning, because there are no earlier runs.
+    Attributes:
+        kind: How the process started, such as `warm` or `resumed`. Empty until one has taken the run.
     """
-    run, cause = assignment.started.run, _CONVERSATION_LOSSES.get(opening.reason or "")
-    if cause and opening.resumable and not (run.position == 1 and run.attempt > 1):
-        warning = f"the agent started a new conversation and does not remember earlier prompts, because {cause}"
-        assignment.warnings = tuple(dict.fromkeys((*assignment.warnings, warning)))
+
+    def __init__(
+        self, launcher: AgentLauncher, assignment: Assignment, profile: ProfileRules, *, warn: Callable[[str], None]
+    ) -> None:
+        self.kind = ""
+        self._launcher = launcher
+        self._started = assignment.started
+        self._fence = assignment.fence
+        self._profile = profile
+        self._warn = warn
+        self._process: Agent | None = None
+        self._given: _Given | None = None
+        self._has_processes = False
+        self._conversation = assignment.started.session.session_ref
+
+    @property
+    def process(self) -> Agent:
+        """The latest process."""
+        assert self._process is not None  # an agent has started
+        return self._process
+
+    @property
+    def is_warm(self) -> bool:
+        """Whether the process can take another turn."""
+        return self._has_processes and self.process.warm
+
+    @property
+    def access(self) -> Access | None:
+        """The access that the latest process has received."""
+        return None if self._given is None else self._given.access
+
+    @property
+    def rotated_secrets(self) -> Mapping[str, str]:
+        """The variables whose secrets have changed since the process started."""
+        return {} if self._given is None else self._given.rotated
+
+    @property
+    def warm_home(self) -> PreparedHome | None:
+        """The directories of the running process, if there is one."""
+        return self._given.home if self._given is not None and self._has_processes else None
+
+    @property
+    def session_ref(self) -> str | None:
+        """The program's ID of the conversation."""
+        return (self.process.resume_info.session_ref if self.kind else None) or self._conversation
+
+    @property
+    def open_turn(self) -> OpenTurn | None:
+        """The interrupted turn with which a resumed conversation ends."""
+        return None if self.kind == AgentKind.WARM else self.process.resume_info.open_turn
+
+    # --- before the start ---
+
+    def take_warm(self) -> None:
+        """Take over the session's warm agent, if it has one. Raises AgentError `agent_unkillable`."""
+        self._process = self._launcher.warm_agents.take(self._fence.session_id)
+        if self._process is not None:
+            self._has_processes = True
+            self._given = self._launcher.given[self._process]
+
+    def warn_about_unreadable_secret(self) -> None:
+        """Warn if the warm agent's state is lost when the attempt closes it, because it may hold a deleted secret."""
+        if self._has_processes and not self.process.resume_info.resumable:
+            self._warn(_STOPPED)
+
+    def close_if_outdated(self, access: Access) -> None:
+        """Close a warm agent that must restart to get new options, hosts, rules or secrets."""
+        if self._given is None or not self._has_processes:
+            return
+        before = self._given.access
+        resumable = self.process.resume_info.resumable
+        has_new_rules = resumable and before.deny_patterns != access.deny_patterns
+        if has_new_rules or _launch_settings(before) != _launch_settings(access):
+            self.retire()
+        elif changed := _find_changed_variables(before, access):
+            if self._profile.reloads_env and all(value.isprintable() for value in changed.values()):
+                return
+            if not resumable:
+                self._warn(_RESTARTED)
+            self.retire()
+
+    # --- starting ---
+
+    def start(
+        self, access: Access, home: PreparedHome | None, workflow: RepositoryWorkflow | None, *, records_terminal: bool
+    ) -> None:
+        """Give the run to the warm agent, or launch a process. Raises the errors of `AgentFactory.open`."""
+        rotated: dict[str, str] = {}
+        if self._given is not None and self._has_processes:
+            rotated = {**self._given.rotated, **_find_changed_variables(self._given.access, access)}
+            self.process.bind(run_id=self._fence.run_id, attempt=self._fence.attempt)
+            self.kind = AgentKind.WARM.value
+        else:
+            attempt = self._fence.attempt if records_terminal else NO_ATTEMPT
+            self._launch(partial(self._open, access, home, workflow, attempt), home)
+        self._given = _Given(access, home, rotated)
+        self._launcher.given[self.process] = self._given
+        self._launcher.telemetry.count("oah_agents_opened_total", agent=self.kind)
+
+    def _launch(self, open_process: Callable[[str | None], Agent], home: PreparedHome | None) -> None:
+        # An earlier process of this attempt has already begun the conversation that replaces a lost one.
+        fresh_because = None if home is None or self.kind else home.lost
+        try:
+            self._process = open_process(fresh_because)
+        except AgentError as error:
+            if error.code != RESUME_REFUSED:
+                raise
+            log.warning("session %s: %s; starting a new conversation", self._fence.session_id, error.message)
+            self._process = open_process("refused")
+        self._has_processes = True
+        self.kind = self._process.resume_info.kind.value
+        self._conversation = self.session_ref
+        self._warn_about_lost_conversation()
+        if home is not None:
+            self._record_launch(home)
+
+    def _open(
+        self,
+        access: Access,
+        home: PreparedHome | None,
+        workflow: RepositoryWorkflow | None,
+        attempt: int,
+        fresh_because: str | None,
+    ) -> Agent:
+        launcher = self._launcher
+        session = access.session
+        caller = access.caller
+        options = session.options
+        if workflow is not None and self._profile.takes_instructions:
+            options = with_git_instructions(options, workflow.branch)
+        subdirectory = None if workflow is None else workflow.start_directory()
+        spec = launcher.begin_spec(access, home)(
+            profile=session.lane.profile,
+            attempt=attempt,
+            own_cwd=home is not None and home.own_cwd,
+            subdirectory=subdirectory,
+            proxy_url=access.proxy_url,
+            network=access.network,
+            options=options,
+            deny_patterns=access.deny_patterns,
+            user_rules=caller.rules if caller else {},
+            home_files=caller.home_files if caller and home else {},
+            home_links=caller.home_links if caller and home else {},
+            session_ref=self._conversation,
+            fresh_because=fresh_because,
+            is_voided=partial(launcher.is_voided, session.workspace_id),
+        )
+        launcher.leases.set_agent(session.id, self._fence.token, spec.agent_id)
+        return launcher.agents.open(spec)
+
+    def _record_launch(self, home: PreparedHome) -> None:
+        """Store resume state before the turn, for recovery. If this fails, it is stored with the outcome."""
+        info = self.process.resume_info
+        if not info.resumable:
+            return
+        opened = OpenedAgent(
+            agent=self.kind, reason=info.reason, session_ref=info.session_ref, home=home.state, before=info.before
+        )
+        try:
+            self._launcher.conversations.record_agent_opened(self._fence, opened)
+        except OahError as error:
+            log.warning("session %s: cannot record its agent: %s", self._fence.session_id, error)
+
+    def _warn_about_lost_conversation(self) -> None:
+        """Warn if the agent has forgotten earlier runs. A later attempt of the session's first run has none."""
+        run = self._started.run
+        info = self.process.resume_info
+        cause = _CONVERSATION_LOSSES.get(info.reason or "")
+        if cause and info.resumable and not (run.position == 1 and run.attempt > 1):
+            self._warn(f"the agent started a new conversation and does not remember earlier prompts, because {cause}")
+
+    # --- after a turn ---
+
+    def follow(self, result: TurnResult) -> None:
+        """Take note of a finished turn's conversation, which the next process resumes, and of the program's exit."""
+        self._conversation = result.session_ref or self.session_ref
+        if result.tree_empty:
+            self._has_processes = False
+
+    def build_outcome(self, result: TurnResult) -> Outcome:
+        """Close the attempt's recording, and combine the run's result with the facts about its agent."""
+        code = result.error_code
+        error = None if code is None else RunError(code, result.error_message or code)
+        if not self.kind:
+            return Outcome(RunStatus(result.status), error=error, agent="")
+        info = self.process.resume_info
+        is_warm = self.kind == AgentKind.WARM
+        if not is_warm:  # Check again, because a headless program's refusal to resume shows only during the turn.
+            self._warn_about_lost_conversation()
+        return Outcome(
+            status=RunStatus(result.status),
+            output=result.output,
+            result_blob=result.output_blob,
+            exit_code=result.exit_code,
+            error=error,
+            recording_blob=self.process.finish_attempt() or result.recording,
+            output_cut=result.output_cut,
+            agent=self.kind if is_warm else info.kind.value,
+            agent_reason=info.reason if not is_warm or info.reason == "forked" else None,
+            session_ref=(result.session_ref or info.session_ref) if info.resumable else None,
+            report=EMPTY_REPORT if result.source is None else RunReport(source=result.source),
+        )
+
+    def close(self) -> bool:
+        """Close the process, and return whether its process tree is verified empty."""
+        if self._has_processes:
+            self._has_processes = not self.process.close(CLOSE_GRACE)
+        return not self._has_processes
+
+    def retire(self) -> None:
+        """Close the process, so that another can start. Raises AgentError `agent_unkillable`."""
+        if not self.close():
+            raise AgentError("the agent's process tree could not be killed", code="agent_unkillable")
 
 
-def _close(agent: Agent | None) -> None:
-    if agent is not None and not agent.close(CLOSE_GRACE):
-        raise AgentError("the agent's process tree could not be killed", code="agent_unkillable")
+def _launch_settings(access: Access) -> tuple[object, ...]:
+    """Return the settings whose change needs a new process. A repository's definition is read for each run."""
+    return {**access.session.options, "repository": None}, access.caller, access.network
+
+
+def _find_changed_variables(before: Access, now: Access) -> dict[str, str]:
+    return {name: value for name, value in now.env.items() if value != before.env.get(name)}

@@ -59,7 +59,7 @@ class HookRunner:
     def after_run(self, item: FinishedAttempt, after: RunTransitionResult) -> None:
         """Queue the `after_run` hooks, and the final-status hooks unless the run will be retried."""
         assignment, outcome = item.assignment, item.settlement.outcome
-        if assignment is None or not self._context.hooks(assignment.started.session.lane.profile):
+        if assignment is None or not self._context.profile(assignment.started.session.lane.profile).hooks:
             return
         will_retry = after.status is RunStatus.QUEUED
         facts = {**_outcome_variables(outcome), "final": "0" if will_retry else "1"}
@@ -76,7 +76,7 @@ class HookRunner:
     # --- calls ---
 
     def _select_hooks(self, assignment: Assignment, when: HookTrigger) -> list[Hook]:
-        hooks = self._context.hooks(assignment.started.session.lane.profile)
+        hooks = self._context.profile(assignment.started.session.lane.profile).hooks
         return [hook for hook in hooks if when in hook.when]
 
     def _queue_hooks(self, assignment: Assignment, when: HookTrigger, more: Mapping[str, str]) -> None:

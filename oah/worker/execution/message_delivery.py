@@ -10,8 +10,8 @@ from __future__ import annotations
 import logging
 import threading
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from enum import Enum
-from typing import Any
 
 from oah.core.dialogue.input.message_format import format_agent_message
 from oah.core.model.delivery import InjectionOutcome
@@ -19,12 +19,13 @@ from oah.core.model.ids import SessionId
 from oah.core.model.message import AgentMessage, WakeMode
 from oah.core.model.provider_error import ProviderError
 from oah.core.model.run import RunKind
+from oah.core.model.turn import Message
 from oah.core.policy.wake import UNRECOVERABLE
 from oah.errors import AgentError, OahError, Unavailable
-from oah.ports.agent import MAX_RESULT_BYTES, Agent, AgentKind, TurnResult, TurnStatus
-from oah.ports.store.agent_messages import InjectionReport
-from oah.worker.context import WorkerContext
-from oah.worker.execution.failures import NOT_STARTED
+from oah.ports.agent import MAX_RESULT_BYTES, AgentKind, ResumeInfo, TurnResult, TurnStatus
+from oah.ports.store.agent_messages import AgentMessageStore, InjectionReport
+from oah.ports.telemetry import Telemetry
+from oah.worker.execution.endings import NOT_STARTED
 from oah.worker.state.assignments import Assignment
 
 log = logging.getLogger(__name__)
@@ -48,131 +49,122 @@ class NextAction(Enum):
 
     NEXT = "next"
     """Continue with the next message or the run's input."""
+    SKIP = "skip"
+    """Leave the remaining messages for later, and continue with the run's input."""
     END = "end"
     """End the attempt with this turn's result."""
     BACK = "back"
     """Release the run, because the agent is gone and the run's input was not sent."""
 
 
-def _lacks_model(assignment: Assignment, code: str | None) -> bool:
-    """Return whether a turn failed because the provider or a usage limit refuses the agent's model requests."""
-    return code in NO_MODEL_CODES or (assignment.requests is not None and assignment.requests.is_stopped)
-
-
+@dataclass(frozen=True, slots=True)
 class MessageDeliverer:
-    """Delivers messages from slot threads. `on_events` is called after events are committed."""
+    """The means to deliver a worker's messages. `on_events` is called after events are committed."""
 
-    def __init__(self, context: WorkerContext, *, on_events: Callable[[Sequence[tuple[SessionId, int]]], None]) -> None:
-        self._context = context
-        self.on_events = on_events
+    store: AgentMessageStore
+    telemetry: Telemetry
+    max_attempts: int
+    on_events: Callable[[Sequence[tuple[SessionId, int]]], None]
+
+
+class Inbox:
+    """The messages of one attempt. `replies` has the agent's answers, and a wake is a run without its own input."""
+
+    def __init__(self, deliverer: MessageDeliverer, assignment: Assignment, *, takes_messages: bool) -> None:
+        self.replies: list[str] = []
+        self.is_wake = assignment.started.run.kind is RunKind.WAKE
+        self._deliverer = deliverer
+        self._store = deliverer.store
+        self._assignment = assignment
+        self._fence = assignment.fence
+        self._takes_messages = takes_messages
+        self._is_typed = False
 
     # --- before an agent is opened ---
 
-    def skip_wake(self, assignment: Assignment, *, warm: bool) -> bool:
+    def skip_wake(self, *, warm: bool) -> bool:
         """End a wake that needs no agent, and return whether it did.
 
         This applies if there are no deliverable messages, or a lazy session no longer has a warm agent.
         """
-        session, run = assignment.started.session, assignment.started.run
-        if run.kind is not RunKind.WAKE:
+        if not self.is_wake:
             return False
+        session = self._assignment.started.session
+        run = self._assignment.started.run
         lazy = session.wake is WakeMode.LAZY and not warm and not run.metadata.get("by_hand")
-        accepts_messages = self._context.takes_messages(session.lane.profile)
-        if session.unsettled and not lazy and accepts_messages:
+        if session.unsettled and not lazy and self._takes_messages:
             return False
         try:
-            if session.unsettled and not accepts_messages:
-                self._notify_event(
-                    assignment,
-                    self._context.store.agent_messages.dead_letter_pending_messages(assignment.fence, code=NO_MESSAGES),
-                )
-            self._context.store.agent_messages.end_wake(assignment.fence)
+            if session.unsettled and not self._takes_messages:
+                self._notify_event(self._store.dead_letter_pending_messages(self._fence, code=NO_MESSAGES))
+            self._store.end_wake(self._fence)
         except Unavailable as error:
             log.warning("session %s: the wake run delivered no messages: %s", session.id, error)
         return True
 
     # --- with an agent ---
 
-    def begin(self, assignment: Assignment, agent: Agent, kind: str) -> None:
-        """Check that this agent can receive the pending messages, and dead-letter them if not.
+    def open(self, opening: ResumeInfo, kind: str) -> bool:
+        """Return whether there may be messages for this agent. Dead-letter those that it cannot receive.
 
         Raises `AgentError` if that leaves a wake with nothing to deliver.
         """
-        session, run = assignment.started.session, assignment.started.run
-        assignment.may_have_messages = run.kind is RunKind.WAKE or session.unsettled > 0
-        if not assignment.may_have_messages:
-            return
-        accepts_messages = self._context.takes_messages(session.lane.profile)
-        if accepts_messages and (kind != AgentKind.FRESH or agent.resume_info.reason == "first"):
-            return
-        code = UNRECOVERABLE if accepts_messages else NO_MESSAGES
-        number = self._context.store.agent_messages.dead_letter_pending_messages(
-            assignment.fence, code=code, after_turns=accepts_messages
-        )
-        self._notify_event(assignment, number)
-        if number and run.kind is RunKind.WAKE:
-            raise AgentError(f"the session's messages cannot be delivered: {code}", code=code)
-        assignment.may_have_messages = accepts_messages and not number
-
-    def take_next(self, assignment: Assignment) -> bool:
-        """Load the next message into `assignment.current_message`. Return False if none is available."""
-        assignment.current_message, assignment.typed = None, False
-        if not assignment.may_have_messages:
+        if not (self.is_wake or self._assignment.started.session.unsettled):
             return False
+        if self._takes_messages and (kind != AgentKind.FRESH or opening.reason == "first"):
+            return True
+        code = UNRECOVERABLE if self._takes_messages else NO_MESSAGES
         try:
-            taken = self._context.store.agent_messages.take_messages(
-                assignment.fence, limit=1, most_attempts=self._context.message_attempts
-            )
+            number = self._store.dead_letter_pending_messages(self._fence, code=code, after_turns=self._takes_messages)
         except Unavailable as error:
-            log.warning("session %s: message delivery postponed: %s", assignment.fence.session_id, error)
-            assignment.may_have_messages = False
+            log.warning("session %s: message delivery postponed: %s", self._fence.session_id, error)
             return False
-        self._notify_event(assignment, taken.number)
+        self._notify_event(number)
+        if number and self.is_wake:
+            raise AgentError(f"the session's messages cannot be delivered: {code}", code=code)
+        return self._takes_messages and not number
+
+    def take(self) -> Message | None:
+        """Return the turn for the next message, if one is available."""
+        self._is_typed = False
+        try:
+            taken = self._store.take_messages(self._fence, limit=1, most_attempts=self._deliverer.max_attempts)
+        except Unavailable as error:
+            log.warning("session %s: message delivery postponed: %s", self._fence.session_id, error)
+            return None
+        self._notify_event(taken.number)
         if not taken.messages:
-            assignment.may_have_messages = False
-            return False
-        assignment.current_message = taken.messages[0]
-        return True
+            return None
+        message = taken.messages[0]
+        body = message.payload.decode("utf-8", "replace")
+        text = format_agent_message(message.message_id, message.sender, body, redelivered=message.redelivered)
+        return Message(text, message)
 
-    def format_input(self, message: AgentMessage) -> str:
-        """Format a message as agent input."""
-        return format_agent_message(
-            message.message_id,
-            message.sender,
-            message.payload.decode("utf-8", "replace"),
-            redelivered=message.redelivered,
-        )
+    def record_typing(self, message: AgentMessage, outcome: InjectionOutcome) -> None:
+        """Record that the message was typed, with or without confirmation. This does not block the turn."""
+        self._is_typed = True
+        report = InjectionReport(message_id=message.message_id, delivery_id=message.delivery_id, outcome=outcome.value)
+        threading.Thread(target=self._record_delivery, args=(report, 1), name="mail", daemon=True).start()
 
-    def build_turn_options(self, assignment: Assignment, message: AgentMessage) -> dict[str, Any]:
-        """Return the extra turn request fields for a message, including a non-blocking delivery callback."""
+    def finish_turn(self, message: AgentMessage, result: TurnResult, *, is_limited: bool = False) -> NextAction:
+        """Record the result of a message's turn and decide how the attempt continues.
 
-        def record_outcome(outcome: InjectionOutcome) -> None:
-            assignment.typed = True
-            delivery = InjectionReport(
-                message_id=message.message_id, delivery_id=message.delivery_id, outcome=outcome.value
-            )
-            threading.Thread(
-                target=self._record_delivery, args=(assignment, delivery, 1), name="mail", daemon=True
-            ).start()
-
-        one_line = b"\n" not in message.payload.rstrip(b"\n")
-        return {"one_line": one_line, "goes_on": True, "delivered": record_outcome}
-
-    def finish_turn(self, assignment: Assignment, message: AgentMessage, result: TurnResult) -> NextAction:
-        """Record the result of a message's turn and decide how the attempt continues."""
-        code, status = result.error_code, result.status
-        stopped = status is TurnStatus.FAILED and _lacks_model(assignment, code)
+        `is_limited` means that a usage limit refuses the agent's model requests.
+        """
+        code = result.error_code
+        status = result.status
+        stopped = status is TurnStatus.FAILED and (code in NO_MODEL_CODES or is_limited)
         turn_finished = status is TurnStatus.COMPLETED or (
             status is TurnStatus.FAILED and result.keep_warm and not stopped
         )
         cancelled = status is TurnStatus.CANCELLED
         refused = code if code in REJECTED_CODES else None
-        untried = not assignment.typed and ((code in NOT_ATTEMPTED_CODES and result.keep_warm) or cancelled)
+        untried = not self._is_typed and ((code in NOT_ATTEMPTED_CODES and result.keep_warm) or cancelled)
         failed = code in DELIVERY_FAILURE_CODES or refused is not None or untried
         # Typed text may have reached the agent, so record it as unverified unless it was explicitly rejected.
         outcome = result.delivery or (InjectionOutcome.CONFIRMED if turn_finished else InjectionOutcome.UNVERIFIED)
         if failed:
-            outcome = InjectionOutcome.UNVERIFIED if assignment.typed and refused is None else InjectionOutcome.FAILED
+            outcome = InjectionOutcome.UNVERIFIED if self._is_typed and refused is None else InjectionOutcome.FAILED
         ended = (turn_finished or cancelled) and not failed
         delivery = InjectionReport(
             message_id=message.message_id,
@@ -183,56 +175,47 @@ class MessageDeliverer:
             refused=refused,
             untried=untried,
         )
-        self._record_delivery(assignment, delivery, MAX_WRITE_ATTEMPTS)
-        self._context.telemetry.count("oah_messages_delivered_total", outcome=outcome.value)
+        self._record_delivery(delivery, MAX_WRITE_ATTEMPTS)
+        self._deliverer.telemetry.count("oah_messages_delivered_total", outcome=outcome.value)
         if ended and result.output:
-            assignment.replies.append(result.output)
-        assignment.current_message = None
-        if untried and assignment.is_wake:
-            self._abandon_wake(assignment)
+            self.replies.append(result.output)
+        if untried and self.is_wake:
+            self._abandon_wake()
         if stopped:  # The agent can answer neither the next message nor the run's input.
             return NextAction.END
         return self._choose_next_action(
-            assignment, result, goes_on=turn_finished and (refused is not None or not failed), untried=untried
+            result, goes_on=turn_finished and (refused is not None or not failed), untried=untried
         )
 
-    def _choose_next_action(
-        self, assignment: Assignment, result: TurnResult, *, goes_on: bool, untried: bool
-    ) -> NextAction:
+    def _choose_next_action(self, result: TurnResult, *, goes_on: bool, untried: bool) -> NextAction:
         if goes_on:
             return NextAction.NEXT
         ends = (
             result.status in (TurnStatus.CANCELLED, TurnStatus.TIMED_OUT) or result.error_code in WORKER_FAILURE_CODES
         )
-        if assignment.is_wake or ends:
+        if self.is_wake or ends:
             return NextAction.END
         if untried or result.keep_warm:  # the run's own turn detects a blocked input itself
-            assignment.may_have_messages = False
-            return NextAction.NEXT
+            return NextAction.SKIP
         return NextAction.BACK
 
-    def summarize_wake(self, assignment: Assignment, agent: Agent) -> TurnResult:
-        """Build a completed wake's result from the agent's replies, in order."""
-        text = "\n\n".join(assignment.replies)
-        cut = text.encode()[:MAX_RESULT_BYTES].decode("utf-8", "ignore")
-        warm = agent.warm
-        return TurnResult(
-            status=TurnStatus.COMPLETED, output=cut, keep_warm=warm, recording=agent.finish_attempt(), tree_empty=False
-        )
+    def join_replies(self) -> str:
+        """Return the agent's replies in order, as the output of a run without its own input."""
+        return "\n\n".join(self.replies).encode()[:MAX_RESULT_BYTES].decode("utf-8", "ignore")
 
-    def _abandon_wake(self, assignment: Assignment) -> None:
+    def _abandon_wake(self) -> None:
         """End a wake after a temporary failure. The remaining messages trigger another wake."""
         try:
-            self._context.store.agent_messages.end_wake(assignment.fence)
+            self._store.end_wake(self._fence)
         except OahError as error:
-            log.warning("session %s: %s", assignment.fence.session_id, error)
+            log.warning("session %s: %s", self._fence.session_id, error)
 
-    def _record_delivery(self, assignment: Assignment, done: InjectionReport, tries: int) -> None:
+    def _record_delivery(self, done: InjectionReport, tries: int) -> None:
         for left in reversed(range(tries)):
             try:
-                settled = self._context.store.agent_messages.record_injections(assignment.fence, [done])
+                settled = self._store.record_injections(self._fence, [done])
             except Unavailable as error:
-                if not left or assignment.is_lost():
+                if not left or self._assignment.is_lost():
                     log.warning("message %s: cannot record its delivery outcome: %s", done.message_id, error)
                     return
                 threading.Event().wait(0.5)
@@ -240,9 +223,9 @@ class MessageDeliverer:
             except OahError:
                 log.exception("message %s", done.message_id)
                 return
-            self._notify_event(assignment, settled.number)
+            self._notify_event(settled.number)
             return
 
-    def _notify_event(self, assignment: Assignment, number: int) -> None:
+    def _notify_event(self, number: int) -> None:
         if number:
-            self.on_events([(assignment.fence.session_id, number)])
+            self._deliverer.on_events([(self._fence.session_id, number)])

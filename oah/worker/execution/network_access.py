@@ -6,9 +6,9 @@ attempt, so it also applies to sessions that an earlier release created, or that
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 
 from oah.core.model.session import Session
 from oah.core.options import INHERITED_HOSTS
@@ -20,8 +20,23 @@ from oah.ports.proxy import Proxy
 from oah.ports.store.protocol import StartedRun
 from oah.services.repositories.definitions import read_repository
 from oah.worker.context import WorkerContext
-from oah.worker.state.assignments import Assignment
+from oah.worker.execution.provider_access import ProxiedEnvironment
 from oah.worker.state.session_network import SessionNetwork
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Networks:
+    """The networks of an agent and of its repository's setup. The lists omit the provider and OAH's own addresses."""
+
+    agent: SessionNetwork
+    agent_hosts: tuple[str, ...]
+    setup: SessionNetwork
+    setup_hosts: tuple[str, ...]
+
+    def sharing_refusals_of(self, earlier: SessionNetwork) -> Networks:
+        """Return these networks with the record of refused connections that an earlier agent writes to."""
+        agent = replace(self.agent, refusals=earlier.refusals)
+        return replace(self, agent=agent, setup=replace(self.setup, refusals=earlier.refusals))
 
 
 class NetworkAccess:
@@ -31,19 +46,19 @@ class NetworkAccess:
         self._context = context
         self._start_proxy = start_proxy
 
-    def restrict(self, assignment: Assignment, env: Mapping[str, str]) -> None:
-        """Set the attempt's networks, and put the resulting list in its session's options.
+    def restrict(self, started: StartedRun, proxied: ProxiedEnvironment) -> Networks | None:
+        """Return the attempt's networks, or None if no list applies.
 
         Raises:
             AgentError: `hosts_unenforceable`, or `hosts_forbidden` if the session's provider is not allowed.
             Unavailable: If a list cannot be read.
         """
-        context, session = self._context, assignment.started.session
-        if context.home_rules(session.lane.profile) is None:  # The profile starts no program.
-            return
-        inherited = self._inherit(session, self._read_workspace_list(assignment.started))
+        context, session = self._context, started.session
+        if context.profile(session.lane.profile).home is None:  # The profile starts no program.
+            return None
+        inherited = self._inherit(session, self._read_workspace_list(started))
         if (own := session.options.get("allowed_hosts")) is None and inherited.agent is None:
-            return
+            return None
         if not context.has_private_networks:
             raise AgentError(
                 "the session has allowed_hosts, but this worker cannot create a network namespace",
@@ -56,14 +71,12 @@ class NetworkAccess:
         # The stored option `INHERITED_HOSTS` shows that a parent limited the list. It is needed because the parent may
         # be unknown: a fork has no link to it, and retention may have deleted it.
         is_chosen_freely = inherited.agent is None and INHERITED_HOSTS not in session.options
-        services.add(self._find_provider(assignment, env, listed, is_chosen_freely=is_chosen_freely))
+        services.add(self._find_provider(session, proxied, listed, is_chosen_freely=is_chosen_freely))
         implied = frozenset(filter(None, services))
-        refusals = {} if assignment.network is None else assignment.network.refusals
-        assignment.network = SessionNetwork(session.id, self._start_proxy(), listed | implied, refusals)
-        setup_hosts = assignment.setup_hosts = tuple(limits.setup or ())
-        assignment.setup_network = replace(assignment.network, endpoints=hosts.expand(setup_hosts) | implied)
-        session = replace(session, options={**session.options, "allowed_hosts": list(limits.agent or ())})
-        assignment.started = replace(assignment.started, session=session)
+        agent = SessionNetwork(session.id, self._start_proxy(), listed | implied)
+        setup_hosts = tuple(limits.setup or ())
+        setup = replace(agent, endpoints=hosts.expand(setup_hosts) | implied)
+        return Networks(agent=agent, agent_hosts=tuple(limits.agent or ()), setup=setup, setup_hosts=setup_hosts)
 
     def _read_workspace_list(self, started: StartedRun) -> Hosts:
         if not started.workspace_has_host_list:
@@ -85,15 +98,16 @@ class NetworkAccess:
         return () if repository is None else repository.setup_hosts
 
     def _find_provider(
-        self, assignment: Assignment, env: Mapping[str, str], listed: frozenset[Endpoint], *, is_chosen_freely: bool
+        self, session: Session, proxied: ProxiedEnvironment, listed: frozenset[Endpoint], *, is_chosen_freely: bool
     ) -> Endpoint | None:
         """Return the model provider's endpoint if the program connects to it directly, so that it can be allowed too.
 
         A session must not use its base URL to get around a list that it inherited. Unless `is_chosen_freely`, the
         provider must therefore be the profile's default or be on the list. Raises AgentError `hosts_forbidden`.
         """
-        rules = self._context.provider_rules(assignment.started.session.lane.profile)
-        if rules is None or assignment.has_bound_provider:
+        rules = self._context.profile(session.lane.profile).provider
+        env = proxied.env
+        if rules is None or proxied.has_bound_provider:
             return None
         default = hosts.find_endpoint(rules.env.get(rules.endpoint) or rules.default_url)
         provider = hosts.find_endpoint(env[rules.endpoint]) if env.get(rules.endpoint) else default
@@ -104,4 +118,4 @@ class NetworkAccess:
                 code="hosts_forbidden",
                 hint="add it there, or use a secret that is bound to it",
             )
-        return provider if assignment.proxy_url is None else None
+        return provider if proxied.proxy_url is None else None

@@ -9,10 +9,12 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Mapping, Set
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from oah.core.model.ids import SessionId
 from oah.core.model.provider_rules import ProviderRules
+from oah.core.model.record import record
+from oah.core.parsing.secret_mask import SecretMask
 from oah.core.policy.proxy_routes import (
     PROXY_URL_VARIABLE,
     RoutePlan,
@@ -24,10 +26,25 @@ from oah.core.policy.usage_limits import find_reached_limit
 from oah.errors import AgentError
 from oah.ports.proxy import Proxy, Ticket, format_placeholder
 from oah.ports.secrets import ResolvedSecret
+from oah.ports.store.protocol import RunFence, StartedRun
 from oah.worker.context import WorkerContext
-from oah.worker.state.assignments import Assignment
+from oah.worker.execution.secrets import Variables
 from oah.worker.state.lease_table import LeaseTable
 from oah.worker.state.provider_requests import ProviderRequests, Route
+
+
+@record
+class ProxiedEnvironment:
+    """A session's variables, with a placeholder for each key that stays in the proxy. `Access` describes the fields.
+
+    `has_bound_provider` means that the model provider's key is a bound secret, whose origin gets the model requests.
+    """
+
+    env: Mapping[str, str] = field(repr=False)
+    mask: SecretMask
+    proxy_url: str | None = None
+    requests: ProviderRequests | None = None
+    has_bound_provider: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,41 +69,46 @@ class ProviderAccess:
         self._by_placeholder: dict[str, _Grant] = {}
 
     def grant(
-        self, assignment: Assignment, env: Mapping[str, str], bound: Mapping[str, ResolvedSecret], *, warm: bool
-    ) -> dict[str, str]:
-        """Return the variables that send the attempt's requests through the proxy, or none if it needs no proxy.
+        self, started: StartedRun, fence: RunFence, variables: Variables, *, had_agent: bool, links_settings: bool
+    ) -> ProxiedEnvironment:
+        """Return the variables for the attempt's programs, which send their requests through the proxy if necessary.
 
         Args:
-            assignment: The attempt, which receives `requests` and `proxy_url`.
-            env: The session's variables, except for the bound ones.
-            bound: The bound secrets by variable.
-            warm: Whether the session has an agent, which keeps its placeholders.
+            had_agent: Whether the session has a warm agent or this attempt had an agent. Its placeholders are kept.
+            links_settings: Whether the agent's home links to the user's own files, which may name a provider.
 
         Raises:
             AgentError: If a limit is reached or cannot be enforced, or the session names another origin.
             Unavailable: If the limits cannot be read.
         """
-        session = assignment.started.session
-        rules = self._context.provider_rules(session.lane.profile)
-        if rules is None and not bound and not _has_own_limit(assignment):
-            return {}
-        limited = self._check_limits(assignment, rules, {*env, *bound})
-        earlier = self._grants.get(session.id) if warm or assignment.requests is not None else None
+        session = started.session
+        bound = variables.bound
+        rules = self._context.profile(session.lane.profile).provider
+        if rules is None and not bound and not _has_own_limit(started):
+            return ProxiedEnvironment(variables.env, variables.mask)
+        limited = self._check_limits(started, rules, {*variables.env, *bound})
+        earlier = self._grants.get(session.id) if had_agent else None
         rules = rules or ProviderRules()
-        env = {**rules.env, **env}
-        stays = any(map(env.get, rules.keys)) and self._must_stay(assignment, rules, env, earlier)
+        env = {**rules.env, **variables.env}
+        has_own_settings = links_settings or bool(env.get(rules.settings_variable))
+        has_key = any(map(env.get, rules.keys))
+        stays = has_key and self._must_stay(started, rules, earlier, has_own_settings=has_own_settings)
         origins = {name: secret.origin for name, secret in bound.items() if secret.origin}
-        plan = plan_routes(rules, env, origins, metered=limited or stays, linked=assignment.links_settings)
+        plan = plan_routes(rules, env, origins, metered=limited or stays, linked=links_settings)
         if not plan.origins:
             self._replace(session.id, None)
-            return {}
+            return ProxiedEnvironment(variables.env, variables.mask)
         url = self.start_proxy().url
-        assignment.proxy_url = None if plan.model_path is None else url + plan.model_path
-        assignment.has_bound_provider = any(name in origins for name in rules.keys)
-        grant = self._build_grant(assignment, plan, rules, env, bound, earlier, limited=limited)
+        requests = self._open_requests(started, fence, plan, earlier, limited=limited)
+        grant = self._build_grant(requests, plan, rules, env, bound, earlier)
         self._replace(session.id, grant)
-        assignment.mask = assignment.mask.including(grant.routes)
-        return {**grant.placeholders, PROXY_URL_VARIABLE: url, **exempt_loopback(env)}
+        return ProxiedEnvironment(
+            env={**variables.env, **grant.placeholders, PROXY_URL_VARIABLE: url, **exempt_loopback(env)},
+            mask=variables.mask.including(grant.routes),
+            proxy_url=None if plan.model_path is None else url + plan.model_path,
+            requests=requests,
+            has_bound_provider=any(name in origins for name in rules.keys),
+        )
 
     def stop(self) -> None:
         """Stop the proxy, if it was started."""
@@ -94,7 +116,7 @@ class ProviderAccess:
             self._proxy.stop()
 
     def _must_stay(
-        self, assignment: Assignment, rules: ProviderRules, env: Mapping[str, str], earlier: _Grant | None
+        self, started: StartedRun, rules: ProviderRules, earlier: _Grant | None, *, has_own_settings: bool
     ) -> bool:
         """Return whether model requests must pass the proxy even without a limit, because earlier ones did.
 
@@ -105,24 +127,23 @@ class ProviderAccess:
         """
         if earlier is not None and earlier.requests.has_model:
             return True
-        session = assignment.started.session
-        has_own_settings = assignment.links_settings or env.get(rules.settings_variable)
+        session = started.session
         if not (rules.pins_provider and has_own_settings and session.session_ref):
             return False
         if self._context.store.usage.has_limited_run(session.id):
             return True
-        if _has_own_limit(assignment) and session.usage:
+        if _has_own_limit(started) and session.usage:
             message = f"the conversation uses the provider in {rules.settings_variable}, and cannot move to the proxy"
             raise AgentError(message, code="limit_unenforceable", hint="set the limit from a new session's first run")
         return False
 
-    def _check_limits(self, assignment: Assignment, rules: ProviderRules | None, variables: Set[str]) -> bool:
+    def _check_limits(self, started: StartedRun, rules: ProviderRules | None, variables: Set[str]) -> bool:
         """Return whether a limit on tokens or cost applies. Raises AgentError if it is reached or cannot be enforced.
 
         An agent without a model uses no tokens, so its ancestors' limits and the workspace's budget do not apply to it.
         """
-        run, session = assignment.started.run, assignment.started.session
-        if rules is None and not _has_own_limit(assignment):
+        run, session = started.run, started.session
+        if rules is None and not _has_own_limit(started):
             return False
         limits = self._context.store.usage.list_limits(run.id, session.workspace_id)
         if not limits:
@@ -136,34 +157,40 @@ class ProviderAccess:
 
     def _build_grant(
         self,
-        assignment: Assignment,
+        requests: ProviderRequests,
         plan: RoutePlan,
         rules: ProviderRules,
         env: Mapping[str, str],
         bound: Mapping[str, ResolvedSecret],
         earlier: _Grant | None,
-        *,
-        limited: bool,
     ) -> _Grant:
-        context, kept = self._context, {} if earlier is None else earlier.placeholders
-        placeholders = {name: kept.get(name) or format_placeholder(context.ids.nonce()) for name in plan.origins}
+        kept = {} if earlier is None else earlier.placeholders
+        placeholders = {name: kept.get(name) or format_placeholder(self._context.ids.nonce()) for name in plan.origins}
         routes = {
             placeholders[name]: Route(origin, bound[name].value.strip(), bound[name].name, is_model=name in rules.keys)
             if name in bound
             else Route(origin, env[name].strip(), is_model=True)
             for name, origin in plan.origins.items()
         }
-        assignment.requests = assignment.requests or ProviderRequests(
+        return _Grant(placeholders, routes, requests)
+
+    def _open_requests(
+        self, started: StartedRun, fence: RunFence, plan: RoutePlan, earlier: _Grant | None, *, limited: bool
+    ) -> ProviderRequests:
+        """Return the attempt's meter, which all of its agents share."""
+        if earlier is not None and earlier.requests.fence == fence:
+            return earlier.requests
+        context = self._context
+        return ProviderRequests(
             context.store.usage,
             context.secrets,
             context.clock,
-            assignment.fence,
-            assignment.started.session.workspace_id,
+            fence,
+            started.session.workspace_id,
             limited=limited,
             has_model=plan.model_path is not None,
             unreported_cost=0 if earlier is None else earlier.requests.unreported_cost,
         )
-        return _Grant(placeholders, routes, assignment.requests)
 
     def _replace(self, session_id: SessionId, grant: _Grant | None) -> None:
         """Replace a session's grant, and forget those of sessions that have left this worker."""
@@ -192,6 +219,6 @@ class ProviderAccess:
         return grant.requests.open(routes) if len({route.origin for route in routes.values()}) == 1 else None
 
 
-def _has_own_limit(assignment: Assignment) -> bool:
-    options = assignment.started.run.options
+def _has_own_limit(started: StartedRun) -> bool:
+    options = started.run.options
     return "max_tokens" in options or "max_cost_usd" in options

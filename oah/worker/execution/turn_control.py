@@ -1,111 +1,214 @@
-"""Provide an active turn with stop requests, idle checks, automatic answers and output forwarding."""
+"""Connect an attempt's running programs to the worker: cancels and timeouts go in, and output and steps come out."""
 
 from __future__ import annotations
 
+import logging
+import threading
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from datetime import timedelta
+from typing import TypeVar
 
 from oah.core.dialogue.terminal.live_output import LIMIT_NOTICE
 from oah.core.model.question import Question
+from oah.core.model.record import record
 from oah.core.model.step import StepKind, StepReport
 from oah.core.model.timeout import TimeoutReason
 from oah.core.policy import auto_answer
-from oah.core.policy.step_tracker import select_step_timeout
+from oah.core.policy.step_tracker import StepTracker, select_step_timeout
+from oah.errors import Unavailable
+from oah.ports.agent import TurnStatus
+from oah.ports.clock import Clock
 from oah.ports.store.protocol import OutputChunk
 from oah.worker.dispatch.settler import Settler
+from oah.worker.execution.access import Access
+from oah.worker.execution.endings import StepFailed
 from oah.worker.execution.secrets import mask_question
+from oah.worker.execution.time_budget import TimeBudget
 from oah.worker.state.assignments import Assignment, AutoAnswer
 from oah.worker.state.lease_table import LeaseEntry
 
+log = logging.getLogger(__name__)
 
-@dataclass(slots=True)
-class WorkerTurnControl:
-    """Implements `TurnControl`. `policy` combines the profile's and the workspace's auto-answer rules."""
+T = TypeVar("T")
+_POLL_SECONDS = 0.1
 
-    entry: LeaseEntry
-    assignment: Assignment
-    settler: Settler
-    limit: int
-    boottime: Callable[[], float]
-    refresh_deadlines: Callable[[], None]
-    policy: auto_answer.Rules = auto_answer.ASK_ALWAYS
-    asked_at: float | None = None
-    stops_when_withdrawn: bool = False
-    """Whether a drain or a lost lease counts as a stop request.
 
-    This is set for repository steps. Those events close only the agent, not a setup or check command.
+class AttemptControl:
+    """The output, steps and time of one attempt. Implements `TurnControl` for the commands that OAH itself runs.
+
+    A stop request closes only the agent, so a command sees it as a cancel. A command sends no model requests, so a
+    usage limit does not stop it.
     """
-    abandons_turn: bool = False
-    """Set to cancel the turn, but not its run."""
-    stops_at_limit: bool = False
-    """Whether a reached usage limit stops the work.
 
-    This is set only for the agent's turns, because a check or a push sends no model requests.
-    """
+    def __init__(
+        self,
+        assignment: Assignment,
+        lease: LeaseEntry,
+        settler: Settler,
+        clock: Clock,
+        *,
+        output_limit: int,
+        refresh_deadlines: Callable[[], None],
+    ) -> None:
+        self.assignment = assignment
+        self.lease = lease
+        self.budget = TimeBudget(assignment, clock)
+        self.access = Access(assignment.started.session, assignment.fence)
+        """The latest result of the access phase."""
+        self._settler = settler
+        self._clock = clock
+        self._output_bytes_left = output_limit
+        self._refresh_deadlines = refresh_deadlines
+        self._steps = StepTracker()
+        self._mark_requested_at: float | None = None
+
+    # --- for OAH's own steps ---
+
+    def is_interrupted(self) -> bool:
+        """Return whether a user, the leader or the worker has asked the attempt to end."""
+        return self.lease.cancel_requested or self.assignment.is_stopped()
+
+    def is_cancelled(self) -> bool:
+        """Return whether the run was asked to end for a reason other than a timeout or a lost lease."""
+        return self.lease.cancel_requested and self.overdue() is None and not self.assignment.is_lost()
+
+    def raise_if_stopped(self) -> None:
+        """Raise StepFailed after a stop request, a cancel or a timeout."""
+        if self.assignment.is_stopped():
+            raise StepFailed(TurnStatus.FAILED, "worker_drained", "the worker stopped during a repository step")
+        if self.is_cancelled():
+            raise StepFailed(TurnStatus.CANCELLED)
+        if reason := self.budget.find_exceeded() or self.overdue():
+            raise StepFailed(TurnStatus.TIMED_OUT, reason.error.code, reason.error.message)
+
+    def pause(self, seconds: float) -> None:
+        """Wait. Raises StepFailed."""
+        until = self._clock.monotonic() + seconds
+        while self._clock.monotonic() < until:
+            self.raise_if_stopped()
+            threading.Event().wait(_POLL_SECONDS)
+
+    def outlast_outage(self, operation: Callable[[], T]) -> T:
+        """Repeat a database operation until it succeeds. Raises StepFailed.
+
+        Ending the attempt would need the database too, and would lose an approval, which only one attempt may use.
+        """
+        while True:
+            try:
+                return operation()
+            except Unavailable as error:
+                log.debug("run %s waits for the database: %s", self.assignment.fence.run_id, error)
+            self.pause(1)
+
+    # --- for the agent's turns ---
+
+    def resume_turn(self) -> None:
+        """Restart the timers after a wait for an answer."""
+        self._mark_requested_at = None
+        self._steps.restart_timers(self._clock.boottime())
+
+    def end_turn(self) -> None:
+        """Close the steps that the agent has left open."""
+        self._mark_requested_at = None
+        self._settler.queue_steps(self.assignment.fence, self._steps.end_turn())
+
+    # --- TurnControl ---
 
     def cancel_requested(self) -> bool:
-        """Return whether the run was asked to stop for a reason other than a timeout or lease loss.
-
-        With `stops_when_withdrawn`, a drain or a lost lease also counts as a request to stop.
-        """
-        if self.abandons_turn or (self.stops_when_withdrawn and self.assignment.is_withdrawn()):
-            return True
-        if self.stops_at_limit and (requests := self.assignment.requests) is not None and requests.must_interrupt():
-            return True
-        return self.entry.cancel_requested and self.overdue() is None and not self.assignment.is_lost()
+        """See ports.agent.TurnControl."""
+        return self.assignment.is_stopped() or self.is_cancelled()
 
     def kill_after(self) -> timedelta | None:
-        """Return the requested delay between cancellation and a forced kill."""
-        return timedelta(0) if self.stops_when_withdrawn and self.assignment.is_withdrawn() else self.entry.kill_after
+        """See ports.agent.TurnControl."""
+        return timedelta(0) if self.assignment.is_stopped() else self.lease.kill_after
 
     def overdue(self) -> TimeoutReason | None:
-        """Return the timeout that the leader detected or that an open step of the agent has reached, if any."""
-        reason = TimeoutReason.from_stop_reason(self.entry.stop_reason)
-        run, steps = self.assignment.started.run, self.assignment.steps
-        if reason or self.entry.cancel_requested:
-            return reason or steps.overdue(None, self.boottime())
-        return steps.overdue(run.step_timeout, self.boottime(), model_timeout=select_step_timeout(run, StepKind.MODEL))
+        """Return the timeout that the leader detected or that an open step has reached, if any."""
+        reason = TimeoutReason.from_stop_reason(self.lease.stop_reason)
+        now = self._clock.boottime()
+        if reason or self.lease.cancel_requested:
+            return reason or self._steps.overdue(None, now)
+        run = self.assignment.started.run
+        return self._steps.overdue(run.step_timeout, now, model_timeout=select_step_timeout(run, StepKind.MODEL))
 
     def idle_for(self, seen: timedelta) -> timedelta | None:
         """Return the idle time, or None until a new liveness mark has completed.
 
         Steps, progress calls and waits are recorded in SQL, so only a fresh mark can rule out such activity.
         """
-        if (requests := self.assignment.requests) is not None and requests.is_held():
+        if self.access.requests is not None and self.access.requests.is_held():
             return timedelta(0)
-        now = self.boottime()
-        if self.asked_at is None:
-            self.asked_at = now
-            self.refresh_deadlines()
-        if self.entry.sql_at < self.asked_at:
+        now = self._clock.boottime()
+        if self._mark_requested_at is None:
+            self._mark_requested_at = now
+            self._refresh_deadlines()
+        if self.lease.sql_at < self._mark_requested_at:
             return None
-        self.asked_at = None
-        activity = (self.entry.last_activity_at, self.assignment.steps.last_report_at)
+        self._mark_requested_at = None
+        activity = (self.lease.last_activity_at, self._steps.last_report_at)
         return min([seen, *(timedelta(seconds=max(now - at, 0.0)) for at in activity if at is not None)])
 
-    def answer(self, question: Question) -> str | None:
+    def answer(self, question: Question, rules: auto_answer.Rules = auto_answer.ASK_ALWAYS) -> str | None:
         """Return an automatic answer and queue its event, or return None if a person must answer."""
-        decision = auto_answer.decide(question, self.policy)
+        decision = auto_answer.decide(question, rules)
         if isinstance(decision, auto_answer.AskUser):
             return None
         how = "denied" if isinstance(decision, auto_answer.Deny) else "allowed"
-        question = mask_question(question, self.assignment.mask)
-        self.settler.queue_answer(AutoAnswer(self.assignment.fence, question, decision.choice, decision.rule, how))
+        question = mask_question(question, self.access.mask)
+        self._settler.queue_answer(AutoAnswer(self.assignment.fence, question, decision.choice, decision.rule, how))
         return decision.choice
 
     def on_step(self, report: StepReport) -> None:
-        """Queue the start or end of a tool or model call for recording."""
-        mask = self.assignment.mask
-        report = replace(report, name=mask.text(report.name), data=mask.data(report.data))
-        self.settler.queue_steps(self.assignment.fence, self.assignment.steps.report(report, self.boottime()))
+        """Queue the start or end of a step for recording."""
+        report = replace(report, name=self.access.mask.text(report.name), data=self.access.mask.data(report.data))
+        self._settler.queue_steps(self.assignment.fence, self._steps.report(report, self._clock.boottime()))
 
     def on_output(self, text: str) -> None:
-        """Queue output for recording, up to the per-attempt byte limit, where a notice ends it."""
-        size = len(text.encode("utf-8", "replace"))
-        if not text or self.assignment.output_bytes > self.limit or self.assignment.held_result is not None:
+        """Queue output for recording, up to the attempt's byte limit, where a notice ends it."""
+        if not text or self._output_bytes_left < 0:
             return
-        self.assignment.output_bytes += size
-        if self.assignment.output_bytes > self.limit:
+        self._output_bytes_left -= len(text.encode("utf-8", "replace"))
+        if self._output_bytes_left < 0:
             text = LIMIT_NOTICE
-        self.settler.queue_output(OutputChunk(self.assignment.fence, self.assignment.mask.text(text)))
+        self._settler.queue_output(OutputChunk(self.assignment.fence, self.access.mask.text(text)))
+
+
+@record
+class AgentControl:
+    """Implements `TurnControl` for one turn of the agent. `is_abandoned` cancels the turn, but not its run."""
+
+    attempt: AttemptControl
+    answer_rules: auto_answer.Rules
+    shows_output: bool = True
+    is_abandoned: bool = False
+
+    def cancel_requested(self) -> bool:
+        """Return whether the run is cancelled, or the agent has ignored a reached usage limit for too long."""
+        requests = self.attempt.access.requests
+        return self.is_abandoned or (requests is not None and requests.must_interrupt()) or self.attempt.is_cancelled()
+
+    def kill_after(self) -> timedelta | None:
+        """See ports.agent.TurnControl."""
+        return self.attempt.lease.kill_after
+
+    def overdue(self) -> TimeoutReason | None:
+        """See ports.agent.TurnControl."""
+        return self.attempt.overdue()
+
+    def idle_for(self, seen: timedelta) -> timedelta | None:
+        """See ports.agent.TurnControl."""
+        return self.attempt.idle_for(seen)
+
+    def answer(self, question: Question) -> str | None:
+        """See ports.agent.TurnControl."""
+        return self.attempt.answer(question, self.answer_rules)
+
+    def on_step(self, report: StepReport) -> None:
+        """See ports.agent.TurnControl."""
+        self.attempt.on_step(report)
+
+    def on_output(self, text: str) -> None:
+        """See ports.agent.TurnControl."""
+        if self.shows_output:
+            self.attempt.on_output(text)

@@ -10,8 +10,8 @@ from oah.ports.store.protocol import StopRequest
 from oah.worker.capacity.slots import Slots
 from oah.worker.context import WorkerContext
 from oah.worker.dispatch.warm_agent_evictor import WarmAgentEvictor
-from oah.worker.execution.executor import close_in_background
 from oah.worker.execution.hooks import HookRunner
+from oah.worker.state.assignments import LeaseLost
 from oah.worker.state.lease_table import LeaseEntry, LeaseTable
 from oah.worker.state.waiting_runs import WaitingRuns
 
@@ -47,11 +47,10 @@ class LeaseLossHandler:
         self._context.telemetry.count("oah_leases_lost_total", len(ids), how="told")
         for assignment in self._slots.working:
             if (assignment.fence.session_id, assignment.fence.token) in ids:
-                assignment.lost = True
-                close_in_background(assignment.agent)
+                assignment.stop(LeaseLost())
         for assignment in self._waiting.all():
             if (assignment.fence.session_id, assignment.fence.token) in ids:
-                assignment.lost = True
+                assignment.stop(LeaseLost())
                 self._waiting.end(assignment)
         warm = [entry.session_id for entry in entries if entry.phase == "parked"]
         if warm:

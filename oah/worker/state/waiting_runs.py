@@ -13,7 +13,6 @@ from __future__ import annotations
 import logging
 import threading
 from collections.abc import Callable
-from dataclasses import replace
 from datetime import timedelta
 
 from oah.core.model.ids import SessionId
@@ -23,7 +22,7 @@ from oah.ports.broker.protocol import EnsureRequest
 from oah.ports.store.questions import TERMINAL_ACTOR
 from oah.ports.store.steps import RunCaller
 from oah.worker.context import WorkerContext
-from oah.worker.state.assignments import Assignment
+from oah.worker.state.assignments import Assignment, Sleep, SuspendedTurn
 from oah.worker.state.lease_table import LeaseTable
 
 log = logging.getLogger(__name__)
@@ -50,6 +49,7 @@ class WaitingRuns:
         self._ending: dict[SessionId, Assignment] = {}
         self._lent: dict[SessionId, Assignment] = {}
         """Runs waiting for their children. Their turns continue in threads that hold no slot."""
+        self._child_wait_numbers: dict[SessionId, int] = {}
         self._announced: set[SessionId] = set()
         """Sessions whose run has left its slot, and whose question is not yet stored."""
         self._enqueued_at: dict[SessionId, float] = {}
@@ -78,16 +78,18 @@ class WaitingRuns:
             self._announced.discard(assignment.fence.session_id)
             self._waiting[assignment.fence.session_id] = assignment
 
-    def add_child_wait(self, assignment: Assignment) -> None:
-        """Add a run that is waiting for its children mid-turn."""
+    def add_child_wait(self, assignment: Assignment, number: int) -> None:
+        """Add a run that is waiting for its children mid-turn. `number` is the step of that wait."""
         with self._lock:
             self._lent[assignment.fence.session_id] = assignment
+            self._child_wait_numbers[assignment.fence.session_id] = number
 
     def remove_child_wait(self, assignment: Assignment) -> None:
         """Remove a run's child wait after its turn has ended."""
         with self._lock:
             if self._lent.get(assignment.fence.session_id) is assignment:
                 del self._lent[assignment.fence.session_id]
+                self._child_wait_numbers.pop(assignment.fence.session_id, None)
                 self._enqueued_at.pop(assignment.fence.session_id, None)
 
     def has_child_wait(self, session_id: SessionId) -> bool:
@@ -95,20 +97,27 @@ class WaitingRuns:
         with self._lock:
             return session_id in self._lent
 
-    def take(self, session_id: SessionId) -> Assignment | None:
-        """Remove and return a run to resume, or None if it is being ended."""
+    def take(self, session_id: SessionId) -> tuple[Assignment, SuspendedTurn | None] | None:
+        """Remove and return a run to resume with its question, or None if it is being ended.
+
+        A run that waits for its children has no question.
+        """
         with self._lock:
             self._enqueued_at.pop(session_id, None)
             self._off_screen.discard(session_id)
-            return self._waiting.pop(session_id, None) or self._lent.pop(session_id, None)
+            if (asking := self._waiting.pop(session_id, None)) is not None:
+                return asking, asking.suspended
+            self._child_wait_numbers.pop(session_id, None)
+            parent = self._lent.pop(session_id, None)
+            return None if parent is None else (parent, None)
 
     def get_step_number(self, session_id: SessionId) -> int:
         """Return the step number of the session's question or child wait, or 0 if it is not waiting."""
         with self._lock:
-            assignment, lent = self._waiting.get(session_id), self._lent.get(session_id)
-        if lent is not None:
-            return lent.lent or 0
-        suspended = None if assignment is None else assignment.waited
+            if session_id in self._child_wait_numbers:
+                return self._child_wait_numbers[session_id]
+            assignment = self._waiting.get(session_id)
+        suspended = None if assignment is None else assignment.suspended
         return 0 if suspended is None else suspended.number
 
     def all(self) -> list[Assignment]:
@@ -161,17 +170,17 @@ class WaitingRuns:
 
     def _should_end(self, assignment: Assignment) -> bool:
         entry = self._table.get_by_fence(assignment.fence)
-        if entry is None or assignment.is_withdrawn() or entry.cancel_requested:
+        if entry is None or assignment.is_stopped() or entry.cancel_requested:
             return True
-        agent = assignment.waited.agent if assignment.waited is not None else None
+        agent = assignment.suspended.agent if assignment.suspended is not None else None
         if agent is None or not agent.is_alive():
             return True
-        left = time_until_deadline(self._context, assignment)
+        left = assignment.time_until_deadline(self._context.clock)
         return left is not None and left <= timedelta(0)
 
     def _is_question_gone(self, assignment: Assignment) -> bool:
         """Return whether the question has been off screen for two consecutive passes."""
-        session_id, suspended = assignment.fence.session_id, assignment.waited
+        session_id, suspended = assignment.fence.session_id, assignment.suspended
         if suspended is None or suspended.agent.has_pending_question():
             self._off_screen.discard(session_id)
             return False
@@ -181,10 +190,10 @@ class WaitingRuns:
 
     def _record_terminal_answer(self, assignment: Assignment) -> None:
         """Record that the question was answered at the terminal, so the run can resume. Raises `Unavailable`."""
-        fence, suspended = assignment.fence, assignment.waited
+        fence, suspended = assignment.fence, assignment.suspended
         if suspended is None:
             return
-        assignment.answered_at_terminal = suspended.number
+        suspended.answered_at_terminal = True
         if fence.session_id in self._enqueued_at:
             return
         self._off_screen.discard(fence.session_id)
@@ -196,19 +205,17 @@ class WaitingRuns:
         else:
             log.info("run %s: its question was answered at the terminal", fence.run_id)
 
-    def end(self, assignment: Assignment, *, sleeps_on: str | None = None) -> None:
+    def end(self, assignment: Assignment, *, sleep: Sleep | None = None) -> None:
         """End a waiting turn in a new thread, unless another thread has already taken it.
 
-        With `sleeps_on`, the digest of its call, the run falls asleep. It does not if it is about to resume or end.
+        With `sleep`, the run falls asleep. It does not if it is about to resume or end.
         """
         session_id = assignment.fence.session_id
         with self._lock:
             if self._waiting.get(session_id) is not assignment:
                 return
-            if sleeps_on is not None:
-                if session_id in self._enqueued_at or assignment.is_withdrawn():
-                    return
-                assignment.sleeps_on, assignment.requeue = sleeps_on, True
+            if sleep is not None and (session_id in self._enqueued_at or not assignment.stop(sleep)):
+                return
             del self._waiting[session_id]
             self._enqueued_at.pop(session_id, None)
             self._off_screen.discard(session_id)
@@ -264,19 +271,3 @@ class WaitingRuns:
                 if assignment.fence.session_id in self._waiting or assignment.fence.session_id in self._lent:
                     self._enqueued_at[assignment.fence.session_id] = now
         self.on_work_ready()
-
-
-def time_until_deadline(context: WorkerContext, assignment: Assignment) -> timedelta | None:
-    """Return the time until the run's deadline, from SQL's timestamps at start and local elapsed time."""
-    run, begun = assignment.started.run, assignment.begun_at
-    if run.deadline_at is None or run.started_at is None:
-        return None
-    spent = 0.0 if begun is None else context.clock.boottime() - begun
-    return max(run.deadline_at - run.started_at - timedelta(seconds=spent), timedelta(0))
-
-
-def set_question_number(assignment: Assignment, number: int) -> Assignment:
-    """Set the question's step number on the assignment, and return the assignment."""
-    assert assignment.waited is not None  # the run has an open question
-    assignment.waited = replace(assignment.waited, number=number)
-    return assignment

@@ -43,7 +43,7 @@ def test_change_is_set_up_checked_fixed_described_and_published(site):
     assert (result["output"], result["result_source"], result["check"]["fix_turns"]) == ("Done.\n\nFixed.", "acp", 1)
     assert (site.server.subjects(), site.server.changes()) == (["Add a file"], {"new", "fixed"})
     assert result["publication"]["pull_request_url"] == site.server.open.url
-    assert site.live_output(result["id"]).endswith("Fixed.\n") and b"installed" not in site.client.diff(result["id"])
+    assert site.live_output(result["id"]).endswith("Fixed.") and b"installed" not in site.client.diff(result["id"])
 
 
 def test_new_definition_of_the_repository_applies_without_restarting_the_agent(site):

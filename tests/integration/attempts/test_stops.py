@@ -137,6 +137,27 @@ def test_approval_applies_only_to_the_continued_turn_which_sees_no_new_commits(s
     assert (woken.text.startswith(WAKE_START), woken.files) == (True, {"app", "new"})
 
 
+@pytest.mark.parametrize("reason", ["busy", "viewer", "message", "command", "strategy", "retry"])
+def test_run_that_could_not_continue_after_a_sleep_stays_awake(site, reason):
+    fields = {
+        "command": {"command": True},
+        "strategy": {"recovery": {"strategy": "fail"}},
+        "retry": {"max_retries": 1, "retry": {"on": ["wait_timeout"]}},
+    }
+    worker = site.start_worker(has_viewer=lambda _: reason == "viewer")
+    site.open_session(wake="lazy")
+    if reason == "message":
+        site.client.send_to_session(site.session, "Hello.")
+    site.agent.will(ASK)
+    run = site.await_question(site.submit(**fields.get(reason, {})))
+    site.agent.programs[0].only_call = None if reason == "busy" else CALL
+    worker.skip(600)
+    polls = worker.store.calls.count("get_open_waits")
+    eventually(lambda: worker.notify() or worker.store.calls.count("get_open_waits") > polls + 1)
+    site.answer(run, "1")
+    assert (site.result(run)["status"], site.agent.turns[1].answer) == ("completed", "1")
+
+
 def test_refusal_reaches_the_agent_before_any_message(site):
     site.agent.will(ASK)
     run = site.await_sleep(site.submit())
@@ -157,16 +178,16 @@ def test_approval_is_dropped_if_the_directory_may_lack_the_agents_changes(site):
     assert ("may lack changes" in site.agent.texts[1], site.agent.turns[1].request.approval) == (True, None)
 
 
-@pytest.mark.parametrize("query", ["list_steps"])
-def test_approval_outlasts_a_database_outage_during_the_wake(site, query):
+def test_approval_outlasts_database_outages_during_the_wake(site):
     site.agent.will(ASK)
     run = site.await_sleep(site.submit())
     store = site.worker.store
     store.calls.clear()
-    store.broken.add(query)
+    store.broken |= {"list_limits", "list_steps"}
     site.answer(run, "yes")
-    eventually(lambda: store.calls.count(query) > 1 or len(site.agent.turns) > 1)
-    store.on()
+    for query in ("list_limits", "list_steps"):
+        eventually(lambda query=query: store.calls.count(query) > 1)
+        store.broken.remove(query)
     assert site.result(run)["status"] == "completed"
     assert site.agent.turns[1].request.approval == Approval(CALL, "1")
 

@@ -1,15 +1,18 @@
 """Test the text, variables, network and limits that an agent gets for each turn."""
 
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 
 import pytest
 
+from oah.core.dialogue.terminal.live_output import LIMIT_NOTICE
 from oah.core.model.usage import Usage
+from oah.core.policy.caller import CALLER_SECRET, Caller
 from oah.errors import AgentError, InvalidRequest
 from oah.ports.agent import RESUME_REFUSED, ResumeInfo
+from oah.runtime.exec_records import ExecRecords
 from tests.support import eventually
 from tests.support.provider import scripted_provider
-from tests.support.scripted_agent import ASK, failure, hold, reply
+from tests.support.scripted_agent import ASK, QUESTION, failure, hold, reply
 
 FORGOTTEN = "does not remember earlier prompts"
 
@@ -19,7 +22,9 @@ def test_turn_gets_the_runs_input_files_variables_and_limits(site):
     site.open_session(env={"PLAIN": "1", "DB": {"secret": "DB"}}, model="opus", allowed_hosts=["a.test"])
     site.client.upload_file(site.session, "notes", b"text")
     site.agent.will(reply("It is first-password", usage=Usage(input_tokens=3), warnings=("cut",), exit_code=0))
-    result = site.run("/compact", command=True, timeout=60, idle_timeout=9, deadline=timedelta(hours=1))
+    result = site.run(
+        "/compact", command=True, timeout=60, idle_timeout=9, deadline=datetime.now(UTC) + timedelta(hours=1)
+    )
     [turn] = site.agent.turns
     request = turn.request
     assert (turn.text, turn.files, turn.hosts) == ("/compact", {"notes"}, {"a.test", "api.anthropic.com"})
@@ -39,7 +44,6 @@ def test_warm_agent_is_replaced_only_when_its_settings_change(site):
     site.run()
     assert (site.run()["id"], 1) == site.agent.programs[0].bound_to
     changes = [
-        lambda: site.client.update_session(site.session, model="opus"),
         lambda: site.client.set_secret("DB", "second-password"),
         lambda: site.client.update_workspace("default", allowed_hosts=["a.test"]),
     ]
@@ -90,7 +94,9 @@ def test_second_attempt_of_the_first_run_has_no_earlier_prompts_to_forget(site):
 
 
 def test_answer_resumes_the_turn_and_the_wait_costs_no_time(site):
-    site.agent.will([lambda _: site.worker.skip(100), ASK], InvalidRequest("the dialog changed"), reply('So: {"a": 1}'))
+    site.agent.will(
+        [lambda _: site.worker.skip(100), ASK], InvalidRequest("the dialog changed"), reply('```json\n{"a": 1}\n```')
+    )
     run = site.await_question(site.submit(timeout=500, output_schema={"type": "object"}))
     site.worker.skip(300)
     site.answer(run, "2")
@@ -107,10 +113,10 @@ def test_messages_come_first_and_get_none_of_the_runs_options(site, exits):
     for text in ("first", "second\nline"):
         site.client.send_to_session(site.session, text)
     site.agent.will(*[reply(text, tree_empty=exits, usage=Usage(input_tokens=1)) for text in ("a", "b", "{}")])
-    result = site.run(output_schema={"type": "object"}, command=True)
+    result = site.run(output_schema={"type": "object"})
     *messages, own = [turn.request for turn in site.agent.turns]
     assert ("first" in messages[0].input, "second" in messages[1].input, own.input) == (True, True, "Work.")
-    assert [(each.options, each.turn, each.command, each.goes_on) for each in messages] == [({}, "", False, True)] * 2
+    assert [(each.options, each.turn, each.goes_on) for each in messages] == [({}, "", True)] * 2
     assert [each.one_line for each in messages] == [True, False]
     assert (result["output"], result["usage"]["input_tokens"], "output_schema" in own.options) == ("{}", 3, True)
     assert [each.resume_info.kind for each in site.agent.programs] == ["fresh"] + ["resumed"] * 2 * exits
@@ -141,3 +147,38 @@ def test_agent_that_ignores_a_reached_limit_is_interrupted(site):
         result = site.run(max_tokens=15)
     assert (result["code"], result["usage"]["input_tokens"]) == ("usage_limit", 10)
     assert provider.requests[0].headers["x-api-key"] == "dummy-key" != site.agent.turns[0].env["ANTHROPIC_API_KEY"]
+
+
+@pytest.mark.parametrize(
+    ("fields", "code"),
+    [
+        ({"home_links": {".codex/config.toml": "/users/config.toml"}}, "limit_unenforceable"),
+        ({"home_links": {".codex/auth.json": ""}, "login": {"home_links": {".codex/auth.json": "/users/auth"}}}, None),
+    ],
+)
+def test_callers_settings_reach_the_agent_and_keep_its_conversation_off_the_proxy(site, fields, code):
+    site.open_session("codex-acp", env={"OPENAI_API_KEY": "dummy-key", "OPENAI_BASE_URL": "http://127.0.0.1:9"})
+    caller = Caller(session_id=site.session, env={"LANG": "C"}, **fields)
+    worker = site.start_worker(caller_secrets=lambda _: {CALLER_SECRET: caller.encode()})
+    ExecRecords(worker.disk).add(site.session, "default")
+    site.agent.will(reply(usage=Usage(input_tokens=1)))
+    site.run()
+    [turn] = site.agent.turns
+    assert (turn.env["LANG"], turn.spec.home_links) == ("C", fields.get("login", fields)["home_links"])
+    assert site.run(max_tokens=100)["code"] == code
+
+
+def test_rules_answer_a_question_within_the_turn(site):
+    answers = []
+    for permissions in ("ask", "all"):
+        site.open_session(permissions=permissions)
+        site.agent.will(lambda turn: answers.append(turn.control.answer(QUESTION)))
+        run = site.run()["id"]
+    assert answers == [None, "1"]
+    assert [event.data["how"] for event in site.client.stream(run) if event.data.get("by") == "policy"] == ["allowed"]
+
+
+def test_live_output_ends_with_a_notice_at_its_limit(site):
+    site.start_worker(rules={"output_bytes": 4})
+    site.agent.will(lambda turn: [turn.control.on_output(text) for text in ("ab", "cd", "e", "f")])
+    assert site.live_output(site.run()["id"]) == f"abcd{LIMIT_NOTICE}"

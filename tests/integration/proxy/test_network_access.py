@@ -10,14 +10,17 @@ from sqlalchemy import update
 from oah.adapters.sql.schema.runs import sessions
 from oah.adapters.sql.store import open_store
 from oah.api.schemas.options import session_option_fields
-from oah.core.model.run import ReadyClass
+from oah.core.model.home import HomeRules
+from oah.core.parsing.secret_mask import RUN_KEY_MASK
 from oah.core.policy.admission import Rules
 from oah.core.specs.session import SessionSpec
 from oah.errors import AgentError, Forbidden, Unavailable
 from oah.services.runs.children import ChildRunRules, load_parent_scope
 from oah.services.runs.fork import ForkSession
+from oah.worker.context import ProfileRules
+from oah.worker.execution.access import Access
 from oah.worker.execution.network_access import NetworkAccess
-from oah.worker.state.assignments import Assignment
+from oah.worker.execution.provider_access import ProxiedEnvironment
 from tests.support import worker_doubles
 from tests.support.provider import RULES
 from tests.support.store_driver import StoreDriver, fence_of
@@ -29,7 +32,10 @@ API, PROVIDER = "localhost:8787", "provider.invalid:443"
 def site(sqlite_url):
     with closing(open_store(sqlite_url)) as store:
         driver = StoreDriver(store, sqlite_url)
-        parts = {"home_rules": lambda _: True, "provider_rules": lambda _: RULES, "api_url": lambda: f"http://{API}"}
+        parts = {
+            "profile": lambda _: ProfileRules(home=HomeRules(), provider=RULES),
+            "api_url": lambda: f"http://{API}",
+        }
         context = worker_doubles.context(store, None, has_private_networks=True, **parts)
 
         def begin(session, env=None, *, parent=None, context=context, **options):
@@ -38,9 +44,10 @@ def site(sqlite_url):
                 connection.execute(update(sessions).filter_by(id=session).values(options=options, parent_run_id=parent))
             driver.submit(session, session)
             started = driver.start(session)
-            assignment = Assignment(started, fence_of(started), ReadyClass.INTERACTIVE)
-            NetworkAccess(context, lambda: None).restrict(assignment, env or {})
-            return assignment
+            networks = NetworkAccess(context, lambda: None).restrict(
+                started, ProxiedEnvironment(env or {}, RUN_KEY_MASK)
+            )
+            return Access(started.session, fence_of(started), networks=networks)
 
         yield SimpleNamespace(**locals())
 
@@ -88,7 +95,7 @@ def test_descendants_and_their_setup_stay_within_the_parents_lists(site):
     for each in (parent, child):
         assert reach(each.network) == {API, PROVIDER, "a.test:443"}
         assert reach(each.setup_network) - reach(each.network) == {"b.test:443"}
-        assert each.setup_hosts == ("a.test:443", "b.test:443")
+        assert each.networks.setup_hosts == ("a.test:443", "b.test:443")
 
 
 def test_agent_can_only_narrow_the_lists_of_a_child_session(site):
@@ -117,8 +124,8 @@ def test_fork_of_a_child_session_does_not_allow_the_base_url_that_an_agent_chose
     )
     site.driver.submit(fork.id)
     started = site.driver.start(fork.id)
-    assignment = Assignment(started, fence_of(started), ReadyClass.INTERACTIVE)
+    env = ProxiedEnvironment({"BASE": "https://c.test"}, RUN_KEY_MASK)
     with pytest.raises(AgentError) as refused:
-        NetworkAccess(site.context, lambda: None).restrict(assignment, {"BASE": "https://c.test"})
+        NetworkAccess(site.context, lambda: None).restrict(started, env)
     assert refused.value.code == "hosts_forbidden"
     assert session_option_fields(fork.options) == {"allowed_hosts": []}

@@ -20,6 +20,7 @@ from oah.worker.capacity.lane_shares import LaneShares
 from oah.worker.capacity.memory_forecast import MemoryForecast
 from oah.worker.capacity.room_meter import RoomMeter
 from oah.worker.capacity.slots import Slots
+from oah.worker.context import ProfileRules
 from oah.worker.dispatch.balancer import (
     MAKE_ROOM_AFTER_SECONDS,
     PATIENCE_SECONDS,
@@ -57,7 +58,7 @@ class Scene:
             base,
             rules=replace(base.rules, slots=8),
             resources=Scripted(loads=[lambda: dict(self.loads)]),
-            declared_memory=lambda profile: declared_mib * MIB if profile == "noop" else 0,
+            profile=lambda name: ProfileRules(memory_bytes=declared_mib * MIB if name == "noop" else 0),
         )
         self.slots = Slots(8, execute=print, freed=print, crashed=print)
         self.memory = MemoryForecast(of)
@@ -249,7 +250,7 @@ def test_one_worker_makes_room_for_a_large_agent_that_small_ones_keep_overtaking
 def test_question_does_not_count_as_a_finished_run():
     scene = Scene(running=1)
     (run,) = scene.slots.working
-    run.meter, run.waited = AttemptMeter(UNLIMITED, peak_memory_bytes=MIB), object()
+    run.meter, run.suspended = AttemptMeter(UNLIMITED, peak_memory_bytes=MIB), object()
     scene.memory.record_peak(run)
     run.meter = None
     scene.sample(100)

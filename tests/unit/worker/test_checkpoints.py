@@ -6,21 +6,21 @@ from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from types import SimpleNamespace
 
-import pytest
-
 from oah.adapters.system.clock import SystemClock
 from oah.core.model.checkpoint import TurnPosition, TurnProgress
 from oah.core.model.home import HomeMode, HomeRules, SessionHome
 from oah.core.model.run import ReadyClass
 from oah.core.model.usage import Usage
+from oah.core.policy.continuation import TRANSCRIPT_LAG
 from oah.errors import AgentError, Unavailable
 from oah.ports.agent import ResumeInfo
 from oah.ports.homes import PreparedHome
 from oah.worker.execution.checkpoints import TurnCheckpoints
-from oah.worker.execution.session_files import AttemptFiles
-from oah.worker.state.assignments import Assignment
+from oah.worker.execution.reporter import AttemptReport
+from oah.worker.execution.session_files import AttemptFiles, SessionHomes
+from oah.worker.state.assignments import Assignment, LeaseLost
 from tests.support import eventually
-from tests.support.worker_doubles import Scripted, ScriptedStore, context, fence, started
+from tests.support.worker_doubles import Scripted, ScriptedStore, fence, started
 
 HOME = SessionHome(mode=HomeMode.ARCHIVED, host="h", place="p", cwd="/w", snapshot="0")
 RULES = HomeRules(transcripts=("*.jsonl",))
@@ -28,65 +28,70 @@ POSITION = TurnPosition(turn="key", attempt=7, at=datetime(2030, 1, 1, tzinfo=UT
 AGENT = SimpleNamespace(is_alive=lambda: True, resume_info=ResumeInfo(session_ref="ref"))
 
 
-def build(*, recorded=(True,), failures=(), transcripts=("*.jsonl",), seconds=0.003):
+def build(*, recorded=(True,), failures=(), restored=None):
     numbers = itertools.count(1)
     store = ScriptedStore(record_checkpoint=recorded)
     homes = Scripted(
         pin=[lambda _: contextlib.nullcontext()],
         checkpoint=[*failures, lambda *_, **__: replace(HOME, snapshot=str(next(numbers)))],
     )
-    rules = HomeRules(transcripts=transcripts)
-    worker = context(store, None, clock=SystemClock(), homes=homes, home_rules=lambda _: rules)
-    worker = replace(worker, rules=replace(worker.rules, checkpoint=timedelta(seconds=seconds)))
-    place = PreparedHome(home="/h", cwd="/w", own_cwd=True, state=HOME)
-    assignment = Assignment(started("ses_1", "a"), fence(), ReadyClass.INTERACTIVE, place=place, launched=True)
-    return TurnCheckpoints(worker, AttemptFiles(worker)), assignment, homes, store
+    shared = SessionHomes(homes=homes, conversations=store.conversations, clock=SystemClock(), free_disk_space=bool)
+    assignment = Assignment(started("ses_1", "a"), fence(), ReadyClass.INTERACTIVE)
+    report = AttemptReport(None, assignment)
+    home = PreparedHome(home="/h", cwd="/w", own_cwd=True, state=HOME)
+    files = AttemptFiles(shared, assignment, assignment.started.session, RULES, report, home, restored)
+    thread = TurnCheckpoints(assignment, files, AGENT, SystemClock(), timedelta(milliseconds=3))
+    return SimpleNamespace(assignment=assignment, report=report, files=files, thread=thread, homes=homes, store=store)
 
 
-def run_until(checkpoints, assignment, condition):
-    checkpoints.start(assignment, AGENT)
+def run_until(turn, condition):
+    turn.thread.start()
     try:
         eventually(condition)
     finally:
-        checkpoints.stop(assignment)
+        failure = turn.thread.stop()
+    return failure
+
+
+def checkpoints(turn):
+    return [arguments for name, arguments, _ in turn.homes.calls if name == "checkpoint"]
 
 
 def test_next_checkpoint_builds_only_on_a_recorded_one():
-    checkpoints, assignment, homes, _ = build(recorded=(True, Unavailable("down"), False, True))
-    run_until(checkpoints, assignment, lambda: homes.called("checkpoint") >= 5)
-    parents = [arguments[0].state.snapshot for name, arguments, _ in homes.calls if name == "checkpoint"]
-    assert parents[:5] == ["0", "1", "1", "1", "4"]
+    turn = build(recorded=(True, Unavailable("down"), False, True))
+    run_until(turn, lambda: len(checkpoints(turn)) >= 5)
+    assert [each[0].state.snapshot for each in checkpoints(turn)[:5]] == ["0", "1", "1", "1", "4"]
 
 
-def test_failed_checkpoint_is_a_warning_and_its_usage_counts():
-    checkpoints, assignment, _, store = build(failures=[AgentError("the disk is full", code="home_unavailable")])
-    assignment.usage, assignment.progress = Usage(input_tokens=1), TurnProgress(usage=Usage(input_tokens=2))
-    run_until(checkpoints, assignment, lambda: len(store.calls) >= 2)
-    assert store.calls[0][1] == (fence(), None, Usage(input_tokens=3))
-    assert (store.calls[1][1][1].snapshot, assignment.checkpoint_error) == ("1", "the disk is full")
+def test_failed_checkpoint_is_reported_and_its_usage_counts():
+    turn = build(failures=[AgentError("the disk is full", code="home_unavailable")])
+    turn.report.usage = Usage(input_tokens=1)
+    turn.report.record_progress(TurnProgress(usage=Usage(input_tokens=2)))
+    assert run_until(turn, lambda: len(turn.store.calls) >= 2) == "the disk is full"
+    assert turn.store.calls[0][1] == (fence(), None, Usage(input_tokens=3))
+    assert turn.store.calls[1][1][1].snapshot == "1"
 
 
-def test_restored_turn_is_not_saved_until_the_model_responds():
-    _, assignment, homes, _ = build()
-    files = AttemptFiles(
-        context(ScriptedStore(record_checkpoint=[True]), None, homes=homes, home_rules=lambda _: RULES)
-    )
-    assignment.restored = POSITION
-    files.save_live(assignment, "ref")
-    assignment.progress = TurnProgress(answered=True)
-    files.save_live(assignment, "ref")
-    assert [arguments[3].attempt for _, arguments, _ in homes.calls] == [assignment.fence.attempt]
+def test_restored_turn_keeps_its_position_until_the_model_responds():
+    turn = build(restored=POSITION)
+    turn.files.save_live("ref")
+    turn.files.save_interrupted("ref")
+    turn.report.record_progress(TurnProgress(answered=True))
+    turn.files.save_live("ref")
+    assert [each[3].attempt for each in checkpoints(turn)] == [POSITION.attempt, fence().attempt]
+
+
+def test_only_a_live_checkpoint_allows_for_the_transcripts_lag():
+    turn = build()
+    turn.files.save_live("ref")
+    between = datetime.now(UTC)
+    turn.files.save_interrupted("ref")
+    live, idle = [each[3].at for each in checkpoints(turn)]
+    assert live + TRANSCRIPT_LAG <= between <= idle
 
 
 def test_checkpoints_end_with_the_lease():
-    checkpoints, assignment, homes, _ = build()
-    assignment.lost = True
-    run_until(checkpoints, assignment, lambda: not assignment.checkpoints.thread.is_alive())
-    assert not homes.calls
-
-
-@pytest.mark.parametrize("options", [{"transcripts": ()}, {"seconds": 0}])
-def test_no_thread_starts_for_other_profiles_or_a_zero_interval(options):
-    checkpoints, assignment, _, _ = build(**options)
-    checkpoints.start(assignment, AGENT)
-    assert assignment.checkpoints is None
+    turn = build()
+    turn.assignment.stop(LeaseLost())
+    run_until(turn, lambda: not turn.thread._thread.is_alive())
+    assert not turn.homes.calls

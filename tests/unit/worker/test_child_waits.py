@@ -144,7 +144,7 @@ def test_parent_reclaims_slot_after_children_end(harness: LendingHarness) -> Non
     harness.claimer.step()
     assert harness.store.calls[-1][1] == (WORKER, [(harness.fence, 4)])
     assert (harness.slots.idle, harness.slots.busy, harness.entry.phase) == (0, 1, LeasePhase.RUNNING)
-    assert len(harness.waiting) == 0 and harness.assignment.lent is None
+    assert len(harness.waiting) == 0 and harness.waiting.get_step_number(F.session_id) == 0
 
 
 def test_parent_that_cannot_resume_is_parked_again(harness: LendingHarness) -> None:

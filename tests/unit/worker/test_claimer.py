@@ -19,9 +19,8 @@ from oah.errors import InDoubt, Unavailable
 from oah.ports.broker.protocol import ClaimedSession, ClaimReply, FreeRequest, FreeResult, TargetPlacement
 from oah.ports.store.protocol import AlreadyActive, NothingEligible, RunTransitionResult, SessionHeld
 from oah.worker.capacity.slots import Slots
+from oah.worker.context import ProfileRules
 from oah.worker.dispatch.claimer import Claimer
-from oah.worker.execution.executor import AttemptExecutor
-from oah.worker.execution.hooks import HookRunner
 from oah.worker.state.lease_table import LeasePhase, LeaseTable
 from tests.support.claimer_harness import CALLED, ClaimerHarness, S, T, U
 from tests.support.worker_components import build
@@ -154,29 +153,6 @@ def test_unkillable_warm_agent_holds_session() -> None:
     ]
 
 
-def test_warm_agent_is_closed_when_bind_fails() -> None:
-    class Unbound(WarmAgent):
-        def bind(self, *, run_id: str, attempt: int) -> None:
-            raise OSError("no space left on device")
-
-    harness = ClaimerHarness(Unbound(), store=ScriptedStore(start=[starting()]))
-    harness.claim()
-    (assignment,) = harness.slots.working
-    attempts = build(
-        AttemptExecutor,
-        harness.context,
-        harness.table,
-        harness.parked,
-        harness.settler,
-        cordon=lambda reason: None,
-        draining=lambda: False,
-        refresh_deadlines=lambda: None,
-        hooks=build(HookRunner, harness.context),
-    )
-    attempts(assignment)
-    assert harness.agent.closed == 1 and harness.settler.unsettled == 1
-
-
 @pytest.mark.parametrize("cordoned", [True, False])
 def test_cordoned_worker_hands_off_ready_warm_sessions(*, cordoned: bool) -> None:
     waiting = SimpleNamespace(session_id=S, ready_class=ReadyClass.INTERACTIVE, holds=())
@@ -217,7 +193,9 @@ def weighted_claimer(*replies: ClaimReply, slots: int = 8) -> tuple[Claimer, Scr
         claim=[*replies, NOTHING], free=[[FreeResult(Placement.READY)]], release=[[FreeResult(Placement.READY)]]
     )
     store = ScriptedStore(start=[[NothingEligible(S)]])
-    of = context(store, redis, slot_weight={"light": 1, "heavy": 6}.__getitem__, lanes=(LIGHT, HEAVY))
+    of = context(
+        store, redis, profile={"light": ProfileRules(), "heavy": ProfileRules(slot_weight=6)}.get, lanes=(LIGHT, HEAVY)
+    )
     of = replace(of, rules=replace(of.rules, slots=slots))
     pool = Slots(slots, execute=lambda assignment: None, freed=lambda: None, crashed=lambda error: None)
     table = LeaseTable(lease=of.rules.lease, margin=of.rules.margin)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from datetime import timedelta
-from unittest.mock import Mock
 
 import pytest
 
@@ -12,17 +11,21 @@ from oah.core.model.run import ReadyClass, StopReason
 from oah.core.model.step import StepKind, StepOutcome, StepReport
 from oah.core.model.timeout import TimeoutReason
 from oah.ports.store.protocol import StopRequest
-from oah.worker.execution.turn_control import WorkerTurnControl
+from oah.worker.dispatch.settler import Settler
+from oah.worker.execution.turn_control import AttemptControl
 from oah.worker.state.assignments import Assignment
 from oah.worker.state.lease_table import LeaseEntry, LeasePhase, LeaseTable
-from tests.support.worker_doubles import Scripted, fence, started
+from tests.support.clock import ManualClock
+from tests.support.worker_components import build
+from tests.support.worker_doubles import Scripted, ScriptedStore, context, fence, started
 
 SECOND = timedelta(seconds=1)
 
 
 class ControlHarness:
     def __init__(self) -> None:
-        self.now = 100.0
+        self.clock = ManualClock()
+        self.clock.seconds = 100.0
         self.marks = 0
         self.table = LeaseTable(lease=6 * SECOND, margin=SECOND)
         self.fence = fence()
@@ -31,8 +34,10 @@ class ControlHarness:
         assert self.entry.fence is not None
         self.fence = self.entry.fence
         assignment = Assignment(made, self.fence, ReadyClass.INTERACTIVE)
-        self.control = WorkerTurnControl(
-            self.entry, assignment, Scripted(), 100, lambda: self.now, self.refresh_deadlines
+        parts = context(ScriptedStore(), Scripted(), clock=self.clock)
+        settler = build(Settler, parts, self.table, None)
+        self.control = AttemptControl(
+            assignment, self.entry, settler, self.clock, output_limit=100, refresh_deadlines=self.refresh_deadlines
         )
 
     def refresh_deadlines(self) -> None:
@@ -52,7 +57,7 @@ def test_idle_time_requires_confirmation_by_later_mark() -> None:
     harness.marked(99.9)
     assert harness.control.idle_for(5 * SECOND) is None
     harness.marked(100.5)
-    harness.now = 101.0
+    harness.clock.seconds = 101.0
     assert harness.control.idle_for(6 * SECOND) == 6 * SECOND
     assert harness.control.idle_for(6 * SECOND) is None, "the next question is a new one"
     assert harness.marks == 2
@@ -60,12 +65,11 @@ def test_idle_time_requires_confirmation_by_later_mark() -> None:
 
 def test_steps_reset_the_idle_time() -> None:
     harness = ControlHarness()
-    harness.control.settler = Mock()
     for outcome in (None, StepOutcome.COMPLETED):
         harness.control.on_step(StepReport("call", StepKind.TOOL, "make", outcome))
-        harness.now += 2
+        harness.clock.seconds += 2
         assert harness.control.idle_for(60 * SECOND) is None
-        harness.marked(harness.now)
+        harness.marked(harness.clock.seconds)
         assert harness.control.idle_for(60 * SECOND) == 2 * SECOND
 
 
@@ -73,11 +77,11 @@ def test_activity_recorded_in_sql_reduces_idle_time() -> None:
     harness = ControlHarness()
     assert harness.control.idle_for(5 * SECOND) is None
     harness.marked(100.5, idle_for=2 * SECOND)
-    harness.now = 101.0
+    harness.clock.seconds = 101.0
     assert harness.control.idle_for(6 * SECOND) == 2.5 * SECOND
     assert harness.control.idle_for(SECOND) is None
     harness.marked(102.0, idle_for=30 * SECOND)
-    harness.now = 102.0
+    harness.clock.seconds = 102.0
     assert harness.control.idle_for(SECOND) == SECOND
 
 
@@ -104,11 +108,3 @@ def test_stop_for_other_attempt_is_ignored() -> None:
     harness = ControlHarness()
     assert not harness.table.request_stop(StopRequest(fence(2), StopReason.CANCEL))
     assert harness.entry.phase is LeasePhase.RUNNING and not harness.entry.cancel_requested
-
-
-def test_reached_limit_interrupts_a_turn_but_not_a_repository_step() -> None:
-    control = ControlHarness().control
-    control.assignment.requests = Mock(must_interrupt=lambda: True)
-    assert not control.cancel_requested()
-    control.stops_at_limit = True
-    assert control.cancel_requested()

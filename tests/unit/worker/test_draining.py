@@ -9,10 +9,14 @@ import pytest
 
 from oah.core.model.drain import AtDeadline, DrainOptions, parse_drain_options
 from oah.core.model.ids import ClaimToken, SessionId
-from oah.core.model.run import ReadyClass, RunStatus
+from oah.core.model.run import ReadyClass
 from oah.worker.control.drain import UNLIMITED_GRACE, DrainController, interrupt_assignments, resolve_shutdown_grace
-from oah.worker.execution.failures import FailureHandler
-from oah.worker.state.assignments import Assignment, FinishedAttempt, OrphanedAttempt, ReleasedAttempt
+from oah.worker.state.assignments import (
+    Assignment,
+    Drain,
+    LeaseLost,
+    Sleep,
+)
 from tests.support.clock import ManualClock
 from tests.support.worker_doubles import Scripted, ScriptedStore, context, fence, started
 
@@ -55,9 +59,9 @@ class DrainHarness:
 def test_runs_are_released_at_deadline() -> None:
     place = DrainHarness()
     place.drains.begin(DrainOptions(timedelta(seconds=5)))
-    assert not place.after(4.9).requeue and place.messages == []
+    assert not place.after(4.9).is_stopped() and place.messages == []
     run = place.after(0.2)
-    assert run.requeue and run.drained is None
+    assert run.stop_request == Drain()
     assert place.messages == ["no claims", "waiting: None"]
     place.running.clear()
     place.drains()
@@ -68,16 +72,16 @@ def test_runs_are_released_at_deadline() -> None:
 def test_missed_deadline_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
     place = DrainHarness()
     place.drains.begin(DrainOptions(timedelta(seconds=5), AtDeadline.WAIT))
-    assert not any(place.after(2).requeue for _ in range(4)) and place.messages == []
+    assert not any(place.after(2).is_stopped() for _ in range(4)) and place.messages == []
     assert [each.getMessage() for each in caplog.records] == ["the drain deadline has passed; 1 runs are still active"]
 
 
 def test_omitted_drain_options_use_settings() -> None:
     place = DrainHarness(settings=AtDeadline.FAIL)
     place.drains.begin(DrainOptions())
-    assert not place.after(0.9).requeue
+    assert not place.after(0.9).is_stopped()
     run = place.after(0.2)
-    assert run.requeue and run.drained is AtDeadline.FAIL
+    assert run.stop_request == Drain(AtDeadline.FAIL)
 
 
 def test_later_drain_replaces_earlier_one() -> None:
@@ -85,7 +89,7 @@ def test_later_drain_replaces_earlier_one() -> None:
     place.drains.begin(DrainOptions(timedelta(seconds=1), AtDeadline.FAIL))
     place.clock.seconds += 0.9
     place.drains.begin(DrainOptions(timedelta(seconds=1), AtDeadline.WAIT, stay=True))
-    assert not place.after(1000).requeue
+    assert not place.after(1000).is_stopped()
     place.running.clear()
     place.drains()
     assert place.messages == []
@@ -107,30 +111,20 @@ def test_cancelled_drain_releases_no_runs() -> None:
     place = DrainHarness()
     place.drains.begin(DrainOptions(timedelta(seconds=1)))
     place.drains.end()
-    assert not place.after(1000).requeue and not place.drains.active
+    assert not place.after(1000).is_stopped() and not place.drains.active
 
 
 def test_first_deadline_action_is_kept() -> None:
     first, second = assignment(), assignment()
     interrupt_assignments([first], AtDeadline.FAIL)
     interrupt_assignments([first, second], AtDeadline.REQUEUE)
-    assert (first.drained, second.drained) == (AtDeadline.FAIL, AtDeadline.REQUEUE)
+    assert (first.stop_request.action, second.stop_request.action) == (AtDeadline.FAIL, AtDeadline.REQUEUE)
 
 
-@pytest.mark.parametrize(("requested", "ending"), [(False, ReleasedAttempt), (True, OrphanedAttempt)])
-def test_drained_run_is_released_recovered_or_failed(*, requested: bool, ending: type) -> None:
-    parts = context(ScriptedStore(), Scripted())
-    endings = FailureHandler(parts, parked=None, cordon=lambda reason: None)  # type: ignore[arg-type]
+def test_only_a_lost_lease_overrides_an_earlier_stop() -> None:
     run = assignment()
-    assert isinstance(endings.handle_drain(run, 0.0, "warm", question_open=requested), ending)
-    run.drained = AtDeadline.REQUEUE
-    assert isinstance(endings.handle_drain(run, 0.0, "warm", question_open=requested), ReleasedAttempt)
-    run.drained = AtDeadline.FAIL
-    failed = endings.handle_drain(run, 0.0, "warm", question_open=requested)
-    assert isinstance(failed, FinishedAttempt)
-    outcome = failed.settlement.outcome
-    assert outcome.status is RunStatus.FAILED
-    assert outcome.error is not None and outcome.error.code == "worker_drained"
+    assert [run.stop(each) for each in (Sleep("call"), Drain(), LeaseLost(), Drain())] == [True, False, True, False]
+    assert run.is_lost()
 
 
 def test_drain_options_round_trip() -> None:

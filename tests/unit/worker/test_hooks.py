@@ -15,6 +15,7 @@ from oah.core.model.run import Outcome, ReadyClass, RunError, RunStatus
 from oah.errors import Unavailable
 from oah.ports.hooks import HookResult
 from oah.ports.store.protocol import RunTransitionResult, Settlement
+from oah.worker.context import ProfileRules
 from oah.worker.execution import hooks as module
 from oah.worker.execution.hooks import HookRunner
 from oah.worker.state.assignments import Assignment, FinishedAttempt
@@ -48,7 +49,9 @@ def hook(name: str, *when: HookTrigger) -> Hook:
 def worker(caller: Caller, *given: Hook, store: Any = None) -> tuple[HookRunner, Assignment]:
     fenced = fence()
     store = store or ScriptedStore(record_hook_notice=[7])
-    hooks = build(HookRunner, context(store, Scripted(), hooks=lambda profile: given, hook_caller=caller))
+    hooks = build(
+        HookRunner, context(store, Scripted(), profile=lambda _: ProfileRules(hooks=given), hook_caller=caller)
+    )
     return hooks, Assignment(started(fenced.session_id, fenced.token), fenced, ReadyClass.INTERACTIVE)
 
 

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from oah.adapters.agents.profiles import load_profiles
-from oah.bootstrap.worker import _build_home_rules
+from oah.bootstrap.worker import build_profile_rules
 from oah.core.model.home import HomeRules
 from oah.core.model.session_file import Upload
 from oah.services.runs.files import SessionFiles
@@ -33,8 +33,8 @@ def moving(tmp_path):
     ],
 )
 def test_default_placement_with_a_common_blob_store_moves_checkpoints(settings, movable):
-    rules = _build_home_rules(Settings(**settings), load_profiles())
-    assert [rules(name).movable for name in ("claude-code-acp", "codex-acp", "codex")] == [movable, movable, False]
+    rules = build_profile_rules(Settings(**settings), load_profiles())
+    assert [rules(name).home.movable for name in ("claude-code-acp", "codex-acp", "codex")] == [movable, movable, False]
 
 
 def test_session_is_portable_from_its_first_checkpoint_until_its_run_ends(moving):

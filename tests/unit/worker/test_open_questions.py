@@ -8,23 +8,22 @@ import pytest
 
 from oah.core.model.drain import AtDeadline
 from oah.core.model.question import DialogKind, Question
-from oah.core.model.run import ReadyClass
+from oah.core.model.run import Outcome, ReadyClass
 from oah.errors import Unavailable
 from oah.worker.control.open_questions import ANSWER_WINDOW_SECONDS, OpenQuestions
 from oah.worker.dispatch.settler import Settler
-from oah.worker.execution.failures import FailureHandler
+from oah.worker.execution.endings import Endings
 from oah.worker.state.assignments import (
     Assignment,
-    FinishedAttempt,
+    Drain,
     OrphanedAttempt,
     ReleasedAttempt,
-    SuspendedTurn,
     UnansweredAttempt,
 )
 from oah.worker.state.lease_table import LeaseTable
 from tests.support.clock import ManualClock
 from tests.support.worker_components import build
-from tests.support.worker_doubles import Scripted, ScriptedStore, context, fence, refused, started
+from tests.support.worker_doubles import Scripted, ScriptedStore, context, fence, refused, started, suspended
 
 F = fence()
 QUESTION = Question(name="permission", kind=DialogKind.PERMISSION, text="may I?")
@@ -37,7 +36,7 @@ class StoppingWorker:
         self.clock = ManualClock()
         self.agent = Scripted(is_question_untouched=untouched, close=[True])
         self.run = Assignment(started(F.session_id, F.token), F, ReadyClass.INTERACTIVE)
-        self.run.waited = SuspendedTurn(self.agent, "fresh", QUESTION, "key", 1, self.clock.monotonic() - 60)
+        self.run.suspended = suspended(self.agent, QUESTION, number=1, since=self.clock.monotonic() - 60)
         owner = SimpleNamespace(session_id=F.session_id, token=F.token)
         self.store = ScriptedStore(get_owners=[[owner]], withdraw_question=[withdrawn], release=[[refused()]])
         self.recovered = []
@@ -54,14 +53,13 @@ class StoppingWorker:
     def has_ended_run_after(self, seconds):
         self.clock.seconds += seconds
         self.questions()
-        assert self.run.requeue is bool(self.waiting.called("end"))
-        return self.run.requeue
+        assert self.run.is_stopped() is bool(self.waiting.called("end"))
+        return self.run.is_stopped()
 
     def result_at_deadline(self, action=None):
-        self.run.requeue, self.run.drained = True, action
-        self.questions.kill_agent(self.run)
-        failures = FailureHandler(self.context, parked=None, cordon=lambda reason: None)
-        return failures.handle_drain(self.run, 0.0, "fresh", question_open=True)
+        self.run.stop(Drain(action))
+        endings = Endings(self.store.questions, None, self.context.telemetry, cordon=lambda reason: None)
+        return endings.stop_waiting(self.run, self.run.suspended, "fresh")
 
 
 def test_run_ends_once_after_the_answer_window_of_a_shutdown():
@@ -77,7 +75,7 @@ def test_question_asked_during_a_shutdown_gets_its_own_window():
     worker = StoppingWorker()
     worker.questions.begin_shutdown()
     worker.clock.seconds += 20
-    worker.run.waited = replace(worker.run.waited, since=worker.clock.monotonic())
+    worker.run.suspended = replace(worker.run.suspended, since=worker.clock.monotonic())
     assert not worker.has_ended_run_after(ANSWER_WINDOW_SECONDS - 0.5)
     assert worker.has_ended_run_after(1)
 
@@ -107,19 +105,17 @@ def test_key_press_sends_the_run_to_the_recovery_policy(untouched):
 
 def test_terminal_answer_counts_although_the_same_dialog_is_shown_again():
     worker = StoppingWorker()
-    worker.run.answered_at_terminal = 1
+    worker.run.suspended.answered_at_terminal = True
     assert isinstance(worker.result_at_deadline(), OrphanedAttempt)
 
 
 def test_run_that_resumed_with_an_answer_is_released_like_a_running_one():
     worker = StoppingWorker(untouched=[False])
-    worker.run.answer = "1"
+    worker.run.suspended.answer = "1"
     assert isinstance(worker.result_at_deadline(), ReleasedAttempt)
 
 
-@pytest.mark.parametrize(
-    ("action", "result"), [(AtDeadline.REQUEUE, ReleasedAttempt), (AtDeadline.FAIL, FinishedAttempt)]
-)
+@pytest.mark.parametrize(("action", "result"), [(AtDeadline.REQUEUE, ReleasedAttempt), (AtDeadline.FAIL, Outcome)])
 def test_explicit_drain_action_wins(action, result):
     assert isinstance(StoppingWorker(fails=True).result_at_deadline(action), result)
 

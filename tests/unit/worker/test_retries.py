@@ -11,7 +11,7 @@ import pytest
 
 from oah.adapters.agents.profiles import load_profiles
 from oah.adapters.sql.outcome_spool import SqliteOutcomeSpool
-from oah.bootstrap.worker import build_retry_rules
+from oah.bootstrap.worker import build_profile_rules
 from oah.core.model.ids import SessionId, WorkspaceId
 from oah.core.model.run import Outcome, ReadyClass, Run, RunClass, RunError, RunStatus
 from oah.core.model.session import HoldReason, Placement
@@ -168,6 +168,6 @@ def test_the_agent_stays_warm_across_a_retry() -> None:
 def test_profile_overrides_deployment_retry_settings(tmp_path: Path) -> None:
     (tmp_path / "mine.toml").write_text('name = "mine"\nkind = "noop"\n[retry]\nmax_retries = 5\n')
     settings = Settings(retry=RetrySettings(max_retries=1, initial_seconds=7, jitter=0))
-    rules = build_retry_rules(settings, load_profiles(tmp_path))
-    assert (rules("mine").max_retries, rules("mine").initial) == (5, 7 * SECOND)
-    assert (rules("shell").max_retries, rules("nobody knows").jitter) == (1, 0.0)
+    rules = build_profile_rules(settings, load_profiles(tmp_path))
+    assert (rules("mine").retry.max_retries, rules("mine").retry.initial) == (5, 7 * SECOND)
+    assert (rules("shell").retry.max_retries, rules("nobody knows").retry.jitter) == (1, 0.0)

@@ -17,7 +17,7 @@ from oah.ports.store.commands import CommandKind, InputDelivery, WorkerCommand
 from oah.ports.store.protocol import RunTransitionResult
 from oah.worker.control import steering
 from oah.worker.control.run_commands import RunCommandHandler
-from oah.worker.state.assignments import Assignment
+from oah.worker.state.assignments import Assignment, LeaseLost
 from oah.worker.state.lease_table import LeaseTable
 from tests.support.waiting import eventually
 from tests.support.worker_components import build
@@ -38,7 +38,7 @@ class CommandHarness:
         self.run = started(F.session_id, F.token)
         self.entry = self.table.record_start(self.run, F.token, begun_at=0.0)
         assert self.entry.fence is not None
-        self.assignment = Assignment(self.run, self.entry.fence, ReadyClass.INTERACTIVE, agent)
+        self.assignment = Assignment(self.run, self.entry.fence, ReadyClass.INTERACTIVE, agent=agent)
         self.ended: list[list[SessionId]] = []
         self.hints: list[Any] = []
         slots: Any = SimpleNamespace(working=[self.assignment])
@@ -62,7 +62,7 @@ def fake_steerable_agent(delivery: InputDelivery | Callable[[], InputDelivery]) 
         typed.append(text)
         return delivery() if callable(delivery) else delivery
 
-    return SimpleNamespace(steer=say, typed=typed)
+    return SimpleNamespace(steer=say, close=lambda grace: True, typed=typed)
 
 
 def answered(store: ScriptedStore) -> list[Any]:
@@ -84,7 +84,8 @@ def test_steer_misses_stale_cancelled_or_lost_attempt(why: str) -> None:
     store, agent = ScriptedStore(complete_command=[12]), fake_steerable_agent(InputDelivery.DELIVERED)
     harness = CommandHarness(store, agent)
     harness.entry.cancel_requested = why == "cancelled"
-    harness.assignment.lost = why == "lost"
+    if why == "lost":
+        harness.assignment.stop(LeaseLost())
     harness.steer(attempt=harness.run.run.attempt + (why == "attempt"))
     assert answered(store) == [(7, InputDelivery.MISSED)] and agent.typed == []
 

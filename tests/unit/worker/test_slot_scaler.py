@@ -19,6 +19,7 @@ from oah.core.policy.pressure import Usage
 from oah.errors import Unavailable
 from oah.ports.broker.types import BrokerQueueStats, LaneDepth
 from oah.worker.capacity.slot_scaler import SlotScaler
+from oah.worker.context import ProfileRules
 from tests.support.clock import ManualClock
 from tests.support.examples import examples
 from tests.support.worker_components import build
@@ -36,7 +37,13 @@ class ElasticHarness:
         self.ready: dict[Lane, int] = {}
         self.usage = CALM
         self.broker = Scripted(queue_stats=[self._queue_stats])
-        of = context(None, self.broker, clock=self.clock, machine=lambda: self.usage, slot_weight=lambda name: weight)
+        of = context(
+            None,
+            self.broker,
+            clock=self.clock,
+            machine=lambda: self.usage,
+            profile=lambda _: ProfileRules(slot_weight=weight),
+        )
         rules = replace(of.rules, slots=maximum, slots_min=minimum, slot_idle=timedelta(seconds=60))
         thresholds = pressure.Rules(memory=0.9, hold=timedelta(seconds=10))
         order = claim_order.Rules(subagent_reserve=reserve)

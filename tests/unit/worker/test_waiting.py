@@ -11,21 +11,19 @@ import pytest
 from oah.core.model.ids import WorkerId
 from oah.core.model.question import Choice, DialogKind, Question
 from oah.core.model.run import ReadyClass
-from oah.core.policy import auto_answer
 from oah.errors import Conflict, EpochMismatch, Unavailable
 from oah.ports.broker.protocol import ClaimedSession, ClaimReply, TargetPlacement
 from oah.ports.store.questions import RecordedQuestion, ResumedAnswer
 from oah.services.dispatch.settle import SettleRuns
 from oah.worker.dispatch.claimer import Claimer
 from oah.worker.dispatch.question_recorder import QuestionRecorder
-from oah.worker.execution.turn_control import WorkerTurnControl
-from oah.worker.state.assignments import Assignment, SuspendedAttempt, SuspendedTurn
+from oah.worker.state.assignments import Assignment, LeaseLost, SuspendedAttempt
 from oah.worker.state.lease_table import LeasePhase, LeaseTable
-from oah.worker.state.waiting_runs import WaitingRuns, set_question_number
+from oah.worker.state.waiting_runs import WaitingRuns
 from tests.support.clock import ManualClock
 from tests.support.waiting import eventually
 from tests.support.worker_components import build
-from tests.support.worker_doubles import Scripted, ScriptedStore, context, fence, refused, settled, started
+from tests.support.worker_doubles import Scripted, ScriptedStore, context, fence, refused, settled, started, suspended
 
 QUESTION = Question(name="permission", kind=DialogKind.PERMISSION, text="may I?", choices=(Choice("1", "Yes"),))
 F = fence()
@@ -66,7 +64,7 @@ class WaitingHarness:
         self.agent = FakeAskingAgent()
         agent: Any = self.agent
         self.assignment = Assignment(run, self.fence, ReadyClass.INTERACTIVE)
-        self.assignment.waited = SuspendedTurn(agent, "fresh", QUESTION, "key")
+        self.assignment.suspended = suspended(agent, QUESTION, number=1)
         self.store = ScriptedStore(get_open_waits=[steps or {}], check=[None], **store)
         self.broker = Scripted(ensure=[[]], free=[[]], claim=[self.claimed])
         self.context = context(self.store, self.broker, clock=self.clock)
@@ -84,7 +82,7 @@ class WaitingHarness:
         self.hints += 1
 
     def park(self) -> None:
-        self.waiting.put(set_question_number(self.assignment, 1))
+        self.waiting.put(self.assignment)
         assert self.table.set_waiting(self.fence) is not None
 
     def claimed(self, epoch: Any, request: Any) -> ClaimReply:
@@ -131,7 +129,8 @@ def test_cancelled_dead_or_lost_run_finishes_once(why: str) -> None:
     harness.park()
     harness.entry.cancel_requested = why == "cancelled"
     harness.agent.lives = why != "dead"
-    harness.assignment.lost = why == "lost"
+    if why == "lost":
+        harness.assignment.stop(LeaseLost())
     harness.waiting()
     harness.waiting()
     eventually(lambda: harness.finished == [harness.assignment], within=5, description="ended")
@@ -151,7 +150,7 @@ def test_dismissed_dialog_counts_as_terminal_answer() -> None:
     harness.waiting()
     assert harness.store.called("answer_question") == 0
     harness.waiting()
-    assert harness.assignment.answered_at_terminal == 1
+    assert harness.assignment.suspended.answered_at_terminal
     ((inside, number, text),) = [args for name, args, _ in harness.store.calls if name == "answer_question"]
     assert (inside.fence, inside.by, number, text) == (harness.fence, "terminal", 1, "")
     assert harness.broker.called("ensure") == 0
@@ -180,7 +179,7 @@ def test_terminal_answer_resumes_without_input() -> None:
     harness.park()
     harness.claimer.notify_work()
     harness.claimer.step()
-    assert harness.assigned == [harness.assignment] and harness.assignment.answer is None
+    assert harness.assigned == [harness.assignment] and harness.assignment.suspended.answer is None
     assert harness.entry.phase is LeasePhase.RUNNING
 
 
@@ -197,7 +196,7 @@ def test_answered_run_resumes_with_same_agent() -> None:
     harness.park()
     harness.claimer.notify_work()
     harness.claimer.step()
-    assert harness.assigned == [harness.assignment] and harness.assignment.answer == "1"
+    assert harness.assigned == [harness.assignment] and harness.assignment.suspended.answer == "1"
     assert harness.entry.phase is LeasePhase.RUNNING
     assert harness.store.calls[-1][1] == (WorkerId("w.1"), [(harness.fence, 1)])
     assert harness.broker.called("free") == 0
@@ -269,7 +268,7 @@ def test_fenced_question_closes_agent() -> None:
     harness = WaitingHarness(record_questions=[[RecordedQuestion(refused())]])
     ended: list[Any] = []
     asking = QuestionRecorder(harness.context, harness.table, harness.waiting, service(harness))
-    asks = SuspendedAttempt(harness.assignment, harness.assignment.waited)  # type: ignore[arg-type]
+    asks = SuspendedAttempt(harness.assignment, harness.assignment.suspended)  # type: ignore[arg-type]
     assert asking.record_questions([asks], lambda fence, agent: ended.append(agent)) == []
     assert ended == [harness.agent] and len(harness.waiting) == 0
 
@@ -277,7 +276,7 @@ def test_fenced_question_closes_agent() -> None:
 def test_recorded_question_parks_session() -> None:
     harness = WaitingHarness(record_questions=[[RecordedQuestion(settled(), 4)]])
     asking = QuestionRecorder(harness.context, harness.table, harness.waiting, service(harness))
-    asks = SuspendedAttempt(harness.assignment, harness.assignment.waited)  # type: ignore[arg-type]
+    asks = SuspendedAttempt(harness.assignment, harness.assignment.suspended)  # type: ignore[arg-type]
     (ended,) = asking.record_questions([asks], lambda fence, agent: None)
     assert ended.parked and ended.waits and harness.waiting.get_step_number(F.session_id) == 4
     (recorded,) = harness.store.calls[-1][1][0]
@@ -285,26 +284,12 @@ def test_recorded_question_parks_session() -> None:
     assert recorded.timeout == timedelta(days=1) and harness.entry.phase is LeasePhase.WAITING
 
 
-def test_rule_answers_mid_turn_and_is_recorded() -> None:
-    harness = WaitingHarness()
-    notifications: list[Any] = []
-    settler: Any = SimpleNamespace(queue_answer=notifications.append)
-    rule = auto_answer.Rule(auto_answer.Action.ALLOW, "yes", kinds=(DialogKind.PERMISSION,))
-
-    def control(policy: auto_answer.Rules) -> WorkerTurnControl:
-        return WorkerTurnControl(harness.entry, harness.assignment, settler, 100, lambda: 0.0, lambda: None, policy)
-
-    assert control(auto_answer.ASK_ALWAYS).answer(QUESTION) is None and notifications == []
-    assert control(auto_answer.Rules(profile=(rule,))).answer(QUESTION) == "1"
-    assert (notifications[0].fence, notifications[0].rule, notifications[0].how) == (harness.fence, "yes", "allowed")
-
-
 @pytest.mark.parametrize(("result", "load"), [(settled(), 1), (refused(), 0)])
 def test_run_counts_as_waiting_before_its_question_is_stored(result, load):
     harness = WaitingHarness()
     service = SimpleNamespace(record_questions=lambda questions: [RecordedQuestion(after=result, number=1)])
     recorder = QuestionRecorder(harness.context, harness.table, harness.waiting, service)
-    item = SuspendedAttempt(harness.assignment, harness.assignment.waited)
+    item = SuspendedAttempt(harness.assignment, harness.assignment.suspended)
     recorder.announce(item)
     assert harness.waiting.load == 1
     recorder.record_questions([item], lambda fence, agent: None)

@@ -1,0 +1,145 @@
+"""Resolve what an attempt's programs may use: variables, secrets, the worker's proxy and the network."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field, replace
+
+from oah.core.model.record import record
+from oah.core.model.session import Session
+from oah.core.parsing.secret_mask import RUN_KEY_MASK, SecretMask
+from oah.core.policy import auto_answer
+from oah.core.policy.caller import CALLER_SECRET, Caller, apply_login, combine_environment
+from oah.errors import AgentError
+from oah.ports.secrets import Secrets
+from oah.ports.store.protocol import RunFence, StartedRun
+from oah.worker.execution.callers import Callers
+from oah.worker.execution.network_access import NetworkAccess, Networks
+from oah.worker.execution.provider_access import ProviderAccess
+from oah.worker.execution.secrets import Variables, resolve_variables
+from oah.worker.state.assignments import Assignment
+from oah.worker.state.provider_requests import ProviderRequests
+from oah.worker.state.session_network import SessionNetwork
+
+
+@record
+class Access:
+    """Everything that an attempt's programs are given to reach other systems.
+
+    Attributes:
+        session: The session, with the caller's variables and the effective `allowed_hosts`.
+        env: The values of its variables. A key that stays in the worker's proxy appears as a placeholder.
+        mask: Hides the secrets. It also covers their earlier values, which a warm agent may still print.
+        caller: The environment of the user whose `oah exec` started the session.
+        proxy_url: The address that replaces the provider's, if model requests pass the proxy.
+        requests: Set if any requests pass the proxy.
+        networks: Set if `allowed_hosts` restricts the session.
+    """
+
+    session: Session
+    fence: RunFence
+    env: Mapping[str, str] = field(default_factory=dict, repr=False)
+    mask: SecretMask = RUN_KEY_MASK
+    caller: Caller | None = None
+    deny_patterns: tuple[str, ...] = ()
+    proxy_url: str | None = None
+    requests: ProviderRequests | None = None
+    networks: Networks | None = None
+
+    @property
+    def network(self) -> SessionNetwork | None:
+        """The private network of the agent, the check and the git hooks."""
+        return None if self.networks is None else self.networks.agent
+
+    @property
+    def setup_network(self) -> SessionNetwork | None:
+        """The private network of the repository's setup."""
+        return None if self.networks is None else self.networks.setup
+
+    @property
+    def is_limit_reached(self) -> bool:
+        """Whether the proxy refuses all further requests."""
+        return self.requests is not None and self.requests.is_stopped
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SessionAccess:
+    """Builds the `Access` for each start of an agent. Called from slot threads."""
+
+    callers: Callers
+    secrets: Secrets
+    providers: ProviderAccess
+    networks: NetworkAccess
+    answer_rules: Callable[[Session], auto_answer.Rules]
+
+    def open(
+        self,
+        assignment: Assignment,
+        *,
+        previous: Access | None,
+        outlast_outage: Callable[[Callable[[], Access]], Access],
+        on_unreadable_secret: Callable[[], None],
+    ) -> Access:
+        """Return the session's current access. `previous` is that of its warm agent, or of this attempt's last agent.
+
+        Raises:
+            AgentError: If a secret is missing, a limit is reached, or a limit or a host list cannot be enforced.
+            Unavailable: If the caller's secrets cannot be read.
+        """
+        started = assignment.started
+        caller = None
+        links_settings = False
+        if caller_secrets := self.callers.find_secrets(started.session):
+            caller = Caller.decode(caller_secrets[CALLER_SECRET])
+            links_settings = any(caller.home_links.values())  # The link to a login, added next, names no provider.
+            caller = apply_login(started.session, caller)
+            env = combine_environment(started.session, caller)
+            started = replace(started, session=replace(started.session, env=env))
+
+        def resolve() -> Access:
+            try:
+                known = RUN_KEY_MASK if previous is None else previous.mask
+                variables = resolve_variables(started.session, self.secrets, caller_secrets, known)
+            except AgentError:
+                on_unreadable_secret()
+                raise
+            try:
+                return self._grant(
+                    started, assignment.fence, variables, caller, previous, links_settings=links_settings
+                )
+            except AgentError as error:  # It may quote an address that comes from a secret.
+                hide = variables.mask.text
+                raise AgentError(hide(error.message), code=error.code, hint=error.hint and hide(error.hint)) from None
+
+        return outlast_outage(resolve)
+
+    def _grant(
+        self,
+        started: StartedRun,
+        fence: RunFence,
+        variables: Variables,
+        caller: Caller | None,
+        previous: Access | None,
+        *,
+        links_settings: bool,
+    ) -> Access:
+        proxied = self.providers.grant(
+            started, fence, variables, had_agent=previous is not None, links_settings=links_settings
+        )
+        session = started.session
+        networks = self.networks.restrict(started, proxied)
+        if networks is not None:
+            session = replace(session, options={**session.options, "allowed_hosts": list(networks.agent_hosts)})
+            if previous and previous.network and (previous.fence == fence or previous.network == networks.agent):
+                networks = networks.sharing_refusals_of(previous.network)
+        return Access(
+            session,
+            fence,
+            env=proxied.env,
+            mask=proxied.mask,
+            caller=caller,
+            deny_patterns=self.answer_rules(session).deny_patterns,
+            proxy_url=proxied.proxy_url,
+            requests=proxied.requests,
+            networks=networks,
+        )

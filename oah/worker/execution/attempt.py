@@ -1,0 +1,485 @@
+"""The lifecycle of one attempt. `Attempt._run_phases` lists its phases, and `Attempt._exit` is the only way out.
+
+A phase returns its result, or raises to end the attempt early. A new phase belongs in `_run_phases`: above the loop if
+it prepares the agent, or as a case of the loop if it depends on a turn. `oah.core.policy.attempt` orders those cases.
+
+Other threads only request a stop, with `Assignment.stop`. That closes a working agent at once. Git and the repository's
+commands poll the request. The attempt then leaves through `_exit`:
+
+    Phase               Drain                                         The next attempt
+    ------------------  --------------------------------------------  ------------------------------------
+    admit               ends the hooks                                starts from the beginning
+    access, files       takes effect in the next phase                starts from the beginning
+    checkout, setup     kills git or the command                      repeats the unfinished step
+    agent               closes the agent once it has started          sends the prompt
+    messages, turn      closes the agent, and saves a checkpoint      continues the turn if the agent can
+    open question       kills the agent, and withdraws the question   continues, and the agent asks again
+    check, describe,    kills git, the command or the agent,          resumes at the check
+    publish             and saves a checkpoint
+    save                has no effect                                 (none)
+
+A *drain* releases the run without penalty. There are two exceptions. A drain with the action `fail` fails a run whose
+work it interrupts. A run whose question may have been answered at the terminal goes to the recovery policy.
+
+A *sleep* happens only during an open question of a `Prompt` or `Continue` turn. It kills the agent and saves a
+checkpoint like a drain, but the question stays open. The answer starts the next attempt, with a `Continue` turn.
+
+A *lost lease* interrupts each phase like a drain, and overrides every other reason. Another worker may own the session,
+so nothing is saved or reported. If the lease is lost during the save, SQL rejects the outcome.
+
+A cancel or a timeout is not a stop request. The current turn or command ends with that status, and the run finishes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator
+from dataclasses import dataclass, replace
+from datetime import timedelta
+from typing import TypeVar
+
+from oah.core.model.ids import SessionId
+from oah.core.model.run import Outcome, RunStatus
+from oah.core.model.session import HoldReason
+from oah.core.model.turn import Continue, Fix, Prompt, Turn
+from oah.core.policy.attempt import Done, Phase, Plan, Refused, first_step, next_step
+from oah.ports.agent import TurnResult, TurnStatus
+from oah.ports.clock import Clock, Ids
+from oah.ports.store.protocol import Settlement
+from oah.worker.context import ProfileRules
+from oah.worker.execution.access import Access, SessionAccess
+from oah.worker.execution.agent_launcher import AgentLauncher, AttemptAgent
+from oah.worker.execution.checkpoints import TurnCheckpoints
+from oah.worker.execution.continuation import Continuations
+from oah.worker.execution.endings import Ended, Ending, Endings, Unkillable, find_passed_limit
+from oah.worker.execution.hooks import HookRunner
+from oah.worker.execution.message_delivery import Inbox, MessageDeliverer, NextAction
+from oah.worker.execution.reporter import AttemptReport, AttemptReporter
+from oah.worker.execution.repository_steps import AttemptRepository, Repositories
+from oah.worker.execution.retries import RetryPlanner
+from oah.worker.execution.session_files import AttemptFiles, SessionHomes
+from oah.worker.execution.turn_control import AttemptControl
+from oah.worker.execution.turns import TurnRunner, end_description, join_replies
+from oah.worker.state.assignments import (
+    ExecutionResult,
+    FinishedAttempt,
+    LeaseLost,
+    ReleasedAttempt,
+    SuspendedAttempt,
+    SuspendedTurn,
+)
+from oah.worker.state.lease_table import LeaseTable
+
+T = TypeVar("T")
+MayWait = Generator[SuspendedAttempt, None, T]
+"""Work that yields when the agent asks a question. It then holds no thread until `Attempt.advance` is called again."""
+
+_NO_REPLY = TurnResult(status=TurnStatus.COMPLETED, keep_warm=True)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AttemptServices:
+    """The collaborators that all attempts of a worker share."""
+
+    hooks: HookRunner
+    access: SessionAccess
+    homes: SessionHomes
+    repositories: Repositories
+    launcher: AgentLauncher
+    continuations: Continuations
+    messages: MessageDeliverer
+    turns: TurnRunner
+    reporter: AttemptReporter
+    endings: Endings
+    retries: RetryPlanner
+    leases: LeaseTable
+    clock: Clock
+    ids: Ids
+    checkpoint_interval: timedelta
+    keeps_warm_agents: bool
+    is_draining: Callable[[], bool]
+    needs_disk_space: Callable[[SessionId], bool]
+
+
+class Attempt:
+    """One start of a run. One thread at a time advances it."""
+
+    def __init__(self, services: AttemptServices, control: AttemptControl, profile: ProfileRules) -> None:
+        self._services = services
+        self._control = control
+        self._assignment = control.assignment
+        self._profile = profile
+        self._report = AttemptReport(services.reporter, control.assignment)
+        self._inbox = Inbox(services.messages, control.assignment, takes_messages=profile.takes_messages)
+        self._agent = AttemptAgent(services.launcher, control.assignment, profile, warn=self._report.warn)
+        # The exit needs the results of the phases that were reached.
+        self._files: AttemptFiles | None = None
+        self._repository: AttemptRepository | None = None
+        self._result = _NO_REPLY
+        self._advanced_at = 0.0
+        self._phases = self._run_phases()
+
+    def advance(self) -> ExecutionResult | None:
+        """Run until the attempt ends or its agent asks a question. Return None if the lease is lost."""
+        self._advanced_at = self._services.clock.monotonic()
+        with self._services.homes.pin(self._assignment.fence.session_id, self._profile.home):
+            try:
+                return next(self._phases)
+            except StopIteration as end:
+                result: ExecutionResult | None = end.value
+                return result
+
+    def _run_phases(self) -> MayWait[ExecutionResult | None]:
+        try:
+            self._admit()
+            self._control.access = self._open_access()
+            self._files = self._restore_files()
+            self._repository = self._open_repository()
+            finished_turn = self._check_out()
+            self._set_up()
+            plan = self._start_agent(finished_turn)
+
+            step = first_step(plan)
+            while step is not None:
+                event: Done | Refused
+                match step:
+                    case Phase.MESSAGES:
+                        event = yield from self._deliver_messages()
+                    case Prompt() | Continue() | Fix():
+                        event = yield from self._work(step)
+                    case Phase.CHECK:
+                        event = self._checkout.check(self._result)
+                    case Phase.DESCRIBE:
+                        event = yield from self._describe()
+                    case Phase.PUBLISH:
+                        event = self._checkout.publish(self._result)
+                step = next_step(plan, event)
+            ending: Ending = self._result
+        except Exception as error:  # noqa: BLE001 - an error fails the run, not the slot
+            ending = self._explain(error)
+        return self._exit(ending)
+
+    # --- before the first turn ---
+
+    def _admit(self) -> None:
+        """Run the `before_run` hooks, and take the session's warm agent. End an attempt that should not start."""
+        passed_limit = find_passed_limit(self._assignment.started.run)
+        if passed_limit is None and self._profile.hooks and self._has_lease():
+            self._services.hooks.before_run(self._assignment, stop=self._control.is_interrupted)
+        self._agent.take_warm()
+        if passed_limit is not None:
+            raise Ended(Outcome(RunStatus.TIMED_OUT, error=passed_limit.error, agent=""))
+        if self._assignment.is_stopped() or self._services.is_draining() or not self._has_lease():
+            raise self._release()
+        if self._inbox.skip_wake(warm=self._agent.is_warm):
+            raise Ended(_NO_REPLY)
+
+    def _open_access(self) -> Access:
+        """Resolve the session's variables, secrets, proxy and network. Close an agent that cannot take them."""
+        access = self._services.access.open(
+            self._assignment,
+            previous=self._agent.access,
+            outlast_outage=self._control.outlast_outage,
+            on_unreadable_secret=self._agent.warn_about_unreadable_secret,
+        )
+        self._agent.close_if_outdated(access)
+        return access
+
+    def _restore_files(self) -> AttemptFiles | None:
+        """Bring the session's directories to this host, unless a warm agent has them or the profile needs none."""
+        if self._profile.home is None:
+            return None
+        return self._services.homes.restore(
+            self._assignment,
+            self._access.session,
+            self._profile.home,
+            self._report,
+            warm_home=self._agent.warm_home,
+            outlast_outage=self._control.outlast_outage,
+        )
+
+    def _open_repository(self) -> AttemptRepository | None:
+        """Connect to the session's repository, if it has one. Resource limits start here, to cover the setup."""
+        if self._files is None:
+            return None
+        self._assignment.meter = self._services.reporter.start_measuring(self._access.session)
+        return self._services.repositories.open(self._files, self._agent, self._profile, self._control, self._report)
+
+    def _check_out(self) -> TurnResult | None:
+        """Clone or update the repository. Return the result of the turn if an earlier attempt has finished it."""
+        return None if self._repository is None else self._repository.check_out()
+
+    def _set_up(self) -> None:
+        """Run the repository's setup and write the uploads. The run's diff starts after them."""
+        if self._repository is not None:
+            self._repository.set_up()
+        if (files := self._files) is not None:
+            self._control.outlast_outage(lambda: self._services.reporter.write_uploads(files.session, files.home))
+            self._report.start_diff(files.session, files.home)
+
+    def _start_agent(self, finished_turn: TurnResult | None) -> Plan:
+        """Give the run to the warm agent or to a new one, and plan its work."""
+        if finished_turn is not None:
+            self._result = replace(finished_turn, session_ref=None)  # The new process may resume under another ID.
+            self._agent.follow(finished_turn)
+        self._launch()
+        if self._assignment.is_stopped():
+            raise self._release()
+        has_messages = self._inbox.open(self._agent.process.resume_info, self._agent.kind)
+        repository = self._repository
+        return Plan(
+            input=self._choose_input() if finished_turn is None and self._has_input else None,
+            has_messages=has_messages,
+            has_repository=repository is not None,
+            publishes=repository is not None and repository.publishes,
+        )
+
+    def _choose_input(self) -> Prompt | Continue:
+        open_turn = self._agent.open_turn
+        if self._files is None or open_turn is None:
+            return Prompt(self._assignment.started.run.input)
+        return self._services.continuations.choose_input(
+            self._assignment, open_turn, self._files, outlast_outage=self._control.outlast_outage
+        )
+
+    def _launch(self, *, records_terminal: bool = True) -> None:
+        home = None if self._files is None else self._files.home
+        workflow = None if self._repository is None else self._repository.workflow
+        self._agent.start(self._access, home, workflow, records_terminal=records_terminal)
+        self._assignment.agent = self._agent.process
+
+    # --- turns ---
+
+    def _deliver_messages(self) -> MayWait[Done]:
+        """Give the agent the session's pending messages, one for each turn."""
+        action = NextAction.NEXT
+        while action is NextAction.NEXT and (turn := self._inbox.take()) is not None:
+            result = yield from self._take_turn(turn)
+            action = self._inbox.finish_turn(turn.message, result, is_limited=self._access.is_limit_reached)
+            if action is NextAction.END:
+                raise Ended(result)
+            if action is NextAction.BACK:
+                raise self._release()
+            if not self._has_input:
+                self._result = replace(_NO_REPLY, output=self._inbox.join_replies(), source=result.source)
+            self._prepare_next_turn()
+        return Done.MESSAGES
+
+    def _work(self, turn: Prompt | Continue | Fix) -> MayWait[Done]:
+        """Run a turn whose reply belongs to the run's result."""
+        if isinstance(turn, Fix):
+            self._prepare_next_turn()
+        result = yield from self._take_turn(turn)
+        if result.status is not TurnStatus.COMPLETED:
+            raise Ended(result)
+        self._result = join_replies(self._result, result, self._assignment.started.run.options)
+        return Done.TURN
+
+    def _describe(self) -> MayWait[Done]:
+        """Ask the agent for the texts that the publication lacks. If it gives none, the run still publishes."""
+        turn = self._checkout.ask_for_texts(self._result)
+        if turn is None:
+            return Done.DESCRIPTION
+        described = self._prepare_description() or (yield from self._take_turn(turn))
+        if self._assignment.is_lost():  # Another worker may be using the files.
+            raise Ended(described)
+        self._result, warning = end_description(self._result, described)
+        if warning is not None:
+            self._report.warn(self._access.mask.text(warning))
+        self._checkout.accept_texts(described)
+        if self._result.status is not TurnStatus.COMPLETED:
+            raise Ended(self._result)
+        return Done.DESCRIPTION
+
+    def _prepare_description(self) -> TurnResult | None:
+        """Return a failed turn if the agent cannot start again to describe its change, as after a usage limit."""
+        try:
+            self._prepare_next_turn(records_terminal=False)
+        except Exception as error:
+            ending = self._explain(error)
+            if not isinstance(ending, Outcome) or ending.error is None:
+                raise Ended(ending) from error
+            return TurnResult(status=TurnStatus.FAILED, error_message=ending.error.message)
+        return None
+
+    def _prepare_next_turn(self, *, records_terminal: bool = True) -> None:
+        """Start the agent again if its program exits after each turn. The limits and secrets are read again for it."""
+        if not self._assignment.is_stopped() and not self._agent.is_warm:
+            self._agent.retire()
+            self._control.access = self._open_access()
+            self._launch(records_terminal=records_terminal)
+        if self._assignment.is_stopped():
+            raise self._release()
+
+    def _take_turn(self, turn: Turn) -> MayWait[TurnResult]:
+        """Run one turn to its end, through all of its questions. Checkpoints are taken meanwhile."""
+        self._assignment.turn = turn
+        checkpoints = self._start_checkpoints()
+        try:
+            result = self._send(turn)
+            while result.status is TurnStatus.WAITING:
+                suspended = yield from self._wait_for_answer(result)
+                result = self._send(turn, suspended)
+        except Exception:  # Not `finally`: the garbage collector, which closes an abandoned attempt, must not wait.
+            self._stop_checkpoints(checkpoints)
+            raise
+        self._stop_checkpoints(checkpoints)
+        self._control.end_turn()
+        self._agent.follow(result)
+        self._report.add_turn(result)
+        return result
+
+    def _send(self, turn: Turn, suspended: SuspendedTurn | None = None) -> TurnResult:
+        turns = self._services.turns
+        request = turns.build_request(
+            turn,
+            self._control,
+            rotated_secrets=self._agent.rotated_secrets,
+            more_may_follow=self._repository is not None,
+            delivered=self._inbox.record_typing,
+            progressed=self._report.record_progress,
+        )
+        return turns.run(turn, request, self._agent.process, self._control, suspended)
+
+    def _start_checkpoints(self) -> TurnCheckpoints | None:
+        if self._files is None or not self._files.can_continue_turns:
+            return None
+        self._files.keep_restored()
+        services = self._services
+        if not services.checkpoint_interval:
+            return None
+        agent = self._agent.process
+        return TurnCheckpoints(
+            self._assignment, self._files, agent, services.clock, services.checkpoint_interval
+        ).start()
+
+    def _stop_checkpoints(self, checkpoints: TurnCheckpoints | None) -> None:
+        if checkpoints is not None and (failure := checkpoints.stop()) is not None:
+            self._report.warn(self._access.mask.text(f"a checkpoint failed: {failure}"))
+
+    def _wait_for_answer(self, asked: TurnResult) -> MayWait[SuspendedTurn]:
+        """Give up the slot until the question is answered, or until the run is cancelled, times out or is stopped."""
+        assert asked.question is not None  # always set when waiting
+        assignment = self._assignment
+        files = self._files
+        self._hand_over_lease()
+        if assignment.is_stopped():
+            raise Ended(asked)
+        suspended = SuspendedTurn(
+            agent=self._agent.process,
+            question=asked.question,
+            key=self._services.ids.nonce(),
+            since=self._services.clock.monotonic(),
+            is_portable=lambda: files is not None and files.are_portable,
+            resume=self.advance,
+        )
+        assignment.agent = None  # A stop request must not send it a quit command, whose keys could answer the question.
+        assignment.suspended = suspended
+        yield SuspendedAttempt(assignment, suspended)
+        assignment.suspended = None
+        if self._services.leases.get_by_fence(assignment.fence) is None:
+            assignment.stop(LeaseLost())
+        assignment.agent = suspended.agent
+        if assignment.is_stopped():
+            raise Ended(self._services.endings.stop_waiting(assignment, suspended, self._agent.kind))
+        return suspended
+
+    # --- the exit ---
+
+    def _exit(self, ending: Ending) -> ExecutionResult | None:
+        """Apply any stop request, close the agent or keep it warm, save the files and build the result.
+
+        A session leaves this worker only after its process tree is verified empty.
+        """
+        assignment = self._assignment
+        fence = assignment.fence
+        endings = self._services.endings
+        self._hand_over_lease()
+        ending = endings.apply_stop(assignment, ending, self._agent.kind)
+        stays_warm = False
+        if isinstance(ending, TurnResult):
+            stays_warm = ending.keep_warm and self._may_stay_warm()
+            ending = self._agent.build_outcome(ending)
+
+        hold = None
+        is_safe = stays_warm or self._agent.close()
+        if isinstance(ending, Unkillable) or not is_safe:
+            ending = endings.cordon_for_unkillable(assignment, self._agent.kind)
+            hold = HoldReason.UNKILLABLE
+
+        if isinstance(ending, LeaseLost) or (assignment.is_lost() and not stays_warm):
+            self._services.leases.drop(fence.session_id, fence.token)
+            return None
+        result: ExecutionResult
+        if isinstance(ending, Outcome):
+            result = self._save_finished(ending, stays_warm=stays_warm, hold=hold)
+        else:
+            self._save_interrupted()
+            result = ending
+        if not stays_warm:
+            self._services.leases.set_agent(fence.session_id, fence.token, None)
+        self._services.leases.set_ending(fence.session_id, fence.token)  # The end of a child wait may have undone it.
+        return result
+
+    def _may_stay_warm(self) -> bool:
+        if not self._agent.is_warm or self._assignment.is_stopped() or self._services.is_draining():
+            return False
+        if self._files is None:
+            return self._services.keeps_warm_agents
+        # Until the agent has taken the run, it is not known to have the files and secrets of this attempt.
+        if not (self._agent.kind and self._services.keeps_warm_agents):
+            return False
+        return not self._services.needs_disk_space(self._assignment.fence.session_id)
+
+    def _save_finished(self, outcome: Outcome, *, stays_warm: bool, hold: HoldReason | None) -> FinishedAttempt:
+        """Take a snapshot, and complete the outcome with the attempt's usage, warnings and diff."""
+        assignment = self._assignment
+        seconds = self._services.clock.monotonic() - self._advanced_at
+        if self._files is not None:
+            outcome = self._files.finish(outcome, self._agent.session_ref, were_used=bool(self._agent.kind))
+        workflow = None if self._repository is None else self._repository.workflow
+        outcome = self._report.finish(outcome, self._access, workflow)
+        settlement = Settlement(assignment.fence, outcome, keep_owner=stays_warm, hold=hold)
+        if outcome.status is not RunStatus.COMPLETED:
+            started = assignment.started
+            left = self._control.budget.until_deadline()
+            settlement = self._services.retries(settlement, started.run, started.session.lane.profile, left=left)
+        agent = self._agent.process if stays_warm else None
+        return FinishedAttempt(settlement, assignment.ready_class, seconds, agent, assignment)
+
+    def _save_interrupted(self) -> None:
+        """Save the work that the next attempt builds on: that of a stopped turn, or the replies to messages."""
+        has_work = self._assignment.is_stopped() or self._inbox.replies
+        if self._files is not None and self._agent.kind and has_work:
+            self._files.save_interrupted(self._agent.session_ref)
+
+    def _hand_over_lease(self) -> None:
+        """Make the settler responsible for the session's owner row, unless the session has left the lease table."""
+        fence = self._assignment.fence
+        if not self._services.leases.set_ending(fence.session_id, fence.token):
+            self._assignment.stop(LeaseLost())
+
+    def _explain(self, error: Exception) -> Ending:
+        return self._services.endings.explain(error, self._assignment, self._result, self._agent.kind)
+
+    def _release(self) -> Ended:
+        return Ended(ReleasedAttempt(self._assignment.fence, self._assignment.ready_class))
+
+    def _has_lease(self) -> bool:
+        fence = self._assignment.fence
+        deadline = self._services.leases.deadline(fence.session_id, fence.token)
+        return deadline is not None and self._services.clock.boottime() < deadline
+
+    @property
+    def _has_input(self) -> bool:
+        """Whether the run has an input for the agent. Otherwise it only delivers messages or publishes."""
+        only_publishes = self._repository is not None and self._repository.only_publishes
+        return not (self._inbox.is_wake or only_publishes)
+
+    @property
+    def _access(self) -> Access:
+        return self._control.access
+
+    @property
+    def _checkout(self) -> AttemptRepository:
+        assert self._repository is not None  # the plan has no such step without a repository
+        return self._repository

@@ -1,0 +1,72 @@
+"""Choose the input for an agent whose conversation ends with an interrupted turn."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
+
+from oah.core.model.checkpoint import OpenTurn
+from oah.core.model.run import Step
+from oah.core.model.turn import Continue, Prompt
+from oah.core.policy import continuation as policy
+from oah.core.policy.sleep import find_answer
+from oah.errors import OahError, Unavailable
+from oah.ports.store.protocol import RunStore
+from oah.ports.store.resume_state import ConversationStore
+from oah.worker.execution.session_files import AttemptFiles
+from oah.worker.state.assignments import Assignment
+
+log = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class Continuations:
+    """Writes the notice that continues a turn, and records where the attempt took it up."""
+
+    runs: RunStore
+    conversations: ConversationStore
+
+    def choose_input(
+        self,
+        assignment: Assignment,
+        open_turn: OpenTurn,
+        files: AttemptFiles,
+        *,
+        outlast_outage: Callable[[Callable[[], Sequence[Step]]], Sequence[Step]],
+    ) -> Prompt | Continue:
+        """Return a notice if the open turn is this run's and the files match it, or else the run's prompt."""
+        run = assignment.started.run
+        home = files.home
+        restored = files.restored_position
+        if not policy.may_continue(run, assignment.started.reason, open_turn, home.warnings):
+            return Prompt(run.input)
+        steps = outlast_outage(lambda: self._read_steps(assignment))
+        continuation = policy.plan_continuation(open_turn, restored, steps)
+        # Pass on the answer that woke a sleeping run only if the conversation is complete up to the call that it is
+        # about. An older checkpoint would lack that call.
+        answer = find_answer(steps, run.attempt) if policy.lacks_only_open_call(continuation, steps) else None
+        if answer is not None:
+            continuation = replace(continuation, unknown_steps=())
+        notice = policy.write_notice(
+            continuation,
+            steps,
+            new_cwd=home.cwd if restored is not None and restored.cwd != home.cwd else None,
+            omitted=[path for path in home.omitted if not path.startswith("~/")],
+            cwd_is_older=home.cwd_is_older,
+            approved=None if answer is None else answer.approved,
+        )
+        try:
+            self.conversations.record_continuation(assignment.fence, continuation)
+        except OahError as error:
+            log.warning("run %s: cannot record where the attempt continued: %s", run.id, error)
+        return Continue(notice, approval=None if answer is None or home.cwd_is_older else answer.approval)
+
+    def _read_steps(self, assignment: Assignment) -> Sequence[Step]:
+        try:
+            return self.runs.list_steps(assignment.fence.run_id)
+        except Unavailable:
+            raise
+        except OahError as error:
+            log.warning("run %s: the notice cannot name the interrupted calls: %s", assignment.fence.run_id, error)
+            return ()

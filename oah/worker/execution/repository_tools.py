@@ -1,0 +1,157 @@
+"""Give the repository workflow the worker's services: commands, steps, saves and secrets."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import re
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field, replace
+from datetime import timedelta
+from typing import Any
+
+from oah.core.model.repository import Checkout, GitRepository
+from oah.core.model.step import StepKind, StepOutcome, StepReport
+from oah.core.parsing.secret_mask import SecretMask
+from oah.errors import AgentError, LeaseError, OahError, Unavailable
+from oah.ports.agent import TurnRequest, TurnResult, TurnStatus
+from oah.ports.proxy import PLACEHOLDER_PATTERN
+from oah.ports.secrets import Secrets, require_secret
+from oah.ports.store.repositories import RepositoryStore
+from oah.worker.context import RepositoryAdapters
+from oah.worker.execution.access import Access
+from oah.worker.execution.agent_launcher import NO_ATTEMPT, AgentLauncher, AttemptAgent
+from oah.worker.execution.endings import StepFailed
+from oah.worker.execution.reporter import AttemptReport
+from oah.worker.execution.session_files import AttemptFiles
+from oah.worker.execution.turn_control import AttemptControl
+from oah.worker.state.session_network import SessionNetwork
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RepositoryTools:
+    """Implements `AttemptTools`, which describes the methods."""
+
+    repository: GitRepository
+    adapters: RepositoryAdapters
+    store: RepositoryStore
+    secrets: Secrets
+    launcher: AgentLauncher
+    files: AttemptFiles
+    agent: AttemptAgent
+    control: AttemptControl
+    report: AttemptReport
+    step_numbers: Iterator[int] = field(default_factory=itertools.count)
+
+    @property
+    def access(self) -> Access:
+        """The attempt's current access, which is resolved again whenever its agent restarts."""
+        return self.control.access
+
+    def show(self, text: str) -> None:
+        self.control.on_output(text)
+
+    def warn(self, text: str) -> None:
+        self.report.warn(text)
+
+    def hide(self, text: str) -> str:
+        return self.access.mask.text(text).encode(errors="replace").decode()
+
+    def raise_if_stopped(self) -> None:
+        self.control.raise_if_stopped()
+
+    def pause(self, seconds: float) -> None:
+        self.control.pause(seconds)
+
+    @contextlib.contextmanager
+    def step(self, name: str, subject: str) -> Iterator[dict[str, Any]]:
+        self.raise_if_stopped()
+        start = StepReport(f"oah-{next(self.step_numbers)}", StepKind.STEP, name, data={"input": subject})
+        self.control.on_step(start)
+        data: dict[str, Any] = {}
+        try:
+            with self.control.budget:
+                yield data
+        except OSError as error:
+            data["error"] = str(error)
+            raise AgentError(f"the {name} failed: {error}", code="repository_failed") from error
+        except (OahError, StepFailed) as error:
+            data["error"] = str(error)
+            raise
+        finally:
+            outcome = StepOutcome.FAILED if "error" in data else StepOutcome.COMPLETED
+            self.control.on_step(replace(start, outcome=outcome, data=data))
+
+    def run_command(self, command: str, timeout: timedelta, *, setup: bool = False) -> tuple[bool, str]:
+        access = self.access
+        result = self._run_process(command, timeout, access.setup_network if setup else access.network)
+        if result.error_code == "host_lost":
+            raise Unavailable("the PTY host was lost", code="host_lost")
+        self.raise_if_stopped()
+        if result.status is TurnStatus.COMPLETED:
+            return True, self.access.mask.text(result.output)
+        timed_out = result.status is TurnStatus.TIMED_OUT
+        reason = f"timed out after {timeout.total_seconds():g} s" if timed_out else result.error_message
+        return False, self.access.mask.text(f"{result.output}[{reason}]")
+
+    def _run_process(self, command: str, timeout: timedelta, network: SessionNetwork | None) -> TurnResult:
+        """Run a command under the PTY host, so that it dies with the session's lease like an agent."""
+        fence = self.access.fence
+        left = self.control.budget.until_timeout()
+        request = TurnRequest(
+            run_id=fence.run_id,
+            attempt=NO_ATTEMPT,
+            input=f"exec </dev/null; set -e\n{command}",
+            timeout=timeout if left is None else min(timeout, left),
+            deadline_in=self.control.budget.until_deadline(),
+            env={"CI": "true"},
+        )
+        build_spec = self.launcher.begin_spec(self.access, self.files.home)
+        process = self.adapters.commands.open(build_spec(profile="exec", attempt=NO_ATTEMPT, network=network))
+        try:
+            self.launcher.leases.set_command(fence.session_id, fence.token, process.agent_id)
+            result = process.run_turn(request, self.control)
+        finally:
+            is_empty = process.close(timedelta(0))
+            self.launcher.leases.set_command(fence.session_id, fence.token, None)
+        if not is_empty:
+            raise AgentError(f"the processes of `{command}` could not be killed", code="agent_unkillable")
+        return result
+
+    def save(self, checkout: Checkout) -> None:
+        if not self.control.outlast_outage(lambda: self.store.record_checkout(self.access.fence, checkout)):
+            raise LeaseError("the attempt no longer owns its session")
+
+    def save_files(self) -> None:
+        self.control.outlast_outage(lambda: self.files.save_between_steps(self.agent.session_ref))
+
+    def credential(self) -> str | None:
+        return self.repository.secret and self.secret(self.repository.secret)
+
+    def secret(self, name: str) -> str:
+        repository = self.repository
+        value = self._read_secret(name)
+        if repository.app_id is None or name != repository.token_secret:
+            return value
+        return self.adapters.forge.authenticate_app(repository.web_address, repository.app_id, value)
+
+    def _read_secret(self, name: str) -> str:
+        workspace_id = self.access.session.workspace_id
+        return self.control.outlast_outage(lambda: require_secret(self.secrets, name, workspace_id))
+
+    def find_secret(self, content: Iterable[bytes]) -> str | None:
+        env = self.access.env
+        values = {name: self._read_secret(name).strip().split(":", 1)[-1] for name in sorted(self.repository.secrets)}
+        for variable, value in self.access.session.env.items():
+            if not isinstance(value, str):
+                values[value.get("secret", variable)] = env[variable]
+            elif re.fullmatch(PLACEHOLDER_PATTERN, env.get(variable, "")):  # A limit sends it through the proxy.
+                values[variable] = env[variable]
+        mask = self.access.mask.including(values.values())
+        window = b""
+        for chunk in content:
+            window = window[-mask.context_bytes :] + chunk
+            if mask.found_in(window):
+                names = (name for name, value in values.items() if SecretMask([value]).found_in(window))
+                return next(names, "that the session had before a rotation")
+        return None

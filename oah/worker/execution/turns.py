@@ -1,0 +1,180 @@
+"""Send one turn to an agent. The kind of turn decides what its request carries."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import assert_never
+
+from oah.core.model.checkpoint import TurnProgress
+from oah.core.model.delivery import InjectionOutcome
+from oah.core.model.message import AgentMessage
+from oah.core.model.session import Session
+from oah.core.model.turn import Continue, Describe, Fix, Message, Prompt, Turn
+from oah.core.options import RunOptions
+from oah.core.parsing.structured_output import extract_json
+from oah.core.policy import auto_answer
+from oah.core.policy.continuation import turn_key
+from oah.errors import InvalidRequest, LeaseError
+from oah.ports.agent import Agent, KillEscalation, TurnRequest, TurnResult, TurnStatus
+from oah.ports.store.protocol import RunFence
+from oah.services.access.run_keys import run_key
+from oah.worker.execution.secrets import mask_result
+from oah.worker.execution.turn_control import AgentControl, AttemptControl
+from oah.worker.state.assignments import SuspendedTurn
+from oah.worker.state.warm_agents import CLOSE_GRACE
+
+log = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TurnRunner:
+    """Builds and sends the requests of turns."""
+
+    answer_rules: Callable[[Session], auto_answer.Rules]
+    ladder: KillEscalation
+    api_url: Callable[[], str | None]
+    nats_url: str | None
+
+    def build_request(
+        self,
+        turn: Turn,
+        control: AttemptControl,
+        *,
+        rotated_secrets: Mapping[str, str],
+        more_may_follow: bool,
+        delivered: Callable[[AgentMessage, InjectionOutcome], None],
+        progressed: Callable[[TurnProgress], None],
+    ) -> TurnRequest:
+        """Build a turn's request, with the time that the run has left."""
+        run = control.assignment.started.run
+        request = partial(
+            TurnRequest,
+            run_id=run.id,
+            attempt=run.attempt,
+            input=turn.text,
+            timeout=control.budget.until_timeout(),
+            deadline_in=control.budget.until_deadline(),
+            idle=run.idle_timeout,
+            ladder=self.ladder,
+            env=self._build_run_env(control.assignment.fence),
+            secrets=rotated_secrets,
+            goes_on=more_may_follow,
+            progressed=progressed,
+        )
+        match turn:
+            case Prompt():
+                return request(turn=turn_key(run), options=run.options, command=run.allows_command)
+            case Continue():
+                return request(turn=turn_key(run), options=run.options, continues=True, approval=turn.approval)
+            case Message(message=message):
+                one_line = b"\n" not in message.payload.rstrip(b"\n")
+                return request(one_line=one_line, goes_on=True, delivered=partial(delivered, message))
+            case Fix():
+                return request(follows_up=True, options=run.options)
+            case Describe():
+                return request(follows_up=True, timeout=turn.timeout)
+            case _:
+                assert_never(turn)
+
+    def run(
+        self, turn: Turn, request: TurnRequest, agent: Agent, attempt: AttemptControl, suspended: SuspendedTurn | None
+    ) -> TurnResult:
+        """Start a turn or resume a suspended one, until it ends or asks a question. Raises only LeaseError."""
+        rules = self.answer_rules(attempt.assignment.started.session)
+        with attempt.budget:
+            try:
+                if isinstance(turn, Describe):
+                    result = _run_without_questions(agent, request, AgentControl(attempt, rules, shows_output=False))
+                elif suspended is None:
+                    result = agent.run_turn(request, AgentControl(attempt, rules))
+                else:
+                    result = _resume(suspended, request, AgentControl(attempt, rules))
+                result = _apply_output_schema(result, request.options)
+            except LeaseError:
+                raise
+            except Exception as error:
+                log.exception("run %s", request.run_id)
+                result = TurnResult(status=TurnStatus.FAILED, error_code="agent_error", error_message=repr(error))
+            if attempt.access.requests is not None:
+                result = attempt.access.requests.complete_turn(result, cancelled=attempt.is_interrupted())
+        return mask_result(result, attempt.access.mask)
+
+    def _build_run_env(self, fence: RunFence) -> dict[str, str]:
+        """Build the environment variables that let the agent call OAH as this run."""
+        env = {"OAH_RUN_ID": fence.run_id, "OAH_ATTEMPT": str(fence.attempt), "OAH_RUN_KEY": run_key(fence)}
+        urls = {"OAH_API_URL": self.api_url(), "OAH_NATS_URL": self.nats_url}
+        return env | {name: url for name, url in urls.items() if url is not None}
+
+
+def join_replies(earlier: TurnResult, latest: TurnResult, options: RunOptions) -> TurnResult:
+    """Put the run's earlier replies before that of a turn that fixed its work, if that reply is plain text."""
+    if not earlier.output or "output_schema" in options or latest.output_blob:
+        return latest
+    return replace(latest, output=f"{earlier.output}\n\n{latest.output}")
+
+
+def end_description(work: TurnResult, described: TurnResult) -> tuple[TurnResult, str | None]:
+    """Return the run's result after the agent was asked to describe its work, and a warning if it has not."""
+    result = replace(
+        work,
+        keep_warm=work.keep_warm and described.keep_warm,  # Closing the agent stops the run's background commands.
+        recording=work.recording or described.recording,
+        session_ref=described.session_ref or work.session_ref,
+    )
+    code = described.error_code
+    if described.status is TurnStatus.COMPLETED:
+        return result, None
+    if described.status is TurnStatus.CANCELLED or code in ("host_lost", "agent_unkillable"):
+        return replace(result, status=described.status, error_code=code, error_message=described.error_message), None
+    reason = "it took too long" if described.status is TurnStatus.TIMED_OUT else described.error_message or code
+    return result, f"the agent did not describe its change: {reason}"
+
+
+def _resume(suspended: SuspendedTurn, request: TurnRequest, control: AgentControl) -> TurnResult:
+    """Resume a turn that asked a question. Without an answer, it was answered at the terminal or must end."""
+    control.attempt.resume_turn()
+    try:
+        result = suspended.agent.resume(request, suspended.answer, control)
+    except InvalidRequest as error:
+        # The dialog or its choices changed after it was answered, so nothing was typed.
+        log.warning("run %s: the answer was rejected: %s", request.run_id, error.message)
+        return TurnResult(status=TurnStatus.WAITING, question=suspended.question)
+    must_end = suspended.answer is None and (control.cancel_requested() or control.overdue() is not None)
+    if must_end and result.status is TurnStatus.WAITING:
+        return _terminate_waiting_turn(result, control, suspended.agent)
+    return result
+
+
+def _run_without_questions(agent: Agent, request: TurnRequest, control: AgentControl) -> TurnResult:
+    """Run a turn that fails if the agent asks a question, because no user expects to be asked."""
+    result = agent.run_turn(request, control)
+    if result.status is not TurnStatus.WAITING:
+        return result
+    result = agent.resume(request, None, replace(control, is_abandoned=True))
+    if result.status is TurnStatus.WAITING:
+        result = _terminate_waiting_turn(result, control, agent)
+    return replace(result, status=TurnStatus.FAILED, error_message="it asked for an approval or an answer")
+
+
+def _terminate_waiting_turn(result: TurnResult, control: AgentControl, agent: Agent) -> TurnResult:
+    """Close an agent that is still asking a question after a cancel or timeout."""
+    reason = control.overdue()
+    result = replace(result, question=None, tree_empty=agent.close(CLOSE_GRACE))
+    if reason is None:
+        return replace(result, status=TurnStatus.CANCELLED)
+    error = reason.error
+    return replace(result, status=TurnStatus.TIMED_OUT, error_code=error.code, error_message=error.message)
+
+
+def _apply_output_schema(result: TurnResult, options: RunOptions) -> TurnResult:
+    """Reduce a completed turn's reply to its JSON, or fail the turn and keep the reply."""
+    if "output_schema" not in options or result.status is not TurnStatus.COMPLETED:
+        return result
+    try:
+        return replace(result, output=extract_json(result.output, options["output_schema"]))
+    except ValueError as error:
+        reason = f"the reply does not satisfy output_schema: {error}"
+        return replace(result, status=TurnStatus.FAILED, error_code="output_invalid", error_message=reason)
