@@ -11,10 +11,9 @@ import pytest
 from tests.support.git_repos import git
 from tests.support.git_server import BRANCH
 from tests.support.ordering import FULL
-from tests.support.published_session import PublishedSession
 
 SEEDS, STEPS = (range(40), 40) if FULL else (range(2), 16)
-CHECK = "ls | sed -e /^report$/d -e /^app$/d > report; cp report ../../checked"
+CHECK = "ls | sed -e /^report$/d -e /^app$/d > report; cp report ../../../checked"
 REWRITES = (
     "git rebase -q --autostash origin/main",
     "git merge -q --no-edit origin/main",
@@ -23,9 +22,9 @@ REWRITES = (
 
 
 class Life:
-    def __init__(self, root, seed):
+    def __init__(self, published, seed):
         self.random, self.forge = random.Random(seed), seed % 2 == 0
-        self.session = PublishedSession(root, forge=self.forge, check=CHECK)
+        self.session = published(forge=self.forge, check=CHECK)
         self.server = self.session.server
         self.count = 0
         self.unpublished, self.proposed, self.rejected, self.main = set(), set(), set(), {"app"}
@@ -131,7 +130,7 @@ class Life:
 
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("seed", SEEDS)
-def test_rules_hold_after_each_step(tmp_path, seed):
-    life = Life(tmp_path, seed)
+def test_rules_hold_after_each_step(published, seed):
+    life = Life(published, seed)
     for _ in range(STEPS):
         life.step()

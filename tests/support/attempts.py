@@ -12,11 +12,13 @@ from datetime import timedelta
 
 from oah.adapters.agents.profiles import read_catalogue
 from oah.adapters.system.clock import SystemClock
+from oah.adapters.system.ids import SystemIds
 from oah.bootstrap.api import build_api_service
 from oah.bootstrap.resources import open_adapters
 from oah.bootstrap.worker import Programs, build_worker_context
 from oah.client import Client
 from oah.core.policy.pressure import Usage
+from oah.errors import LeaseError
 from oah.ports.resources import NullResourceMonitor
 from oah.ports.terminal import SweepReport
 from oah.services.access import api_keys
@@ -26,8 +28,9 @@ from oah.worker.identity import reserve_name
 from oah.worker.worker import Worker
 from tests.support import eventually
 from tests.support.api import EPOCH, SwitchablePort, stop_server
-from tests.support.git_server import BRANCH, SSH, Server
+from tests.support.git_server import SSH, Server
 from tests.support.scripted_agent import Agent, Command, Script
+from tests.support.store_doubles import intercept
 from tests.support.worker_doubles import Scripted
 
 AGENT = "claude-code-acp"
@@ -43,14 +46,35 @@ class SkippingClock(SystemClock):
         return super().monotonic() + self.skipped
 
 
+class _NumberedSessions(SystemIds):
+    """Names the sessions `ses_1`, `ses_2` and so on, so that tests know their branches and directories."""
+
+    def __init__(self):
+        super().__init__()
+        self._numbers = itertools.count(1)
+
+    def new(self, kind):
+        return f"ses_{next(self._numbers)}" if kind == "ses" else super().new(kind)
+
+
+class _WrappedStore:
+    def __init__(self, store, wrap):
+        self._store = store
+        self._wrap = wrap
+
+    def __getattr__(self, name):
+        return intercept(self._store, name, self._wrap)
+
+
 class SiteWorker:
     """A worker with its own disk, clock and connections. `rules` and `ports` replace parts of its context."""
 
-    def __init__(self, site, disk, *, rules=None, settings=None, **ports):
+    def __init__(self, site, disk, *, rules=None, settings=None, wrap_store=None, **ports):
         self._site = site
         self.disk = site.root / disk
         self.clock = SkippingClock()
-        self.store = SwitchablePort(site.resources.store)
+        self.store = SwitchablePort(_WrappedStore(site.store, wrap_store) if wrap_store else site.store)
+        self._stopping = threading.Event()
         self.broker = SwitchablePort(site.resources.broker)
         self.blobs = SwitchablePort(site.resources.blobs)
         resources = replace(
@@ -105,12 +129,21 @@ class SiteWorker:
         eventually(lambda: all(each.applied for each in recovery.recover_dead_workers([self.id], by="leader")))
         self.notify()
 
+    def halt(self, on_halted):
+        """Act like a killed process: cut all connections, and block the calling thread until the test has ended."""
+        for port in (self.store, self.broker, self.blobs):
+            port.off()
+        on_halted()
+        self._stopping.wait()
+        raise LeaseError("the worker was halted")
+
     def await_empty(self):
         eventually(lambda: not len(self.process.table), description="the worker to give up its sessions")
 
     def stop(self):
         for port in (self.store, self.broker, self.blobs):
             port.on()
+        self._stopping.set()
         self.process.stop(timedelta(0))
         assert self.process.join(timedelta(seconds=90))
         assert self.process.failure is None
@@ -130,13 +163,13 @@ class Site(ExitStack):
         self._database_url = database_url
         self.agent = Script(Agent)
         self.commands = Script(Command)
-        self.server = Server(root, files or {"app": b"1\n"})
+        self.server = Server(root, files or {"app": b"1\n2\n3\n4\n5\n6\n7\n8\n9\n"})
         self.worker = self.session = None
         self._disks = (f"disk{number}" for number in itertools.count(1))
         (root / "bin").mkdir()
         (root / "bin/ssh").write_text(SSH)
         (root / "bin/ssh").chmod(0o755)
-        self.callback(self._raise_failed_assertion)
+        self.callback(self.raise_failed_assertion)
         self.resources = open_adapters(self.build_settings("api"), {"TOKEN": "dummy-forge-token"}, process="test")
         self.callback(self.resources.close)
         self.store = self.resources.store
@@ -169,14 +202,14 @@ class Site(ExitStack):
         broker = self.resources.broker
         assert self.store.recovery.mint_epoch(EPOCH, over=None)
         assert broker.mint(EPOCH, seen=broker.read_epoch().id) and broker.open(EPOCH)
-        server, _ = build_api_service(self.resources, api_only=True)
+        server, _ = build_api_service(replace(self.resources, ids=_NumberedSessions()), api_only=True)
         server.start()
         assert server.started.wait(60)
         self.callback(stop_server, server, broker)
         key = api_keys.create_admin(self.store.access, self.resources.ids).secret
         return self.enter_context(Client(server.url, key))
 
-    def _raise_failed_assertion(self):
+    def raise_failed_assertion(self):
         for error in (*self.agent.failed_assertions, *self.commands.failed_assertions):
             raise error
 
@@ -187,7 +220,7 @@ class Site(ExitStack):
         return self.worker
 
     def repository(self, **fields):
-        return {"url": f"ssh://127.0.0.1{self.server.path}", "api_secret": "TOKEN", "branch": BRANCH, **fields}
+        return {"url": f"ssh://127.0.0.1{self.server.path}", "api_secret": "TOKEN", **fields}
 
     def open_session(self, agent=AGENT, **fields):
         self.session = self.client.create_session(agent=agent, **fields)["id"]
@@ -203,6 +236,9 @@ class Site(ExitStack):
 
     def run(self, text="Work.", **fields):
         return self.result(self.submit(text, **fields))
+
+    def status(self, run):
+        return self.store.runs.get_run(run, None).status
 
     def await_status(self, run, *statuses):
         def has_status():

@@ -72,15 +72,10 @@ class Turn:
         """The hosts that the program can reach, or None if it has the worker's network."""
         return self.spec.network and {host for host, _ in self.spec.network.endpoints}
 
-    def shell(self, script):
-        env = {"PATH": os.environ["PATH"], "HOME": self.spec.home, "GIT_EDITOR": "true", **self.env}
-        options = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
-        return subprocess.run(["sh", "-ec", script], cwd=self.spec.cwd, env=env, **options)
-
     def call_tool(self, script):
         step = StepReport(script, StepKind.TOOL, "Bash")
         self.control.on_step(step)
-        done = self.shell(script)
+        done = self.program.shell(script, self.env)
         assert done.returncode == 0, f"{script}: {done.stdout}"
         self.control.on_step(replace(step, outcome=StepOutcome.COMPLETED))
 
@@ -91,15 +86,16 @@ class Turn:
 
 
 class Script:
-    """Implements `AgentFactory`. Each turn or answer takes the next action, and replies `Done.` if none is left.
+    """Implements `AgentFactory`. Each turn or answer takes the next action, or else `default`.
 
-    An action is a shell script, a `TurnResult`, an exception, a function of the `Turn`, or a list of these. A launch
-    takes the next of `openings`, which is an exception, a `ResumeInfo` or None for the usual behaviour.
+    An action is a shell script, a `TurnResult`, an exception, a function of the `Turn`, or a list of these. If it gives
+    no result, an agent replies `Done.`. A launch takes the next of `openings`: an exception, a `ResumeInfo` or None.
     """
 
     def __init__(self, program):
         self._program = program
         self.actions = deque()
+        self.default = []
         self.openings = deque()
         self.programs = []
         self.turns = []
@@ -128,7 +124,7 @@ class Script:
 
     def perform(self, turn):
         self.turns.append(turn)
-        action = self.actions.popleft() if self.actions else []
+        action = self.actions.popleft() if self.actions else self.default
         try:
             for step in action if isinstance(action, list) else [action]:
                 if isinstance(step, Exception):
@@ -156,6 +152,11 @@ class Program:
         for directory in (spec.home, spec.cwd):
             Path(directory).mkdir(parents=True, exist_ok=True)
 
+    def shell(self, script, env=None):
+        env = {"PATH": os.environ["PATH"], "HOME": self.spec.home, "GIT_EDITOR": "true", **(env or self.spec.env)}
+        options = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
+        return subprocess.run(["sh", "-ec", script], cwd=self.spec.cwd, env=env, **options)
+
     def receive(self, request, control, answer=None):
         return Turn(self, request, control, set(os.listdir(self.spec.cwd)) - {".git"}, answer)
 
@@ -169,9 +170,10 @@ class Command(Program):
 
     def run_turn(self, request, control):
         turn = self.receive(request, control)
-        if result := self.script.perform(turn):
-            return result
-        done = turn.shell(request.input)
+        return self.script.perform(turn) or self.execute(turn)
+
+    def execute(self, turn):
+        done = self.shell(turn.text, turn.env)
         return failure("exit_nonzero", output=done.stdout) if done.returncode else reply(done.stdout)
 
 

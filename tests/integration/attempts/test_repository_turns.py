@@ -47,11 +47,11 @@ def test_change_is_set_up_checked_fixed_described_and_published(site):
 
 
 def test_new_definition_of_the_repository_applies_without_restarting_the_agent(site):
-    site.client.set_repository("shop", **site.repository(branch="oah/{session}"))
+    site.client.set_repository("shop", **site.repository())
     site.open_session(repository="shop")
     site.agent.will(EDIT)
     site.run()
-    site.client.set_repository("shop", **site.repository(branch="oah/{session}", check="false", fix_turns=0))
+    site.client.set_repository("shop", **site.repository(check="false", fix_turns=0))
     assert (site.run()["code"], len(site.agent.programs)) == ("check_failed", 1)
 
 

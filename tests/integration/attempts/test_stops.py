@@ -10,6 +10,7 @@ from oah.core.model.usage import Usage
 from oah.core.policy.continuation import NOTICE_START, TRANSCRIPT_LAG, WAKE_START
 from oah.errors import AgentError, LeaseError, Unavailable
 from tests.support import eventually
+from tests.support.git_server import BRANCH
 from tests.support.scripted_agent import ASK, CALL, failure, hold, reply
 
 EDIT = "echo > new"
@@ -124,14 +125,15 @@ def test_unkillable_agent_holds_its_session_and_cordons_the_worker(site):
 
 def test_approval_applies_only_to_the_continued_turn_which_sees_no_new_commits(site):
     site.open_session(repository=site.repository(check="cat fixed"))
-    site.agent.will([EDIT, ASK], 'test "$(git rev-parse origin/main)" = "$(git rev-parse HEAD)"', "echo > fixed")
+    site.agent.will([EDIT, ASK], f"! git rev-parse -q --verify origin/{BRANCH}", "echo > fixed")
     run = site.await_sleep(site.submit(publish={}))
     assert (site.agent.programs[0].closes[0], site.client.run(run)["status"]) == (timedelta(0), "waiting_tool")
-    site.server.on("main", "echo > theirs")
+    site.server.git("push", "-q", "origin", f"main:{BRANCH}")
+    site.server.on(BRANCH, "echo > theirs")
     site.worker.stop()
     site.answer(run, "yes")
     site.start_worker()
-    assert (site.result(run)["status"], site.server.changes()) == ("completed", {"new", "fixed"})
+    assert (site.result(run)["status"], site.server.changes()) == ("completed", {"new", "fixed", "theirs"})
     assert [turn.request.approval for turn in site.agent.turns] == [None, Approval(CALL, "1"), None, None]
     woken = site.agent.turns[1]
     assert (woken.text.startswith(WAKE_START), woken.files) == (True, {"app", "new"})

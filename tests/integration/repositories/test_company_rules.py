@@ -8,7 +8,6 @@ from oah.ports.repositories import ExistingPullRequest
 from tests.support.git_repos import create_repository, git
 from tests.support.git_server import BRANCH
 from tests.support.gitea import generate_key
-from tests.support.published_session import PublishedSession
 
 COMMIT = "git add -A; git commit -qm"
 
@@ -18,10 +17,11 @@ def log(session, pattern, revisions=f"main..{BRANCH}"):
     return git(session.server.path, "-c", signers, "log", "--reverse", f"--format={pattern}", revisions).splitlines()
 
 
-def signing(tmp_path, **fields):
-    session = PublishedSession(tmp_path, signing_secret="KEY", author="Shop Bot <bot@example.test>", **fields)
-    session.values["KEY"] = generate_key(tmp_path / "key").read_text()
-    (tmp_path / "signers").write_text(f"bot@example.test {(tmp_path / 'key.pub').read_text()}")
+def signing(published, **fields):
+    session = published(signing_secret="KEY", author="Shop Bot <bot@example.test>", **fields)
+    root = session.root
+    session.site.client.set_secret("KEY", generate_key(root / "key").read_text())
+    (root / "signers").write_text(f"bot@example.test {(root / 'key.pub').read_text()}")
     return session
 
 
@@ -29,8 +29,8 @@ def redefine(session, **fields):
     session.repository = replace(session.repository, **fields)
 
 
-def test_new_branch_has_the_chosen_name_and_base(tmp_path):
-    session = PublishedSession(tmp_path, branch="bot/{session}", base="release")
+def test_new_branch_has_the_chosen_name_and_base(published):
+    session = published(branch="bot/{session}", base="release")
     assert session.run("true").code == "repository_ref_not_found"
     session.server.git("push", "-q", "origin", "main:release")
     session.server.on("release", "echo x > released")
@@ -39,8 +39,8 @@ def test_new_branch_has_the_chosen_name_and_base(tmp_path):
     assert (log(session, "%s", "release..bot/ses_1"), session.server.head()) == (["Run 2"], None)
 
 
-def test_default_branch_replaces_a_base_that_was_deleted(tmp_path):
-    session = PublishedSession(tmp_path, base="lower")
+def test_default_branch_replaces_a_base_that_was_deleted(published):
+    session = published(base="lower")
     session.server.git("push", "-q", "origin", "main:lower")
     session.server.on("lower", "echo x > lower")
     session.run("echo a > a")
@@ -52,13 +52,13 @@ def test_default_branch_replaces_a_base_that_was_deleted(tmp_path):
 
 
 @pytest.mark.parametrize("fields", [{}, {"base": "release"}])
-def test_default_branch_is_never_the_sessions_branch(tmp_path, fields):
-    result = PublishedSession(tmp_path, branch="main", **fields).run("echo a > a")
+def test_default_branch_is_never_the_sessions_branch(published, fields):
+    result = published(branch="main", **fields).run("echo a > a")
     assert (result.code, result.turns) == ("branch_refused", 0)
 
 
-def test_existing_branch_is_continued_and_its_commits_are_protected(tmp_path):
-    session = PublishedSession(tmp_path, branch="login")
+def test_existing_branch_is_continued_and_its_commits_are_protected(published):
+    session = published(branch="login")
     session.server.git("push", "-q", "origin", "main:login")
     session.server.on("login", "echo x > theirs")
     session.server.on("main", "echo x > upstream")
@@ -68,8 +68,8 @@ def test_existing_branch_is_continued_and_its_commits_are_protected(tmp_path):
     assert {"theirs", "other"} <= session.server.files("login")
 
 
-def test_pull_request_link_survives_a_move_only_if_it_has_the_same_branch(tmp_path):
-    session = PublishedSession(tmp_path, name="shop")
+def test_pull_request_link_survives_a_move_only_if_it_has_the_same_branch(published, tmp_path):
+    session = published(name="shop")
     session.run("echo a > a")
     for number, (branch, is_kept) in enumerate([(BRANCH, True), ("other", False)]):
         (tmp_path / f"{number}.git").symlink_to(session.server.path)
@@ -77,12 +77,12 @@ def test_pull_request_link_survives_a_move_only_if_it_has_the_same_branch(tmp_pa
         found = ExistingPullRequest(url=session.server.open.url, branch=branch, base="main", is_open=True)
         session.server.look_up = lambda *_, found=found: found
         assert session.run("true", publish=False).error is None
-        assert (found.url in session.stored) == is_kept
+        assert (session.checkout.pull_request_url == found.url) == is_kept
     assert session.shell("git remote get-url origin").stdout.strip() == session.repository.url
 
 
-def test_url_with_unrelated_history_is_refused_until_it_is_restored(tmp_path):
-    session = PublishedSession(tmp_path, forge=False, name="shop")
+def test_url_with_unrelated_history_is_refused_until_it_is_restored(published, tmp_path):
+    session = published(forge=False, name="shop")
     session.run("echo a > a")
     url, other = session.repository.url, create_repository(tmp_path / "other", {"other": b"1"})
     redefine(session, url=f"ssh://127.0.0.1{other}")
@@ -92,17 +92,17 @@ def test_url_with_unrelated_history_is_refused_until_it_is_restored(tmp_path):
     assert (session.run("echo b > b").error, session.server.changes()) == (None, {"a", "b"})
 
 
-def test_new_check_and_setup_apply_to_unchanged_files(tmp_path):
-    session = PublishedSession(tmp_path, check="true", setup="echo 1 >> ~/setups")
+def test_new_check_and_setup_apply_to_unchanged_files(published):
+    session = published(check="true", setup="echo 1 >> ~/setups")
     session.run("echo a > a", publish=False)
     redefine(session, check="false", setup="echo 2 >> ~/setups")
     assert (session.run("true").code, session.server.head()) == ("check_failed", None)
     assert session.shell("cat ~/setups").stdout.split() == ["1", "2"]
 
 
-def test_setup_is_repeated_when_its_inputs_change_and_the_agent_may_repair_them(tmp_path):
+def test_setup_is_repeated_when_its_inputs_change_and_the_agent_may_repair_them(published):
     setup = "grep -v broken deps/a.lock >> ~/setups"
-    session = PublishedSession(tmp_path, {"deps/a.lock": b"1\n"}, setup=setup, setup_inputs=["**/*.lock"])
+    session = published({"deps/a.lock": b"1\n"}, setup=setup, setup_inputs=["**/*.lock"])
     session.run("echo a > a")
     session.server.on(BRANCH, "echo 2 > deps/a.lock")
     assert session.run("echo broken > deps/a.lock").code == "setup_failed"
@@ -110,15 +110,15 @@ def test_setup_is_repeated_when_its_inputs_change_and_the_agent_may_repair_them(
     assert session.shell("cat ~/setups").stdout.split() == ["1", "2", "3"]
 
 
-def test_commands_start_in_the_subdirectory_which_must_be_a_real_one(tmp_path):
-    session = PublishedSession(tmp_path, {"my api/a": b"1"}, directory="my api", setup="cat a", check="test -e ../b")
+def test_commands_start_in_the_subdirectory_which_must_be_a_real_one(published):
+    session = published({"my api/a": b"1"}, directory="my api", setup="cat a", check="test -e ../b")
     assert (session.run("echo b > b").check, session.server.changes()) == ("passed", {"b"})
     assert session.run("rm -r 'my api'; ln -s .. 'my api'").code == "repository_ref_not_found"
 
 
 @pytest.mark.parametrize("first", ["session", "person"])
-def test_empty_repository_gets_a_pull_request(tmp_path, first):
-    session = signing(tmp_path, check="true")
+def test_empty_repository_gets_a_pull_request(published, first):
+    session = signing(published, check="true")
     git(session.server.path, "update-ref", "-d", "refs/heads/main")
     git(session.server.path, "symbolic-ref", "HEAD", "refs/heads/trunk")
     assert (session.run("true").error, git(session.server.path, "for-each-ref")) == (None, "")
@@ -131,8 +131,8 @@ def test_empty_repository_gets_a_pull_request(tmp_path, first):
     assert push or (log(session, "%s %G?", "trunk"), session.server.files("trunk")) == (["Initial commit G"], set())
 
 
-def test_every_pushed_commit_is_signed_once_by_one_identity(tmp_path):
-    session = signing(tmp_path, check="echo formatted > app")
+def test_every_pushed_commit_is_signed_once_by_one_identity(published):
+    session = signing(published, check="echo formatted > app")
     first = session.run(f"echo a > a; {COMMIT} A; echo b > b", kill_at=session.server.head, move=True)
     assert (first.attempts, first.commit) == (2, session.server.head())
     assert first.commit[:12] in session.server.open.status
@@ -141,11 +141,12 @@ def test_every_pushed_commit_is_signed_once_by_one_identity(tmp_path):
     assert sorted(log(session, "%G? %ae %ce")) == ["G bot@example.test bot@example.test"] * 4 + ["N person person"]
     assert session.shell("grep -r PRIVATE . ~").returncode == 1
 
-    head, session.values["KEY"] = session.server.head(), "not a key"
+    head = session.server.head()
+    session.site.client.set_secret("KEY", "not a key")
     assert (session.run("echo d > d").code, session.server.head()) == ("signing_failed", head)
 
 
-def test_hooks_run_only_on_request_and_their_edits_are_checked(tmp_path):
+def test_hooks_run_only_on_request_and_their_edits_are_checked(published):
     hooks = {
         "hooks/pre-commit": b"! grep -q bad app && { ! grep -q ugly app || { echo tidy > app; exit 1; }; }",
         "hooks/commit-msg": b'echo "Hooked: $MARK" >> "$1"',
@@ -153,7 +154,7 @@ def test_hooks_run_only_on_request_and_their_edits_are_checked(tmp_path):
     }
     setup = "cp -r hooks ~; chmod +x ~/hooks/*; git config core.hooksPath ~/hooks"
     files = {"app": b"1"} | {name: b"#!/bin/sh\n" + text for name, text in hooks.items()}
-    session = PublishedSession(tmp_path, files, env={"MARK": "yes"}, setup=setup, check="cp app ~/checked")
+    session = published(files, env={"MARK": "yes"}, setup=setup, check="cp app ~/checked")
     head = session.run("echo bad > app").commit
     redefine(session, hooks=True)
     assert (session.run("echo worse bad > app").code, session.server.head()) == ("hook_failed", head)
@@ -164,8 +165,8 @@ def test_hooks_run_only_on_request_and_their_edits_are_checked(tmp_path):
     assert (session.run("echo x > blocked").code, session.server.head()) == ("hook_failed", commit)
 
 
-def test_title_rewords_the_commit_that_the_server_refused(tmp_path):
-    session = PublishedSession(tmp_path)
+def test_title_rewords_the_commit_that_the_server_refused(published):
+    session = published()
     hook = session.server.path / "hooks/update"
     hook.parent.mkdir(exist_ok=True)
     hook.write_text('#!/bin/sh\n! git log --format=%s "main..$3" | grep -qv ^fix:')

@@ -4,7 +4,6 @@ import pytest
 
 from tests.support.git_repos import git
 from tests.support.git_server import BRANCH
-from tests.support.published_session import PublishedSession
 
 TEMPLATE = {".github/PULL_REQUEST_TEMPLATE.md": b"## Risks\n", "app": b"1\n"}
 
@@ -14,8 +13,8 @@ def texts(name):
     return lambda: f"Sure.\n{commit}<pr-title>Title {name}</pr-title><pr-description>Body {name}</pr-description>"
 
 
-def test_texts_follow_the_change_until_a_person_edits_them(tmp_path):
-    session = PublishedSession(tmp_path, TEMPLATE)
+def test_texts_follow_the_change_until_a_person_edits_them(published):
+    session = published(TEMPLATE)
     session.describe = texts("a")
     session.run("echo first > a; echo mine > .github/PULL_REQUEST_TEMPLATE.md")
     opened = session.server.open
@@ -35,8 +34,8 @@ def test_texts_follow_the_change_until_a_person_edits_them(tmp_path):
     assert session.server.subjects() == ["Add a", "Add b", "Run 4"]
 
 
-def test_describing_changes_no_files_and_is_not_repeated_after_a_kill(tmp_path):
-    session = PublishedSession(tmp_path, setup="echo local > app")
+def test_describing_changes_no_files_and_is_not_repeated_after_a_kill(published):
+    session = published(setup="echo local > app")
 
     def meddle():
         assert session.shell("echo x > notes; git add notes; git commit -qm Notes; rm a").returncode == 0
@@ -50,8 +49,8 @@ def test_describing_changes_no_files_and_is_not_repeated_after_a_kill(tmp_path):
 
 
 @pytest.mark.parametrize("move", [False, True])
-def test_kill_while_describing_repeats_only_that_turn_and_publishes_none_of_its_edits(tmp_path, move):
-    session = PublishedSession(tmp_path)
+def test_kill_while_describing_repeats_only_that_turn_and_publishes_none_of_its_edits(published, move):
+    session = published()
 
     def meddle():
         session.describe = texts("a")
@@ -64,16 +63,17 @@ def test_kill_while_describing_repeats_only_that_turn_and_publishes_none_of_its_
     assert (session.server.changes(), session.server.subjects()) == ({"a"}, ["Add a"])
 
 
-def test_texts_about_work_that_is_merged_meanwhile_do_not_describe_the_next_pull_request(tmp_path):
-    session = PublishedSession(tmp_path)
+def test_texts_about_work_that_is_merged_meanwhile_do_not_describe_the_next_pull_request(published):
+    session = published()
+    session.describe = texts("a")
     session.run("echo a > a")
     session.describe = texts("b")
     session.run("echo b > b", during=lambda: session.server.merge("squash", delete=True))
     assert (session.server.open.title, session.server.subjects()) == ("Run 2", ["Add b"])
 
 
-def test_callers_texts_need_no_turn_and_outlast_the_agents(tmp_path):
-    session = PublishedSession(tmp_path)
+def test_callers_texts_need_no_turn_and_outlast_the_agents(published):
+    session = published()
     session.describe, session.publishing = texts("b"), {"title": "Mine", "body": "My body", "draft": True}
     session.run("echo a > a")
     opened, session.publishing = session.server.open, {}

@@ -6,7 +6,6 @@ import pytest
 
 from tests.support.git_repos import git
 from tests.support.git_server import BRANCH
-from tests.support.published_session import PublishedSession
 
 COMMIT = "git add -A; git commit -qm"
 
@@ -20,23 +19,14 @@ def lines(session, ref=BRANCH):
 
 
 @pytest.fixture
-def session(tmp_path):
+def session(published):
     """A session on a plain git server."""
-    return PublishedSession(tmp_path, forge=False)
+    return published(forge=False)
 
 
-def test_continued_turn_sees_no_new_commits_until_it_publishes(session):
-    session.run(edit(1, "agent"))
-    seen = session.server.head()
-    session.server.on(BRANCH, edit(9, "person"))
-    session.mid_turn = True
-    result = session.run(f"test $(git rev-parse origin/{BRANCH}) = {seen}; test $(tail -1 app) = 9; {edit(2, 'more')}")
-    assert (result.error, lines(session)) == (None, ["agent", "more", *"345678", "person"])
-
-
-def test_files_that_the_check_generates_are_named_until_the_agent_adds_them(tmp_path):
+def test_files_that_the_check_generates_are_named_until_the_agent_adds_them(published):
     generate = "for each in *.in; do cp $each ${each%.in}.out; done"
-    session = PublishedSession(tmp_path, {"a.in": b"1", "a.out": b"1"}, check=generate)
+    session = published({"a.in": b"1", "a.out": b"1"}, check=generate)
     result = session.run("echo 2 | tee a.in b.in")
     assert (session.server.changes(), result.warned("not published: `b.out`;")) == ({"a.in", "a.out", "b.in"}, True)
     assert session.server.open.status.endswith("files that the commit leaves out: `b.out`.")
@@ -45,12 +35,12 @@ def test_files_that_the_check_generates_are_named_until_the_agent_adds_them(tmp_
     assert session.server.open.status.endswith(f"passed on {session.server.head()[:12]}.")
 
 
-def test_file_that_changes_while_the_check_is_recorded_is_not_pushed(tmp_path):
-    session = PublishedSession(tmp_path, check="grep -x good app && test -e review && echo formatted >> app || :")
+def test_file_that_changes_while_the_check_is_recorded_is_not_pushed(published):
+    session = published(check="grep -x good app && test -e review && echo formatted >> app || :")
     session.run("echo good > app")
 
     def edit_after_the_last_check():
-        if "formatted" in (session.work / "app").read_text() and '"passed"' in session.stored:
+        if "formatted" in (session.work / "app").read_text() and session.checkout.check == "passed":
             (session.work / "app").write_text("bad\n")
 
     def review():
@@ -60,15 +50,15 @@ def test_file_that_changes_while_the_check_is_recorded_is_not_pushed(tmp_path):
     assert (lines(session), result.warned("not published: `app`")) == (["good", "formatted"], True)
 
 
-def test_check_files_stay_out_after_a_kill_during_the_check(tmp_path):
-    session = PublishedSession(tmp_path, check="echo x > log")
+def test_check_files_stay_out_after_a_kill_during_the_check(published):
+    session = published(check="echo x > log")
     result = session.run("echo a > a", kill_at=(session.work / "log").exists)
     assert (result.attempts, result.turns, session.server.changes()) == (2, 1, {"a"})
 
 
 @pytest.mark.parametrize("move", [False, True])
-def test_recovery_after_the_push_keeps_the_commit_and_a_persons_next_one(tmp_path, move):
-    session = PublishedSession(tmp_path, check="true")
+def test_recovery_after_the_push_keeps_the_commit_and_a_persons_next_one(published, move):
+    session = published(check="true")
 
     def was_pushed():
         if session.server.head():
@@ -89,17 +79,17 @@ def test_recovery_after_the_push_keeps_the_commit_and_a_persons_next_one(tmp_pat
         ("mkdir -p cache; echo x > cache/x; git rm -rq dist", 1, {"dist/app", "dist/other"}),
     ],
 )
-def test_turn_is_repeated_if_the_snapshot_omits_its_files(tmp_path, script, turns, changes):
-    session = PublishedSession(tmp_path, {".gitignore": b"cache\n"}, check="true")
+def test_turn_is_repeated_if_the_snapshot_omits_its_files(published, script, turns, changes):
+    session = published({".gitignore": b"cache\n"}, check="true")
     session.server.on("main", "mkdir dist; echo old | tee dist/app dist/other")
-    session.unsaved = ("build", "cache", "dist")
+    session.settings["work_exclude"] = ("build", "cache", "dist")
     result = session.run(script, kill_at=0, move=True)
     assert (result.error, result.turns, session.server.changes()) == (None, turns, changes)
 
 
 def test_tracked_files_that_the_snapshot_omits_are_not_published_as_deleted(session):
     session.server.on("main", "mkdir dist; echo old | tee dist/app distant")
-    session.unsaved = ("dist",)
+    session.settings["work_exclude"] = ("dist",)
     session.run("rm distant", publish=False)
     session.move()
     assert session.run("true").warned("restored", "`dist/app`")
@@ -120,7 +110,7 @@ def test_detached_head_is_refused_until_the_agent_returns(session):
     for script in ("git checkout -q HEAD~1", "echo 3 > three"):
         result = session.run(script)
         assert (result.code, session.server.head()) == ("publish_incomplete", published)
-    session.run(result.error.hint.split("`")[1])
+    session.run(result.remedy)
     assert session.server.changes() == {"one", "two", "three"}
 
 
@@ -181,7 +171,7 @@ def test_later_work_that_conflicts_with_the_base_is_kept_and_the_remedy_works(se
     session.server.on("main", edit(1, "main"))
     result = session.run("grep agent app")
     assert (result.code, result.warned("started without")) == ("publish_conflict", True)
-    assert session.run(result.error.hint.split("`")[1] + " -X theirs").error is None
+    assert session.run(result.remedy + " -X theirs").error is None
     assert (session.server.changes(), lines(session)[0]) == ({"app"}, "agent")
 
 
@@ -190,8 +180,8 @@ def merge_main(edits):
 
 
 @pytest.mark.parametrize("style", ["merge", "squash"])
-def test_restart_keeps_the_edits_in_a_merge_commit(tmp_path, style):
-    session = PublishedSession(tmp_path)
+def test_restart_keeps_the_edits_in_a_merge_commit(published, style):
+    session = published()
     session.run(edit(1, "agent"))
     session.server.on("main", f"{edit(9, 'main')}; echo old > caller; echo x > unwanted")
     fix = f"{merge_main('echo fixed > caller; git rm -qf unwanted')}; {COMMIT} Fix"
@@ -244,13 +234,13 @@ def test_edits_in_a_merge_commit_that_conflict_with_the_base_are_kept(session):
     session.server.merge("squash", delete=True)
     session.server.on("main", "echo other > caller")
     result = session.run("grep fixed caller; test -e two")
-    assert (result.code, merge in result.error.hint, session.server.head()) == ("publish_conflict", True, None)
-    assert session.run(result.error.hint.split("`")[1] + " -X ours; echo both > caller").error is None
+    assert (result.code, merge in result.error, session.server.head()) == ("publish_conflict", True, None)
+    assert session.run(result.remedy + " -X ours; echo both > caller").error is None
     assert session.server.changes() == {"caller", "two"}
 
 
-def test_setups_edit_gives_way_to_the_base_and_the_setup_runs_again(tmp_path):
-    session = PublishedSession(tmp_path, forge=False, setup=edit(1, "setup"))
+def test_setups_edit_gives_way_to_the_base_and_the_setup_runs_again(published):
+    session = published(forge=False, setup=edit(1, "setup"))
     session.run("echo 1 > one")
     session.server.merge("squash", delete=True)
     session.server.on("main", edit(2, "main"))
@@ -262,13 +252,13 @@ def test_lost_checkout_after_a_squash_merge_starts_from_the_base(session):
     session.run("echo 1 > one")
     session.server.merge("squash", delete=True)
     session.server.on("main", "echo x > later")
-    session.disk = "second"
+    session.lose_files()
     assert session.run("test -e one -a -e later; echo 2 > two").error is None
     assert session.server.changes() == {"two"}
 
 
-def test_deleted_branch_is_pushed_again_only_on_request(tmp_path):
-    session = PublishedSession(tmp_path)
+def test_deleted_branch_is_pushed_again_only_on_request(published):
+    session = published()
     session.run("echo 1 > one")
     session.server.reject(delete=True)
     result = session.run("true")
@@ -278,8 +268,8 @@ def test_deleted_branch_is_pushed_again_only_on_request(tmp_path):
     assert "proposed again" in session.server.open.description
 
 
-def test_agent_can_discard_rejected_work(tmp_path):
-    session = PublishedSession(tmp_path)
+def test_agent_can_discard_rejected_work(published):
+    session = published()
     session.run("echo 1 > one")
     session.server.on(BRANCH, "echo x > review")
     session.server.reject(delete=False)
@@ -295,8 +285,8 @@ def test_agent_sees_new_and_deleted_branches(session):
     assert session.run("git rev-parse origin/old/new", publish=False).warnings == []
 
 
-def test_base_that_is_not_a_branch_is_reported(tmp_path):
-    session = PublishedSession(tmp_path, ref="release")
+def test_base_that_is_not_a_branch_is_reported(published):
+    session = published(ref="release")
     session.server.git("push", "-q", "origin", "main:release")
     session.run("echo 1 > one", publish=False)
     session.server.git("push", "-q", "origin", ":release")
@@ -304,12 +294,12 @@ def test_base_that_is_not_a_branch_is_reported(tmp_path):
     assert "`release` is not a branch" in session.server.open.description
 
 
-def test_secret_scan_reads_only_added_text_and_names_the_place(tmp_path):
-    session = PublishedSession(tmp_path, {"compose": b"image: postgres:16\nport: 1\n"}, secrets={"DB": "postgres"})
+def test_secret_scan_reads_only_added_text_and_names_the_place(published):
+    session = published({"compose": b"image: postgres:16\nport: 1\n"}, secrets={"DB": "postgres"})
     assert session.run("sed -i s/1$/2/ compose; git mv compose moved").error is None
-    assert "secret DB to moved," in session.run("echo password: postgres >> moved").error.message
-    assert "secret DB to binary," in session.run(r"git checkout moved; printf '\0postgres' > binary").error.message
-    assert "secret DB to the message" in session.run(f"echo x > binary; {COMMIT} postgres").error.message
+    assert "secret DB to moved," in session.run("echo password: postgres >> moved").error
+    assert "secret DB to binary," in session.run(r"git checkout moved; printf '\0postgres' > binary").error
+    assert "secret DB to the message" in session.run(f"echo x > binary; {COMMIT} postgres").error
     assert session.server.subjects() == ["Run 1"]
 
 
@@ -323,12 +313,13 @@ def test_git_that_discovers_no_bare_repository_publishes(session):
 def test_branch_named_oah_is_a_permanent_error(session):
     session.server.git("push", "-q", "origin", "main:oah")
     result = session.run("echo 1 > one")
-    assert (result.code, "`oah`" in result.error.hint, session.paused) == ("publish_rejected", True, [])
+    assert (result.code, "`oah`" in result.error) == ("publish_rejected", True)
+    assert "trying again" not in session.site.live_output(result.id)
 
 
 @pytest.mark.parametrize("ending", ["lf", "crlf"])
-def test_file_that_only_a_conversion_changes_stays_out(tmp_path, ending):
-    session = PublishedSession(tmp_path, {"build it.bat": b"a\r\nb\r\n"}, forge=False)
+def test_file_that_only_a_conversion_changes_stays_out(published, ending):
+    session = published({"build it.bat": b"a\r\nb\r\n"}, forge=False)
     session.server.on(
         "main",
         f"echo '*.bat text eol={ending}' > .gitattributes; git add .gitattributes; git commit -qm Rule\n"
