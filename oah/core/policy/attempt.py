@@ -38,6 +38,8 @@ class Done(Enum):
     MESSAGES = auto()
     TURN = auto()
     CHECK = auto()
+    ANSWER = auto()
+    """The check has found that a run from a forge changed nothing."""
     DESCRIPTION = auto()
     PUBLICATION = auto()
 
@@ -72,7 +74,7 @@ def next_step(plan: Plan, event: Done | Refused) -> Step | None:
             return Phase.DESCRIBE if plan.publishes else None
         case Done.DESCRIPTION:
             return Phase.PUBLISH
-        case Done.PUBLICATION:
+        case Done.ANSWER | Done.PUBLICATION:
             return None
         case _:
             assert_never(event)

@@ -81,6 +81,7 @@ class RepositoryWorkflow:
         self.descriptions = Descriptions(clone, self._record, tools)
         self._saved_head: str | None = None
         self._had_check_result = self._state.check != "not_run"
+        self._has_begun_turn = False
         self._fix_turns = 0
         self._own_commit: str | None = None
 
@@ -97,6 +98,7 @@ class RepositoryWorkflow:
         refs must be those that the agent saw, and for which a person may have approved a command.
         """
         finished = self._find_finished_turn(requeues, omitted, may_resume=may_resume)
+        self._has_begun_turn = mid_turn or finished is not None
         self._record.state = policy.follow_check(self._state, _digest(self.repository.check or ""))
         if not self._clone.exists():
             self._create_clone()
@@ -105,6 +107,8 @@ class RepositoryWorkflow:
             if finished is not None:
                 self.descriptions.recover()
             elif not mid_turn:
+                if self._has_run_start and self._state.run_start == self._identify_files():
+                    self._update(run_start=None)  # The run has changed nothing yet, and the pull must not count.
                 self._pull()
         if finished is None:
             self._copy_review()
@@ -122,7 +126,10 @@ class RepositoryWorkflow:
             if error.code != "setup_failed" or not is_repeated:
                 raise
             self._record.warn(f"the run started although {error.message}")
-        if self._had_check_result:  # If this attempt ends early, its files are unchecked.
+        records_start = self._from_forge and not (self._has_run_start or self._has_begun_turn)
+        if records_start:
+            self._record.state = replace(self._state, run_start=self._identify_files())
+        if records_start or self._had_check_result:  # If this attempt ends early, its files are unchecked.
             self._tools.save(replace(self._state, check="not_run", checked_tree=None))
 
     def start_directory(self) -> str | None:
@@ -132,6 +139,24 @@ class RepositoryWorkflow:
         if path is not None and not self._clone.ensure_directory(path, create=may_create):
             raise AgentError(f"the repository has no directory {path}", code="repository_ref_not_found")
         return path
+
+    def finish_answer(self) -> bool:
+        """End a run from a forge that has only answered, and return whether this is such a run.
+
+        It has changed no file or commit in any attempt, and its files are not those of a failed publication.
+        """
+        files = self._identify_files() if self._has_run_start else None
+        if files is None or files != self._state.run_start:
+            return False
+        tree = files.split()[1]
+        if tree == self._state.unpublished_tree:
+            return False
+        if tree != self._state.checked_tree:
+            self._record.state = replace(self._state, check="not_run", checked_tree=None)
+        self._update()
+        if self.check is not None:
+            self.check = CheckReport(status=self._state.check, fix_turns=self._fix_turns)
+        return True
 
     def finish_turn(self, turn: FinishedTurn, reply: str) -> None:
         """Record a completed turn, so that a later attempt that has its files does not repeat it."""
@@ -197,7 +222,7 @@ class RepositoryWorkflow:
 
     def publish(self, request: PublishRequest) -> None:
         """Commit, push, and open or update the pull request."""
-        with self._tools.step("publish", self.branch) as data:
+        with self._tools.step("publish", self.branch) as data, self._recording_unpublished():
             branches, commit = self._retry(lambda: self._push(request))
             self.publication = Publication(branch=self.branch, commit=commit)
             if omitted := self._clone.list_omitted():
@@ -213,6 +238,29 @@ class RepositoryWorkflow:
     @property
     def _state(self) -> Checkout:
         return self._record.state
+
+    @property
+    def _has_run_start(self) -> bool:
+        return (self._state.run_start or "").startswith(f"{self._run_id} ")
+
+    def _identify_files(self) -> str | None:
+        """Return the current value for `Checkout.run_start`, or None if git cannot read the clone."""
+        with contextlib.suppress(AgentError):
+            return f"{self._run_id} {self._clone.tree()} {self._clone.head()}"
+        return None
+
+    @contextlib.contextmanager
+    def _recording_unpublished(self) -> Iterator[None]:
+        """Remember files that the block fails to publish, so that a turn that leaves them unchanged tries again."""
+        if self._state.unpublished_tree is not None:
+            self._update(unpublished_tree=None)
+        try:
+            yield
+        except AgentError as error:
+            if error.code not in _FAULTS_OF_THE_TURN:
+                with contextlib.suppress(AgentError):
+                    self._update(unpublished_tree=self._clone.tree())
+            raise
 
     def _count_fix_turns(self, count: int) -> None:
         self._fix_turns = count

@@ -142,6 +142,12 @@ class AttemptRepository:
         """Whether the run publishes the session's change without a turn of the agent."""
         return self._run.options.get("publish", {}).get("skip_agent", False)
 
+    @property
+    def _is_retry(self) -> bool:
+        """Whether a writer on the forge has asked to finish and publish the work of earlier runs."""
+        request = self._run.metadata.get(RUN_METADATA_KEY)
+        return isinstance(request, dict) and bool(request.get("retry"))
+
     # --- before the turns ---
 
     def check_out(self) -> TurnResult | None:
@@ -189,9 +195,11 @@ class AttemptRepository:
     # --- after a turn ---
 
     def check(self, work: TurnResult) -> Done | Refused:
-        """Record the finished turn and run the check."""
+        """Record the finished turn and run the check. An answer to a forge's question needs neither."""
         workflow = self.workflow
         with self._keeping_reply():
+            if not self._is_retry and workflow.finish_answer():
+                return Done.ANSWER
             if self.publishes or workflow.check is not None:
                 workflow.finish_turn(self._summarize_turn(work), work.output)
             was_fixed = workflow.check is not None and workflow.check.fix_turns > 0

@@ -147,3 +147,33 @@ def test_describing_turn_cannot_be_steered_and_its_cancellation_publishes_nothin
     result = site.result(run)
     assert (result["status"], result["output"], site.server.head()) == ("cancelled", "Done.", None)
     assert own.program.steered == ["In time."]
+
+
+def test_answer_on_a_forge_neither_checks_nor_pushes_cancelled_work_but_a_retry_does(site):
+    def move_on(turn):
+        site.server.git("push", "-q", "origin", f"main:{BRANCH}")
+        site.server.on(BRANCH, "echo > theirs")
+
+    site.open_session(repository=site.repository(check="true"), auto_publish="branch")
+    site.agent.will([EDIT, hold], [move_on, failure("host_away")])
+    run = site.submit(metadata=WATCHED)
+    site.agent.await_hold()
+    site.client.cancel(run)
+    answer = site.run("Why?", metadata=WATCHED)
+    assert (answer["status"], answer["publication"], site.commands.turns) == ("completed", None, [])
+    assert (site.server.changes(), site.agent.turns[-1].files) == ({"theirs"}, {"app", "new", "theirs"})
+    retried = site.run(metadata={RUN_METADATA_KEY: {"retry": True}})
+    assert (retried["check"]["status"], site.server.changes()) == ("passed", {"new", "theirs"})
+    site.run("Why?", metadata=WATCHED)
+    assert site.store.sessions.get_session(site.session, None).checkout.check == "passed"
+
+
+def test_unchanged_turn_on_a_forge_publishes_the_work_of_an_earlier_attempt_or_a_failed_publication(site):
+    site.server.git("push", "-q", "origin", "main:oah")  # This branch is in the way of the session's.
+    site.open_session(repository=site.repository())
+    site.agent.will([EDIT, failure("host_away")])
+    fields = {"metadata": WATCHED, "publish": {"title": "Mine"}}
+    assert site.run(**fields)["code"] == "publish_rejected"
+    site.server.git("push", "-q", "origin", ":oah")
+    assert (site.run(**fields)["code"], site.server.changes()) == (None, {"new"})
+    assert site.run(**fields)["publication"] is None
