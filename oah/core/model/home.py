@@ -87,6 +87,7 @@ class FileWarningCode(StrEnum):
     HELD = "session_held"
     OMITTED = "files_omitted"
     NOT_SAVED = "files_not_saved"
+    CHECKPOINT_FAILED = "checkpoint_failed"
 
 
 @dataclass(frozen=True, slots=True)

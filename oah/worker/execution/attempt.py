@@ -347,14 +347,18 @@ class Attempt:
         services = self._services
         if not services.checkpoint_interval:
             return None
-        agent = self._agent.process
         return TurnCheckpoints(
-            self._assignment, self._files, agent, services.clock, services.checkpoint_interval
+            self._assignment,
+            self._files,
+            self._agent.process,
+            self._access.mask,
+            services.clock,
+            services.checkpoint_interval,
         ).start()
 
     def _stop_checkpoints(self, checkpoints: TurnCheckpoints | None) -> None:
         if checkpoints is not None and (failure := checkpoints.stop()) is not None:
-            self._report.warn(self._access.mask.text(f"a checkpoint failed: {failure}"))
+            self._report.warn(f"a checkpoint failed: {failure}")
 
     def _wait_for_answer(self, asked: TurnResult) -> MayWait[SuspendedTurn]:
         """Give up the slot until the question is answered, or until the run is cancelled, times out or is stopped."""

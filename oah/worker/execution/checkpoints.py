@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import threading
 from datetime import timedelta
 from typing import Self
 
+from oah.core.parsing.secret_mask import SecretMask
 from oah.errors import OahError
 from oah.ports.agent import Agent
 from oah.ports.clock import Clock
@@ -25,11 +27,18 @@ class TurnCheckpoints:
     """The checkpoint thread of one turn. No other thread saves the files until `stop` has returned."""
 
     def __init__(
-        self, assignment: Assignment, files: AttemptFiles, agent: Agent, clock: Clock, interval: timedelta
+        self,
+        assignment: Assignment,
+        files: AttemptFiles,
+        agent: Agent,
+        mask: SecretMask,
+        clock: Clock,
+        interval: timedelta,
     ) -> None:
         self._assignment = assignment
         self._files = files
         self._agent = agent
+        self._mask = mask
         self._clock = clock
         self._interval_seconds = interval.total_seconds()
         self._stopped = threading.Event()
@@ -64,6 +73,8 @@ class TurnCheckpoints:
         except Exception as error:
             run_id = self._assignment.fence.run_id
             log.warning("run %s: a checkpoint failed: %s", run_id, error, exc_info=not isinstance(error, OahError))
-            self._failure = str(error)
+            self._failure = self._mask.text(str(error))
+            with contextlib.suppress(OahError):  # The next failure tries again.
+                self._files.report_unsaved(self._failure)
             return False
         return True

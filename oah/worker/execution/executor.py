@@ -80,6 +80,7 @@ class AttemptExecutor:
                 homes=context.homes,
                 conversations=store.conversations,
                 clock=context.clock,
+                telemetry=context.telemetry,
                 free_disk_space=context.free_disk_space,
             ),
             repositories=Repositories(

@@ -21,6 +21,7 @@ from oah.ports.clock import Clock
 from oah.ports.homes import FILES_MISSING, Homes, PreparedHome
 from oah.ports.store.protocol import RunFence
 from oah.ports.store.resume_state import ConversationStore
+from oah.ports.telemetry import Telemetry
 from oah.worker.execution.reporter import AttemptReport
 from oah.worker.state.assignments import Assignment
 
@@ -34,6 +35,7 @@ class SessionHomes:
     homes: Homes
     conversations: ConversationStore
     clock: Clock
+    telemetry: Telemetry
     free_disk_space: Callable[[], object]
 
     def pin(self, session_id: SessionId, rules: HomeRules | None) -> AbstractContextManager[None]:
@@ -103,6 +105,8 @@ class AttemptFiles:
         self._homes = shared.homes
         self._conversations = shared.conversations
         self._clock = shared.clock
+        self._telemetry = shared.telemetry
+        self._is_reported_unsaved = False
         self._assignment = assignment
         self._fence = assignment.fence
         self._rules = rules
@@ -141,6 +145,24 @@ class AttemptFiles:
                 raise
             self._record_checkpoint(saved)
 
+    def report_unsaved(self, problem: str) -> None:
+        """Show a failed checkpoint on the run, and on the session until a save succeeds. Raises OahError.
+
+        The session is not marked as `unsaved`, because that would keep another host from using the last checkpoint.
+        """
+        if self._is_reported_unsaved:
+            return
+        state = self.home.state
+        of_run = FileWarning(
+            FileWarningCode.CHECKPOINT_FAILED, f"part of the turn was only on {state.host} for a time: {problem}"
+        )
+        of_session = FileWarning(
+            FileWarningCode.NOT_SAVED, f"a checkpoint failed: {problem}; the only current copy is on {state.host}"
+        )
+        self._conversations.record_files(self._fence, replace(state, warnings=(*state.warnings, of_session)), [of_run])
+        self._is_reported_unsaved = True
+        self._telemetry.count("oah_session_archive_failures_total")
+
     def save_between_steps(self, session_ref: str | None) -> None:
         """Save the files while no turn runs, so that a later attempt starts from them. Raises Unavailable."""
         if self._save_idle_checkpoint(session_ref):
@@ -172,7 +194,7 @@ class AttemptFiles:
         saved = self._take_snapshot(outcome.session_ref or session_ref)
         warnings += self._list_added_warnings(saved)
         report = replace(outcome.report, snapshot=None if saved.unsaved else saved.snapshot, file_warnings=warnings)
-        changed = saved != self.session.home
+        changed = saved != self.session.home or self._is_reported_unsaved
         return replace(outcome, report=report, home_mode=str(saved.mode), home=saved if changed else None)
 
     def _save_idle_checkpoint(self, session_ref: str | None) -> bool:
@@ -224,6 +246,7 @@ class AttemptFiles:
         recorded = self._conversations.record_checkpoint(self._fence, saved, usage, uploads_saved=uploads_saved)
         if recorded and saved is not None:
             self.home = replace(self.home, state=saved)
+            self._is_reported_unsaved = False
 
     def _list_added_warnings(self, saved: SessionHome) -> tuple[FileWarning, ...]:
         return tuple(each for each in saved.warnings if each not in self.home.state.warnings)

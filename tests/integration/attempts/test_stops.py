@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from oah.cli.doctor.files import examine_files
 from oah.core.model.checkpoint import Approval, TurnProgress
 from oah.core.model.usage import Usage
 from oah.core.policy.continuation import NOTICE_START, TRANSCRIPT_LAG, WAKE_START
@@ -211,12 +212,28 @@ def test_lost_turn_continues_from_its_checkpoint_which_may_lack_the_last_calls(s
     assert saved_at <= lost_at - TRANSCRIPT_LAG / 2
 
 
-def test_failed_checkpoint_is_a_warning(site):
+@pytest.mark.parametrize("is_lost", [False, True])
+def test_failed_checkpoint_shows_at_once_and_outlasts_the_worker(site, is_lost):
+    def codes(document):
+        return [each["code"] for each in document["file_warnings"]]
+
     worker = site.start_worker(rules=OFTEN)
-    site.agent.will([lambda _: worker.blobs.off(), EDIT, hold])
+    site.agent.will(hold)
     run = site.submit()
     turn = site.agent.await_hold()
     await_checkpoints(worker)
-    worker.blobs.on()
-    turn.released = True
-    assert [each.partition(":")[0] for each in site.result(run)["warnings"]] == ["a checkpoint failed"]
+    worker.blobs.off()
+    await_checkpoints(worker)
+    assert codes(site.client.run(run)) == ["checkpoint_failed"]
+    assert [each.check for each in examine_files(site.client)] == ["files_not_saved"]
+    assert "oah_session_archive_failures_total 1.0" in site.client.metrics()
+    if is_lost:
+        worker.lose_leases()
+        site.start_worker()
+    else:
+        worker.blobs.on()
+        eventually(lambda: not codes(site.client.session(site.session)))
+        turn.released = True
+    result = site.result(run)
+    assert (codes(result), codes(site.client.session(site.session))) == (["checkpoint_failed"], [])
+    assert [each.partition(":")[0] for each in result["warnings"]] == ([] if is_lost else ["a checkpoint failed"])

@@ -11,10 +11,12 @@ from oah.core.model.checkpoint import TurnPosition, TurnProgress
 from oah.core.model.home import HomeMode, HomeRules, SessionHome
 from oah.core.model.run import ReadyClass
 from oah.core.model.usage import Usage
+from oah.core.parsing.secret_mask import RUN_KEY_MASK
 from oah.core.policy.continuation import TRANSCRIPT_LAG
 from oah.errors import AgentError, Unavailable
 from oah.ports.agent import ResumeInfo
 from oah.ports.homes import PreparedHome
+from oah.ports.telemetry import NullTelemetry
 from oah.worker.execution.checkpoints import TurnCheckpoints
 from oah.worker.execution.reporter import AttemptReport
 from oah.worker.execution.session_files import AttemptFiles, SessionHomes
@@ -30,17 +32,23 @@ AGENT = SimpleNamespace(is_alive=lambda: True, resume_info=ResumeInfo(session_re
 
 def build(*, recorded=(True,), failures=(), restored=None):
     numbers = itertools.count(1)
-    store = ScriptedStore(record_checkpoint=recorded)
+    store = ScriptedStore(record_checkpoint=recorded, record_files=[True])
     homes = Scripted(
         pin=[lambda _: contextlib.nullcontext()],
         checkpoint=[*failures, lambda *_, **__: replace(HOME, snapshot=str(next(numbers)))],
     )
-    shared = SessionHomes(homes=homes, conversations=store.conversations, clock=SystemClock(), free_disk_space=bool)
+    shared = SessionHomes(
+        homes=homes,
+        conversations=store.conversations,
+        clock=SystemClock(),
+        telemetry=NullTelemetry(),
+        free_disk_space=bool,
+    )
     assignment = Assignment(started("ses_1", "a"), fence(), ReadyClass.INTERACTIVE)
     report = AttemptReport(None, assignment)
     home = PreparedHome(home="/h", cwd="/w", own_cwd=True, state=HOME)
     files = AttemptFiles(shared, assignment, assignment.started.session, RULES, report, home, restored)
-    thread = TurnCheckpoints(assignment, files, AGENT, SystemClock(), timedelta(milliseconds=3))
+    thread = TurnCheckpoints(assignment, files, AGENT, RUN_KEY_MASK, SystemClock(), timedelta(milliseconds=3))
     return SimpleNamespace(assignment=assignment, report=report, files=files, thread=thread, homes=homes, store=store)
 
 
@@ -67,9 +75,9 @@ def test_failed_checkpoint_is_reported_and_its_usage_counts():
     turn = build(failures=[AgentError("the disk is full", code="home_unavailable")])
     turn.report.usage = Usage(input_tokens=1)
     turn.report.record_progress(TurnProgress(usage=Usage(input_tokens=2)))
-    assert run_until(turn, lambda: len(turn.store.calls) >= 2) == "the disk is full"
+    assert run_until(turn, lambda: len(turn.store.calls) >= 3) == "the disk is full"
     assert turn.store.calls[0][1] == (fence(), None, Usage(input_tokens=3))
-    assert turn.store.calls[1][1][1].snapshot == "1"
+    assert turn.store.calls[2][1][1].snapshot == "1"
 
 
 def test_restored_turn_keeps_its_position_until_the_model_responds():
