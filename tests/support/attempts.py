@@ -22,7 +22,7 @@ from oah.errors import LeaseError
 from oah.ports.resources import NullResourceMonitor
 from oah.ports.terminal import SweepReport
 from oah.services.access import api_keys
-from oah.services.dispatch.relay import RelayRuns
+from oah.services.runs.wake import WakeRuns
 from oah.settings import Settings
 from oah.worker.identity import reserve_name
 from oah.worker.worker import Worker
@@ -266,11 +266,7 @@ class Site(ExitStack):
 
     def answer(self, run, text):
         self.client.send_input(self.await_question(run), text)
-        self.relay()
-
-    def relay(self):
-        """Enqueue the runs that the API leaves to the leader."""
-        RelayRuns(self.store.queues, self.resources.placement, self.resources.telemetry, timedelta(0))(EPOCH)
+        WakeRuns(self.store, self.resources.broker)(EPOCH)  # This is the leader's part.
 
     def live_output(self, run):
         return "".join(event.data["text"] for event in self.client.stream(run) if event.type == "run.output")

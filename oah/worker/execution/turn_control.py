@@ -16,7 +16,7 @@ from oah.core.model.step import StepKind, StepReport
 from oah.core.model.timeout import TimeoutReason
 from oah.core.policy import auto_answer
 from oah.core.policy.step_tracker import StepTracker, select_step_timeout
-from oah.errors import Unavailable
+from oah.errors import InDoubt, Unavailable
 from oah.ports.agent import TurnStatus
 from oah.ports.clock import Clock
 from oah.ports.store.protocol import OutputChunk
@@ -98,6 +98,8 @@ class AttemptControl:
             try:
                 return operation()
             except Unavailable as error:
+                if error.code not in (Unavailable.code, InDoubt.code):  # Other codes name faults that may last.
+                    raise
                 log.debug("run %s waits for the database: %s", self.assignment.fence.run_id, error)
             self.pause(1)
 

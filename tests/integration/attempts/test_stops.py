@@ -235,5 +235,5 @@ def test_failed_checkpoint_shows_at_once_and_outlasts_the_worker(site, is_lost):
         eventually(lambda: not codes(site.client.session(site.session)))
         turn.released = True
     result = site.result(run)
-    assert (codes(result), codes(site.client.session(site.session))) == (["checkpoint_failed"], [])
+    assert (codes(result), codes(site.client.session(site.session))) == (["checkpoint_failed"] * is_lost, [])
     assert [each.partition(":")[0] for each in result["warnings"]] == ([] if is_lost else ["a checkpoint failed"])
