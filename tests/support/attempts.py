@@ -169,7 +169,7 @@ class Site(ExitStack):
         (root / "bin").mkdir()
         (root / "bin/ssh").write_text(SSH)
         (root / "bin/ssh").chmod(0o755)
-        self.callback(self.raise_failed_assertion)
+        self.callback(self._raise_failed_assertion)
         self.resources = open_adapters(self.build_settings("api"), {"TOKEN": "dummy-forge-token"}, process="test")
         self.callback(self.resources.close)
         self.store = self.resources.store
@@ -209,7 +209,7 @@ class Site(ExitStack):
         key = api_keys.create_admin(self.store.access, self.resources.ids).secret
         return self.enter_context(Client(server.url, key))
 
-    def raise_failed_assertion(self):
+    def _raise_failed_assertion(self):
         for error in (*self.agent.failed_assertions, *self.commands.failed_assertions):
             raise error
 
@@ -251,6 +251,7 @@ class Site(ExitStack):
     def result(self, run):
         """Wait for a run's end, and return its result with the error's `code`."""
         self.await_status(run, *ENDED)
+        self._raise_failed_assertion()
         result = self.client.result(run)
         return {**result, "code": result["error"] and result["error"]["code"]}
 

@@ -155,7 +155,6 @@ class PublishedSession:
         self.site.start_worker(self.disk, settings=self.settings, wrap_store=self._observe_store, **options)
 
     def _read_result(self, attempts):
-        self.site.raise_failed_assertion()
         result = self.site.result(self._run)
         publication = result["publication"] or {}
         return Result(

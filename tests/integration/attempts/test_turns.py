@@ -44,6 +44,8 @@ def test_warm_agent_is_replaced_only_when_its_settings_change(site):
     site.run()
     assert (site.run()["id"], 1) == site.agent.programs[0].bound_to
     changes = [
+        # The API would also ask the worker to close the agent.
+        lambda: site.store.sessions.update_session(site.session, None, {"options": {"model": "opus"}}),
         lambda: site.client.set_secret("DB", "second-password"),
         lambda: site.client.update_workspace("default", allowed_hosts=["a.test"]),
     ]
