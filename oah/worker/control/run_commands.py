@@ -6,7 +6,7 @@ import threading
 from collections.abc import Callable, Sequence
 from datetime import timedelta
 
-from oah.core.model.ids import SessionId
+from oah.core.model.ids import ClaimToken, SessionId
 from oah.ports.store.commands import CommandKind, WorkerCommand
 from oah.ports.store.protocol import RunTransitionResult
 from oah.worker.capacity.slots import Slots
@@ -39,8 +39,8 @@ class RunCommandHandler:
         """Returns the runs that are waiting without a slot."""
         self.lend = lend
         """Called when a run starts waiting for its children."""
-        self._closed: set[SessionId] = set()
-        """Closed sessions that this worker still owns."""
+        self._closed: dict[SessionId, ClaimToken] = {}
+        """The leases whose agent must be closed. An agent under a later lease started after that request."""
 
     def __call__(self, command: WorkerCommand) -> None:
         """Handle a command without waiting for the agent."""
@@ -57,8 +57,9 @@ class RunCommandHandler:
     def on_parked(self, session_id: SessionId, after: RunTransitionResult) -> None:
         """Close a warm agent if its session is closed and has no more eligible runs."""
         if session_id in self._closed and after.waiting is None:
-            self._closed.discard(session_id)  # The session may be reopened.
-            self._evict(session_id)
+            token = self._closed.pop(session_id, None)  # The session may be reopened.
+            if token == self._table.find_token(session_id):
+                self._evict(session_id)
 
     def _request_kill(self, command: WorkerCommand) -> None:
         for assignment in [*self._slots.working, *self.waiting()]:
@@ -66,9 +67,9 @@ class RunCommandHandler:
                 self._table.request_kill(assignment.fence, timedelta(milliseconds=int(command.data["after_ms"])))
 
     def _close(self, session_id: SessionId) -> None:
-        self._closed = {each for each in self._closed if self._table.has_session(each)}
-        if self._table.has_session(session_id):
-            self._closed.add(session_id)
+        self._closed = {each: token for each, token in self._closed.copy().items() if self._table.has_session(each)}
+        if (token := self._table.find_token(session_id)) is not None:
+            self._closed[session_id] = token
             self._evict(session_id)
 
     def _evict(self, session_id: SessionId) -> None:

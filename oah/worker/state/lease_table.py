@@ -238,6 +238,12 @@ class LeaseTable:
         with self._lock:
             return session_id in self._entries
 
+    def find_token(self, session_id: SessionId) -> ClaimToken | None:
+        """Return the token under which the session is in the table, if it is."""
+        with self._lock:
+            entry = self._entries.get(session_id)
+            return None if entry is None else entry.token
+
     def get_by_fence(self, fence: RunFence) -> LeaseEntry | None:
         """Return the entry whose active attempt matches the fence."""
         with self._lock:

@@ -61,6 +61,13 @@ def test_warm_agent_is_replaced_only_when_its_settings_change(site):
     assert (site.run()["code"], last.program.warm) == ("secret_missing", False)
 
 
+def test_changed_option_costs_only_one_start_of_the_agent(site):
+    site.run()
+    site.client.update_session(site.session, model="opus")
+    site.worker.await_empty()
+    assert [site.client.attempts(site.run()["id"])[0]["agent"] for _ in range(2)] == ["resumed", "warm"]
+
+
 def test_shell_gets_a_rotated_secret_without_a_restart(site):
     site.open_session("shell", env={"DB": {"secret": "DB"}})
     for value in ("first-password", "second-password", "second-password"):
