@@ -97,6 +97,14 @@ class Homes(Protocol):
         """
         ...
 
+    def save_again(self, session: Session, rules: HomeRules, *, is_idle: Callable[[], bool]) -> SessionHome | None:
+        """Repeat a failed snapshot without the session's lease. Return the state to record, or None if it is in use.
+
+        `is_idle` is called under a lock that `prepare` waits for. No blob is deleted. Raises Unavailable during an
+        outage, or AgentError `home_unavailable` if another try would not help.
+        """
+        ...
+
     def checkpoint(
         self, place: PreparedHome, session: Session, rules: HomeRules, position: TurnPosition, *, live: bool
     ) -> SessionHome | None:

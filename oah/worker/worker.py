@@ -53,6 +53,7 @@ from oah.worker.state.assignments import Assignment
 from oah.worker.state.lease_table import LeaseTable
 from oah.worker.state.waiting_runs import WaitingRuns
 from oah.worker.state.warm_agents import WarmAgent, WarmAgents
+from oah.worker.unsaved_files import UnsavedFiles
 
 log = logging.getLogger(__name__)
 
@@ -175,6 +176,7 @@ class Worker(ThreadComponent):
 
     def _build_execution(self) -> None:
         context = self._context
+        self._unsaved = UnsavedFiles(context.store, context.homes, lambda name: context.profile(name).home)
         self._providers = ProviderAccess(context, self.table)
         self._executor = AttemptExecutor(
             context,
@@ -186,6 +188,7 @@ class Worker(ThreadComponent):
             refresh_deadlines=self._refresh_deadlines,
             hooks=self._hooks,
             providers=self._providers,
+            on_unsaved=self._unsaved.add,
             on_events=self._notifier.notify_events,
         )
         self._child_waits = ChildWaitHandler(context, self.table, self._slots, self._waiting, freed=self._on_slot_freed)
@@ -225,6 +228,7 @@ class Worker(ThreadComponent):
             self._warm_agents,
             self._evictor,
             self._hooks,
+            save_unsaved=self._unsaved.retry,
             crashed=lambda: self._crash is not None,
             grace=lambda: self.grace,
         )
@@ -260,6 +264,7 @@ class Worker(ThreadComponent):
             self._build_loop("keeper", self._evictor, second),
             self._build_loop("disk", self._evictor.free_disk_space, second),
             self._build_loop("tidy", self._clean_homes, rules.cleanup),
+            self._build_loop("unsaved", self._unsaved.retry, rules.heartbeat),
             *self._build_check_loops(),
         ]
 

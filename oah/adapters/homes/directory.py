@@ -23,7 +23,7 @@ from oah.adapters.homes.config import HomeDirectories
 from oah.adapters.homes.layout import pinned, sidecar
 from oah.adapters.homes.recovery import Recovered, Recovery
 from oah.adapters.homes.repairs import remove_git_locks
-from oah.adapters.homes.session_trees import SessionTrees, list_paths
+from oah.adapters.homes.session_trees import SavedSnapshot, SessionTrees, list_paths
 from oah.adapters.homes.snapshots.format import HOME, WORK, Snapshot, SnapshotDamaged
 from oah.adapters.homes.snapshots.scan import TreeTooLarge, walk
 from oah.core.model.artifact import blob_generation
@@ -144,6 +144,29 @@ class DirectoryHomes:
         except _FAILURES as error:
             return self._mark_unsaved(session, state, f"no snapshot was taken: {error}")
 
+    def save_again(self, session: Session, rules: HomeRules, *, is_idle: Callable[[], bool]) -> SessionHome | None:
+        """See ports.homes.Homes."""
+        with self.pin(session.id):
+            return self._save_again(session, rules, is_idle)
+
+    def _save_again(self, session: Session, rules: HomeRules, is_idle: Callable[[], bool]) -> SessionHome | None:
+        state = session.home
+        trees = SessionTrees(self._directories, self._blobs, session, rules)
+        try:
+            if state is None or state.place != self._storage_id(self._directories.home_root(rules.mode)):
+                raise AgentError("the session has moved to another host", code="home_unavailable")
+            trees.store.last_generation()  # Meet an outage before taking the lock, for which a new run would wait.
+            with _locked(trees.paths[HOME], fcntl.LOCK_EX):
+                if not is_idle():
+                    return None
+                empty = Snapshot({}, state.place, session.session_ref)
+                saved = trees.save(state.snapshot, empty, generation=state.generation + 1, partial=False)
+        except (SnapshotDamaged, OSError, ValueError) as error:
+            raise AgentError(str(error), code="home_unavailable") from error
+        outdated = (FileWarningCode.NOT_SAVED, FileWarningCode.OMITTED)
+        warnings = tuple(each for each in state.warnings if each.code not in outdated)
+        return self._apply_snapshot(session, replace(state, warnings=warnings), saved)
+
     def checkpoint(
         self, place: PreparedHome, session: Session, rules: HomeRules, position: TurnPosition, *, live: bool
     ) -> SessionHome | None:
@@ -190,6 +213,9 @@ class DirectoryHomes:
             partial=not (state.archive or state.work),  # otherwise the tar archives remain the last good copy
         )
         self._collect(trees, state, snapshots=True)
+        return self._apply_snapshot(session, state, saved)
+
+    def _apply_snapshot(self, session: Session, state: SessionHome, saved: SavedSnapshot) -> SessionHome:
         warnings = [
             FileWarning(FileWarningCode.OMITTED, f"the snapshot leaves out {', '.join(paths)}, {reason}")
             for paths, reason in (

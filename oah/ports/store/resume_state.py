@@ -64,6 +64,10 @@ class ConversationStore(Protocol):
         """
         ...
 
+    def replace_idle_home(self, session_id: SessionId, expected: SessionHome, home: SessionHome) -> bool:
+        """Store a home without a fence. Return False if the session has an owner, or another home than expected."""
+        ...
+
     def record_continuation(self, fence: RunFence, continuation: Continuation) -> bool:
         """Record where the attempt took up an interrupted turn. Return False if fenced out."""
         ...

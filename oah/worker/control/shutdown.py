@@ -40,6 +40,9 @@ CLAIM_TIMEOUT_SECONDS = 5.0
 FLUSH_TIMEOUT_SECONDS = 10.0
 """Seconds to wait for outcomes to be recorded."""
 
+SAVE_TIMEOUT_SECONDS = 20.0
+"""Seconds to wait for the snapshots that failed earlier."""
+
 HOOK_TIMEOUT_SECONDS = 5.0
 """Seconds to wait for the hooks of finished runs."""
 
@@ -69,6 +72,7 @@ class WorkerShutdown:
         evictor: WarmAgentEvictor,
         hooks: HookRunner,
         *,
+        save_unsaved: Callable[[], None],
         crashed: Callable[[], bool],
         grace: Callable[[], timedelta],
     ) -> None:
@@ -81,6 +85,7 @@ class WorkerShutdown:
         self._warm_agents = parked
         self._evictor = evictor
         self._hooks = hooks
+        self._save_unsaved = save_unsaved
         self._crashed = crashed
         self._grace = grace
         self.drains = DrainController(
@@ -113,6 +118,7 @@ class WorkerShutdown:
         self._close_warm_agents()
         self.wait_idle(KILL_TIMEOUT_SECONDS)
         self._flush()
+        self._retry_snapshots()
         self._wait_until(lambda: self._hooks.idle, HOOK_TIMEOUT_SECONDS)
         self._stop_components(components)
         self._context.agent_host.stop()
@@ -172,6 +178,12 @@ class WorkerShutdown:
         if not self._settler.idle:
             log.warning("the database or Redis is unavailable; saving finished results to disk")
             self._settler.spool_pending()
+
+    def _retry_snapshots(self) -> None:
+        """Give failed snapshots a last try, because this disk may end with the worker."""
+        thread = threading.Thread(target=self._save_unsaved, name="last-saves", daemon=True)
+        thread.start()
+        self._wait_until(lambda: not thread.is_alive(), SAVE_TIMEOUT_SECONDS)
 
     def _stop_components(self, components: Sequence[Component]) -> None:
         for component in components:

@@ -9,7 +9,7 @@ commands poll the request. The attempt then leaves through `_exit`:
     Phase               Drain                                         The next attempt
     ------------------  --------------------------------------------  ------------------------------------
     admit               ends the hooks                                starts from the beginning
-    access, files       takes effect in the next phase                starts from the beginning
+    access, files       takes effect in a later phase                 starts from the beginning
     checkout, setup     kills git or the command                      repeats the unfinished step
     agent               closes the agent once it has started          sends the prompt
     messages, turn      closes the agent, and saves a checkpoint      continues the turn if the agent can

@@ -44,6 +44,7 @@ class AttemptExecutor:
         *,
         providers: ProviderAccess,
         hooks: HookRunner,
+        on_unsaved: Callable[[SessionId], None],
         cordon: Callable[[str], None],
         draining: Callable[[], bool],
         refresh_deadlines: Callable[[], None],
@@ -82,6 +83,7 @@ class AttemptExecutor:
                 clock=context.clock,
                 telemetry=context.telemetry,
                 free_disk_space=context.free_disk_space,
+                on_unsaved=on_unsaved,
             ),
             repositories=Repositories(
                 adapters=context.repositories, store=store, secrets=context.secrets, launcher=launcher

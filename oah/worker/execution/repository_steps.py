@@ -18,6 +18,7 @@ from oah.core.policy.attempt import Done, Refused
 from oah.core.policy.continuation import has_begun_turn
 from oah.core.policy.proxy_routes import PROXY_URL_VARIABLE
 from oah.core.policy.repositories import hook_fix_prompt
+from oah.core.policy.sleep import find_answer
 from oah.errors import AgentError, LeaseError, OahError
 from oah.ports.agent import TurnResult, TurnStatus
 from oah.ports.repositories import SetupCache
@@ -189,7 +190,10 @@ class AttemptRepository:
             return False
         if files.restored_position is not None:
             return True
-        steps = () if files.home.restored else self._store.runs.list_steps(self._run.id)
+        steps = self._store.runs.list_steps(self._run.id)
+        if files.home.restored:  # A snapshot has the open turn only if it replaces the failed checkpoint of a sleep.
+            is_intact = not any(each.is_loss for each in files.home.warnings)
+            return is_intact and find_answer(steps, self._run.attempt) is not None
         return has_begun_turn(self._run, self._started.reason, steps)
 
     # --- after a turn ---

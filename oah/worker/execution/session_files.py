@@ -37,6 +37,7 @@ class SessionHomes:
     clock: Clock
     telemetry: Telemetry
     free_disk_space: Callable[[], object]
+    on_unsaved: Callable[[SessionId], None]
 
     def pin(self, session_id: SessionId, rules: HomeRules | None) -> AbstractContextManager[None]:
         """Keep the session's directories, if it has any, in place during the block."""
@@ -105,6 +106,7 @@ class AttemptFiles:
         self._homes = shared.homes
         self._conversations = shared.conversations
         self._clock = shared.clock
+        self._on_unsaved = shared.on_unsaved
         self._telemetry = shared.telemetry
         self._is_reported_unsaved = False
         self._assignment = assignment
@@ -214,7 +216,10 @@ class AttemptFiles:
         return self._homes.checkpoint(self.home, self._with_conversation(session_ref), self._rules, position, live=live)
 
     def _take_snapshot(self, session_ref: str | None) -> SessionHome:
-        return self._homes.save(self.home, self._with_conversation(session_ref), self._rules)
+        saved = self._homes.save(self.home, self._with_conversation(session_ref), self._rules)
+        if saved.unsaved:
+            self._on_unsaved(self.session.id)
+        return saved
 
     def _with_conversation(self, session_ref: str | None) -> Session:
         return replace(self.session, session_ref=session_ref or self.session.session_ref)

@@ -237,3 +237,32 @@ def test_failed_checkpoint_shows_at_once_and_outlasts_the_worker(site, is_lost):
     result = site.result(run)
     assert (codes(result), codes(site.client.session(site.session))) == (["checkpoint_failed"] * is_lost, [])
     assert [each.partition(":")[0] for each in result["warnings"]] == ([] if is_lost else ["a checkpoint failed"])
+
+
+def test_files_that_an_outage_left_unsaved_are_saved_before_the_worker_exits(site):
+    worker = site.start_worker(rules={"heartbeat": timedelta(hours=1)})
+    site.agent.will([EDIT, lambda _: worker.blobs.off()])
+    assert [each["code"] for each in site.run()["file_warnings"]] == ["files_not_saved"]
+    worker.blobs.on()
+    worker.stop()
+    assert site.client.session(site.session)["file_warnings"] == []
+    site.start_worker()
+    assert (site.run()["file_warnings"], site.agent.turns[1].files) == ([], {"new"})
+
+
+def test_run_that_fell_asleep_during_an_outage_is_saved_in_the_background(site):
+    worker = site.start_worker()
+    site.open_session(repository=site.repository())
+    site.agent.will([EDIT, lambda _: worker.blobs.off(), ASK], "git diff --quiet HEAD origin/main")
+    run = site.await_sleep(site.submit())
+    site.server.on("main", "echo > theirs")
+    assert site.client.session(site.session)["file_warnings"]
+    worker.blobs.calls.clear()
+    eventually(lambda: worker.blobs.calls, description="a retry that fails")
+    worker.blobs.on()
+    eventually(lambda: not site.client.session(site.session)["file_warnings"])
+    worker.stop()
+    site.answer(run, "yes")
+    site.start_worker()
+    site.result(run)
+    assert (site.agent.turns[1].files, site.agent.turns[1].request.approval) == ({"app", "new"}, Approval(CALL, "1"))

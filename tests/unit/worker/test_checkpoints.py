@@ -43,6 +43,7 @@ def build(*, recorded=(True,), failures=(), restored=None):
         clock=SystemClock(),
         telemetry=NullTelemetry(),
         free_disk_space=bool,
+        on_unsaved=bool,
     )
     assignment = Assignment(started("ses_1", "a"), fence(), ReadyClass.INTERACTIVE)
     report = AttemptReport(None, assignment)

@@ -18,7 +18,7 @@ from oah.adapters.sql.db.rows import decode_description, session_from_row
 from oah.adapters.sql.db.text import sanitize_optional_text, sanitize_text
 from oah.adapters.sql.db.transaction import Repository, Transaction
 from oah.adapters.sql.runs.uploads import delete_written_uploads
-from oah.adapters.sql.schema.runs import run_attempts, run_steps, runs, sessions
+from oah.adapters.sql.schema.runs import run_attempts, run_steps, runs, session_owners, sessions
 from oah.adapters.sql.usage import record_attempt_usage
 from oah.core.model.checkpoint import CONTINUED_STEP, Continuation
 from oah.core.model.event import EventType
@@ -130,6 +130,18 @@ class ConversationRepository(Repository):
                 delete_written_uploads(connection, fence.session_id)
             if usage:
                 record_attempt_usage(transaction, fence, usage)
+        return True
+
+    def replace_idle_home(self, session_id: SessionId, expected: SessionHome, home: SessionHome) -> bool:
+        """See ports.store.resume_state.ConversationStore."""
+        owner = select(session_owners.c.session_id).where(session_owners.c.session_id == session_id)
+        with self._transaction([session_id]) as transaction:
+            row = transaction.sessions.get(session_id)
+            if row is None or session_from_row(row).home != expected or transaction.connection.execute(owner).first():
+                return False
+            transaction.connection.execute(
+                update(sessions).where(sessions.c.id == session_id).values(home=home.to_dict())
+            )
         return True
 
     def record_continuation(self, fence: RunFence, continuation: Continuation) -> bool:
