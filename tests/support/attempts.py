@@ -182,6 +182,7 @@ class Site(ExitStack):
             "check_profiles": "off",
             "isolation": "off",
             "heartbeat_seconds": 1,
+            "checkpoint_seconds": 3600,  # A test that needs checkpoints asks for them.
             "path": f"{self.root / 'bin'}:{os.environ['PATH']}",
             "repositories": ("ssh://",),
         }

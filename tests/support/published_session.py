@@ -4,7 +4,6 @@ import itertools
 import shutil
 import threading
 from dataclasses import asdict, dataclass
-from datetime import timedelta
 
 from sqlalchemy import update
 
@@ -151,8 +150,8 @@ class PublishedSession:
 
     def _start_worker(self):
         # The diffs of runs have their own tests, and would only add to the time.
-        options = {"rules": {"checkpoint": timedelta(0)}, "changes": Scripted(begin=[None])}
-        self.site.start_worker(self.disk, settings=self.settings, wrap_store=self._observe_store, **options)
+        no_diffs = Scripted(begin=[None])
+        self.site.start_worker(self.disk, settings=self.settings, wrap_store=self._observe_store, changes=no_diffs)
 
     def _read_result(self, attempts):
         result = self.site.result(self._run)
