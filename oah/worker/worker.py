@@ -43,7 +43,7 @@ from oah.worker.dispatch.warm_agent_evictor import WarmAgentEvictor
 from oah.worker.dispatch_loop import DispatchLoop
 from oah.worker.execution.executor import AttemptExecutor
 from oah.worker.execution.hooks import HookRunner
-from oah.worker.execution.message_delivery import MessageDeliverer
+from oah.worker.execution.provider_access import ProviderAccess
 from oah.worker.heartbeat import send_heartbeat
 from oah.worker.leases.loss_handler import LeaseLossHandler
 from oah.worker.leases.renewal import HealthMonitor, LeaseRenewer, LivenessMarker
@@ -53,6 +53,7 @@ from oah.worker.state.assignments import Assignment
 from oah.worker.state.lease_table import LeaseTable
 from oah.worker.state.waiting_runs import WaitingRuns
 from oah.worker.state.warm_agents import WarmAgent, WarmAgents
+from oah.worker.unsaved_files import UnsavedFiles
 
 log = logging.getLogger(__name__)
 
@@ -175,6 +176,8 @@ class Worker(ThreadComponent):
 
     def _build_execution(self) -> None:
         context = self._context
+        self._unsaved = UnsavedFiles(context.store, context.homes, lambda name: context.profile(name).home)
+        self._providers = ProviderAccess(context, self.table)
         self._executor = AttemptExecutor(
             context,
             self.table,
@@ -184,7 +187,9 @@ class Worker(ThreadComponent):
             draining=lambda: self._draining,
             refresh_deadlines=self._refresh_deadlines,
             hooks=self._hooks,
-            messages=MessageDeliverer(context, on_events=self._notifier.notify_events),
+            providers=self._providers,
+            on_unsaved=self._unsaved.add,
+            on_events=self._notifier.notify_events,
         )
         self._child_waits = ChildWaitHandler(context, self.table, self._slots, self._waiting, freed=self._on_slot_freed)
         self._waiting_loop = self._build_loop("waiting", self._poll_waiting, timedelta(seconds=1))
@@ -223,6 +228,7 @@ class Worker(ThreadComponent):
             self._warm_agents,
             self._evictor,
             self._hooks,
+            save_unsaved=self._unsaved.retry,
             crashed=lambda: self._crash is not None,
             grace=lambda: self.grace,
         )
@@ -258,6 +264,7 @@ class Worker(ThreadComponent):
             self._build_loop("keeper", self._evictor, second),
             self._build_loop("disk", self._evictor.free_disk_space, second),
             self._build_loop("tidy", self._clean_homes, rules.cleanup),
+            self._build_loop("unsaved", self._unsaved.retry, rules.heartbeat),
             *self._build_check_loops(),
         ]
 
@@ -360,7 +367,7 @@ class Worker(ThreadComponent):
         self._phase = WorkerState.STOPPING
         self._heartbeat_loop.wake()
         self._shutdown((self._listener, *self._loops, *reversed(self._dispatch_loops), self._notifier))
-        self._executor.providers.stop()
+        self._providers.stop()
 
     def _prepare(self) -> None:
         prepare_worker(
@@ -447,7 +454,6 @@ class Worker(ThreadComponent):
         self._child_waits()
 
     def _finish_waiting(self, assignment: Assignment) -> None:
-        self._shutdown.questions.kill_agent(assignment)
         self._executor(assignment)
 
     def _notify_work(self) -> None:

@@ -25,6 +25,7 @@ from oah.worker.dispatch.settler import Settler
 from oah.worker.dispatch.warm_agent_evictor import WarmAgentEvictor
 from oah.worker.execution.hooks import HookRunner
 from oah.worker.leases.renewal import HealthMonitor
+from oah.worker.state.assignments import Drain
 from oah.worker.state.waiting_runs import WaitingRuns
 from oah.worker.state.warm_agents import WarmAgents
 
@@ -38,6 +39,9 @@ CLAIM_TIMEOUT_SECONDS = 5.0
 
 FLUSH_TIMEOUT_SECONDS = 10.0
 """Seconds to wait for outcomes to be recorded."""
+
+SAVE_TIMEOUT_SECONDS = 20.0
+"""Seconds to wait for the snapshots that failed earlier."""
 
 HOOK_TIMEOUT_SECONDS = 5.0
 """Seconds to wait for the hooks of finished runs."""
@@ -68,6 +72,7 @@ class WorkerShutdown:
         evictor: WarmAgentEvictor,
         hooks: HookRunner,
         *,
+        save_unsaved: Callable[[], None],
         crashed: Callable[[], bool],
         grace: Callable[[], timedelta],
     ) -> None:
@@ -80,6 +85,7 @@ class WorkerShutdown:
         self._warm_agents = parked
         self._evictor = evictor
         self._hooks = hooks
+        self._save_unsaved = save_unsaved
         self._crashed = crashed
         self._grace = grace
         self.drains = DrainController(
@@ -112,6 +118,7 @@ class WorkerShutdown:
         self._close_warm_agents()
         self.wait_idle(KILL_TIMEOUT_SECONDS)
         self._flush()
+        self._retry_snapshots()
         self._wait_until(lambda: self._hooks.idle, HOOK_TIMEOUT_SECONDS)
         self._stop_components(components)
         self._context.agent_host.stop()
@@ -147,9 +154,7 @@ class WorkerShutdown:
     def _end_waiting(self, at_deadline: AtDeadline | None) -> None:
         """End waiting runs, which cannot move mid-turn."""
         for assignment in self._waiting.all():
-            if not assignment.requeue:
-                assignment.drained = at_deadline
-                assignment.requeue = True
+            assignment.stop(Drain(at_deadline))
             self._waiting.end(assignment)
 
     def _close_warm_agents(self) -> None:
@@ -173,6 +178,12 @@ class WorkerShutdown:
         if not self._settler.idle:
             log.warning("the database or Redis is unavailable; saving finished results to disk")
             self._settler.spool_pending()
+
+    def _retry_snapshots(self) -> None:
+        """Give failed snapshots a last try, because this disk may end with the worker."""
+        thread = threading.Thread(target=self._save_unsaved, name="last-saves", daemon=True)
+        thread.start()
+        self._wait_until(lambda: not thread.is_alive(), SAVE_TIMEOUT_SECONDS)
 
     def _stop_components(self, components: Sequence[Component]) -> None:
         for component in components:
