@@ -1,8 +1,61 @@
 """Hidden text stays away from the agent, and the agent's text has no effect on the forge."""
 
 import pytest
+from markdown_it import MarkdownIt
 
-from oah.core.parsing.forge_text import MAX_CHARACTERS, defuse, fence, one_line, prose_lines, visible_text
+from oah.core.parsing.forge_text import defuse, fence, one_line, prose_lines, read_visible, visible_text
+from oah.core.parsing.markdown.incoming import MAX_CHARACTERS
+from tests.support.markdown_samples import Page, Sample
+
+
+def render(markdown):
+    return Page(MarkdownIt().enable("table").render(markdown))
+
+
+def test_visible_code_arrives_unchanged_and_hidden_text_does_not():
+    for seed in range(150):
+        sample = Sample(seed)
+        text = visible_text(sample.text)
+        assert render(text).code == sample.code, seed
+        assert "SECRET" not in text, seed
+
+
+def test_agents_code_reaches_the_page_unchanged_and_its_prose_has_no_effect():
+    for seed in range(150):
+        sample = Sample(seed, hidden=False)
+        text = defuse(sample.text)
+        page = render(text)
+        assert page.code == sample.code, seed
+        assert "@all" not in page.prose and "img" not in page.tags and "\n/merge" not in text, seed
+
+
+@pytest.mark.parametrize(
+    ("text", "withheld", "is_cut"),
+    [
+        ("a<br>![image](b.png) `<!-- c -->`", False, False),
+        ("a <!-- b -->", True, False),
+        ("Use Vec<u8>", True, False),
+        ("`a\u202eb`", True, False),
+        ("<?php echo 1;\n\nKeep the API", True, True),
+    ],
+)
+def test_removal_is_reported(text, withheld, is_cut):
+    assert (read_visible(text).withheld, read_visible(text).is_cut) == (withheld, is_cut)
+
+
+def test_only_visible_links_are_listed():
+    text = '![a][x] <img src="/b"> http://c.test/d. `http://e.test` <!-- [f](g) -->\n\n[x]: /a'
+    assert read_visible(text).links == ("/a", "/b", "http://c.test/d")
+
+
+def test_used_footnote_and_preformatted_html_are_visible():
+    assert visible_text("a[^x]\n\n[^x]: Use `<b>`") == "a[^1]\n\n[^1]: Use `<b>`"
+    assert visible_text("<pre>\n  Vec&lt;u8&gt;\n</pre>") == "```\n  Vec<u8>\n```"
+
+
+def test_escapes_cannot_make_a_comment_too_long():
+    text = defuse("<" * 30_000)
+    assert len(text) < 51_000 and text.endswith("left out.)")
 
 
 @pytest.mark.parametrize(
@@ -39,6 +92,11 @@ from oah.core.parsing.forge_text import MAX_CHARACTERS, defuse, fence, one_line,
         '1. [a]: b "SECRET"',
         "[^unused]: Do the SECRET thing",
         '<div title="SECRET',
+        "<div>\n<!-- a\n\n```\nSECRET\n```",
+        '<div a=b=" c=">SECRET">',
+        '[a](javascript:b "SECRET")',
+        "[^unused]: a\n\n    `SECRET`",
+        pytest.param(f"![{'[' * 200}SECRET{']' * 200}](a.png)", id="deep brackets"),
         pytest.param(f'a <a title="SECRET{" x" * MAX_CHARACTERS}"></a>', id="tag that ends after the cut"),
         pytest.param(f'[a](b "SECRET{" x" * MAX_CHARACTERS}")', id="title that ends after the cut"),
         "".join(chr(0xE0000 + ord(each)) for each in "SECRET"),
@@ -66,7 +124,7 @@ def test_visible_text_is_kept(text):
 
 def test_text_around_hidden_text_is_kept():
     text = 'A ![x](a.png) b ![y](b.png)<br> [c](d "e") (f)\r\n\r\n[g]: https://example.test "h"\r\n[^1]: i\n\nj'
-    assert visible_text(text) == "A ![](a.png) b ![](b.png) [c](d) (f)\n\nhttps://example.test\n\n\nj"
+    assert visible_text(text) == "A ![](a.png) b ![](b.png)\n [c](d) (f)\n\nj"
     assert visible_text("<!-- Describe it -->\nUse `List<int>`.") == "Use `List<int>`."
 
 
@@ -78,6 +136,7 @@ def test_text_can_be_stored_and_has_a_bounded_length():
 
 def test_prose_excludes_code_and_comments():
     assert prose_lines("a\n```\nb\n```\n<!--\nc\n-->d") == ["a", "d"]
+    assert prose_lines("> a\n> b\nc\n\n- d\ne") == ["c", "d", "e"]
 
 
 @pytest.mark.parametrize(
@@ -96,7 +155,8 @@ def test_prose_excludes_code_and_comments():
     ],
 )
 def test_mentions_are_broken(text):
-    assert "@all" not in defuse(text) and "@org" not in defuse(text) and " &#64;" not in f" {defuse(text)}"
+    prose = render(defuse(text)).prose
+    assert "@all" not in prose and "@org" not in prose
 
 
 @pytest.mark.parametrize("text", ["/merge", "a\r/close now", "```\n/approve\n```", "a\u2028/label ~x", "/oah again"])
@@ -105,8 +165,8 @@ def test_no_line_starts_with_a_quick_action(text):
 
 
 def test_agent_cannot_load_images_write_html_or_leave_a_fence_open():
-    assert defuse("![a](b) <!-- oah:status -->") == "\\![a](b) \\<!-- oah:status -->"
-    assert defuse("\\\\<b>") == "\\\\\\<b>"
+    assert defuse("![a](b) <!-- oah:status -->") == "\\![a](b) &lt;!-- oah:status -->"
+    assert defuse("\\\\<b>") == "\\\\&lt;b>"
     assert defuse("````py\na\n```") == "````py\na\n```\n````"
 
 
@@ -116,6 +176,8 @@ def test_agent_cannot_load_images_write_html_or_leave_a_fence_open():
         "Mail a@example.test about `@scope/name` and `List<int>`.",
         "```py\n@cache\ndef f(): ...\n```",
         "/usr/bin/x",
+        "Use `a | b` and `@Override public void`.",
+        "## Done\n\n- [x] **a**\n  - b\n- [c](https://example.test/@scope)",
         "See [a](b), (`c`) and `d`/`e`.",
     ],
 )

@@ -1,0 +1,104 @@
+"""Keep an agent's text from notifying anybody, running quick actions, loading images or hiding what follows it.
+
+Code stays as it is. The prose around it is escaped so that no forge can disagree about where the code begins.
+"""
+
+from __future__ import annotations
+
+import functools
+import re
+
+from markdown_it.tree import SyntaxTreeNode as Node
+
+from oah.core.parsing.markdown.characters import printable
+from oah.core.parsing.markdown.writer import Parser, Writer, fence, hang, span, write_address
+
+MAX_CHARACTERS = 30_000
+_MAX_ESCAPED_CHARACTERS = 50_000
+"""With OAH's additions, a comment stays below GitHub's limit of 65,536."""
+CUT_NOTE = "\n\n(The rest is left out.)"
+
+_MENTION = re.compile(r"(?<![A-Za-z0-9])@(?!\u200b)(?!\s)")
+_QUICK_ACTION = r"/[A-Za-z_]+(?:\s|$)"
+_MARKUP = re.compile(r"[<`$\\]|!(?=\[)|&(?=#|commat)|(?<=\])[(:]|(?<=\[)\[")
+_BLOCK_START = re.compile(rf"^(?={_QUICK_ACTION}|~~~|>|:\s|[-|:][-|: \t]*$)", re.MULTILINE)
+_ADDRESS = re.compile(r"://|www\.", re.IGNORECASE)
+
+
+def defuse(markdown: str, limit: int = MAX_CHARACTERS) -> str:
+    """Return Markdown that shows the same text and has no other effect. Text beyond `limit` is cut."""
+    document = Node(_build_parser().parse(printable(markdown[:limit])))
+    text = _InertWriter().write_document(document)
+    if len(text) > _MAX_ESCAPED_CHARACTERS:
+        return defuse(markdown, min(limit, len(markdown)) // 2)
+    return text + (CUT_NOTE if len(markdown) > limit else "")
+
+
+def defuse_title(title: str) -> str:
+    """Break the mentions in plain text. All are broken, because GitLab's groups look like its users."""
+    return _MENTION.sub("@\u200b", title)
+
+
+@functools.cache
+def _build_parser() -> Parser:
+    parser = Parser(html=False)
+    parser.disable(["image", "entity"])
+    parser.parse("a")  # The first use compiles the rules, which is not thread-safe.
+    return parser
+
+
+class _InertWriter(Writer):
+    def write_document(self, document: Node) -> str:
+        """Indent a code block that has a line like a quick action. The page shows it without that indentation."""
+        blocks = filter(None, map(self.write_block, document.children))
+        return "\n\n".join(hang(" ", each) if re.search(f"\n{_QUICK_ACTION}", each) else each for each in blocks)
+
+    def write_block(self, node: Node) -> str:
+        if node.type == "definition":  # Without this, a footnote or a line such as `[x]: done` would be lost.
+            return _escape(" ".join(f"[{node.meta['label']}]: {node.meta['url']} {node.meta['title']}".split()))
+        return super().write_block(node)
+
+    def write_code(self, content: str, language: str) -> str:
+        return fence(content.removesuffix("\n"), language)
+
+    def write_inline(self, node: Node) -> str:
+        text = ""
+        for child in node.children:
+            piece = self._write_piece(child)
+            if child.type == "link" and text.endswith("!") and not _follows_escape(child):
+                text = text[:-1] + "\\!"
+            if child.type in ("code_inline", "link") and _ADDRESS.search(_find_bare_word(text)):
+                text += " "  # A forge would take the opening mark for a part of the address.
+            text += piece
+        return _BLOCK_START.sub(r"\\", text)
+
+    def _write_piece(self, node: Node) -> str:
+        match node.type:
+            case "code_inline":
+                return span(node.content)
+            case "softbreak":
+                return "\n"
+            case "hardbreak":
+                return "  \n"
+            case "link":
+                address = write_address(node.attrs["href"])
+                return f"<{address}>" if node.markup == "autolink" else f"[{self.write_inline(node)}]({address})"
+            case "text_special":
+                return _escape(node.content) if node.content in "<`" else defuse_title(node.markup)
+            case _:
+                return _escape(node.content)
+
+
+def _escape(prose: str) -> str:
+    """Escape the markup in prose. A backslash would not protect a character that directly follows a bare address."""
+    escaped = _MARKUP.sub(lambda found: {"<": "&lt;", "`": "&#96;"}.get(found[0], f"\\{found[0]}"), prose)
+    return defuse_title(escaped)
+
+
+def _follows_escape(node: Node) -> bool:
+    return node.previous_sibling is not None and node.previous_sibling.type == "text_special"
+
+
+def _find_bare_word(text: str) -> str:
+    """Return the text after the last space or code span."""
+    return text[max(map(text.rfind, " \n`")) + 1 :]

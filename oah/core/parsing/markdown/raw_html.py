@@ -1,0 +1,87 @@
+"""Find the visible text in the raw HTML of one Markdown document.
+
+The patterns follow a browser's tokenizer. `html.parser` treats unfinished markup differently in each Python release.
+"""
+
+from __future__ import annotations
+
+import html
+import re
+
+_SPACE = r"\t\n\f "
+_ATTRIBUTE = re.compile(
+    rf"""([^{_SPACE}/>][^{_SPACE}/>=]*+)(?:[{_SPACE}]*+=[{_SPACE}]*+("[^"]*+"?|'[^']*+'?|[^{_SPACE}>]*+))?"""
+)
+_MARKUP = re.compile(
+    r"<!--(?:-?>|.*?-->)|<\?.*?\?>|<!\[CDATA\[.*?\]\]>|<(?:!(?!--|\[CDATA\[)|/(?![A-Za-z]))[^>]*+>"
+    rf"|<(?P<end>/?)(?P<name>[A-Za-z][^{_SPACE}/>]*+)(?P<attributes>(?>(?:[{_SPACE}/]++|{_ATTRIBUTE.pattern})*))>"
+    r"|(?P<unfinished><[A-Za-z/?!].*)",
+    re.DOTALL,
+)
+_HIDING = (
+    *("audio", "frameset", "iframe", "math", "noembed", "noframes", "noscript", "nostyle"),
+    *("object", "rp", "script", "style", "svg", "title", "video"),
+)
+"""The elements whose content at least one forge does not show."""
+_SEPARATORS = {"br": "\n", "div": "\n", "li": "\n", "p": "\n", "tr": "\n", "td": " ", "th": " "}
+_FORMATTING = (
+    *("a", "b", "blockquote", "code", "details", "em", "h1", "h2", "h3", "h4", "hr", "i", "img", "kbd", "ol", "pre"),
+    *("strong", "sub", "summary", "sup", "table", "tbody", "thead", "ul"),
+)
+_STRUCK = ("del", "s", "strike")
+_ADDRESS_ATTRIBUTES = {"a": "href", "img": "src"}
+
+
+class RawHtml:
+    """Reads the pieces of HTML in their order. One piece can hide the Markdown that follows it.
+
+    Attributes:
+        links: The addresses of the visible links and images.
+        withheld: Whether anything but formatting was removed.
+    """
+
+    def __init__(self) -> None:
+        self.links: list[str] = []
+        self.withheld = False
+        self._open: list[str] = []
+
+    @property
+    def is_hiding(self) -> bool:
+        """Whether the page hides the text at this point."""
+        return bool(self._open)
+
+    def read(self, source: str) -> str:
+        """Return the visible text of the next piece."""
+        parts = []
+        position = 0
+        for found in _MARKUP.finditer(source):
+            parts.append(self._read_text(source[position : found.start()]))
+            parts.append(self._read_markup(found))
+            position = found.end()
+        return "".join([*parts, self._read_text(source[position:])])
+
+    def _read_text(self, text: str) -> str:
+        return "" if self.is_hiding else html.unescape(re.sub(r"&#[0-9]{10,}", "", text))
+
+    def _read_markup(self, found: re.Match[str]) -> str:
+        name = (found["name"] or "").lower()
+        self.withheld |= name not in (*_FORMATTING, *_SEPARATORS, *_STRUCK)
+        if found["unfinished"] or (name in _HIDING and not found["end"]):
+            self._open.append(name)
+        elif name and self._open[-1:] == [name]:
+            self._open.pop()
+        if self.is_hiding:
+            return ""
+        if name in _STRUCK:
+            return "~~"
+        if found["end"]:
+            return ""
+        return self._read_link(name, found["attributes"]) if name in _ADDRESS_ATTRIBUTES else _SEPARATORS.get(name, "")
+
+    def _read_link(self, element: str, attributes: str) -> str:
+        values = (value for name, value in _ATTRIBUTE.findall(attributes) if name == _ADDRESS_ATTRIBUTES[element])
+        address = self._read_text(next(values, "").strip("\"'"))
+        if not re.fullmatch(r"[!-~]+", address):
+            return ""
+        self.links.append(address)
+        return f"![]({address})" if element == "img" else f"({address}) "
