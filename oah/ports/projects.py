@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import datetime
 from typing import Protocol
 
-from oah.core.model.forge import Change, Check, Item, ItemRef, Person, ProjectInfo, Revision
+from oah.core.model.forge import Attachment, Change, Check, Item, ItemRef, Line, Person, ProjectInfo, Revision
 from oah.core.parsing.git_url import GitUrl
 
 
@@ -34,7 +34,19 @@ class Project(Protocol):
         """Return the checks of a commit, or of a branch's tip."""
 
     def read_log(self, check: Check) -> str:
-        """Return the end of a check's log, or an empty string if the forge does not give it."""
+        """Return a check's log, or an empty string if the forge does not give it."""
+
+    def find_attachment(self, link: str) -> Attachment | None:
+        """Return the file to which a link in a text leads, if that is in the forge's own storage."""
+
+    def read_attachment(self, attachment: Attachment, *, max_bytes: int, anonymous: bool = False) -> bytes:
+        """Download a file, with the token unless `anonymous` is set. A larger file is an error."""
+
+    def post_on_line(self, ref: ItemRef, line: Line, text: str) -> bool:
+        """Comment on a line of a pull request, without approving it. Return False if the forge refuses that line."""
+
+    def post_in_discussion(self, ref: ItemRef, discussion: str, text: str) -> bool:
+        """Reply in a review thread. Return False if that is no longer possible."""
 
     def post_comment(self, ref: ItemRef, text: str) -> int:
         """Add a comment and return its ID."""

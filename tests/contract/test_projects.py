@@ -1,24 +1,40 @@
-"""One suite for the `Project` port on mocks of GitHub, Gitea and GitLab."""
+"""One suite for the `Project` port on mocks of GitHub, Gitea and GitLab, with each of GitHub's kinds of token."""
 
 from datetime import timedelta
-from email import message_from_string
-from unittest.mock import Mock
-from urllib.error import HTTPError
 
+import httpx
 import pytest
 
 from oah.adapters.forge.client import ForgeClient
-from oah.adapters.forge.projects.factory import HttpProjects
-from oah.adapters.forge.pull_requests import HttpForge
-from oah.core.model.forge import ItemKind, ItemRef
+from oah.core.model.forge import ItemKind, ItemRef, Line
 from oah.core.parsing.git_url import parse_git_url
 from oah.errors import AgentError
-from tests.support.mock_forge import KINDS, TOKEN, Gitea, GitHub, MockForge, in_process, serve
+from oah.ports.repositories import RetryLater
+from tests.support.mock_forge import (
+    APP_ID,
+    FINE_GRAINED,
+    HUNK,
+    TOKEN,
+    Gitea,
+    MockForge,
+    connect,
+    in_process,
+    open_projects,
+    serve,
+)
+
+GITHUB = ("github", "github:fine-grained", "github:app")
+on_github = pytest.mark.parametrize("access", GITHUB)
 
 
-@pytest.fixture(params=KINDS)
-def forge(request):
-    with serve(MockForge(request.param)) as served:
+@pytest.fixture(params=[*GITHUB, "gitea", "gitlab"])
+def access(request):
+    return request.param
+
+
+@pytest.fixture
+def forge(access):
+    with serve(MockForge(access.partition(":")[0])) as served:
         yield served
 
 
@@ -28,22 +44,24 @@ def repo(forge):
 
 
 @pytest.fixture
-def project(repo):
-    return HttpProjects(ForgeClient(), sign=None).connect(parse_git_url(repo.url), f"user:{TOKEN}\n", None)
+def project(repo, access):
+    if access == "github:app":
+        return connect(repo, "dummy key", APP_ID)
+    return connect(repo, FINE_GRAINED if access == "github:fine-grained" else f"user:{TOKEN}\n")
 
 
 def ref(item):
     return ItemRef(ItemKind.PULL_REQUEST if item.branch else ItemKind.ISSUE, item.number)
 
 
-def test_description_has_the_identity_the_time_and_the_rights(forge, repo, project):
+def test_description_has_the_identity_the_time_and_the_rights(forge, repo, project, access):
     project.verify()
     info = project.describe()
     assert (info.id, info.now, info.may_write, info.sees_permissions) == (str(repo.id), forge.clock.now(), True, True)
     repo.rights = "write"
     assert project.describe().sees_permissions == (forge.kind != "gitea")
     repo.rights = "read"
-    assert not project.describe().may_write
+    assert project.describe().may_write == (access == "github:app")
 
 
 def test_changes_cover_both_kinds_all_pages_and_closed_items(forge, repo, project):
@@ -117,7 +135,7 @@ def test_edit_is_noticed_even_if_a_comment_follows_it(forge, repo, project):
     assert [each.editor.login for each in project.list_revisions(item) if each.created_at > labelled_at] == ["eve"]
 
 
-def test_checks_have_a_state_a_description_and_the_end_of_any_log(forge, repo, project):
+def test_checks_have_a_state_a_description_and_any_log(forge, repo, project, access):
     repo.check("release/1", "tests", "failed", "2 failed", log="x" * 100_000 + "the end")
     repo.check("release/1", "lint", "passed")
     repo.check("release/1", "build", "pending")
@@ -127,9 +145,10 @@ def test_checks_have_a_state_a_description_and_the_end_of_any_log(forge, repo, p
         "lint": "passed",
         "build": "pending",
     }
-    assert (checks["tests"].description, checks["tests"].finished_at) == ("2 failed", forge.clock.now())
+    description = "" if access == "github:fine-grained" else "2 failed"
+    assert (checks["tests"].description, checks["tests"].finished_at) == (description, forge.clock.now())
     log = project.read_log(checks["tests"])  # GitHub's storage appends any token that it receives.
-    assert log == "" if forge.kind == "gitea" else log.endswith("xthe end") and len(log) < 50_000
+    assert log == ("" if forge.kind == "gitea" else "x" * 100_000 + "the end")
     assert (project.read_log(checks["lint"]), project.list_checks("main")) == ("", [])
 
 
@@ -160,13 +179,12 @@ def test_unexpected_document_is_an_error_of_the_forge(repo, project):
 
 
 def test_error_whose_body_does_not_arrive_is_an_outage(monkeypatch):
+    def stall():
+        yield b"{"
+        raise httpx.ReadTimeout("timed out")
+
     forge = in_process(MockForge("gitea"), monkeypatch)
-
-    def fail(phase, method, path):
-        headers = message_from_string("Content-Type: application/json")
-        raise HTTPError(path, 502, "", headers, Mock(closed=False, read=Mock(side_effect=TimeoutError)))
-
-    forge.hook = fail
+    forge.answer = lambda *_: (502, {"Content-Type": "application/json"}, stall())
     with pytest.raises(AgentError, match="returned 502") as raised:
         ForgeClient().poll(TOKEN, forge.origin)
     assert raised.value.code == "repository_unreachable"
@@ -176,23 +194,112 @@ def test_gitea_pull_request_without_a_branch_counts_as_a_fork(monkeypatch):
     repo = in_process(MockForge("gitea"), monkeypatch).create()
     pull = repo.open(branch="topic", by="eve")
     monkeypatch.setattr(Gitea, "branch", lambda api, item: {"label": "", "ref": "refs/pull/1/head"})
-    project = HttpProjects(ForgeClient(), sign=None).connect(parse_git_url(repo.url), TOKEN, None)
+    project = connect(repo)
     assert project.read_item(ref(pull)).from_fork
 
 
-def test_github_app_recognises_its_comments_without_an_account(monkeypatch):
-    forge = in_process(MockForge("github"), monkeypatch)
-    repo, describe = forge.create(), GitHub.comment
+@pytest.mark.parametrize("access", ["github:app"])
+@pytest.mark.parametrize("app_id", [APP_ID, "Iv1.a"])
+def test_github_app_recognises_its_comments_without_an_account(repo, app_id):
     issue = repo.open()
-    apps = {repo.comment(issue, "Hello").id: app for app in (None, {"id": 8}, {"id": 7, "client_id": "Iv1.a"})}
-    monkeypatch.setattr(
-        GitHub, "comment", lambda api, each: describe(api, each) | {"performed_via_github_app": apps[each.id]}
-    )
-    monkeypatch.setattr(HttpForge, "authenticate_app", lambda *_: TOKEN)
-    repo.rights = "read"
-    for app_id in ("7", "Iv1.a"):
-        project = HttpProjects(ForgeClient(), sign=None).connect(parse_git_url(repo.url), "dummy key", app_id)
+    for login in ("ann", "robot", "oah"):
+        repo.comment(issue, "Hello", by=login)
+    item = connect(repo, "dummy key", app_id).read_item(ref(issue))
+    assert [each.by_token for each in item.comments] == [False, False, True]
+
+
+@pytest.mark.parametrize("access", ["github:app"])
+def test_github_app_keeps_its_token_and_cached_responses_for_most_of_an_hour(forge, repo):
+    projects, since, statuses = open_projects(forge), forge.clock.now(), []
+    for minutes in (0, 54, 2):
+        forge.clock.seconds += 60 * minutes
+        projects.connect(parse_git_url(repo.url), "dummy key", APP_ID).list_changes(since)
+        statuses.append(forge.requests[-1][-1])
+    assert statuses == [200, 304, 200]
+
+
+@on_github
+def test_hung_job_has_failed_and_a_cancelled_one_has_not(forge, repo, project):
+    repo.check("main", "tests", "hung", log="Waiting")
+    repo.check("main", "lint", "cancelled", log="Starting")
+    assert [each.state for each in project.list_checks("main")] == ["failed", "passed"]
+    forge.requests.clear()
+    assert "exceeded" in project.list_checks("main")[0].description
+    assert {status for *_, status in forge.requests} == {304}
+
+
+@on_github
+def test_token_that_can_read_no_job_is_told_which_rights_to_add(forge, project):
+    forge.forbidden = "check-runs|actions"
+    with pytest.raises(AgentError) as raised:
         project.verify()
-        assert project.describe().may_write
-        assert [each.by_token for each in project.read_item(ref(issue)).comments] == [False, False, True]
-    assert not [path for _, path, *_ in forge.requests if path.endswith("/user")]
+    assert "Actions and commit statuses" in raised.value.hint
+
+
+@on_github
+def test_secondary_rate_limit_without_a_time_pauses_for_longer_each_time(forge, project):
+    forge.is_limited = True
+    forge.requests.clear()
+    sent = []
+    for _ in range(8):
+        with pytest.raises(RetryLater):
+            project.describe()
+        sent.append(len(forge.requests))
+        forge.clock.seconds += 30
+    assert sent == [1, 1, 2, 2, 2, 2, 3, 3]
+
+
+@pytest.mark.parametrize("access", ["gitlab"])
+def test_gitlab_has_the_jobs_of_child_pipelines(repo, project):
+    repo.check("main", "tests", "failed", log="3 != 4", in_child=True)
+    [check] = project.list_checks("main")
+    assert (check.name, check.state, project.read_log(check)) == ("child: tests", "failed", "3 != 4")
+
+
+@pytest.mark.parametrize("access", ["github", "gitlab"])
+def test_milestone_is_not_an_edit(forge, repo, project):
+    issue = repo.open(by="eve")
+    repo.label(issue)
+    forge.clock.seconds += 5
+    repo.set_milestone(issue)
+    assert project.list_revisions(project.read_item(ref(issue))) == []
+
+
+def test_review_thread_has_its_range_its_replies_and_their_edits(forge, repo, project):
+    pull = repo.open(branch="oah/s")
+    opener, _ = repo.review(pull, lines=[("a.py", (3, 9), "Delete"), ("a.py", 20, "Other")]).lines
+    repo.reply(pull, opener, "Agreed")
+    forge.clock.seconds += 5
+    repo.edit_comment(pull, opener, "Delete these")
+    first, other, reply = [each for each in project.read_item(ref(pull)).comments if each.kind == "line"]
+    assert first.place == ("a.py:9" if forge.kind == "gitea" else "a.py:3-9")
+    assert first.hunk == ("" if forge.kind == "gitlab" else HUNK)
+    assert first.discussion == reply.discussion != other.discussion
+    assert (first.edited_at, reply.edited_at) == (forge.clock.now(), None)
+
+
+def test_comments_on_a_line_and_in_its_thread_are_posted_and_recognised(repo, project):
+    def read():
+        return [each for each in project.read_item(ref(pull)).comments if each.kind == "line"]
+
+    pull = repo.open(branch="oah/s")
+    project.post_comment(ref(pull), "Working")
+    assert not project.post_on_line(ref(pull), Line("missing.py", 3, pull.head), "Lost")
+    assert project.post_on_line(ref(pull), Line("a.py", 3, pull.head), "First")
+    assert project.post_in_discussion(ref(pull), read()[0].discussion, "Second")
+    assert [(each.text, each.place, each.by_token) for each in read()] == [
+        ("First", "a.py:3", True),
+        ("Second", "a.py:3", True),
+    ]
+
+
+@pytest.mark.parametrize("name", ["a.png", "b.log"])
+def test_attachment_is_read_only_from_the_forge_and_within_its_limit(forge, repo, project, name):
+    link = repo.upload(name, b"12345")
+    attachment = project.find_attachment(link)
+    assert project.read_attachment(attachment, max_bytes=5) == b"12345"
+    with pytest.raises(AgentError, match="larger than 4 bytes"):
+        project.read_attachment(attachment, max_bytes=4)
+    path = link.removeprefix(forge.origin)
+    others = (f"http://other.test{path}", f"{forge.origin}@other.test{path}", f"//other.test{path}", f"{link}/../x")
+    assert [project.find_attachment(each) for each in others] == [None] * 4

@@ -5,25 +5,32 @@ The documents have only the fields that OAH reads. `serve` puts it on loopback, 
 
 import contextlib
 import hashlib
-import io
 import itertools
 import json
 import re
 import threading
-from datetime import UTC, datetime
-from email.message import Message
+import uuid
+from datetime import UTC, datetime, timedelta
 from email.utils import format_datetime
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from types import SimpleNamespace
-from urllib.error import HTTPError
 from urllib.parse import parse_qsl, unquote, urlsplit
 
+import httpx
+
+from oah.adapters.forge.client import ForgeClient
+from oah.adapters.forge.projects.factory import HttpProjects
+from oah.core.parsing.git_url import parse_git_url
 from tests.support.clock import ManualClock
 
 KINDS = ("github", "gitea", "gitlab")
 TOKEN = "dummy-forge-token"
+FINE_GRAINED = "github_pat_dummy"
+"""Like the real kind of token, it cannot use the Checks API."""
+APP_ID = "7"
 USERS = {"oah": 1, "ann": 2, "eve": 3, "robot": 4}
 """`oah` owns the token, `ann` is a writer, `eve` is a stranger and `robot` is a bot with write access."""
+HUNK = "@@ -1 +1 @@\n-old line\n+new line"
 ROOTS = {"github": "/api/v3", "gitea": "/api/v1", "gitlab": "/api/v4"}
 
 
@@ -33,6 +40,7 @@ class MockRepository:
     def __init__(self, forge, name):
         self.forge, self.name, self.id = forge, name, next(forge.ids)
         self.items, self.checks, self.logs = {}, {}, {}
+        self.files = {}
         self.rights, self.writers = "admin", {"oah", "ann", "robot"}
 
     @property
@@ -56,6 +64,8 @@ class MockRepository:
             conflicts=False,
             labelled=False,
             locked=False,
+            confidential=False,
+            assets=[],
             refuses=False,
             comments=[],
             reviews=[],
@@ -68,7 +78,7 @@ class MockRepository:
         vars(item).update(fields, updated=self.forge.clock.now())
 
     def _add(self, item, entries, **fields):
-        entries.append(SimpleNamespace(id=next(self.forge.ids), at=self.forge.clock.now(), **fields))
+        entries.append(SimpleNamespace(id=next(self.forge.ids), at=self.forge.clock.now(), edited=None, **fields))
         self.update(item)
         return entries[-1]
 
@@ -76,11 +86,37 @@ class MockRepository:
         return self._add(item, item.comments, text=text, by=by)
 
     def review(self, item, text="", lines=(), by="ann", state="changes"):
-        """Submit a review. Each line is a path, a line number and a text."""
+        """Submit a review. Each line is a path, a line number or a range, and a text."""
         review = self._add(item, item.reviews, text=text, by=by, state=state, lines=[])
         for path, line, remark in lines:
-            self._add(item, review.lines, text=remark, by=by, path=path, line=line)
+            self._add(item, review.lines, text=remark, by=by, path=path, line=line, parent=None)
         return review
+
+    def reply(self, item, parent, text, by="ann"):
+        """Continue the review thread that the line comment `parent` opens."""
+        [comment] = self.review(item, lines=[(parent.path, parent.line, text)], by=by, state="comment").lines
+        comment.parent = parent.id
+        return comment
+
+    def edit_comment(self, item, comment, text):
+        vars(comment).update(text=text, edited=self.forge.clock.now())
+        self.update(item)
+
+    def set_milestone(self, item):
+        self._add(item, item.events, kind="milestone", by="ann")
+
+    def upload(self, name, content):
+        """Store a file, and return the link that the forge's editor inserts."""
+        number = next(self.forge.ids)
+        secret = uuid.UUID(int=number)
+        on_github = f"assets/{secret}" if name.endswith(".png") else f"files/{number}/{name}"
+        link = {
+            "github": f"{self.forge.origin}/user-attachments/{on_github}",
+            "gitea": f"/attachments/{secret}",
+            "gitlab": f"/uploads/{secret.hex}/{name}",
+        }[self.forge.kind]
+        self.files[urlsplit(link).path] = content
+        return link
 
     def label(self, item, by="ann", add=True):
         item.labelled = add
@@ -93,10 +129,16 @@ class MockRepository:
     def push(self, item):
         self.update(item, head=f"{next(self.forge.ids):040x}")
 
-    def check(self, revision, name, state, description="", log=None):
-        """Report a check. One with a log is a job of the forge's own CI."""
+    def check(self, revision, name, state, description="", log=None, in_child=False):
+        """Report a check. One with a log is a job of the forge's own CI. On GitHub, it can be `hung` or `cancelled`."""
         check = SimpleNamespace(
-            id=next(self.forge.ids), name=name, state=state, text=description, at=self.forge.clock.now(), log=log
+            id=next(self.forge.ids),
+            name=name,
+            state=state,
+            text=description,
+            at=self.forge.clock.now(),
+            log=log,
+            in_child=in_child,
         )
         self.checks.setdefault(revision, {})[name] = self.logs[check.id] = check
 
@@ -108,6 +150,10 @@ class MockForge:
         self.kind, self.clock, self.origin = kind, clock or ManualClock(), "http://127.0.0.1:9"
         self.ids, self.repositories, self.requests = itertools.count(100), {}, []
         self.hook = lambda phase, method, path: None
+        self.tokens = {TOKEN, FINE_GRAINED}
+        self.forbidden = None
+        """A pattern for the paths that no token may read."""
+        self.is_limited = False
 
     def create(self, name="shop"):
         return self.repositories.setdefault(name, MockRepository(self, name))
@@ -119,11 +165,13 @@ class MockForge:
         self.hook("before", method, parts.path)
         status, document = self._route(method, parts.path, query, headers, body)
         self.hook("after", method, parts.path)
-        content = document.encode() if isinstance(document, str) else json.dumps(document, default=_format).encode()
+        content = document if isinstance(document, str | bytes) else json.dumps(document, default=_format)
+        content = content.encode() if isinstance(content, str) else content
         if status == 302:
             sent["Location"] = document
         elif status == 200 and method == "GET" and self.kind != "gitea":
-            sent["ETag"] = f'W/"{hashlib.md5(content).hexdigest()}"'
+            token = headers.get("Authorization", "").encode()
+            sent["ETag"] = f'W/"{hashlib.md5(token + content).hexdigest()}"'
             status, content = (304, b"") if headers.get("If-None-Match") == sent["ETag"] else (status, content)
         self.requests.append((method, parts.path, query, body, status))
         return status, {"Content-Type": "application/json", **sent}, content
@@ -131,8 +179,27 @@ class MockForge:
     def _route(self, method, path, query, headers, body):
         if found := re.fullmatch(r"/storage/(\w+)/(\d+)", path):
             return 200, self.repositories[found[1]].logs[int(found[2])].log + headers.get("Authorization", "")
-        if headers.get("Authorization") != f"Bearer {TOKEN}":
+        if path.endswith("/installation"):
+            return 200, {"id": 9}
+        if path.endswith("/access_tokens"):
+            self.tokens.add(token := f"ghs_dummy{next(self.ids)}")
+            return 201, {"token": token}
+        token = headers.get("Authorization", "").removeprefix("Bearer ")
+        files = (data for repo in self.repositories.values() for at, data in repo.files.items() if path.endswith(at))
+        found = next(((200, each) for each in files), None)
+        return self._refuse(token, path) or found or self._call(method, path, query, body)
+
+    def _refuse(self, token, path):
+        if token not in self.tokens:
             return 401, {}
+        if self.is_limited:  # GitHub does not always add Retry-After.
+            return 403, {"message": "You have exceeded a secondary rate limit."}
+        by_kind = "/check-runs" if token == FINE_GRAINED else "/user$" if token.startswith("ghs_") else None
+        if any(each and re.search(each, path) for each in (by_kind, self.forbidden)):
+            return 403, {"message": "Resource not accessible"}
+        return None
+
+    def _call(self, method, path, query, body):
         if path == "/api/graphql":
             name, number = body["variables"]["id"].split(":")
             edits = [each for each in self.repositories[name].items[int(number)].events if each.kind == "edit"]
@@ -160,13 +227,28 @@ def _format(timestamp):
     return timestamp.astimezone(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
+def ends(line):
+    """Return the first line of a range or None, and the last line."""
+    return line if isinstance(line, tuple) else (None, line)
+
+
+def line_comments(item):
+    return [each for review in item.reviews for each in review.lines]
+
+
+def labellings(item):
+    return [each for each in item.events if each.kind in ("add", "remove")]
+
+
 class Api:
     def __init__(self, repository, query, body):
         self.repo, self.query, self.body = repository, query, body
 
     def page(self, entries):
-        size = min(int(self.query.get("per_page") or self.query["limit"]), 50 if isinstance(self, Gitea) else 100)
-        start = (int(self.query["page"]) - 1) * size
+        size = min(
+            int(self.query.get("per_page") or self.query.get("limit", 30)), 50 if isinstance(self, Gitea) else 100
+        )
+        start = (int(self.query.get("page", 1)) - 1) * size
         return list(entries)[start : start + size]
 
     def changed(self, parameter):
@@ -180,6 +262,25 @@ class Api:
         if self.repo.items[number].refuses:
             return 403, {"message": "You cannot comment here"}
         return 201, {"id": self.repo.comment(self.repo.items[number], self.body["body"], by="oah").id}
+
+    def post_on_line(self, number, path, line, text):
+        """The diff of every pull request has only the file `a.py`."""
+        if path != "a.py":
+            return 422, {}
+        self.repo.review(self.repo.items[number], lines=[(path, line, text)], by="oah", state="comment")
+        return 201, {}
+
+    def post_reply(self, number, parent):
+        item = self.repo.items[number]
+        self.repo.reply(item, {each.id: each for each in line_comments(item)}[parent], self.body["body"], by="oah")
+        return 201, {}
+
+    def revision(self, number):
+        """Return the commit of a workflow run or a pipeline, which is numbered by its commit's position."""
+        return list(self.repo.checks)[number]
+
+    def pipelines(self, revision):
+        return [{"id": number} for number, each in enumerate(self.repo.checks) if each == revision]
 
     def patch(self, comment_id):
         {c.id: c for item in self.repo.items.values() for c in item.comments}[comment_id].text = self.body["body"]
@@ -199,18 +300,27 @@ class GitHub(Api):
             "GET issues": lambda: self.page(map(self.issue, self.changed("since"))),
             r"GET issues/(\d+)": lambda n: self.issue(items[n]),
             r"GET pulls/(\d+)": lambda n: self.pull_request(items[n]),
-            r"GET issues/(\d+)/comments": lambda n: self.page(map(self.comment, items[n].comments)),
+            r"GET issues/(\d+)/comments": lambda n: self.page(map(self.plain_comment, items[n].comments)),
             r"POST issues/(\d+)/comments": self.post,
             r"PATCH issues/comments/(\d+)": self.patch,
-            r"GET issues/(\d+)/events": lambda n: self.page(self.event(e) for e in items[n].events if e.kind != "edit"),
+            r"GET issues/(\d+)/events": lambda n: self.page(map(self.event, labellings(items[n]))),
             r"GET pulls/(\d+)/reviews": lambda n: self.page(map(self.review, items[n].reviews)),
             r"GET pulls/(\d+)/comments": lambda n: self.page(
-                self.comment(c) | {"path": c.path, "line": c.line, "pull_request_review_id": r.id}
-                for r in items[n].reviews
-                for c in r.lines
+                self.line_comment(c) | {"pull_request_review_id": r.id} for r in items[n].reviews for c in r.lines
             ),
+            r"POST pulls/(\d+)/comments": lambda n: self.post_on_line(n, *map(self.body.get, ("path", "line", "body"))),
+            r"POST pulls/(\d+)/comments/(\d+)/replies": self.post_reply,
+            r"GET check-runs/(\d+)/annotations": self.annotations,
+            "GET actions/runs": lambda: {
+                "workflow_runs": [
+                    each | {"workflow_id": 1, "event": "push"} for each in self.pipelines(self.query["head_sha"])
+                ]
+            },
+            r"GET actions/runs/(\d+)/jobs": lambda n: {
+                "jobs": self.page(self.job(each) for each in self.checks(self.revision(n)) if each.log)
+            },
             r"GET collaborators/(.+)/permission": self.permission,
-            r"GET commits/(.+)/status": lambda r: {"statuses": self.page(self.statuses(r))},
+            r"GET commits/(.+)/status": lambda r: {"sha": r, "statuses": self.page(self.statuses(r))},
             r"GET commits/(.+)/check-runs": lambda r: {
                 "check_runs": self.page(self.check_run(each) for each in self.checks(r) if each.log)
             },
@@ -259,7 +369,17 @@ class GitHub(Api):
 
     def comment(self, each):
         link = f"{self.repo.forge.origin}/comments/{each.id}"
-        return {"id": each.id, "user": self.user(each.by), "body": each.text, "created_at": each.at, "html_url": link}
+        times = {"created_at": each.at, "updated_at": each.edited or each.at}
+        return {"id": each.id, "user": self.user(each.by), "body": each.text, "html_url": link, **times}
+
+    def plain_comment(self, each):
+        app = {"oah": {"id": int(APP_ID), "client_id": "Iv1.a"}, "robot": {"id": 8}}.get(each.by)
+        return self.comment(each) | {"performed_via_github_app": app}
+
+    def line_comment(self, each):
+        start, line = ends(each.line)
+        place = {"path": each.path, "start_line": start, "line": line, "side": "RIGHT", "diff_hunk": HUNK}
+        return self.comment(each) | place | ({"in_reply_to_id": each.parent} if each.parent else {})
 
     def event(self, each):
         name = "labeled" if each.kind == "add" else "unlabeled"
@@ -272,7 +392,7 @@ class GitHub(Api):
         }
 
     def review(self, each):
-        document = {name: value for name, value in self.comment(each).items() if name != "created_at"}
+        document = {name: value for name, value in self.comment(each).items() if not name.endswith("_at")}
         return document | {
             "state": self.REJECTED if each.state == "changes" else each.state.upper(),
             "submitted_at": None if each.state == "pending" else each.at,
@@ -292,17 +412,26 @@ class GitHub(Api):
             if not c.log or isinstance(self, Gitea)
         ]
 
+    def annotations(self, number):
+        is_hung = self.repo.logs[number].state == "hung"
+        return [{"message": "The job has exceeded the maximum execution time of 5m0s" if is_hung else "Canceled"}]
+
     def check_run(self, each):
+        return self.result(each) | {"app": {"slug": "github-actions"}, "output": {"title": each.text}}
+
+    def job(self, each):
+        duration = timedelta(seconds=300 if each.state == "hung" else 5)
+        return self.result(each) | {"started_at": each.at - duration, "steps": [{"name": "Test"}]}
+
+    def result(self, each):
         is_done = each.state != "pending"
         return {
             "id": each.id,
             "name": each.name,
             "html_url": None,
-            "app": {"slug": "github-actions"},
             "status": "completed" if is_done else "queued",
             "completed_at": each.at if is_done else None,
-            "conclusion": {"failed": "failure", "passed": "success"}.get(each.state),
-            "output": {"title": each.text},
+            "conclusion": {"failed": "failure", "passed": "success", "pending": None}.get(each.state, "cancelled"),
         }
 
 
@@ -314,18 +443,29 @@ class Gitea(GitHub):
     def routes(self):
         items = self.repo.items
         shared = {
-            path: handler for path, handler in super().routes().items() if not re.search("events|check-|logs", path)
+            path: handler
+            for path, handler in super().routes().items()
+            if not re.search("events|check-|actions|POST pulls", path)
         }
         return shared | {
             r"GET issues/(\d+)/comments": lambda n: [self.comment(each) for each in items[n].comments],
             r"GET issues/(\d+)/timeline": lambda n: self.page(self.timeline(items[n])) or None,
             r"GET pulls/(\d+)/reviews/(\d+)/comments": lambda n, review: [
-                self.comment(c) | {"path": c.path, "position": c.line, "original_position": 0, "resolver": None}
+                self.comment(c)
+                | {"path": c.path, "position": ends(c.line)[1], "original_position": 0, "diff_hunk": HUNK}
                 for r in items[n].reviews
                 for c in r.lines
                 if r.id == review
             ],
+            r"POST pulls/(\d+)/reviews": self.post_review,
         }
+
+    def post_review(self, number):
+        assert self.body["event"] == "COMMENT"
+        return self.post_on_line(number, *map(self.body["comments"][0].get, ("path", "new_position", "body")))
+
+    def item(self, item):
+        return super().item(item) | {"assets": [{"name": name, "uuid": link[-36:]} for name, link in item.assets]}
 
     def timeline(self, item):
         events = [self.event(each) for each in item.events if each.kind != "edit"]
@@ -361,17 +501,34 @@ class GitLab(Api):
                 self.item(each) for each in self.changed("updated_after") if bool(each.branch) == (name != "issues")
             ),
             f"GET {item}": lambda n: self.item(items[n]),
-            f"GET {item}/notes": lambda n: self.page(sorted(self.notes(items[n]), key=lambda each: each["id"])),
+            f"GET {item}/discussions": lambda n: self.page(self.discussions(items[n])),
+            f"POST {item}/discussions": lambda n: self.post_on_line(
+                n, *map(self.body["position"].get, ("new_path", "new_line")), self.body["body"]
+            ),
+            rf"POST {item}/discussions/(\d+)/notes": self.post_reply,
+            f"GET {item}/resource_milestone_events": lambda n: [
+                {"created_at": each.at} for each in items[n].events if each.kind == "milestone"
+            ],
             f"POST {item}/notes": self.post,
             rf"PUT {item}/notes/(\d+)": lambda _, note: self.patch(note),
             f"GET {item}/resource_label_events": lambda n: self.page(
                 {"id": e.id, "action": e.kind, "user": self.user(e.by), "created_at": e.at, "label": {"name": "oah"}}
-                for e in items[n].events
-                if e.kind != "edit"
+                for e in labellings(items[n])
             ),
             r"GET members/all/(\d+)": self.member,
-            r"GET repository/commits/([^/]+)": lambda revision: {"id": revision},
-            r"GET repository/commits/([^/]+)/statuses": lambda r: self.page(map(self.status, self.checks(r))),
+            r"GET repository/commits/([^/]+)": lambda r: {
+                "id": r,
+                "last_pipeline": next(iter(self.pipelines(r)), None),
+            },
+            r"GET pipelines/(\d+)/bridges": lambda n: (
+                [{"name": "child", "allow_failure": False, "downstream_pipeline": {"id": n + 1000}}] if n < 1000 else []
+            ),
+            r"GET pipelines/(\d+)/jobs": lambda n: [
+                self.status(each) for each in self.checks(self.revision(n - 1000)) if each.in_child
+            ],
+            r"GET repository/commits/([^/]+)/statuses": lambda r: self.page(
+                self.status(each) for each in self.checks(r) if not each.in_child
+            ),
             r"GET jobs/(\d+)/trace": lambda n: self.repo.logs[n].log or (404, {}),
         }
 
@@ -391,6 +548,8 @@ class GitLab(Api):
             "state": "opened" if item.state == "open" else item.state,
             "web_url": item.url,
             "sha": item.head,
+            "diff_refs": {"head_sha": item.head},
+            "confidential": item.confidential,
             "created_at": item.created,
             "updated_at": item.updated,
             "labels": ["oah"] if item.labelled else [],
@@ -403,6 +562,13 @@ class GitLab(Api):
             "merge_status": {None: "checking", True: "cannot_be_merged", False: "can_be_merged"}[item.conflicts],
         }
 
+    def discussions(self, item):
+        parents = {each.id: each.parent for each in line_comments(item)}
+        groups = {}
+        for note in self.notes(item):
+            groups.setdefault(parents.get(note["id"]) or note["id"], []).append(note)
+        return [{"id": str(first), "notes": notes} for first, notes in groups.items()]
+
     def notes(self, item):
         def note(each, text, **more):
             return {
@@ -410,6 +576,7 @@ class GitLab(Api):
                 "author": self.user(each.by),
                 "body": text,
                 "created_at": each.at,
+                "updated_at": each.edited or each.at,
                 "system": False,
             } | more
 
@@ -417,7 +584,9 @@ class GitLab(Api):
         yield from (note(each, each.text) for each in (*item.comments, *reviews) if each.text)
         yield from (note(e, "changed the description", system=True) for e in item.events if e.kind == "edit")
         for each in (line for review in reviews for line in review.lines):
-            yield note(each, each.text, position={"new_path": each.path, "new_line": each.line})
+            start, line = ends(each.line)
+            position = {"new_path": each.path, "new_line": line, "line_range": {"start": {"new_line": start or line}}}
+            yield note(each, each.text, position=position)
 
     def status(self, each):
         state = "success" if each.state == "passed" else each.state
@@ -453,22 +622,24 @@ def serve(forge):
 def in_process(forge, monkeypatch):
     """Replace the client's sockets with calls, for tests with thousands of requests."""
 
-    def open_(request, timeout):
-        headers = {name.title(): value for name, value in request.header_items()}
-        status, sent, content = forge.answer(
-            request.method, request.full_url, headers, json.loads(request.data or "null")
-        )
-        response = Response(content)
-        response.status, response.headers = status, Message()
-        for name, value in sent.items():
-            response.headers[name] = value
-        if status >= 300:
-            raise HTTPError(request.full_url, status, "", response.headers, response)
-        return response
+    def handle(transport, request):
+        if request.url.port != urlsplit(forge.origin).port:
+            return send(transport, request)
+        headers = {name.title(): value for name, value in request.headers.items()}
+        body = json.loads(request.content or "null")
+        status, sent, content = forge.answer(request.method, str(request.url), headers, body)
+        return httpx.Response(status, headers=sent, content=content)
 
-    class Response(io.BytesIO):
-        pass
-
-    monkeypatch.setattr("oah.adapters.forge.client.build_opener", lambda *_: SimpleNamespace(open=open_))
-    monkeypatch.setattr("oah.adapters.forge.client.HTTPSHandler", lambda context: None)
+    send = httpx.HTTPTransport.handle_request
+    monkeypatch.setattr(httpx.HTTPTransport, "handle_request", handle)
     return forge
+
+
+def connect(repo, token=TOKEN, app_id=None):
+    """Open a repository's project on the forge's clock."""
+    return open_projects(repo.forge).connect(parse_git_url(repo.url), token, app_id)
+
+
+def open_projects(forge):
+    clock = forge.clock
+    return HttpProjects(ForgeClient(clock.monotonic), sign=lambda *_: b"signed", now=lambda: clock.now().timestamp())

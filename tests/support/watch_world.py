@@ -5,8 +5,6 @@ from datetime import timedelta
 from types import SimpleNamespace
 from unittest.mock import Mock
 
-from oah.adapters.forge.client import ForgeClient
-from oah.adapters.forge.projects.factory import HttpProjects
 from oah.adapters.prometheus.telemetry import PrometheusTelemetry
 from oah.adapters.system.ids import SystemIds
 from oah.core.model.ids import ClaimToken, EpochId, WorkerId
@@ -23,7 +21,7 @@ from oah.services.watches.definitions import WatchService
 from oah.services.watches.poller import WatchPoller
 from oah.services.watches.reconciler import ThreadReconciler
 from oah.services.watches.sessions import WatchedSessions
-from tests.support.mock_forge import TOKEN
+from tests.support.mock_forge import TOKEN, open_projects
 
 EPOCH, WORKER = EpochId("epoch-1"), WorkerId("w1.0123456789abcdef0123456789abcdef")
 RULES = Rules(agent_options={"shell": frozenset()})
@@ -45,7 +43,7 @@ class WatchWorld:
         return ForgeAccess(
             repositories=self.store.repositories,
             secrets=SimpleNamespace(get_secret=lambda name, workspace_id: self.secrets.get(name)),
-            projects=HttpProjects(ForgeClient(self.clock.monotonic), sign=None),
+            projects=open_projects(self.forge),
             allowed=(self.forge.origin,),
         )
 

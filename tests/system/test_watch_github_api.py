@@ -7,11 +7,9 @@ from urllib.parse import urlsplit
 import jsonschema_rs
 import pytest
 
-from oah.adapters.forge.client import ForgeClient
-from oah.adapters.forge.projects.factory import HttpProjects
-from oah.core.parsing.git_url import parse_git_url
+from oah.core.model.forge import Line
 from tests.support.github_description import load_description
-from tests.support.mock_forge import TOKEN, MockForge, in_process
+from tests.support.mock_forge import FINE_GRAINED, MockForge, connect, in_process
 
 
 def exercise(forge):
@@ -20,13 +18,18 @@ def exercise(forge):
     repo.label(issue)
     repo.review(pull, "Almost", [("a.py", 3, "Rename")])
     repo.check("main", "tests", "failed", log="The end")
+    repo.check("main", "slow", "hung", log="Waiting")
     repo.check("main", "lint", "passed")
-    project = HttpProjects(ForgeClient(), sign=None).connect(parse_git_url(repo.url), TOKEN, None)
+    project = connect(repo)
     project.verify()
     for change in project.list_changes(project.describe().now):
         project.edit_comment(change.ref, project.post_comment(change.ref, "Working"), "Done")
         project.is_writer(project.read_item(change.ref).author)
     project.read_log(project.list_checks("main")[0])
+    project.post_on_line(change.ref, Line("a.py", 3, pull.head), "Remark")
+    project.post_in_discussion(change.ref, str(pull.reviews[0].lines[0].id), "Reply")
+    project.read_item(change.ref)
+    connect(repo, FINE_GRAINED).list_checks("main")
 
 
 def resolve(description, node):
@@ -58,7 +61,7 @@ def test_requests_and_mock_responses_match_the_published_description(monkeypatch
 
     def record(method, url, headers, body):
         status, sent, content = answer(method, url, {**headers, "If-None-Match": None}, body)
-        if (path := urlsplit(url).path).startswith("/api/v3/"):
+        if (path := urlsplit(url).path).startswith("/api/v3/") and status != 403:  # Refusals are undocumented.
             exchanges.append((method, path.removeprefix("/api/v3"), forge.requests[-1][2], body, status, content))
         return status, sent, content
 
@@ -81,4 +84,4 @@ def test_requests_and_mock_responses_match_the_published_description(monkeypatch
         if "content" in response:
             schema = response["content"]["application/json"]["schema"]
             assert find_unknown(description, schema, json.loads(content)) == set(), template
-    assert len(used) == 15, sorted(used)
+    assert len(used) == 20, sorted(used)

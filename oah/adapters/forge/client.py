@@ -1,7 +1,7 @@
 """Send requests to a forge's API.
 
-Requests use the worker's proxy and certificate settings, as git does. Redirects are followed only within the origin, so
-the token reaches no other host. After a rate limit, a token is not used until the time that the server has named.
+The token is sent only to the forge's origin, also after a redirect. After a rate limit, it is not used until the time
+that the server has named.
 A poll repeats the `ETag` of its last response, because GitHub does not count a request that it answers with 304.
 """
 
@@ -10,35 +10,31 @@ from __future__ import annotations
 import contextlib
 import hashlib
 import json
-import os
-import ssl
+import re
 import threading
 import time
 from collections import OrderedDict
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from email.message import Message
 from email.utils import parsedate_to_datetime
-from http.client import HTTPException
 from typing import Any
-from urllib.error import HTTPError
 from urllib.parse import urljoin, urlsplit
-from urllib.request import HTTPRedirectHandler, HTTPSHandler, Request, build_opener
 
-from oah import __version__
+import httpx
+
+from oah.adapters.forge.connections import Connections
 from oah.errors import AgentError
 from oah.ports.repositories import RetryLater
 
-_TIMEOUT_SECONDS = 30
 _MAX_RESPONSE_BYTES = 16 * 1024 * 1024
 _MAX_REDIRECTS = 5
 _MAX_LIMIT_SECONDS = 15 * 60
 """The longest total wait for rate limits, during which the run occupies its slot."""
 _DEFAULT_LIMIT_SECONDS = 60
 _MAX_CACHED_BYTES = 64 * 1024 * 1024
-_MAX_LOG_BYTES = 64 * 1024 * 1024
-_TAIL_BYTES = 32 * 1024
+_MAX_ERROR_BYTES = 300
 _REDIRECTS = (301, 302, 307, 308)
+_SECONDARY_LIMIT = re.compile("secondary rate limit|abuse detection", re.IGNORECASE)
 
 
 class ForgeRefusal(AgentError):
@@ -54,7 +50,7 @@ class Response:
     """A successful response. The body of a 304 is empty."""
 
     status: int
-    headers: Message
+    headers: httpx.Headers
     body: bytes
 
 
@@ -67,7 +63,9 @@ class ForgeClient:
     def __init__(self, monotonic: Callable[[], float] = time.monotonic) -> None:
         self._monotonic = monotonic
         self._limited_until: dict[tuple[str, bytes], float] = {}
+        self._backoff_seconds: dict[tuple[str, bytes], float] = {}
         self._cache = _ResponseCache()
+        self._connections = Connections()
 
     def call(self, token: str, method: str, url: str, body: dict[str, Any] | None = None) -> Any:
         """Return the response's document."""
@@ -83,20 +81,19 @@ class ForgeClient:
             self._cache.put(key, response.headers.get("ETag", ""), body)
         return parse_json(url, body)
 
-    def read_tail(self, token: str, url: str) -> str:
-        """Return the end of a log. Forges redirect to their storage, which gets no token."""
-        try:
-            try:
-                return _read_tail(url, token)
-            except HTTPError as error:
-                target = urljoin(url, error.headers.get("Location", ""))
-                if error.code not in _REDIRECTS or urlsplit(target).scheme not in ("https", urlsplit(url).scheme):
-                    raise
-                error.close()
-            return _read_tail(target, token if urlsplit(target)[:2] == urlsplit(url)[:2] else None)
-        except HTTPError as error:
-            with error:
-                raise _describe(error, "GET", url, token) from None
+    def download(self, token: str | None, url: str, *, max_bytes: int) -> bytes:
+        """Return a file. Forges redirect to their storage, which gets no token."""
+        for _ in range(_MAX_REDIRECTS):
+            with self._connections.open(token, "GET", url, headers={"Accept": "*/*"}) as response:
+                if response.is_success:
+                    return _read_file(response, max_bytes)
+                target = urljoin(url, response.headers.get("Location", ""))
+                if not response.has_redirect_location or urlsplit(target).scheme not in ("https", urlsplit(url).scheme):
+                    raise _refusal(f"the forge returned {response.status_code}", response.status_code)
+            if urlsplit(target)[:2] != urlsplit(url)[:2]:
+                token = None
+            url = target
+        raise AgentError("the forge redirects too often", code="pull_request_failed")
 
     def send(
         self, token: str, method: str, url: str, body: dict[str, Any] | None = None, headers: Mapping[str, str] = {}
@@ -106,20 +103,27 @@ class ForgeClient:
         if (left := self._limited_until.get(key, 0) - self._monotonic()) > 0:
             raise _rate_limit(url, left)
         for _ in range(_MAX_REDIRECTS):
-            try:
-                with _open(token, method, url, body, headers) as got:
-                    return Response(got.status, got.headers, got.read(_MAX_RESPONSE_BYTES))
-            except HTTPError as error:
-                with error:
-                    if error.code == 304 and headers:
-                        return Response(error.code, error.headers, b"")
-                    if (wait := _read_wait(error.code, error.headers)) is not None:
-                        self._limited_until[key] = self._monotonic() + wait
-                        raise _rate_limit(url, wait) from None
-                    if error.code not in _REDIRECTS:
-                        raise _describe(error, method, url, token) from None
-                    url = _follow(url, error.headers.get("Location", ""))
+            with self._connections.open(token, method, url, body, headers) as response:
+                status = response.status_code
+                if response.is_success or (status == 304 and headers):
+                    self._backoff_seconds.pop(key, None)
+                    return Response(status, response.headers, _read(response, _MAX_RESPONSE_BYTES))
+                detail = _read_detail(response).replace(token, "***")
+            if (wait := _read_wait(status, response.headers) or self._back_off(key, detail)) is not None:
+                self._limited_until[key] = self._monotonic() + wait
+                raise _rate_limit(url, wait)
+            if status not in _REDIRECTS:
+                raise _refusal(f"{method} {url} returned {status} {detail}".strip(), status)
+            url = _follow(url, response.headers.get("Location", ""))
         raise AgentError(f"{url} redirects too often", code="pull_request_failed")
+
+    def _back_off(self, key: tuple[str, bytes], detail: str) -> float | None:
+        """Return the wait after a secondary rate limit that names no time. It doubles until a request succeeds."""
+        if not _SECONDARY_LIMIT.search(detail):
+            return None
+        wait = self._backoff_seconds.get(key, _DEFAULT_LIMIT_SECONDS)
+        self._backoff_seconds[key] = min(2 * wait, _MAX_LIMIT_SECONDS)
+        return wait
 
 
 def parse_json(url: str, body: bytes) -> Any:
@@ -127,7 +131,7 @@ def parse_json(url: str, body: bytes) -> Any:
     try:
         return json.loads(body)
     except (ValueError, RecursionError):
-        raise _not_json(url) from None
+        raise AgentError(f"{url} did not return JSON", code="pull_request_failed") from None
 
 
 class _ResponseCache:
@@ -162,64 +166,33 @@ class _ResponseCache:
         return len(key[0]) + len(key[1]) + sum(map(len, self._entries[key]))
 
 
-class _NoRedirects(HTTPRedirectHandler):
-    def redirect_request(self, *_: object, **__: object) -> None:
-        return None
+def _read(response: httpx.Response, max_bytes: int) -> bytes:
+    content = bytearray()
+    for chunk in response.iter_bytes():
+        content += chunk
+        if len(content) >= max_bytes:
+            break
+    return bytes(content[:max_bytes])
 
 
-@contextlib.contextmanager
-def _open(
-    token: str | None, method: str, url: str, body: dict[str, Any] | None, more: Mapping[str, str]
-) -> Iterator[Any]:
-    headers = {
-        **({} if token is None else {"Authorization": f"Bearer {token}"}),
-        "Accept": "application/json",
-        "Content-Type": "application/json",
-        "User-Agent": f"oah/{__version__}",
-        **more,
-    }
-    data = None if body is None else json.dumps(body).encode()
-    try:
-        tls = _trust_like_git() if url.startswith("https:") else ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        opener = build_opener(_NoRedirects, HTTPSHandler(context=tls))
-        with opener.open(Request(url, data, headers, method=method), timeout=_TIMEOUT_SECONDS) as got:
-            yield got
-    except HTTPError:
-        raise
-    except (OSError, HTTPException) as error:
-        if isinstance(getattr(error, "reason", None), ssl.SSLCertVerificationError):
-            hint = "set SSL_CERT_FILE or GIT_SSL_CAINFO on the workers"
-            raise AgentError(f"cannot verify {url}: {error}", code="repository_untrusted", hint=hint) from None
-        raise AgentError(f"cannot reach {url}: {error}", code="repository_unreachable") from None
-    except ValueError:  # The text of an invalid header would reveal the token.
-        raise _not_json(url) from None
+def _read_file(response: httpx.Response, max_bytes: int) -> bytes:
+    if "text/html" in response.headers.get("Content-Type", "") and "Content-Disposition" not in response.headers:
+        raise AgentError("the forge returned a web page, such as its login", code="pull_request_failed")
+    content = _read(response, max_bytes + 1)
+    if len(content) > max_bytes:
+        raise AgentError(f"it is larger than {max_bytes:,} bytes", code="pull_request_failed")
+    return content
 
 
-def _read_tail(url: str, token: str | None) -> str:
-    tail = b""
-    with _open(token, "GET", url, None, {}) as got:
-        for _ in range(_MAX_LOG_BYTES // _TAIL_BYTES):
-            if not (chunk := got.read(_TAIL_BYTES)):
-                return tail.decode(errors="replace")
-            tail = (tail + chunk)[-_TAIL_BYTES:]
-    return ""  # The middle of a log would mislead.
-
-
-def _not_json(url: str) -> AgentError:
-    return AgentError(f"{url} did not return JSON, or the token is malformed", code="pull_request_failed")
+def _read_detail(response: httpx.Response) -> str:
+    if "json" in response.headers.get("Content-Type", ""):
+        with contextlib.suppress(httpx.HTTPError):
+            return _read(response, _MAX_ERROR_BYTES).decode(errors="replace")
+    return ""
 
 
 def _digest(token: str) -> bytes:
     return hashlib.sha256(token.encode()).digest()
-
-
-def _trust_like_git() -> ssl.SSLContext:
-    context = ssl.create_default_context()
-    context.verify_flags = context.verify_flags & ~ssl.VERIFY_X509_STRICT | ssl.VERIFY_X509_PARTIAL_CHAIN
-    file, directory = os.environ.get("GIT_SSL_CAINFO") or None, os.environ.get("GIT_SSL_CAPATH") or None
-    if file or directory:
-        context.load_verify_locations(file, directory)
-    return context
 
 
 def _follow(url: str, location: str) -> str:
@@ -229,7 +202,7 @@ def _follow(url: str, location: str) -> str:
     return target
 
 
-def _read_wait(status: int, headers: Message) -> float | None:
+def _read_wait(status: int, headers: httpx.Headers) -> float | None:
     """Return the seconds for which the server asks its client to wait, if it does."""
     if status not in (403, 429, 503):
         return None
@@ -250,13 +223,8 @@ def _rate_limit(url: str, seconds: float) -> RetryLater:
     return RetryLater(message, code="repository_unreachable", seconds=seconds, patience=_MAX_LIMIT_SECONDS)
 
 
-def _describe(error: HTTPError, method: str, url: str, token: str) -> AgentError:
-    detail = ""
-    if "json" in error.headers.get_content_type():
-        with contextlib.suppress(OSError, HTTPException):
-            detail = error.read(300).decode(errors="replace")
-    message = f"{method} {url} returned {error.code} {detail.replace(token, '***')}".strip()
-    transient = error.code >= 500 or error.code == 429
+def _refusal(message: str, status: int) -> ForgeRefusal:
+    is_transient = status >= 500 or status == 429
     return ForgeRefusal(
-        message, code="repository_unreachable" if transient else "pull_request_failed", status=error.code
+        message, code="repository_unreachable" if is_transient else "pull_request_failed", status=status
     )

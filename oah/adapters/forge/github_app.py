@@ -25,11 +25,11 @@ class AppTokens:
         self._client, self._sign, self._now = client, sign, now
         self._tokens: dict[tuple[str, str, bytes], tuple[str, float]] = {}
 
-    def get(self, repository_url: str, app_id: str, key: str) -> str:
+    def get(self, repository_url: str, app_id: str, key: str, *, reuse_seconds: float = _REUSE_SECONDS) -> str:
         """Return a token for the repository with this API URL. Raises AgentError."""
         name, now = (repository_url, app_id, hashlib.sha256(key.encode()).digest()), self._now()
         token, issued = self._tokens.get(name, ("", 0.0))
-        if token and 0 <= now - issued < _REUSE_SECONDS:
+        if token and 0 <= now - issued < reuse_seconds:
             return token
         try:
             proof = _build_jwt(app_id, int(now), functools.partial(self._sign, key))

@@ -59,6 +59,24 @@ class Change:
     is_open: bool
 
 
+@dataclass(frozen=True, slots=True)
+class Attachment:
+    """A file in the forge's own storage. `is_guessable` means that a person could link to it without having seen it."""
+
+    url: str
+    name: str
+    is_guessable: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Line:
+    """A line of a file in a commit."""
+
+    path: str
+    number: int
+    commit: str
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Comment:
     """A comment, a review's summary or a review's comment on a line.
@@ -68,7 +86,10 @@ class Comment:
         created_at: When other people could first see it.
         by_token: Whether the token's account wrote it. That account may also be a person's.
         review: The ID of the review that it is part of.
-        place: The file and line that it refers to.
+        place: The file and the lines that it refers to.
+        hunk: The part of the diff that ends with those lines.
+        discussion: Identifies the review thread that it opens or continues.
+        attachments: The files that the forge lists below the text. The text can link to others.
     """
 
     id: int
@@ -80,6 +101,15 @@ class Comment:
     by_token: bool = False
     review: int | None = None
     place: str | None = None
+    hunk: str = ""
+    discussion: str | None = None
+    edited_at: datetime | None = None
+    attachments: tuple[Attachment, ...] = ()
+
+    @property
+    def key(self) -> str:
+        """Identifies the comment within its item."""
+        return f"{self.kind}:{self.id}"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -104,7 +134,7 @@ class Item:
     """An issue or a pull request, with its comments from oldest to newest.
 
     Attributes:
-        labelling: Set only while an issue has OAH's label.
+        labelling: Set only while the item has OAH's label.
         head: The commit at the tip of a pull request's `branch`.
         conflicts: Whether the pull request conflicts with `base`, or None if the forge does not know yet.
     """
@@ -118,6 +148,8 @@ class Item:
     created_at: datetime
     updated_at: datetime
     comments: tuple[Comment, ...] = ()
+    attachments: tuple[Attachment, ...] = ()
+    is_confidential: bool = False
     is_locked: bool = False
     has_label: bool = False
     labelling: Labelling | None = None

@@ -128,6 +128,45 @@ def test_redirect_is_followed_only_within_the_origin():
     assert leaked == []
 
 
+def test_requests_share_a_connection_but_no_cookie():
+    seen = []
+
+    class Handler(BaseHTTPRequestHandler):
+        protocol_version = "HTTP/1.1"
+
+        def do_GET(self):
+            seen.append((self.client_address, self.headers["Cookie"]))
+            self.wfile.write(b"HTTP/1.1 200 OK\r\nSet-Cookie: login=1\r\nContent-Length: 2\r\n\r\n{}")
+            self.close_connection = len(seen) == 2
+
+    with HTTPServer(("127.0.0.1", 0), Handler) as server:
+        threading.Thread(target=server.handle_request, daemon=True).start()
+        client = ForgeClient()
+        for token in ("first", "second"):
+            client.call(token, "GET", f"http://127.0.0.1:{server.server_port}/")
+    assert seen == [(seen[0][0], None)] * 2
+
+
+def test_proxy_variables_apply_even_with_an_ipv6_range(monkeypatch):
+    with serving({}) as (origin, direct), serving({f"GET {origin}/": FOUND}) as (proxy, _):
+        monkeypatch.setenv("http_proxy", proxy)
+        monkeypatch.setenv("no_proxy", "fd00::/8")
+        assert (ForgeClient().call("dummy", "GET", f"{origin}/"), direct) == (FOUND[2], [])
+
+
+@pytest.mark.parametrize("token", ["dummy\nsecret", "dummy€secret"])
+def test_malformed_token_is_not_shown(token):
+    with serving({}) as (origin, _), pytest.raises(AgentError, match="malformed") as raised:
+        ForgeClient().call(token, "GET", origin)
+    assert "secret" not in raised.value.message
+
+
+def test_login_page_is_not_taken_for_a_file():
+    answers = {"GET /a": (303, {"Location": "/login"}, {}), "GET /login": (200, {"Content-Type": "text/html"}, {})}
+    with serving(answers) as (origin, _), pytest.raises(AgentError, match="web page"):
+        ForgeClient().download("dummy", f"{origin}/a", max_bytes=100)
+
+
 def transport(tmp_path, url, credential="dummy"):
     return GitTransport(
         repository=GitRepository(url=url),
@@ -165,10 +204,11 @@ def test_certificate_is_trusted_if_git_trusts_it(certificate, monkeypatch):
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     tls.load_cert_chain(*certificate)
     with serving({"GET /": FOUND}, tls) as (origin, _):
+        client = ForgeClient()
         with pytest.raises(AgentError) as raised:
-            ForgeClient().call("dummy", "GET", f"{origin}/")
+            client.call("dummy", "GET", f"{origin}/")
         monkeypatch.setenv("GIT_SSL_CAINFO", str(certificate[0]))
-        assert (raised.value.code, ForgeClient().call("dummy", "GET", f"{origin}/")) == (
+        assert (raised.value.code, client.call("dummy", "GET", f"{origin}/")) == (
             "repository_untrusted",
             FOUND[2],
         )

@@ -6,7 +6,7 @@ import contextlib
 import functools
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from email.utils import parsedate_to_datetime
 from typing import Any, ParamSpec, TypeVar
 from urllib.parse import urlencode
@@ -18,20 +18,35 @@ P = ParamSpec("P")
 T = TypeVar("T")
 _PAGE_SIZE = 100
 _MAX_PAGES = 200
+_MAX_LOG_BYTES = 64 * 1024 * 1024
+
+
+@dataclass(frozen=True, slots=True, repr=False)
+class TokenMemory:
+    """The facts that polls have learned about tokens, by URL and token.
+
+    Attributes:
+        accounts: The document of each token's account.
+        without_checks: The tokens that cannot use GitHub's Checks API. Each refusal would count towards the rate limit.
+    """
+
+    accounts: dict[tuple[str, str], Any] = field(default_factory=dict)
+    without_checks: set[tuple[str, str]] = field(default_factory=set)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ProjectApi:
     """A repository's API. Paths are relative to `url`, or to `root` if they start with a slash.
 
-    `accounts` caches each token's account across polls. `size_parameter` names the size of a page.
+    `page` is the repository's web address. `size_parameter` names the number of entries in one response.
     """
 
     client: ForgeClient
     url: str
     root: str
     token: str = field(repr=False)
-    accounts: dict[tuple[str, str], Any] = field(repr=False)
+    page: str
+    memory: TokenMemory
     size_parameter: str = "per_page"
 
     def get(self, path: str, **query: object) -> Any:
@@ -63,6 +78,16 @@ class ProjectApi:
         """Send a document and return the response's."""
         return self.client.call(self.token, method, self._locate(path), body)
 
+    def offer(self, path: str, document: dict[str, Any]) -> bool:
+        """Post a document. Return False if the forge finds it invalid, or does not find its target."""
+        try:
+            self.client.call(self.token, "POST", self._locate(path), document)
+        except ForgeRefusal as error:
+            if error.status not in (400, 404, 422):
+                raise
+            return False
+        return True
+
     def read_repository(self) -> tuple[Any, datetime]:
         """Return the repository's document and the server's time."""
         response = self.client.send(self.token, "GET", self.url)
@@ -71,17 +96,19 @@ class ProjectApi:
         return parse_json(self.url, response.body), now
 
     def read_log(self, path: str) -> str:
-        """Return the end of a log. A log that has expired or that the token may not read is empty."""
+        """Return a log. One that has expired, is too large or that the token may not read is empty."""
         with contextlib.suppress(AgentError, ValueError):
-            return self.client.read_tail(self.token, self._locate(path))
+            return self.client.download(self.token, self._locate(path), max_bytes=_MAX_LOG_BYTES).decode(
+                errors="replace"
+            )
         return ""
 
     def read_account(self) -> Any:
         """Return the document of the token's account."""
         key = (self.root, self.token)
-        if key not in self.accounts:
-            self.accounts[key] = self.get("/user")
-        return self.accounts[key]
+        if key not in self.memory.accounts:
+            self.memory.accounts[key] = self.get("/user")
+        return self.memory.accounts[key]
 
     def _locate(self, path: str) -> str:
         return f"{self.root}{path}" if path.startswith("/") else f"{self.url}/{path}"
@@ -111,6 +138,15 @@ def format_time(timestamp: datetime) -> str:
     return timestamp.astimezone(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
-def name_place(path: str | None, line: int | None) -> str | None:
-    """Name the file and line of a comment."""
-    return f"{path}:{line}" if path and line else path
+def read_edit_time(comment: Any, created_at: datetime) -> datetime | None:
+    """Return when a comment last changed. GitLab's two timestamps can differ slightly from the start."""
+    updated_at = parse_time(comment["updated_at"]) if comment.get("updated_at") else created_at
+    return updated_at if updated_at - created_at >= timedelta(seconds=1) else None
+
+
+def name_place(path: str | None, line: int | None, *, start: int | None = None, is_old: bool = False) -> str | None:
+    """Name the file and the lines of a comment. `is_old` means that they are on the left side of the diff."""
+    if not (path and line):
+        return path
+    lines = f"{start}-{line}" if start and start != line else line
+    return f"{path}:{lines}{' before the change' if is_old else ''}"

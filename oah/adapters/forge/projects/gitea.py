@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator
+from dataclasses import replace
 from datetime import timedelta
 from typing import Any
 
+from oah.adapters.forge.client import ForgeRefusal
 from oah.adapters.forge.projects.api import checked, name_place, parse_time
 from oah.adapters.forge.projects.hub import HubProject, read_labelling, read_revision
-from oah.core.model.forge import Check, Comment, Item, Labelling, ProjectInfo, Revision
+from oah.core.model.forge import Attachment, Check, Comment, Item, ItemRef, Labelling, Line, ProjectInfo, Revision
 
 _SUBMITTED = ("APPROVED", "COMMENT", "REQUEST_CHANGES")
 _DRAFT_PREFIXES = ("wip:", "[wip]")
@@ -56,6 +59,37 @@ class GiteaProject(HubProject):
         """Return no log, because a commit status does not name its job."""
         return ""
 
+    def find_attachment(self, link: str) -> Attachment | None:
+        """Recognise an upload, whose link can be relative to the site or to the repository."""
+        site = self._api.root.removesuffix("/api/v1")
+        found = re.fullmatch(rf"(?:{re.escape(site)})?(?:/[\w.-]+)*/?attachments/([0-9a-f-]{{36}})", link)
+        return None if found is None else Attachment(f"{site}/attachments/{found[1]}", found[1])
+
+    def post_on_line(self, ref: ItemRef, line: Line, text: str) -> bool:
+        """Submit a review with one comment."""
+        return self._post_review(ref, {"path": line.path, "new_position": line.number, "body": text}, line.commit)
+
+    def post_in_discussion(self, ref: ItemRef, discussion: str, text: str) -> bool:
+        """Comment on the same line, because Gitea shows the comments on one line as a thread."""
+        new, old, path = discussion.split(":", 2)
+        return self._post_review(ref, {"path": path, "new_position": int(new), "old_position": int(old), "body": text})
+
+    def _post_review(self, ref: ItemRef, comment: dict[str, object], commit: str = "") -> bool:
+        review = {"event": "COMMENT", "commit_id": commit, "comments": [comment]}
+        try:
+            return self._api.offer(f"pulls/{ref.number}/reviews", review)
+        except ForgeRefusal as error:
+            if error.status != 500:  # Gitea's answer if git does not find the file or the commit.
+                raise
+        return False
+
+    def _list_attachments(self, document: Any) -> tuple[Attachment, ...]:
+        return tuple(
+            replace(found, name=str(each["name"]))
+            for each in document.get("assets") or ()
+            if (found := self.find_attachment(f"/attachments/{each['uuid']}"))
+        )
+
     def _list_comments(self, number: int) -> Iterable[Any]:
         return list(self._api.get(f"issues/{number}/comments") or ())
 
@@ -67,8 +101,13 @@ class GiteaProject(HubProject):
             path = f"pulls/{number}/reviews/{int(review['id'])}/comments"
             for each in self._api.get(path) if review["comments_count"] else ():
                 if not each.get("resolver"):
-                    place = name_place(each["path"], each["position"] or each["original_position"])
-                    yield self._read_comment(each, review, place)
+                    new = int(each["position"])
+                    old = int(each["original_position"])
+                    yield replace(
+                        self._read_comment(each, review),
+                        place=name_place(each["path"], new or old, is_old=not new),
+                        discussion=f"{new}:{old}:{each['path']}",
+                    )
 
     def _find_labelling(self, number: int) -> Labelling | None:
         events = self._api.pages(f"issues/{number}/timeline")

@@ -2,17 +2,32 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator
+from dataclasses import replace
 from typing import Any
-from urllib.parse import quote
+from urllib.parse import unquote
 
 from oah.adapters.forge.client import ForgeRefusal
 from oah.adapters.forge.projects.api import ProjectApi, checked, name_place, parse_time
+from oah.adapters.forge.projects.github_checks import list_jobs
 from oah.adapters.forge.projects.hub import HubProject, read_labelling, read_revision
-from oah.core.model.forge import Check, Comment, Item, Labelling, Person, ProjectInfo, Revision
+from oah.core.model.forge import (
+    Attachment,
+    Check,
+    Comment,
+    Item,
+    ItemRef,
+    Labelling,
+    Line,
+    Person,
+    ProjectInfo,
+    Revision,
+)
 from oah.errors import AgentError
 
-_FAILURES = ("failure", "timed_out")
+_FILE = r"(?:assets/(?:\d+/)?(?P<image>[0-9a-f-]{36})|files/\d+/(?P<file>[\w%+-][\w%+.-]*))"
+_OLD_IMAGE = re.compile(r"https://user-images\.githubusercontent\.com/\d+/(\w[\w.-]*)")
 _EDITS = """query($id: ID!) { node(id: $id) { ... on Issue {
   lastEditedAt
   userContentEdits(first: 100) { nodes { editedAt editor { login ... on User { databaseId } } } }
@@ -45,7 +60,8 @@ class GitHubProject(HubProject):
             self.list_checks(self._api.read_repository()[0]["default_branch"])
         except ForgeRefusal as error:
             if error.status not in (404, 409, 422):
-                raise AgentError(error.message, hint="the token must be able to read checks and statuses") from None
+                hint = "give the token read access to Actions and commit statuses"
+                raise AgentError(error.message, hint=hint) from None
 
     @checked
     def list_revisions(self, item: Item) -> list[Revision]:
@@ -65,12 +81,35 @@ class GitHubProject(HubProject):
     @checked
     def list_checks(self, revision: str) -> list[Check]:
         """Return the check runs and the commit statuses."""
-        runs = self._api.pages(f"commits/{quote(revision, safe='')}/check-runs", within="check_runs")
-        return [*map(_read_check_run, runs), *self._list_statuses(revision)]
+        return [*list_jobs(self._api, revision), *self._list_statuses(revision)]
 
     def read_log(self, check: Check) -> str:
-        """Return the end of the log of a job of GitHub Actions."""
+        """Return the log of a job of GitHub Actions."""
         return "" if check.job is None else self._api.read_log(f"actions/jobs/{check.job}/logs")
+
+    def find_attachment(self, link: str) -> Attachment | None:
+        """Recognise an upload. An image has a random address, but other files are numbered."""
+        if old := _OLD_IMAGE.fullmatch(link):
+            return Attachment(link, old[1])
+        site = self._api.page.rsplit("/", 2)[0]
+        found = re.fullmatch(rf"(?:{re.escape(site)}/user-attachments|{re.escape(self._api.page)})/{_FILE}", link)
+        if found is None or re.search(r"/|^\.", name := unquote(found["image"] or found["file"])):
+            return None
+        return Attachment(link, name, is_guessable=not found["image"])
+
+    def read_attachment(self, attachment: Attachment, *, max_bytes: int, anonymous: bool = False) -> bytes:
+        """Download a file. Older images are on a public host, which gets no token."""
+        is_public = bool(_OLD_IMAGE.fullmatch(attachment.url))
+        return super().read_attachment(attachment, max_bytes=max_bytes, anonymous=anonymous or is_public)
+
+    def post_on_line(self, ref: ItemRef, line: Line, text: str) -> bool:
+        """Comment on a line, which must be in the diff."""
+        comment = {"body": text, "commit_id": line.commit, "path": line.path, "line": line.number, "side": "RIGHT"}
+        return self._api.offer(f"pulls/{ref.number}/comments", comment)
+
+    def post_in_discussion(self, ref: ItemRef, discussion: str, text: str) -> bool:
+        """Reply to the first comment of a review thread."""
+        return self._api.offer(f"pulls/{ref.number}/comments/{discussion}/replies", {"body": text})
 
     def _is_by_token(self, comment: Any) -> bool:
         if self._app_id is None:
@@ -86,8 +125,8 @@ class GitHubProject(HubProject):
         yield from (self._read_comment(each, each) for each in reviews.values() if each["state"] != "DISMISSED")
         for each in self._api.pages(f"pulls/{number}/comments") if reviews else ():
             if (review := reviews.get(each["pull_request_review_id"])) and review["state"] != "DISMISSED":
-                place = name_place(each["path"], each.get("line") or each.get("original_line"))
-                yield self._read_comment(each, review, place)
+                discussion = str(int(each.get("in_reply_to_id") or each["id"]))
+                yield replace(self._read_comment(each, review), place=_read_place(each), discussion=discussion)
 
     def _find_labelling(self, number: int) -> Labelling | None:
         events = self._api.pages(f"issues/{number}/events")
@@ -108,13 +147,10 @@ def _read_edits(issue: Any) -> list[Revision]:
     return edits if last is None or any(each.created_at >= last for each in edits) else [*edits, Revision(last, None)]
 
 
-def _read_check_run(run: Any) -> Check:
-    output, is_done = run.get("output") or {}, run["status"] == "completed"
-    return Check(
-        name=str(run["name"]),
-        state="pending" if not is_done else "failed" if run["conclusion"] in _FAILURES else "passed",
-        description="\n".join(str(output[name]) for name in ("title", "summary", "text") if output.get(name)),
-        url=str(run["html_url"] or ""),
-        finished_at=parse_time(run["completed_at"]) if run["completed_at"] else None,
-        job=int(run["id"]) if (run.get("app") or {}).get("slug") == "github-actions" else None,
-    )
+def _read_place(comment: Any) -> str | None:
+    """A comment whose lines have changed since has only their original numbers."""
+    prefix = "" if comment.get("line") else "original_"
+    line = None if comment.get("subject_type") == "file" else comment.get(f"{prefix}line")
+    start = comment.get(f"{prefix}start_line")
+    place = name_place(comment["path"], line, start=start, is_old=comment.get("side") == "LEFT")
+    return f"{place} in an earlier commit" if prefix and line else place

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import itertools
 import re
+from collections.abc import Iterator
 from dataclasses import replace
 from datetime import datetime
 from typing import Any
-from urllib.parse import quote
+from urllib.parse import quote, unquote
 
-from oah.adapters.forge.projects.api import ProjectApi, checked, format_time, name_place, parse_time
+from oah.adapters.forge.client import ForgeRefusal
+from oah.adapters.forge.projects.api import ProjectApi, checked, format_time, name_place, parse_time, read_edit_time
 from oah.core.model.forge import (
+    Attachment,
     Change,
     Check,
     Comment,
@@ -17,6 +21,7 @@ from oah.core.model.forge import (
     ItemKind,
     ItemRef,
     Labelling,
+    Line,
     Person,
     ProjectInfo,
     Revision,
@@ -24,9 +29,12 @@ from oah.core.model.forge import (
 from oah.core.model.watch import LABEL
 
 _COLLECTIONS = {ItemKind.ISSUE: "issues", ItemKind.PULL_REQUEST: "merge_requests"}
+_LEFT_OUT = ("system", "resolved", "internal", "confidential")
 _DEVELOPER = 30
 _BOT_NAME = re.compile(r"(?:project|group)_\d+_bot|service_account_")
 _EDIT_NOTE = re.compile(r"(?:<p>)?changed (?:the description|title)")
+_EVENTS = ("label", "milestone", "state", "weight", "iteration")
+_UPLOAD = re.compile(r"(?:/-/project/\d+)?/uploads/([0-9a-f]{32})/([^/?#]+)")
 _PENDING = ("created", "waiting_for_resource", "preparing", "pending", "running")
 
 
@@ -64,8 +72,8 @@ class GitLabProject:
         if (found := self._api.find(_locate(ref))) is None:
             return None
         url, state = str(found["web_url"]), found["state"]
-        notes = [each for each in self._list_notes(ref) if not any(map(each.get, ("system", "resolved", "internal")))]
-        has_label = ref.is_issue and LABEL in map(str.casefold, found["labels"])
+        notes = [each for each in self._list_notes(ref) if not any(map(each.get, _LEFT_OUT))]
+        has_label = LABEL in map(str.casefold, found["labels"])
         item = Item(
             ref=ref,
             state=state if state in ("closed", "merged") else "open",
@@ -76,6 +84,7 @@ class GitLabProject:
             created_at=parse_time(found["created_at"]),
             updated_at=parse_time(found["updated_at"]),
             comments=tuple(self._read_note(each, url) for each in notes),
+            is_confidential=bool(found.get("confidential")),
             is_locked=bool(found.get("discussion_locked")),
             has_label=has_label,
             labelling=self._find_labelling(ref) if has_label else None,
@@ -94,7 +103,7 @@ class GitLabProject:
 
     @checked
     def list_revisions(self, item: Item) -> list[Revision]:
-        """Return the system notes about edits, and an update that no note or label explains yet."""
+        """Return the system notes about edits, and an update that no note or event explains yet."""
         updated_at = parse_time(self._api.get(_locate(item.ref))["updated_at"])
         notes = self._list_notes(item.ref)
         edits = [
@@ -102,8 +111,8 @@ class GitLabProject:
             for each in notes
             if each["system"] and _EDIT_NOTE.match(each["body"])
         ]
-        labels = self._api.pages(f"{_locate(item.ref)}/resource_label_events")
-        explained = (parse_time(each["created_at"]) >= updated_at.replace(microsecond=0) for each in (*notes, *labels))
+        events = itertools.chain(notes, *(self._list_events(item.ref, kind) for kind in _EVENTS))
+        explained = (parse_time(each["created_at"]) >= updated_at.replace(microsecond=0) for each in events)
         return edits if any(explained) else [*edits, Revision(updated_at, None)]
 
     @checked
@@ -120,11 +129,39 @@ class GitLabProject:
             return []
         statuses = self._api.pages(f"repository/commits/{quote(commit['id'], safe='')}/statuses")
         latest = {each["name"]: each for each in sorted(statuses, key=lambda each: int(each["id"]))}
-        return [_read_status(each) for each in latest.values()]
+        pipeline = commit.get("last_pipeline")
+        children = self._list_child_jobs(pipeline) if pipeline else ()
+        return [_read_status(each) for each in (*latest.values(), *children)]
 
     def read_log(self, check: Check) -> str:
-        """Return the end of a job's log. An external status has none."""
+        """Return a job's log. An external status has none."""
         return self._api.read_log(f"jobs/{check.job}/trace")
+
+    def find_attachment(self, link: str) -> Attachment | None:
+        """Recognise an upload of this project. Only its address in the API accepts a token."""
+        found = _UPLOAD.fullmatch(
+            link.removeprefix(self._api.page).removeprefix(self._api.root.removesuffix("/api/v4"))
+        )
+        if found is None or re.search(r"/|^\.+$", name := unquote(found[2])):
+            return None
+        return Attachment(f"{self._api.url}/uploads/{found[1]}/{quote(name)}", name)
+
+    def read_attachment(self, attachment: Attachment, *, max_bytes: int, anonymous: bool = False) -> bytes:
+        """Download a file that `find_attachment` has located."""
+        return self._api.client.download(None if anonymous else self._api.token, attachment.url, max_bytes=max_bytes)
+
+    @checked
+    def post_on_line(self, ref: ItemRef, line: Line, text: str) -> bool:
+        """Open a thread on a line, which the merge request's current version must have added."""
+        commits = self._api.get(_locate(ref))["diff_refs"] or {}
+        if commits.get("head_sha") != line.commit:
+            return False
+        place = {"position_type": "text", "old_path": line.path, "new_path": line.path, "new_line": line.number}
+        return self._api.offer(f"{_locate(ref)}/discussions", {"body": text, "position": commits | place})
+
+    def post_in_discussion(self, ref: ItemRef, discussion: str, text: str) -> bool:
+        """Add a note to a thread."""
+        return self._api.offer(f"{_locate(ref)}/discussions/{quote(discussion, safe='')}/notes", {"body": text})
 
     @checked
     def post_comment(self, ref: ItemRef, text: str) -> int:
@@ -140,7 +177,26 @@ class GitLabProject:
         return member is not None and member["access_level"] >= _DEVELOPER and member["state"] == "active"
 
     def _list_notes(self, ref: ItemRef) -> list[Any]:
-        return list(self._api.pages(f"{_locate(ref)}/notes", order_by="created_at", sort="asc"))
+        discussions = self._api.pages(f"{_locate(ref)}/discussions")
+        notes = (note | {"discussion": each["id"]} for each in discussions for note in each["notes"])
+        return sorted(notes, key=lambda each: (parse_time(each["created_at"]), int(each["id"])))
+
+    def _list_events(self, ref: ItemRef, kind: str) -> Iterator[Any]:
+        """Yield the changes of a field that leave no note. Only the paid editions have some fields."""
+        try:
+            yield from self._api.pages(f"{_locate(ref)}/resource_{kind}_events")
+        except ForgeRefusal as error:
+            if error.status not in (403, 404):
+                raise
+
+    def _list_child_jobs(self, pipeline: Any, depth: int = 2) -> Iterator[Any]:
+        """Yield the jobs of the child pipelines, which a commit's statuses omit. GitLab nests them two levels deep."""
+        for bridge in self._api.pages(f"pipelines/{int(pipeline['id'])}/bridges") if depth else ():
+            child = bridge["downstream_pipeline"]
+            if child and child.get("project_id") == pipeline.get("project_id") and not bridge["allow_failure"]:
+                jobs = self._api.pages(f"pipelines/{int(child['id'])}/jobs")
+                for job in (*jobs, *self._list_child_jobs(child, depth - 1)):
+                    yield job | {"name": f"{bridge['name']}: {job['name']}"}
 
     def _read_note(self, note: Any, url: str) -> Comment:
         """GitLab has no object for a review, so the notes on the diff are the review."""
@@ -153,7 +209,9 @@ class GitLabProject:
             created_at=parse_time(note["created_at"]),
             url=f"{url}#note_{int(note['id'])}",
             by_token=author.id == self._api.read_account()["id"],
-            place=name_place(position.get("new_path"), position.get("new_line") or position.get("old_line")),
+            place=_read_place(position),
+            discussion=str(note["discussion"]) if position else None,
+            edited_at=read_edit_time(note, parse_time(note["created_at"])),
         )
 
     def _find_labelling(self, ref: ItemRef) -> Labelling | None:
@@ -171,6 +229,12 @@ def _locate(ref: ItemRef) -> str:
     return f"{_COLLECTIONS[ref.kind]}/{ref.number}"
 
 
+def _read_place(position: Any) -> str | None:
+    side = "new_line" if position.get("new_line") else "old_line"
+    start = (position.get("line_range") or {}).get("start") or {}
+    return name_place(position.get("new_path"), position.get(side), start=start.get(side), is_old=side == "old_line")
+
+
 def _read_person(user: Any) -> Person:
     if not user:
         return Person(0, "ghost", is_bot=True)
@@ -182,8 +246,8 @@ def _read_status(status: Any) -> Check:
     return Check(
         name=str(status["name"]),
         state="failed" if has_failed else "pending" if status["status"] in _PENDING else "passed",
-        description=str(status["description"] or ""),
-        url=str(status["target_url"] or ""),
+        description=str(status.get("description") or status.get("failure_reason") or ""),
+        url=str(status.get("target_url") or status.get("web_url") or ""),
         finished_at=parse_time(status["finished_at"]) if status["finished_at"] else None,
         job=int(status["id"]),
     )

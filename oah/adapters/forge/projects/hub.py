@@ -9,8 +9,19 @@ from datetime import datetime
 from typing import Any, ClassVar, Literal
 from urllib.parse import quote
 
-from oah.adapters.forge.projects.api import ProjectApi, checked, format_time, parse_time
-from oah.core.model.forge import Change, Check, Comment, Item, ItemKind, ItemRef, Labelling, Person, Revision
+from oah.adapters.forge.projects.api import ProjectApi, checked, format_time, parse_time, read_edit_time
+from oah.core.model.forge import (
+    Attachment,
+    Change,
+    Check,
+    Comment,
+    Item,
+    ItemKind,
+    ItemRef,
+    Labelling,
+    Person,
+    Revision,
+)
 from oah.core.model.watch import LABEL
 
 _STATES: Mapping[str, Literal["pending", "failed"]] = {"pending": "pending", "failure": "failed", "error": "failed"}
@@ -46,7 +57,7 @@ class HubProject(ABC):
         if (found := self._api.find(path)) is None:
             return None
         comments = [self._read_comment(each) for each in self._list_comments(ref.number)]
-        has_label = ref.is_issue and any(each["name"].casefold() == LABEL for each in found["labels"] or ())
+        has_label = any(each["name"].casefold() == LABEL for each in found["labels"] or ())
         item = Item(
             ref=ref,
             state="merged" if found.get("merged") else "open" if found["state"] == "open" else "closed",
@@ -56,12 +67,15 @@ class HubProject(ABC):
             url=str(found["html_url"]),
             created_at=parse_time(found["created_at"]),
             updated_at=parse_time(found["updated_at"]),
+            attachments=self._list_attachments(found),
             is_locked=bool(found.get("locked") or found.get("is_locked")),
             has_label=has_label,
             labelling=self._find_labelling(ref.number) if has_label else None,
         )
         if not ref.is_issue:
-            comments += self._list_reviews(ref.number)
+            own = {each.author for each in comments if each.by_token}  # GitHub names an App only on plain comments.
+            reviews = self._list_reviews(ref.number)
+            comments += (replace(each, by_token=each.by_token or each.author in own) for each in reviews)
             # Any reader can push a pull request to Gitea's `refs/for/`. It has no branch, and counts as a fork.
             branch = str(found["head"][self.branch_field])
             item = replace(
@@ -89,6 +103,14 @@ class HubProject(ABC):
         """Replace a comment's text."""
         self._api.send("PATCH", f"issues/comments/{comment_id}", body=text)
 
+    def read_attachment(self, attachment: Attachment, *, max_bytes: int, anonymous: bool = False) -> bytes:
+        """Download a file that `find_attachment` has located."""
+        return self._api.client.download(None if anonymous else self._api.token, attachment.url, max_bytes=max_bytes)
+
+    def _list_attachments(self, document: Any) -> tuple[Attachment, ...]:
+        """Return the files that are attached without a link in the text."""
+        return ()
+
     def _list_statuses(self, revision: str) -> Iterator[Check]:
         for each in self._api.pages(f"commits/{quote(revision, safe='')}/status", within="statuses"):
             yield Check(
@@ -99,22 +121,25 @@ class HubProject(ABC):
                 finished_at=parse_time(each["updated_at"]),
             )
 
-    def _read_comment(self, document: Any, review: Any = None, place: str | None = None) -> Comment:
+    def _read_comment(self, document: Any, review: Any = None) -> Comment:
         """Read a comment or a part of a review. A review's comments are drafts until it is submitted."""
         kind: Literal["comment", "review", "approval", "line"] = "comment" if review is None else "line"
         if document is review:
             kind = "approval" if review["state"] == "APPROVED" else "review"
         times = (document.get("created_at"), review and review["submitted_at"])
+        created_at = max(parse_time(each) for each in times if each)
         return Comment(
             id=int(document["id"]),
             kind=kind,
             author=read_person(document["user"]),
             text=str(document["body"] or ""),
-            created_at=max(parse_time(each) for each in times if each),
+            created_at=created_at,
+            edited_at=read_edit_time(document, created_at),
             url=str(document["html_url"]),
-            by_token=review is None and self._is_by_token(document),
+            by_token=self._is_by_token(document),
             review=None if review is None else int(review["id"]),
-            place=place,
+            hunk=str(document.get("diff_hunk") or ""),
+            attachments=self._list_attachments(document),
         )
 
     def _is_by_token(self, comment: Any) -> bool:
