@@ -9,7 +9,9 @@ from oah.adapters.forge.projects.factory import HttpProjects
 from oah.adapters.system.cipher import sign_rs256
 from oah.bootstrap.resources import ProcessResources, load_admission_rules
 from oah.ports.store.protocol import SubmitLimits
+from oah.services.monitoring.wait_reasons import read_dispatch_state
 from oah.services.watches.access import ForgeAccess
+from oah.services.watches.facts import SessionReader
 from oah.services.watches.poller import WatchPoller
 from oah.services.watches.reconciler import ThreadReconciler
 from oah.services.watches.sessions import WatchedSessions
@@ -40,6 +42,7 @@ def build_watch_poller(resources: ProcessResources) -> WatchPoller:
         epoch=resources.epoch_or_none,
         rules=load_admission_rules(settings),
         limits=SubmitLimits(settings.limits.queued_per_session, settings.limits.queued_per_workspace),
+        reader=SessionReader(store=store, dispatch_state=lambda: read_dispatch_state(resources.broker)),
     )
     reconciler = ThreadReconciler(
         threads=store.watch_threads,

@@ -66,6 +66,8 @@ class RepositoryCalls(ClientBase):
         session: Mapping[str, Any] | None = None,
         users: Sequence[str] | None = None,
         webhook_secret: str | None = None,
+        run: Mapping[str, Any] | None = None,
+        approvals: bool | None = None,
         workspace: Ref | None = None,
     ) -> documents.Watch:
         """Let a stored repository's issues, reviews and checks start runs, or replace the options of its watch.
@@ -75,6 +77,9 @@ class RepositoryCalls(ClientBase):
             session: Session fields that override the workspace's defaults, such as `agent`.
             users: The only logins that may instruct the agent. By default, everybody with write access may.
             webhook_secret: Name of the secret with which the forge signs an optional webhook.
+            run: Limits of each run: `max_cost_usd`, `max_tokens` and `timeout_seconds`.
+            approvals: Whether a comment can approve a tool call. A new watch allows it, and a replaced one keeps its
+                choice.
             workspace: Workspace name or ID.
 
         Returns:
@@ -85,7 +90,7 @@ class RepositoryCalls(ClientBase):
             Conflict: With code `cannot_watch` if the forge's repository is watched under another name.
         """
         path, params = f"/v1/repositories/{quote_id(name)}/watch", omit_none(workspace=workspace)
-        body = omit_none(session=session, users=users, webhook_secret=webhook_secret)
+        body = omit_none(session=session, users=users, webhook_secret=webhook_secret, run=run, approvals=approvals)
         return self._fetch(documents.Watch, "PUT", path, body=body, params=params)
 
     def unwatch_repository(self, name: str, *, workspace: Ref | None = None) -> documents.Watch:

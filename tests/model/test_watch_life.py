@@ -135,7 +135,9 @@ def test_no_run_or_comment_is_lost_or_repeated(store, monkeypatch, issues, seed)
         assert [prompts.count(each) for each in phrases] == [1, 1, 1, 1, 0]
         replies = [text.split()[1] for item in (issue, pull) for text in comments(item, "reply")]
         assert replies == [f"oah:reply-{each.id}" for each in runs]
-        assert [["stopped" in text for text in comments(each, "status")] for each in (issue, pull)] == [[True]] * 2
+        assert [["done, because" in text for text in comments(each, "status")] for each in (issue, pull)] == [
+            [True]
+        ] * 2
         assert session.state is SessionState.CLOSED
     assert world.errors() == [] and faults.counts.total() >= issues
     assert store.watch_threads.list_active_threads(store.watches.list_watches(None)[0]) == []

@@ -16,8 +16,10 @@ from oah.core.model.workspace import DEFAULT_WORKSPACE
 from oah.core.policy.admission import Rules
 from oah.core.specs.watch import WatchSpec
 from oah.ports.store.protocol import RunFence, RunFilter, Settlement, StartClaim, StartedRun, SubmitLimits
+from oah.services.monitoring.wait_reasons import DispatchState
 from oah.services.watches.access import ForgeAccess
 from oah.services.watches.definitions import WatchService
+from oah.services.watches.facts import SessionReader
 from oah.services.watches.poller import WatchPoller
 from oah.services.watches.reconciler import ThreadReconciler
 from oah.services.watches.sessions import WatchedSessions
@@ -58,6 +60,7 @@ class WatchWorld:
             epoch=lambda: None,
             rules=RULES,
             limits=self.limits,
+            reader=SessionReader(store=store, dispatch_state=DispatchState),
         )
         reconcile = ThreadReconciler(threads=store.watch_threads, sessions=sessions, console_url="http://oah", **shared)
         return WatchPoller(
@@ -82,6 +85,15 @@ class WatchWorld:
         for _ in range(times):
             self.clock.seconds += seconds
             self.leader()
+
+    def say(self, repo, item, text):
+        """Comment as a writer, and poll."""
+        comment = repo.comment(item, text)
+        self.poll()
+        return comment
+
+    def prompt(self):
+        return self.runs()[-1].input
 
     def errors(self):
         return [each.error for each in self.store.watches.list_watches(None) if each.error]
@@ -113,15 +125,19 @@ class WatchWorld:
         assert self.store.repositories.record_checkout(fence, replace(checkout, pushes=pushes, **changes))
         return pull
 
-    def finish(self, fence, pull=None, *, reply="Done.", error=None, status=None):
+    def finish(self, fence, pull=None, *, reply=None, error=None, status=None, files=1, warnings=(), **more):
         publication = Publication(branch="b", commit=pull and pull.head, pull_request_url=pull and pull.url)
         is_complete = error is None and status is None
         outcome = Outcome(
             status=status or (RunStatus.FAILED if error else RunStatus.COMPLETED),
-            output=reply if is_complete else "",
+            output=reply or ("Done." if is_complete else ""),
+            **more,
             error=error and RunError(error, "it did not work"),
             report=RunReport(
-                usage=Usage(cost_usd=0.25), diff=DiffSummary(files=1), publication=publication if is_complete else None
+                usage=Usage(cost_usd=0.25),
+                diff=DiffSummary(files=files),
+                warnings=warnings,
+                publication=publication if is_complete else None,
             ),
         )
         assert self.store.attempts.settle([Settlement(fence, outcome)])[0].applied
@@ -134,6 +150,20 @@ class WatchWorld:
         return pull
 
 
+def start_issue(world, repo, **fields):
+    issue = repo.open(**fields)
+    repo.label(issue)
+    world.poll()
+    return issue, world.sessions()[-1]
+
+
+def start_pull_request(world, repo):
+    issue, session = start_issue(world, repo)
+    pull = world.work(repo, session)
+    world.poll()
+    return issue, session, pull
+
+
 def comments(item, kind):
-    """Return the texts of OAH's comments of one kind: status, reply, stalled or declined."""
+    """Return the texts of OAH's comments of one kind, such as status, reply or declined."""
     return [each.text for each in item.comments if each.by == "oah" and each.text.startswith(f"<!-- oah:{kind}")]

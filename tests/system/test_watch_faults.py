@@ -182,7 +182,9 @@ def test_twenty_issues_with_reviews_lose_and_repeat_nothing(scene):
     for pull in pulls.values():
         scene.call("PATCH", f"pulls/{pull['number']}", state="closed")
     for number in (*ISSUES, *(each["number"] for each in pulls.values())):
-        wait_for(lambda number=number: "stopped" in "".join(scene.comments(number, "status")), f"the end of {number}")
+        wait_for(
+            lambda number=number: ", because the" in "".join(scene.comments(number, "status")), f"the end of {number}"
+        )
 
     sessions = {int(each["labels"]["oah.issue"]): each["id"] for each in client.sessions()}
     assert (len(client.sessions()), len(scene.repo.pull_requests()), sorted(sessions)) == (20, 20, list(ISSUES))

@@ -82,6 +82,8 @@ def _document(watch: Watch, warnings: list[str]) -> documents.Watch:
         "repository": watch.name,
         "workspace_id": watch.workspace_id,
         "session": dict(watch.session),
+        "run": dict(watch.run),
+        "approvals": watch.approvals,
         "users": list(watch.users),
         "webhook_secret": watch.webhook_secret,
         "webhook_path": WEBHOOK_PATH.format(watch_id=watch.id) if watch.webhook_secret else None,

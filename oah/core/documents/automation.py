@@ -50,6 +50,8 @@ class Watch(TypedDict):
     repository: Annotated[str, "Name of the stored repository."]
     workspace_id: Annotated[str, "ID of the workspace."]
     session: Annotated[dict[str, Any], "Overrides of the workspace's session defaults."]
+    run: Annotated[dict[str, Any], "Limits of each run."]
+    approvals: Annotated[bool, "Whether a comment can approve a tool call."]
     users: Annotated[list[str], "The only logins that may instruct the agent. Empty for all writers."]
     webhook_secret: Annotated[str | None, "Name of the secret that signs the forge's webhook."]
     webhook_path: Annotated[str | None, "Path on the API to which the forge can send that webhook."]

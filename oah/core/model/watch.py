@@ -6,10 +6,11 @@ import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import Any
+from typing import Any, Literal
 
-from oah.core.model.forge import ItemRef
+from oah.core.model.forge import Attachment, ItemKind, ItemRef, Line
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
+from oah.core.model.question import Question
 from oah.core.model.run import RunStatus
 from oah.core.model.usage import UNKNOWN_USAGE, Usage
 
@@ -20,6 +21,16 @@ RUN_METADATA_KEY = "oah.watch"
 REPOSITORY_LABEL = "oah.repository"
 ISSUE_LABEL = "oah.issue"
 """The session label with the number of the issue that the session's pull request closes."""
+MERGED = "the pull request was merged"
+CLOSED = "the pull request was closed"
+REOPENED = "the pull request was closed and reopened"
+"""These three values of `Thread.ended` affect later decisions."""
+
+
+def read_pull_request_number(url: str | None) -> int | None:
+    """Return the number in a pull request's address."""
+    number = (url or "").rstrip("/").rpartition("/")[2]
+    return int(number) if number.isdecimal() else None
 
 
 def read_issue_number(labels: Mapping[str, str]) -> int | None:
@@ -35,6 +46,8 @@ class Watch:
     Attributes:
         project: Identifies the repository on its forge, also after a rename.
         session: Session fields that override the workspace's defaults.
+        run: The limits of each run.
+        approvals: Whether a comment can approve a tool call.
         users: The only logins that may instruct the agent. If empty, the forge's writers may.
         since: The forge's time when watching began. Earlier events are ignored.
         cursor: The forge's time of the newest update that was handled.
@@ -46,6 +59,8 @@ class Watch:
     name: str
     project: str
     session: Mapping[str, Any] = field(default_factory=dict)
+    run: Mapping[str, Any] = field(default_factory=dict)
+    approvals: bool = False
     users: tuple[str, ...] = ()
     webhook_secret: str | None = None
     since: datetime
@@ -61,6 +76,44 @@ class Note:
 
     key: str
     text: str
+    line: Line | None = None
+    discussion: str | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Description:
+    """An issue's text, which a writer accepted by asking for work at `asked_at`."""
+
+    title: str
+    body: str
+    attachments: tuple[Attachment, ...]
+    asked_at: datetime = field(compare=False)
+
+
+@dataclass(frozen=True, slots=True)
+class Unfinished:
+    """The keys of the events that `/oah retry` repeats. `undelivered` means a failure before the agent's turn."""
+
+    causes: tuple[str, ...]
+    state: Literal["running", "undelivered", "failed", "stopped"]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Order:
+    """A writer's order to cancel a run, or to answer its question with the number `question`."""
+
+    run_id: RunId
+    by: str
+    question: int | None = None
+    answer: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Review:
+    """The separate session of a `/oah review`, and the commit that it reviews."""
+
+    session_id: SessionId
+    commit: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -85,6 +138,11 @@ class Thread:
         refused_since: When the forge began to refuse its comments.
         refused_status: The digest of a status text that OAH has given up on.
         dropped_comments: Whether OAH has given up on a comment in the outbox.
+        linked: The number of an issue's pull request, or of a pull request's issue. It outlives the session.
+        omissions: The texts and files that the run's agent did not get, which its reply names.
+        reply_in: The review thread in which the run's reply belongs.
+        stopped_at: The forge's time of the last `/oah stop`.
+        lifted_stop: The value of `stopped_at` when a writer last asked for work.
     """
 
     ref: ItemRef
@@ -107,6 +165,26 @@ class Thread:
     refused_since: datetime | None = None
     refused_status: str | None = None
     dropped_comments: bool = False
+    linked: int | None = None
+    approved: Description | None = None
+    omissions: tuple[str, ...] = ()
+    reply_in: str | None = None
+    unfinished: Unfinished | None = None
+    orders: tuple[Order, ...] = ()
+    stopped_at: datetime | None = None
+    lifted_stop: datetime | None = None
+    review: Review | None = None
+
+    @property
+    def linked_ref(self) -> ItemRef | None:
+        """The item with the number `linked`."""
+        kind = ItemKind.PULL_REQUEST if self.ref.is_issue else ItemKind.ISSUE
+        return None if self.linked is None else ItemRef(kind, self.linked)
+
+    @property
+    def takes_reviews(self) -> bool:
+        """Whether a review is a request without `/oah`, provided that the pull request is open."""
+        return self.own and (self.is_live or self.ended in (CLOSED, REOPENED))
 
     @property
     def is_live(self) -> bool:
@@ -130,13 +208,25 @@ class Proposal:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RunResult:
-    """The parts of a run that OAH reports on the forge."""
+    """The parts of a run that OAH reports on the forge. `pushed` is the commit that this run has pushed."""
 
     status: RunStatus
     reply: str = ""
     error: str = ""
-    commit: str | None = None
+    pushed: str | None = None
+    changed_files: int = 0
     pull_request_url: str | None = None
+    warnings: tuple[str, ...] = ()
+    reached_agent: bool = True
+
+
+@dataclass(frozen=True, slots=True)
+class OpenQuestion:
+    """A question that has no answer yet. `number` is its step in the run."""
+
+    run_id: RunId
+    number: int
+    question: Question
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -148,6 +238,9 @@ class SessionFacts:
         run: The thread's own run, if it has one that still exists.
         failure: The error of the newest run, if that has failed.
         question: The question for which the active run waits.
+        open_runs: The runs that are queued or active.
+        wait: Why the first of them is waiting.
+        issue: The issue that the session resolves.
         superseded: Commits that OAH pushed before its latest push. A forge can show one as the head for a while.
         unpushed: Whether the last run that started may have left changes that it did not push.
     """
@@ -156,7 +249,10 @@ class SessionFacts:
     busy: bool = False
     run: RunResult | None = None
     failure: str | None = None
-    question: str | None = None
+    question: OpenQuestion | None = None
+    open_runs: tuple[RunId, ...] = ()
+    wait: str | None = None
+    issue: int | None = None
     usage: Usage = UNKNOWN_USAGE
     pull_request_url: str | None = None
     superseded: frozenset[str] = frozenset()

@@ -6,7 +6,8 @@ delivery, so a poll that is repeated, late or interrupted does no harm:
 
 - A run is stored in one transaction with the thread that lists its causes as handled.
 - A comment is first stored in the thread's outbox. It leaves the outbox once the forge shows its marker.
-- Closing a session and editing the status comment can be repeated.
+- A command is first stored as an order for one run.
+- Executing an order, closing a session and editing the status comment can be repeated.
 
 Comments come last, so a forge that refuses them does not hold up the work. A refused comment does not hold up the
 others either. It is tried once in each poll, until `note_refusal` gives up on it.
@@ -14,15 +15,36 @@ others either. It is tried once in each poll, until `note_refusal` gives up on i
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field, replace
-from datetime import datetime, timedelta
+from dataclasses import replace
+from datetime import timedelta
 
-from oah.core.model.forge import Check, Item, Person, Revision
-from oah.core.model.watch import Note, Proposal, SessionFacts, Thread
-from oah.core.policy import watch_requests, watch_texts
+from oah.core.model.forge import Check, Item
+from oah.core.model.run import RunStatus
+from oah.core.model.watch import (
+    CLOSED,
+    REOPENED,
+    Note,
+    Proposal,
+    RunResult,
+    Thread,
+    Unfinished,
+    read_pull_request_number,
+)
+from oah.core.policy import watch_questions, watch_requests, watch_reviews, watch_steering, watch_texts
 from oah.core.policy.watch_requests import Request
+from oah.core.policy.watch_view import (
+    STATUS_KEY,
+    Action,
+    CloseSession,
+    Edit,
+    Post,
+    Record,
+    Submit,
+    View,
+    digest,
+    respond,
+)
 
 MAX_AUTOMATIC_TURNS = 3
 MAX_REVIEW_TURNS = 10
@@ -39,96 +61,27 @@ REFUSAL_PATIENCE = timedelta(days=1)
 IDLE_DELAY = timedelta(minutes=5)
 _RECENT = timedelta(minutes=10)
 _LONGEST_CHECK = timedelta(hours=2)
-_STATUS = "status"
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class View:
-    """Everything that a decision depends on.
-
-    Attributes:
-        now: A time before the forge was read.
-        since: When watching began.
-        proposal: An open session that works on the pull request's branch.
-        writers: The people who may instruct the agent, among those who matter to the unhandled requests.
-        revisions: The updates that may have changed the issue's text. Needed before a session starts.
-        checks: The checks of the pull request's head. `base_checks` is needed only if one of them has failed.
-        refused: The keys of the comments that the forge has refused in this poll, and that a later poll tries again.
-    """
-
-    thread: Thread
-    item: Item
-    now: datetime
-    since: datetime
-    session: SessionFacts = field(default_factory=SessionFacts)
-    proposal: Proposal | None = None
-    writers: frozenset[Person] = frozenset()
-    revisions: Sequence[Revision] = ()
-    checks: Sequence[Check] = ()
-    base_checks: Sequence[Check] = ()
-    refused: frozenset[str] = frozenset()
-    console_url: str = ""
-
-
-@dataclass(frozen=True, slots=True)
-class Record:
-    """Save the thread."""
-
-    thread: Thread
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Submit:
-    """Queue a run and save the thread, which gets a new session if it has none.
-
-    `causes` has the keys of the events that the run handles. The prompt is completed with the logs of `failures`.
-    """
-
-    thread: Thread
-    causes: tuple[str, ...]
-    prompt: str
-    requests: Sequence[Request] = ()
-    failures: Sequence[Check] = ()
-
-
-@dataclass(frozen=True, slots=True)
-class CloseSession:
-    """Cancel the runs of the thread's session, and close it."""
-
-
-@dataclass(frozen=True, slots=True)
-class Post:
-    """Post a comment.
-
-    The caller first saves the thread with a claim, which keeps other polls from posting for `POSTING_TIME`. It then
-    posts the comment and clears the claim.
-    """
-
-    key: str
-    text: str
-
-
-@dataclass(frozen=True, slots=True)
-class Edit:
-    """Replace the text of a comment."""
-
-    comment_id: int
-    text: str
-    key: str = _STATUS
-
-
-Action = Record | Submit | CloseSession | Post | Edit
 
 
 def decide(view: View) -> Action | None:
     """Return the next action, or None if the forge, the session and the thread agree."""
     steps: tuple[Callable[[View], Action | None], ...] = (
+        watch_steering.execute_order,
         _collect_result,
+        watch_reviews.finish,
+        _link,
         _end,
         _close_session,
         _adopt,
+        _track_reopening,
         _dismiss,
+        watch_steering.follow_stop,
+        watch_steering.stop,
+        watch_questions.answer,
+        watch_questions.ask,
+        watch_steering.repeat,
         _track_conflict,
+        watch_reviews.start,
         _start_run,
         _send_outbox,
         _show_status,
@@ -143,7 +96,8 @@ def decide(view: View) -> Action | None:
 
 def refuse(thread: Thread, action: Submit, reason: str) -> Record:
     """Replace a run that OAH does not accept with a comment that says why."""
-    return _decline(thread, action.causes, watch_texts.write_refusal(reason))
+    thread = replace(thread, unfinished=Unfinished(action.causes, "failed"))
+    return respond(thread, action.causes, watch_texts.write_refusal(reason))
 
 
 def note_refusal(view: View, key: str) -> Thread:
@@ -151,8 +105,8 @@ def note_refusal(view: View, key: str) -> Thread:
     thread = replace(view.thread, refused_since=view.thread.refused_since or view.now)
     if not gives_up(view):
         return thread
-    if key == _STATUS:
-        return replace(thread, refused_status=digest(_write_status(view)))
+    if key == STATUS_KEY:
+        return replace(thread, refused_status=digest(watch_texts.write_status(view)))
     return replace(thread, outbox=tuple(each for each in thread.outbox if each.key != key), dropped_comments=True)
 
 
@@ -206,19 +160,36 @@ def next_read_delay(view: View) -> timedelta:
     return timedelta(0) if is_working or awaits_checks or awaits_conflict or quiet_for < _RECENT else IDLE_DELAY
 
 
-def digest(*parts: object) -> str:
-    """Return a short, stable name for some values."""
-    return hashlib.sha256("\0".join(map(str, parts)).encode(errors="replace")).hexdigest()[:24]
-
-
 def _collect_result(view: View) -> Action | None:
-    thread, result = view.thread, view.session.run
+    thread = view.thread
+    result = view.working.run
     if thread.run_id is None or (result is not None and not result.status.terminal):
         return None
-    outbox = thread.outbox
-    if result is not None and (thread.ended is None or result.reply):
-        outbox += (Note(f"reply-{thread.run_id}", watch_texts.write_reply(result, on_issue=thread.ref.is_issue)),)
-    return Record(replace(thread, run_id=None, outbox=outbox))
+    notes = []
+    if result is not None and thread.review is not None:
+        notes = watch_reviews.list_notes(thread, result, thread.review.commit)
+    elif result is not None and (thread.ended is None or result.reply):
+        notes = [Note(f"reply-{thread.run_id}", watch_texts.write_reply(thread, result), discussion=thread.reply_in)]
+    return Record(replace(thread, run_id=None, outbox=(*thread.outbox, *notes), unfinished=_conclude(thread, result)))
+
+
+def _conclude(thread: Thread, result: RunResult | None) -> Unfinished | None:
+    """Return what is left to retry after a run."""
+    unfinished = thread.unfinished
+    if unfinished is None or unfinished.state == "stopped":
+        return unfinished
+    if result is None or result.status is RunStatus.COMPLETED:
+        return None
+    if result.status is RunStatus.CANCELLED:
+        return replace(unfinished, state="stopped")
+    return replace(unfinished, state="failed" if result.reached_agent or thread.review else "undelivered")
+
+
+def _link(view: View) -> Action | None:
+    """Record an issue's pull request, or a pull request's issue, so that a later session can continue both."""
+    thread = view.thread
+    number = read_pull_request_number(view.session.pull_request_url) if thread.ref.is_issue else view.session.issue
+    return None if number in (None, thread.linked) else Record(replace(thread, linked=number))
 
 
 def _end(view: View) -> Action | None:
@@ -229,8 +200,8 @@ def _end(view: View) -> Action | None:
         reason = f"the {'issue' if item.ref.is_issue else 'pull request'} was {item.state}"
     elif thread.labelled and not item.has_label:
         reason = "the label was removed"
-        if waiting := tuple(each.key for each in _list_requests(view)):  # They would start a new session at once.
-            thread = _decline(thread, waiting, watch_texts.UNLABELLED).thread
+        if waiting := tuple(each.key for each in view.requests):  # They would start a new session at once.
+            thread = respond(thread, waiting, watch_texts.UNLABELLED).thread
     elif not view.session.is_open:
         reason = "the session was closed"
     else:
@@ -240,7 +211,17 @@ def _end(view: View) -> Action | None:
 
 def _close_session(view: View) -> Action | None:
     thread = view.thread
-    return CloseSession() if thread.active and thread.ended and thread.created and view.session.is_open else None
+    is_due = thread.active and thread.ended and thread.created and view.session.is_open
+    return CloseSession(thread.session_id) if is_due and thread.session_id else None
+
+
+def _track_reopening(view: View) -> Action | None:
+    """Update the status of one of OAH's pull requests whose state changes after its session has ended."""
+    thread = view.thread
+    if not (thread.own and thread.created and thread.ended in (CLOSED, REOPENED)):
+        return None
+    reason = REOPENED if view.item.state == "open" else f"the pull request was {view.item.state}"
+    return None if reason == thread.ended else Record(replace(thread, active=True, ended=reason))
 
 
 def _adopt(view: View) -> Action | None:
@@ -262,7 +243,7 @@ def _adopt(view: View) -> Action | None:
             _restart(thread),
             session_id=proposal.session_id,
             created=proposal.created,
-            own=proposal.own,
+            own=proposal.own or (proposal.created and thread.own),
             reports=proposal.created or thread.reports,
             handled=handled,
         )
@@ -270,14 +251,21 @@ def _adopt(view: View) -> Action | None:
 
 
 def _dismiss(view: View) -> Action | None:
-    """Mark the candidate events that were not accepted as handled.
+    """Mark the candidate events that were not accepted as handled, and tell a writer why.
 
     Otherwise they would become requests once their author gains write access or the item is reopened.
     """
     thread = view.thread
     candidates = watch_requests.list_candidates(view.item, thread, view.since)
-    accepted = _list_requests(view)
-    keys = tuple(each.key for each in candidates if each not in accepted)
+    accepted = view.requests
+    dismissed = [each for each in candidates if each not in accepted]
+    keys = tuple(each.key for each in dismissed)
+    is_served = bool(accepted) or thread.session_id is not None
+    for each in dismissed:
+        is_redundant = each.comment is None and is_served
+        obstacle = None if is_redundant else watch_requests.find_obstacle(each, view.item)
+        if obstacle and each.author in view.writers and watch_requests.expects_response(each, view.item):
+            return respond(thread, keys, obstacle)
     return Record(replace(thread, handled=thread.handled + keys)) if keys else None
 
 
@@ -292,9 +280,9 @@ def _track_conflict(view: View) -> Action | None:
 def _start_run(view: View) -> Action | None:
     """Gather all unhandled causes into one run, once the session has nothing else to do."""
     thread, item = view.thread, view.item
-    if thread.run_id is not None or (thread.is_live and view.session.busy):
+    if thread.run_id is not None or (thread.is_live and view.session.busy) or watch_reviews.is_posting(view):
         return None
-    requests = _list_requests(view)
+    requests = [each for each in view.requests if item.ref.is_issue or each.command != "review"]
     if not thread.is_live:
         return _start_session(view, requests) if requests else None
     failures, conflict = list_failures(view), _has_conflict(view)
@@ -303,17 +291,19 @@ def _start_run(view: View) -> Action | None:
         *(_check_key(item, each) for each in failures),
         *([_conflict_key(item)] if conflict else []),
     )
-    if not causes or (thread.stalled and not requests):
+    if not causes or ((thread.stalled or view.is_stopped) and not requests):
         return None
     if not requests and thread.automatic_turns >= MAX_AUTOMATIC_TURNS:
         note = Note(f"stalled-{digest(*causes)}", watch_texts.write_stalled(MAX_AUTOMATIC_TURNS))
         return Record(replace(thread, stalled=True, outbox=(*thread.outbox, note)))
     if requests and thread.review_turns >= MAX_REVIEW_TURNS and not watch_requests.has_explicit(requests):
         return _pause_reviews(thread, causes)
-    prompt = watch_texts.write_prompt(item, requests, context=None, with_body=False, conflict=conflict)
-    return Submit(
-        thread=_handle(thread, causes, requests), causes=causes, prompt=prompt, requests=requests, failures=failures
-    )
+    only_retries = sum(each.command == "retry" for each in requests) == len(causes)
+    has_unfinished = view.session.unpushed or view.session.failure or (view.sibling and view.sibling.unfinished)
+    if only_retries and not has_unfinished:
+        return respond(replace(thread, lifted_stop=thread.stopped_at), causes, watch_texts.NOTHING_TO_RETRY)
+    thread = _handle(thread, causes, requests)
+    return Submit(thread=thread, causes=causes, requests=requests, failures=failures, conflict=conflict)
 
 
 def _pause_reviews(thread: Thread, causes: tuple[str, ...]) -> Action | None:
@@ -329,17 +319,20 @@ def _pause_reviews(thread: Thread, causes: tuple[str, ...]) -> Action | None:
 
 def _start_session(view: View, requests: Sequence[Request]) -> Action:
     item, causes = view.item, tuple(each.key for each in requests)
+    if view.thread.session_id is None and not item.has_label and all(each.command == "retry" for each in requests):
+        return respond(view.thread, causes, watch_texts.NOTHING_TO_RETRY)
     by_writer = item.author in view.writers
     # A forge can attribute an edit to the author of a later update, so an outsider's issue must not change at all.
-    later = watch_requests.list_later_revisions(requests, view.revisions)
+    later = watch_requests.list_later_revisions(requests[-1].created_at, view.revisions)
     if any(not by_writer or each.editor not in view.writers for each in later):
-        return _decline(view.thread, causes, watch_texts.EDITED)
-    context = watch_requests.list_context(item, requests, view.writers)
-    prompt = watch_texts.write_prompt(
-        item, requests, context=context, with_body=item.ref.is_issue or by_writer, conflict=False
-    )
-    thread = _handle(replace(_restart(view.thread), created=True), causes, requests)
-    return Submit(thread=thread, causes=causes, prompt=prompt, requests=requests)
+        return respond(view.thread, causes, watch_texts.EDITED)
+    thread = _handle(replace(_restart(view.thread), created=True, own=view.thread.own), causes, requests)
+    if not item.ref.is_issue:
+        return Submit(thread=thread, causes=causes, requests=requests, continues=item.ref.number)
+    linked = view.linked if view.has_open_pull_request else None
+    if linked is not None and linked.is_live and linked.session_id != view.thread.session_id:
+        thread = replace(thread, session_id=linked.session_id, created=linked.created)
+    return Submit(thread=thread, causes=causes, requests=requests, continues=linked.ref.number if linked else None)
 
 
 def _send_outbox(view: View) -> Action | None:
@@ -349,23 +342,22 @@ def _send_outbox(view: View) -> Action | None:
         return None
     if watch_requests.find_own(view.item, note.key) is not None:
         return Record(replace(thread, outbox=tuple(each for each in thread.outbox if each is not note)))
-    return _post(view, note.key, watch_requests.mark(note.key, note.text))
+    return _post(view, Post(note.key, watch_requests.mark(note.key, note.text), note.line, note.discussion))
 
 
 def _show_status(view: View) -> Action | None:
-    if not (view.thread.active and view.thread.reports) or _STATUS in view.refused:
+    if not (view.thread.active and view.thread.reports) or STATUS_KEY in view.refused:
         return None
-    status = _write_status(view)
+    status = watch_texts.write_status(view)
     if (refused := view.thread.refused_status) is not None:
         return None if refused == digest(status) else Record(replace(view.thread, refused_status=None))
-    text, shown = watch_requests.mark(_STATUS, status, digest(status)), watch_requests.find_own(view.item, _STATUS)
+    text, shown = (
+        watch_requests.mark(STATUS_KEY, status, digest(status)),
+        watch_requests.find_own(view.item, STATUS_KEY),
+    )
     if shown is None:
-        return _post(view, _STATUS, text)
+        return _post(view, Post(STATUS_KEY, text))
     return None if watch_requests.read_digest(shown) == digest(status) else Edit(shown.id, text)
-
-
-def _write_status(view: View) -> str:
-    return watch_texts.write_status(view.thread, view.session, view.console_url, is_open=view.item.state == "open")
 
 
 def _forget_refusals(view: View) -> Action | None:
@@ -378,21 +370,18 @@ def _retire(view: View) -> Action | None:
     thread = view.thread
     if thread.posting_until is not None:
         return Record(replace(thread, posting_until=None)) if thread.posting_until <= view.now else None
-    is_stopping = thread.created and view.session.busy
+    # An issue's last status depends on how its pull request has ended.
+    awaits_sibling = thread.ref.is_issue and view.sibling is not None and view.sibling.is_live
+    is_stopping = thread.created and (view.session.busy or awaits_sibling)
     is_done = not (thread.is_live or thread.run_id or thread.outbox or is_stopping or view.refused)
     return Record(replace(thread, active=False)) if thread.active and is_done else None
 
 
-def _post(view: View, key: str, text: str) -> Action | None:
+def _post(view: View, post: Post) -> Action | None:
     claimed = view.thread.posting_until
     if claimed is not None and view.now < claimed:
         return None
-    return Post(key, text)
-
-
-def _list_requests(view: View) -> list[Request]:
-    candidates = watch_requests.list_candidates(view.item, view.thread, view.since)
-    return watch_requests.accept(candidates, view.thread, view.writers) if view.item.state == "open" else []
+    return post
 
 
 def _restart(thread: Thread) -> Thread:
@@ -404,10 +393,13 @@ def _restart(thread: Thread) -> Thread:
         handled=thread.handled,
         outbox=thread.outbox,
         posting_until=thread.posting_until,
+        linked=thread.linked,
+        approved=thread.approved,
     )
 
 
 def _handle(thread: Thread, causes: tuple[str, ...], requests: Sequence[Request]) -> Thread:
+    discussions = {each.comment.discussion if each.comment and each.command else None for each in requests}
     return replace(
         thread,
         handled=thread.handled + causes,
@@ -416,12 +408,10 @@ def _handle(thread: Thread, causes: tuple[str, ...], requests: Sequence[Request]
         automatic_turns=0 if requests else thread.automatic_turns + 1,
         review_turns=0 if watch_requests.has_explicit(requests) else thread.review_turns + bool(requests),
         stalled=False,
+        lifted_stop=thread.stopped_at,
+        unfinished=Unfinished(causes, "running"),
+        reply_in=discussions.pop() if len(discussions) == 1 else None,
     )
-
-
-def _decline(thread: Thread, causes: tuple[str, ...], text: str) -> Record:
-    note = Note(f"declined-{digest(*causes)}", text)
-    return Record(replace(thread, active=True, handled=thread.handled + causes, outbox=(*thread.outbox, note)))
 
 
 def _is_current(view: View) -> bool:

@@ -9,26 +9,58 @@ import re
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
+from typing import Literal, cast
 
 from oah.core.model.forge import Comment, Item, Person, Revision
 from oah.core.model.watch import Thread
 from oah.core.parsing.forge_text import prose_lines, visible_text
 
-_COMMAND = re.compile(r"^ {0,3}/oah(?:\s|$)", re.IGNORECASE | re.MULTILINE)
+_COMMAND = re.compile(r"^ {0,3}/oah(?:[\s,:]|$)", re.IGNORECASE | re.MULTILINE)
+_CONTROL = re.compile(
+    r"/oah[\s,:]+(?:(stop|retry|yes|no)[.!\s]*$|(review|answer)(?:[\s,:.!]|$))", re.IGNORECASE | re.ASCII
+)
 _MARKER = re.compile(r"<!-- oah:(?P<key>[\w.-]+)(?: (?P<digest>\w+))? -->")
 _CLOCK_STEP = timedelta(seconds=1)
 """A forge can record a request and the update that it causes in consecutive seconds."""
+DESCRIPTION_KEY = "description"
+
+Command = Literal["prompt", "stop", "retry", "yes", "no", "answer", "review"]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Request:
-    """A label or a comment that may ask for work. `key` is derived from the forge's ID."""
+    """A label, a description or a comment that may ask for work. `key` is derived from the forge's ID."""
 
     key: str
     author: Person
     created_at: datetime
     url: str
     comment: Comment | None = None
+
+    @property
+    def command(self) -> Command | None:
+        """The comment's command. A label is a prompt, and a review without `/oah` has none."""
+        return "prompt" if self.comment is None else read_command(self.comment)
+
+    @property
+    def is_answer(self) -> bool:
+        """Whether it has the form of an answer to a question."""
+        return self.command in ("yes", "no", "answer")
+
+
+def read_command(comment: Comment) -> Command | None:
+    """Return a comment's first command. `stop` counts on any line."""
+    found = (_CONTROL.match(each) for each in _list_command_lines(comment.text))
+    names = [(each[1] or each[2]).lower() if each else "prompt" for each in found]
+    return "stop" if "stop" in names else cast(Command | None, next(iter(names), None))
+
+
+def read_answer(comment: Comment) -> str:
+    """Return `yes`, `no`, or all the text after `/oah answer`."""
+    line = _list_command_lines(comment.text)[0]
+    found = _CONTROL.match(line)
+    assert found is not None
+    return found[1] or (line[found.end() :] + visible_text(comment.text).rpartition(line)[2]).strip()
 
 
 def mark(key: str, text: str, digest: str = "") -> str:
@@ -37,10 +69,14 @@ def mark(key: str, text: str, digest: str = "") -> str:
 
 
 def find_own(item: Item, key: str) -> Comment | None:
-    """Return OAH's comment with this key. Anybody can copy a marker, so the author must match too."""
-    return next(
-        (each for each in item.comments if each.by_token and (m := _MARKER.match(each.text)) and m["key"] == key), None
-    )
+    """Return OAH's comment with this key."""
+    return next((each for each in item.comments if read_own_key(each) == key), None)
+
+
+def read_own_key(comment: Comment) -> str | None:
+    """Return the key of one of OAH's comments. Anybody can copy a marker, so the author must match too."""
+    found = _MARKER.match(comment.text)
+    return found["key"] if found and comment.by_token else None
 
 
 def read_digest(comment: Comment) -> str | None:
@@ -54,51 +90,61 @@ def list_candidates(item: Item, thread: Thread, since: datetime) -> list[Request
 
     This only searches the raw text and parses no Markdown, so comments from outsiders cost little time.
     """
-    if item.from_fork:
-        return []
     reviews = {each.review for each in item.comments if each.review is not None and _COMMAND.search(each.text)}
-    takes_reviews = thread.own and thread.is_live
     found = [
-        Request(
-            key=f"{each.kind}:{each.id}", author=each.author, created_at=each.created_at, url=each.url, comment=each
-        )
+        Request(key=each.key, author=each.author, created_at=each.created_at, url=each.url, comment=each)
         for each in item.comments
         if not _MARKER.match(each.text)
-        and (_COMMAND.search(each.text) or each.review in reviews or (takes_reviews and _is_review(each)))
+        and (_COMMAND.search(each.text) or each.review in reviews or (thread.takes_reviews and _is_review(each)))
     ]
     if (label := item.labelling) is not None:
-        found.append(Request(key=f"label:{label.id}", author=label.author, created_at=label.created_at, url=item.url))
+        key = f"label:{label.id}"
+        found.insert(0, Request(key=key, author=label.author, created_at=label.created_at, url=item.url))
+    if _COMMAND.search(item.body):
+        found.append(Request(key=DESCRIPTION_KEY, author=item.author, created_at=item.created_at, url=item.url))
     handled = set(thread.handled)
     fresh = (each for each in found if each.created_at >= since and each.key not in handled and not each.author.is_bot)
     return sorted(fresh, key=lambda each: each.created_at)
 
 
-def accept(candidates: Sequence[Request], thread: Thread, writers: Collection[Person]) -> list[Request]:
-    """Return the candidates that a writer made and whose visible text asks for work."""
-    trusted = [each for each in candidates if each.author in writers]
-    commands = [each.comment for each in trusted if each.comment and _has_command(each.comment)]
-    reviews = {each.review for each in commands} - {None}
+def accept(candidates: Sequence[Request], item: Item, thread: Thread, writers: Collection[Person]) -> list[Request]:
+    """Return the candidates that a writer made, whose visible text asks for work, and that OAH can serve."""
+    trusted = [each for each in candidates if each.author in writers and find_obstacle(each, item) is None]
+    reviews = {each.comment.review for each in trusted if each.comment and each.command == "prompt"} - {None}
 
-    def asks(comment: Comment) -> bool:
-        is_review = comment.review in reviews or (thread.own and thread.is_live and _is_review(comment))
-        return comment in commands or (is_review and bool(visible_text(comment.text)))
+    def is_feedback(comment: Comment) -> bool:
+        is_for_oah = thread.takes_reviews and _is_review(comment) and not _answers_colleague(item, comment, writers)
+        return (comment.review in reviews or is_for_oah) and bool(visible_text(comment.text))
 
-    return [each for each in trusted if each.comment is None or asks(each.comment)]
+    return [each for each in trusted if each.command or (each.comment and is_feedback(each.comment))]
+
+
+def find_obstacle(request: Request, item: Item) -> str | None:
+    """Return the line that tells a writer why OAH cannot serve a request, if it cannot."""
+    if item.from_fork:
+        return "OAH does not work on pull requests from forks."
+    if item.state != "open":
+        return f"OAH did not start, because {item.ref} is {item.state}."
+    if request.key == DESCRIPTION_KEY:
+        return "OAH takes no commands from a description. Write `/oah` in a comment."
+    if request.comment is None and not item.ref.is_issue:
+        return "The label starts work only on an issue. Comment `/oah` with instructions, or `/oah review`."
+    return None
+
+
+def expects_response(request: Request, item: Item) -> bool:
+    """Return whether the author of a candidate has addressed OAH."""
+    return bool(_list_command_lines(item.body) if request.key == DESCRIPTION_KEY else request.command)
 
 
 def has_explicit(requests: Sequence[Request]) -> bool:
     """Return whether any request is the label or a command, and not just a review."""
-    return any(each.comment is None or _has_command(each.comment) for each in requests)
+    return any(each.command for each in requests)
 
 
-def list_context(item: Item, requests: Sequence[Request], writers: Collection[Person]) -> list[Comment]:
-    """Return the writers' other comments, which a new session gets as background."""
-    asked = [each.comment for each in requests]
-    return [
-        each
-        for each in item.comments
-        if each.author in writers and each not in asked and not _MARKER.match(each.text) and visible_text(each.text)
-    ]
+def list_discussion(item: Item, comment: Comment) -> list[Comment]:
+    """Return the review thread that has a comment, or nothing for a comment outside the diff."""
+    return [each for each in item.comments if each.discussion == comment.discussion] if comment.discussion else []
 
 
 def is_listed(person: Person, users: Collection[str]) -> bool:
@@ -106,9 +152,9 @@ def is_listed(person: Person, users: Collection[str]) -> bool:
     return person.login.casefold() in {each.casefold() for each in users}
 
 
-def list_later_revisions(requests: Sequence[Request], revisions: Sequence[Revision]) -> list[Revision]:
-    """Return the revisions that the last requester cannot have seen."""
-    return [each for each in revisions if each.created_at > max(r.created_at for r in requests) + _CLOCK_STEP]
+def list_later_revisions(asked_at: datetime, revisions: Sequence[Revision]) -> list[Revision]:
+    """Return the revisions that the author of a request cannot have seen."""
+    return [each for each in revisions if each.created_at > asked_at + _CLOCK_STEP]
 
 
 def _is_review(comment: Comment) -> bool:
@@ -116,5 +162,16 @@ def _is_review(comment: Comment) -> bool:
     return comment.kind in ("review", "line")
 
 
-def _has_command(comment: Comment) -> bool:
-    return any(map(_COMMAND.match, prose_lines(comment.text)))
+def _answers_colleague(item: Item, comment: Comment, writers: Collection[Person]) -> bool:
+    """Return whether a comment directly follows another writer's in a review thread."""
+    discussion = list_discussion(item, comment)
+    if comment not in discussion[1:]:
+        return False
+    previous = discussion[discussion.index(comment) - 1]
+    return previous.author in writers and previous.author != comment.author and read_own_key(previous) is None
+
+
+def _list_command_lines(text: str) -> list[str]:
+    if _MARKER.match(text) or not _COMMAND.search(text):
+        return []
+    return [each.strip() for each in prose_lines(text) if _COMMAND.match(each)]

@@ -7,7 +7,7 @@ from typing import Annotated, ClassVar
 
 from pydantic import Field
 
-from oah.core.specs.base import Body, Restricted
+from oah.core.specs.base import Body, Number, Restricted
 from oah.core.specs.repository import SecretName
 from oah.core.specs.session import SessionSpec
 
@@ -22,10 +22,22 @@ class WatchedSession(SessionSpec, Restricted):
     }
 
 
+class WatchedRun(Body):
+    """Limits of each run that watching submits."""
+
+    max_cost_usd: Number | None = Field(default=None, gt=0, le=10**9, description="Limit on the cost in US dollars.")
+    max_tokens: int | None = Field(default=None, ge=1, le=10**15, description="Limit on input plus output tokens.")
+    timeout_seconds: Number | None = Field(default=None, ge=1, le=10**8, description="Maximum duration of one attempt.")
+
+
 class WatchSpec(Body):
     """How to watch a stored repository."""
 
     session: WatchedSession | None = Field(default=None, description="Overrides of the workspace's session defaults.")
+    run: WatchedRun | None = Field(default=None, description="Limits of each run.")
+    approvals: bool | None = Field(
+        default=None, description="Let a comment approve a tool call. Default: the existing watch's choice, or true."
+    )
     users: list[Annotated[str, Field(pattern=r"^[A-Za-z0-9_.-]{1,255}$")]] = Field(
         default=[], max_length=1_000, description="The only logins that may instruct the agent. Default: all writers."
     )

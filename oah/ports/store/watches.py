@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from datetime import datetime
 from typing import Protocol
 
 from oah.core.model.forge import ItemRef
 from oah.core.model.ids import WorkspaceId
 from oah.core.model.session import Session
+from oah.core.model.session_file import Upload
 from oah.core.model.watch import Proposal, Thread, Watch
 from oah.ports.store.types import AcceptedRun, NewRun, SubmitLimits
 
@@ -54,9 +55,16 @@ class ThreadStore(Protocol):
         """Save a thread, and return it with its new version."""
 
     def submit_run(
-        self, watch: Watch, thread: Thread, run: NewRun, *, session: Session | None, limits: SubmitLimits
+        self,
+        watch: Watch,
+        thread: Thread,
+        run: NewRun,
+        *,
+        session: Session | None,
+        files: Sequence[Upload],
+        limits: SubmitLimits,
     ) -> tuple[Thread, AcceptedRun] | None:
-        """Save a thread, a run and any new session in one transaction. Raises the `RequestError` of a refused run."""
+        """Save a thread, a run, its files and any new session atomically. A refused run raises `RequestError`."""
 
     def list_proposals(self, watch: Watch, *, without_agents: Collection[str]) -> list[Proposal]:
         """List the open sessions that have checked out the repository, oldest first. `created` is not filled in."""

@@ -49,12 +49,15 @@ class WatchService:
         except AgentError as error:
             message = f"cannot watch {name}: {error.message}"
             raise InvalidRequest(message, code="cannot_watch", hint=error.hint) from None
+        earlier = (each.approvals for each in self.store.watches.list_watches(workspace_id) if each.name == name)
         watch = Watch(
             id=self.ids.new("wat"),
             workspace_id=workspace_id,
             name=name,
             project=identify(repository, info),
             session=fields,
+            run=spec.run.model_dump(exclude_none=True) if spec.run else {},
+            approvals=next(earlier, True) if spec.approvals is None else spec.approvals,
             users=tuple(spec.users),
             webhook_secret=spec.webhook_secret,
             since=info.now,

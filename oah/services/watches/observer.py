@@ -2,20 +2,24 @@
 
 from __future__ import annotations
 
-import functools
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from datetime import datetime
 
-from oah.core.model.forge import Check, Item, Person, Revision
+from oah.core.model.forge import Check, Item, ItemRef, Person, Revision
 from oah.core.model.watch import Proposal, SessionFacts, Thread, Watch
 from oah.core.policy import watch as policy
 from oah.core.policy import watch_requests
+from oah.core.policy.watch_view import View
+from oah.errors import AgentError
 from oah.ports.projects import Project
 
 
 class Observer:
-    """Builds the views of one item during one poll, and asks the forge each question once. Raises `AgentError`."""
+    """Builds the views of one item during one poll, and asks the forge each question once.
+
+    Raises `AgentError`. `errors` collects the failures that must not hold up a writer's request.
+    """
 
     def __init__(
         self,
@@ -28,38 +32,76 @@ class Observer:
         console_url: str,
     ) -> None:
         self.item = item
+        self.errors: list[AgentError] = []
         self.refused: set[str] = set()
         self._watch, self._project, self._now, self._console_url = watch, project, now, console_url
         self._proposal = policy.find_proposal(item, proposals)
         self._writers: dict[Person, bool] = {}
+        self._revisions: dict[ItemRef, list[Revision]] = {}
+        self._checks: dict[str, list[Check] | None] = {}
 
-    def view(self, thread: Thread, session: SessionFacts) -> policy.View:
+    def view(self, thread: Thread, session: SessionFacts, reviewer: SessionFacts, linked: Thread | None) -> View:
         """Return the view for a thread's next decision."""
-        writers = self._find_writers(thread)
-        revisions = self._revisions if writers and not thread.is_live and self.item.ref.is_issue else []
-        writers = writers.union(filter(self._is_writer, (each.editor for each in revisions if each.editor)))
-        view = policy.View(
+        item = self.item
+        candidates = watch_requests.list_candidates(item, thread, self._watch.since)
+        writers = self.find_writers(each.author for each in candidates)
+        if writers:
+            writers |= self.find_writers(each.author for each in item.comments if each.discussion)
+        view = View(
             thread=thread,
-            item=self.item,
+            item=item,
             now=self._now,
             since=self._watch.since,
             session=session,
+            reviewer=reviewer,
+            linked=linked,
             proposal=self._proposal,
             writers=writers,
-            revisions=revisions,
-            checks=self._checks if policy.follows_checks(thread, self.item) and not session.busy else (),
             refused=frozenset(self.refused),
+            approvals=self._watch.approvals,
             console_url=self._console_url,
         )
-        return replace(view, base_checks=self._base_checks) if policy.list_failures(view) else view
+        if writers and not thread.is_live and item.ref.is_issue:
+            return self._add_history(view)
+        return self._add_checks(view) if policy.follows_checks(thread, item) and not session.busy else view
 
-    def _find_writers(self, thread: Thread) -> frozenset[Person]:
-        """Check the authors of the candidates. If they may start a session, check all authors for its prompt."""
-        candidates = watch_requests.list_candidates(self.item, thread, self._watch.since)
-        writers = frozenset(filter(self._is_writer, (each.author for each in candidates)))
-        if not writers or thread.is_live:
-            return writers
-        return writers.union(filter(self._is_writer, (self.item.author, *(each.author for each in self.item.comments))))
+    def find_writers(self, people: Iterable[Person]) -> frozenset[Person]:
+        """Return those who may instruct the agent."""
+        return frozenset(filter(self._is_writer, people))
+
+    def list_revisions(self, item: Item) -> list[Revision]:
+        """Return the updates that may have changed an issue's text."""
+        if item.ref not in self._revisions:
+            self._revisions[item.ref] = self._project.list_revisions(item)
+        return self._revisions[item.ref]
+
+    def _add_history(self, view: View) -> View:
+        """Add the facts that an issue needs before its session starts."""
+        revisions = self.list_revisions(self.item)
+        people = (self.item.author, *(each.editor for each in revisions if each.editor))
+        pull_request = self._project.read_item(view.linked.ref) if view.linked else None
+        return replace(
+            view,
+            revisions=revisions,
+            writers=view.writers | self.find_writers(people),
+            has_open_pull_request=pull_request is not None and pull_request.state == "open",
+        )
+
+    def _add_checks(self, view: View) -> View:
+        checked = replace(view, checks=self._list_checks(self.item.head) or ())
+        if not policy.list_failures(checked):
+            return checked
+        base_checks = self._list_checks(self.item.base)
+        return view if base_checks is None else replace(checked, base_checks=base_checks)
+
+    def _list_checks(self, revision: str) -> list[Check] | None:
+        if revision not in self._checks:
+            try:
+                self._checks[revision] = self._project.list_checks(revision)
+            except AgentError as error:
+                self._checks[revision] = None
+                self.errors.append(error)
+        return self._checks[revision]
 
     def _is_writer(self, person: Person) -> bool:
         if self._watch.users or person.is_bot:
@@ -67,15 +109,3 @@ class Observer:
         if person not in self._writers:
             self._writers[person] = self._project.is_writer(person)
         return self._writers[person]
-
-    @functools.cached_property
-    def _revisions(self) -> list[Revision]:
-        return self._project.list_revisions(self.item)
-
-    @functools.cached_property
-    def _checks(self) -> list[Check]:
-        return self._project.list_checks(self.item.head)
-
-    @functools.cached_property
-    def _base_checks(self) -> list[Check]:
-        return self._project.list_checks(self.item.base)

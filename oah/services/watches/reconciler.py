@@ -14,19 +14,18 @@ from typing import assert_never
 from oah.core.model.forge import Comment, Item, ItemRef, Person
 from oah.core.model.watch import Proposal, Thread, Watch
 from oah.core.policy import watch as policy
-from oah.core.policy.watch_texts import describe_failure
+from oah.core.policy.watch_view import CloseSession, Edit, Execute, Post, Record, Submit, View
 from oah.errors import AgentError, Forbidden, InvalidRequest, PayloadTooLarge
 from oah.ports.projects import Project
 from oah.ports.store.watches import ThreadStore
 from oah.ports.telemetry import Telemetry
+from oah.services.watches.briefing import BriefingBuilder
 from oah.services.watches.observer import Observer
 from oah.services.watches.sessions import WatchedSessions
 
 log = logging.getLogger(__name__)
 
 _MAX_ACTIONS = 30
-_MAX_LOGS = 5
-_MAX_FAILURES = 50
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -46,57 +45,65 @@ class ThreadReconciler:
         if (item := project.read_item(ref)) is None:
             return self._forget(watch, project, thread)
         observer = Observer(watch, project, item, proposals, now=now, console_url=self.console_url)
-        delay, refusals = timedelta(0), list[AgentError]()
+        delay = timedelta(0)
         for _ in range(_MAX_ACTIONS):
-            view = observer.view(thread, self.sessions.read(thread))
+            view = self._observe(watch, observer, thread)
             if (action := policy.decide(view)) is None:
                 delay = policy.next_read_delay(view)
                 break
-            if isinstance(action, policy.Post | policy.Edit):
-                saved = self._comment(watch, project, observer, view, action, refusals)
+            if isinstance(action, Post | Edit):
+                saved = self._comment(watch, project, observer, view, action)
             else:
-                saved = self._apply(watch, project, item, thread, action)
+                saved = self._apply(watch, project, observer, view, action)
             if saved is None:
                 break  # Another leader has changed the thread, or watching has stopped.
             thread = saved
-        if refusals:
-            raise refusals[0]
+        if observer.errors:
+            raise observer.errors[0]
         return delay
+
+    def _observe(self, watch: Watch, observer: Observer, thread: Thread) -> View:
+        reader = self.sessions.reader
+        session = reader.read(thread.session_id, None if thread.review else thread.run_id)
+        reviewer = reader.read(thread.review.session_id if thread.review else None, thread.run_id)
+        linked = None if thread.linked_ref is None else self.threads.get_thread(watch, thread.linked_ref)
+        return observer.view(thread, session, reviewer, linked)
 
     def _apply(
         self,
         watch: Watch,
         project: Project,
-        item: Item,
-        thread: Thread,
-        action: policy.Record | policy.Submit | policy.CloseSession,
+        observer: Observer,
+        view: View,
+        action: Record | Submit | CloseSession | Execute,
     ) -> Thread | None:
         match action:
-            case policy.Record():
+            case Record():
                 return self.threads.save_thread(watch, action.thread)
-            case policy.Submit():
-                return self._submit(watch, project, item, thread, action)
-            case policy.CloseSession():
-                assert thread.session_id is not None
-                self.sessions.close(watch, thread.session_id)
-                return thread
+            case Submit():
+                return self._submit(watch, project, observer, view, action)
+            case CloseSession():
+                self.sessions.close(watch, action.session_id)
+                return view.thread
+            case Execute():
+                self.sessions.execute(watch, action.order)
+                return self.threads.save_thread(watch, action.thread)
             case _:
                 assert_never(action)
 
-    def _submit(
-        self, watch: Watch, project: Project, item: Item, thread: Thread, action: policy.Submit
-    ) -> Thread | None:
+    def _submit(self, watch: Watch, project: Project, observer: Observer, view: View, action: Submit) -> Thread | None:
         """Submit a run. A full queue or a closed session raises, so that a later poll tries again."""
-        failures = (
-            describe_failure(check, project.read_log(check) if index < _MAX_LOGS else "")
-            for index, check in enumerate(action.failures[:_MAX_FAILURES])
-        )
+        session_id = None if action.is_review else action.thread.session_id
+        received = {} if session_id is None else self.sessions.reader.read_received(session_id)
+        briefing = BriefingBuilder(project, observer, received).build(action, view.linked)
         try:
-            saved = self.sessions.submit(watch, item, action, "\n\n".join((action.prompt, *failures)))
+            saved = self.sessions.submit(watch, view.item, briefing)
         except (InvalidRequest, Forbidden, PayloadTooLarge) as error:
-            return self.threads.save_thread(watch, policy.refuse(thread, action, error.message).thread)
+            return self.threads.save_thread(watch, policy.refuse(view.thread, action, error.message).thread)
         if saved is not None:
             self.telemetry.count("oah_watch_runs_total", cause="request" if action.requests else "automatic")
+            for omission in saved.omissions:
+                log.info("%s of %s: %s", saved.ref, watch.name, omission)
         return saved
 
     def _comment(
@@ -104,20 +111,19 @@ class ThreadReconciler:
         watch: Watch,
         project: Project,
         observer: Observer,
-        view: policy.View,
-        action: policy.Post | policy.Edit,
-        refusals: list[AgentError],
+        view: View,
+        action: Post | Edit,
     ) -> Thread | None:
-        """Post or edit a comment. A refusal is added to `refusals` if a later poll will try again."""
+        """Post or edit a comment. A refusal is added to the observer's errors if a later poll will try again."""
         thread = view.thread
-        if isinstance(action, policy.Post):
+        if isinstance(action, Post):
             claimed = self.threads.save_thread(watch, replace(thread, posting_until=self.now() + policy.POSTING_TIME))
             if claimed is None:
                 return None
             thread = replace(claimed, posting_until=None)
         try:
-            if isinstance(action, policy.Post):
-                comment_id = project.post_comment(thread.ref, action.text)
+            if isinstance(action, Post):
+                comment_id = _post(project, thread.ref, action)
             else:
                 project.edit_comment(thread.ref, comment_id := action.comment_id, action.text)
         except AgentError as error:
@@ -126,7 +132,7 @@ class ThreadReconciler:
             if policy.gives_up(view):
                 log.warning("dropped a comment on %s of %s: %s", thread.ref, watch.name, error.message)
             else:
-                refusals.append(error)
+                observer.errors.append(error)
                 observer.refused.add(action.key)
             thread = policy.note_refusal(replace(view, thread=thread), action.key)
         else:
@@ -137,14 +143,38 @@ class ThreadReconciler:
         """Stop following an item that was deleted."""
         if thread.active:
             project.describe()  # A forge also answers 404 to a token that has lost its access.
-            if thread.created and thread.session_id is not None and self.sessions.read(thread).is_open:
-                self.sessions.close(watch, thread.session_id)
+            created = (
+                thread.session_id if thread.created else None,
+                thread.review.session_id if thread.review else None,
+            )
+            for session_id in filter(None, created):
+                if self.sessions.reader.read(session_id, None).is_open:
+                    self.sessions.close(watch, session_id)
             self.threads.save_thread(watch, policy.forget(thread).thread)
         return policy.IDLE_DELAY
 
 
-def _with_comment(item: Item, comment_id: int, text: str) -> Item:
-    """Show a comment that OAH has just written in the item, without reading the forge again."""
+def _post(project: Project, ref: ItemRef, post: Post) -> int | None:
+    """Post a comment in the diff if it belongs there and the forge accepts that. Otherwise, return its ID."""
+    if post.line is not None and project.post_on_line(ref, post.line, post.text):
+        return None
+    if post.discussion is not None and project.post_in_discussion(ref, post.discussion, post.text):
+        return None
+    return project.post_comment(ref, post.text)
+
+
+def _with_comment(item: Item, comment_id: int | None, text: str) -> Item:
+    """Show a comment that OAH has just written in the item, without reading the forge again.
+
+    A comment in the diff gets a temporary, negative ID.
+    """
     others = (each for each in item.comments if (each.kind, each.id) != ("comment", comment_id))
-    own = Comment(id=comment_id, author=Person(0, "oah"), text=text, created_at=item.updated_at, url="", by_token=True)
+    own = Comment(
+        id=comment_id or -len(item.comments),
+        author=Person(0, "oah"),
+        text=text,
+        created_at=item.updated_at,
+        url="",
+        by_token=True,
+    )
     return replace(item, comments=(*others, own))

@@ -1,44 +1,44 @@
-"""Read, start and close the sessions of watched repositories."""
+"""Start, steer and close the sessions of watched repositories."""
 
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Sequence
+import json
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from oah.core.model.forge import Item
-from oah.core.model.ids import EpochId, RunId, SessionId
-from oah.core.model.repository import Checkout
-from oah.core.model.run import Run, RunClass, RunStatus
-from oah.core.model.session import Session, SessionState
+from oah.core.model.ids import EpochId, SessionId
+from oah.core.model.repository import DEFAULT_BRANCH
+from oah.core.model.run import RunClass
+from oah.core.model.session import Session
 from oah.core.model.watch import (
     ISSUE_LABEL,
     REPOSITORY_LABEL,
     RUN_METADATA_KEY,
+    Order,
     Proposal,
-    RunResult,
-    SessionFacts,
+    Review,
     Thread,
     Watch,
 )
 from oah.core.parsing.forge_text import one_line
 from oah.core.policy import admission
-from oah.core.policy.repositories import pushed_commits
-from oah.core.policy.watch import Submit, digest
 from oah.core.policy.watch_setup import list_script_agents, require_model
+from oah.core.policy.watch_view import Submit, digest
 from oah.core.specs.run import RunSpec
 from oah.core.specs.session import SessionSpec
-from oah.errors import LeaseError, NotFound, Unavailable
+from oah.errors import Conflict, Forbidden, InvalidRequest, LeaseError, NotFound, Unavailable
 from oah.ports.broker.protocol import Broker
 from oah.ports.clock import Clock, Ids
-from oah.ports.store.protocol import RunFilter, Store, SubmitLimits
+from oah.ports.store.protocol import Store, SubmitLimits
 from oah.ports.store.steps import RunCaller
-from oah.services.runs import sessions, submit
+from oah.services.runs import cancel, sessions, submit
+from oah.services.watches.briefing import Briefing
+from oah.services.watches.facts import SessionReader
 
 _MAX_RECORDED = 20
 """The number of requests and checks that a run's metadata names."""
-_RECENT_RUNS = 20
-_FAILURES = (RunStatus.FAILED, RunStatus.TIMED_OUT)
 _RETRIES = {
     "max_retries": 10,
     "retry": {
@@ -62,30 +62,7 @@ class WatchedSessions:
     epoch: Callable[[], EpochId | None]
     rules: admission.Rules
     limits: SubmitLimits
-
-    def read(self, thread: Thread) -> SessionFacts:
-        """Describe a thread's session. Its run is read first, so the session shows all that a finished run did."""
-        if thread.session_id is None:
-            return SessionFacts()
-        run = self._find_run(thread.run_id)
-        try:
-            session = self.store.sessions.get_session(thread.session_id, None)
-            overview = self.store.sessions.get_overviews([session.id])[session.id]
-        except (NotFound, KeyError):
-            return SessionFacts()
-        failed = self._find_run(overview.last_run_id) if overview.last_status in _FAILURES else None
-        is_waiting = overview.active_status == RunStatus.WAITING_TOOL
-        return SessionFacts(
-            is_open=session.state is SessionState.OPEN,
-            busy=bool(session.queued_count or overview.active_run_id),
-            run=None if run is None else _summarize(run),
-            failure=None if failed is None else _summarize(failed).error,
-            question=self._read_question(overview.active_run_id) if is_waiting else None,
-            usage=session.usage,
-            pull_request_url=session.checkout.pull_request_url if session.checkout else None,
-            superseded=_list_superseded(session.checkout),
-            unpushed=thread.ended is not None and self._has_unpushed_work(session.id),
-        )
+    reader: SessionReader
 
     def list_proposals(self, watch: Watch, threads: Sequence[Thread]) -> list[Proposal]:
         """List the sessions that may have a pull request and can take its reviews. `threads` are the active ones."""
@@ -93,18 +70,27 @@ class WatchedSessions:
         found = self.store.watch_threads.list_proposals(watch, without_agents=list_script_agents(self.rules))
         return [replace(each, created=each.session_id in created) for each in found]
 
-    def submit(self, watch: Watch, item: Item, action: Submit, prompt: str) -> Thread | None:
-        """Store a run with its thread, or return None if the thread has changed. Raises `RequestError`."""
-        session, session_id = None, action.thread.session_id
-        if session_id is None:
-            session = self._prepare_session(watch, item)
+    def submit(self, watch: Watch, item: Item, briefing: Briefing) -> Thread | None:
+        """Store a run with its files and thread, or return None if the thread has changed. Raises `RequestError`."""
+        action = briefing.action
+        thread = action.thread
+        if thread.session_id is None or action.is_review:
+            session = self._prepare_session(watch, item, action)
             session_id = session.id
+            access: str | None = _digest_access(session)
+        else:
+            session = None
+            session_id = thread.session_id
+            access = self._update_access(watch, item, action, session_id) if thread.created else None
+        record = _describe_causes(watch, item, action) | {"retry": action.is_retry, "access": access}
+        record["sent"] = _keep_newest(briefing.sent, self.rules.document_bytes // 2)
         fields = {
-            "input": prompt,
+            "input": briefing.prompt,
             "class": RunClass.INTERACTIVE if action.requests else RunClass.BACKGROUND,
-            "publish": {"pull_request": True},
+            **({} if action.is_review else {"publish": {"pull_request": True}}),
             **_RETRIES,
-            "metadata": {RUN_METADATA_KEY: _describe_causes(watch, item, action)},
+            **watch.run,
+            "metadata": {RUN_METADATA_KEY: record},
         }
         run = submit.prepare(
             self.store.runs,
@@ -114,10 +100,16 @@ class WatchedSessions:
             session_id=session_id,
             workspace_id=watch.workspace_id,
             rules=self.rules,
-            idempotency_key=f"watch:{digest(watch.id, item.ref, *action.causes)}",
+            idempotency_key=f"watch:{digest(watch.id, item.ref, thread.version, *action.causes)}",
             by=f"watch:{watch.name}",
         )
-        stored = self.store.watch_threads.submit_run(watch, action.thread, run, session=session, limits=self.limits)
+        if action.is_review:
+            thread = replace(thread, review=Review(session_id, item.head), run_id=run.id)
+        else:
+            thread = replace(thread, session_id=session_id, run_id=run.id)
+        stored = self.store.watch_threads.submit_run(
+            watch, thread, run, session=session, files=briefing.files, limits=self.limits
+        )
         if stored is None:
             return None
         with contextlib.suppress(Unavailable, LeaseError):  # The relay retries.
@@ -129,57 +121,69 @@ class WatchedSessions:
         by = f"watch:{watch.name}"
         sessions.close(self.store, self.broker, self.epoch(), session_id, watch.workspace_id, cancelling=True, by=by)
 
-    def _prepare_session(self, watch: Watch, item: Item) -> Session:
+    def execute(self, watch: Watch, order: Order) -> None:
+        """Cancel a run or answer its question. This has no effect if the run or the question has ended."""
+        by = f"watch:{watch.name}:{one_line(order.by, 100)}"
+        with contextlib.suppress(NotFound, Conflict):
+            if order.question is None:
+                cancel.cancel(self.store, self.broker, self.epoch(), order.run_id, watch.workspace_id, by=by)
+                return
+            caller = RunCaller(order.run_id, watch.workspace_id, by=by)
+            if (owner := self.store.questions.answer_question(caller, order.question, order.answer)) is not None:
+                with contextlib.suppress(Unavailable):  # The worker also polls.
+                    self.broker.notify_workers([owner])
+
+    def _prepare_session(self, watch: Watch, item: Item, action: Submit) -> Session:
         labels = {**watch.session.get("labels", {}), REPOSITORY_LABEL: watch.name}
-        repository: dict[str, object] = {"name": watch.name}
-        if item.ref.is_issue:
-            labels[ISSUE_LABEL] = str(item.ref.number)
-        else:
-            repository["pull_request"] = item.ref.number
+        repository: dict[str, object] = {"name": watch.name, "pull_request": action.continues}
+        if action.is_review:  # A failed check would tell the agent to fix it.
+            repository |= {"ref": item.head, "base": item.base, "branch": DEFAULT_BRANCH, "check": ""}
+        elif (issue := item.ref.number if item.ref.is_issue else action.thread.linked) is not None:
+            labels[ISSUE_LABEL] = str(issue)
         title = one_line(item.title, self.rules.title_bytes // 4) or str(item.ref)
         spec = SessionSpec.parse({**watch.session, "repository": repository, "labels": labels, "title": title})
         session = sessions.prepare(
             self.store, self.clock, self.ids, spec, workspace_id=watch.workspace_id, agents=None, rules=self.rules
         )
         require_model(session.lane.profile, self.rules)
-        return session
+        options = session.options.copy()
+        if action.is_review:  # The workspace's defaults can set it.
+            options.pop("auto_publish", None)
+        return replace(session, options=options)
 
-    def _find_run(self, run_id: RunId | None) -> Run | None:
-        with contextlib.suppress(NotFound):  # Retention deletes old runs.
-            return None if run_id is None else self.store.runs.get_run(run_id, None)
-        return None
+    def _update_access(self, watch: Watch, item: Item, action: Submit, session_id: SessionId) -> str | None:
+        """Give a session the watch's variables and hosts if they have changed, and return their digest.
 
-    def _read_question(self, run_id: RunId | None) -> str | None:
-        step = None if run_id is None else self.store.questions.get_open_question(RunCaller(run_id))
-        return None if step is None else str(step.data["question"].get("text") or step.name)
-
-    def _has_unpushed_work(self, session_id: SessionId) -> bool:
-        """Return whether a run has changed files, or may have, since the last run that published."""
-        for listed in self.store.runs.list_runs(RunFilter(session_id=session_id, limit=_RECENT_RUNS)).items:
-            if listed.attempt and (run := self._find_run(listed.id)) is not None:
-                if run.report.publication is not None:
-                    return False
-                if run.report.diff is None or run.report.diff.files != 0:
-                    return True
-        return False
-
-
-def _summarize(run: Run) -> RunResult:
-    publication = run.report.publication
-    return RunResult(
-        status=run.status,
-        reply=run.result or "",
-        error=f"{run.error.code}: {run.error.message}" if run.error else run.status,
-        commit=publication.commit if publication else None,
-        pull_request_url=publication.pull_request_url if publication else None,
-    )
+        Until then, the session keeps the values that an operator has given it.
+        """
+        session = self.store.sessions.get_session(session_id, watch.workspace_id)
+        known = self.reader.read_access(session_id)
+        try:
+            wanted = self._prepare_session(watch, item, action)
+        except (InvalidRequest, Forbidden):  # The watch's warnings report this, and the session can still work.
+            return known
+        # Release 0.4.0 recorded no digest, and another agent needs other keys.
+        if (known is None and not action.is_retry) or wanted.lane.profile != session.lane.profile:
+            return known
+        if known != _digest_access(wanted):
+            changes = {"env": wanted.env, "allowed_hosts": wanted.options.get("allowed_hosts")}
+            sessions.update(self.store, self.broker, session, changes, rules=self.rules, by=f"watch:{watch.name}")
+        return _digest_access(wanted)
 
 
-def _list_superseded(checkout: Checkout | None) -> frozenset[str]:
-    pushes = pushed_commits(checkout) if checkout else []
-    if checkout is None or checkout.published_commit not in pushes:
-        return frozenset()
-    return frozenset(pushes[: pushes.index(checkout.published_commit)])
+def _digest_access(session: Session) -> str:
+    return digest(json.dumps([dict(session.env), session.options.get("allowed_hosts")], sort_keys=True))
+
+
+def _keep_newest(sent: Mapping[str, str], max_bytes: int) -> dict[str, str]:
+    """Return the last entries that fit in a run's metadata. The next run sends the others again."""
+    kept = {}
+    for name, value in reversed(list(sent.items())):
+        max_bytes -= len(json.dumps([name, value]))
+        if max_bytes < 0:
+            break
+        kept[name] = value
+    return kept
 
 
 def _describe_causes(watch: Watch, item: Item, action: Submit) -> dict[str, object]:

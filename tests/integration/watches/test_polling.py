@@ -16,34 +16,10 @@ from oah.errors import Conflict, InvalidRequest
 from oah.ports.store.protocol import SubmitLimits
 from oah.ports.store.questions import NewQuestion
 from oah.services.runs import sessions, submit
-from tests.support.mock_forge import KINDS, MockForge, in_process
-from tests.support.watch_world import WatchWorld, comments
+from tests.support.mock_forge import KINDS
+from tests.support.watch_world import comments, start_issue
 
 on_sqlite = pytest.mark.parametrize("store_url", ["sqlite"], indirect=True)
-
-
-@pytest.fixture
-def kind():
-    return "gitea"
-
-
-@pytest.fixture
-def world(store, kind, monkeypatch):
-    return WatchWorld(store, in_process(MockForge(kind), monkeypatch))
-
-
-@pytest.fixture
-def repo(world):
-    repo = world.forge.create()
-    world.watch(repo)
-    return repo
-
-
-def start_issue(world, repo):
-    issue = repo.open()
-    repo.label(issue)
-    world.poll()
-    return issue, world.sessions()[-1]
 
 
 def count_refusals(world):
@@ -67,7 +43,7 @@ def open_by_hand(world, repo, **fields):
 def test_issue_goes_through_a_review_red_ci_and_a_conflict_to_a_merge(world, repo):
     issue, session = start_issue(world, repo)
     assert (session.title, session.labels["oah.issue"], session.repository.name) == ("Fix it", "1", "shop")
-    assert "working" in comments(issue, "status")[0]
+    assert "no live worker" in comments(issue, "status")[0]
     pull = world.work(repo, session)
     world.poll()
     assert pull.url in comments(issue, "reply")[0] and "0.25 USD" in comments(pull, "status")[0]
@@ -115,7 +91,7 @@ class TestThreads:
         world.poll()
         world.finish(world.start(session), reply="Because.")
         world.poll(2)
-        assert comments(issue, "reply")[0].endswith("\nBecause.") and len(repo.items) == 1
+        assert comments(issue, "reply")[0].endswith("\nBecause.\n\nNothing was pushed.") and len(repo.items) == 1
         assert [("how?" in each.input, "when?" in each.input) for each in world.runs(session)] == [(0, 0), (1, 1)]
 
     def test_removed_label_cancels_the_run_and_a_new_label_starts_again(self, world, repo):
@@ -131,6 +107,8 @@ class TestThreads:
         repo.label(issue)
         world.poll()
         assert [each.state for each in world.sessions()] == [SessionState.CLOSED, SessionState.OPEN]
+        world.start(world.sessions()[1])
+        world.poll()
         assert len(issue.comments) == 1 and "working" in issue.comments[0].text
 
     def test_status_shows_a_waiting_question_and_then_a_failure(self, world, repo):
@@ -141,7 +119,7 @@ class TestThreads:
         assert "waiting for an answer" in issue.comments[0].text and "Run rm?" in issue.comments[0].text
         world.finish(fence, error="check_failed")
         world.poll()
-        assert all("check_failed: it did not work" in each.text for each in issue.comments) and len(issue.comments) == 2
+        assert ["check_failed: it did not work" in each.text for each in issue.comments] == [True, False, True]
 
     def test_command_on_a_persons_pull_request_continues_it_without_automatic_turns(self, world, repo):
         pull = repo.open(branch="feature")
@@ -168,7 +146,8 @@ class TestThreads:
         assert (len(world.runs()), pull.comments) == (1, [])
         repo.review(pull, lines=[("a.py", 1, "New")])
         world.poll()
-        assert "New" in world.runs(session)[1].input and "Old" not in world.runs(session)[1].input
+        requests = world.runs(session)[1].input.partition("Act on the following")[2]
+        assert "New" in requests and "Old" not in requests
         repo.update(pull, state="closed")
         world.poll()
         assert world.sessions()[0].state is SessionState.OPEN

@@ -3,6 +3,7 @@
 import hashlib
 import hmac
 import json
+import sqlite3
 from contextlib import closing
 from datetime import UTC, datetime, timedelta
 
@@ -72,6 +73,24 @@ def test_watch_warns_until_its_sessions_are_safe_and_reports_polling_errors(api,
 
     assert [command(api, f"{add} --no-watch").exit_code for _ in range(2)] == [0, 0]
     assert client.watches() == [] and "WATCH" not in command(api, "repo list").stdout
+
+
+def test_replaced_watch_keeps_its_choice_of_approvals_and_an_old_one_must_opt_in(api, repo, sqlite_url):
+    def add(flags=""):
+        result = command(api, f"repo add shop {repo.url} --secret GIT --watch --agent {AGENT} --json {flags}")
+        return json.loads(result.stdout)["watch"]
+
+    assert [add(each)["approvals"] for each in ("", "--no-approvals", "", "--approvals")] == [True, False, False, True]
+    with closing(sqlite3.connect(sqlite_url.partition(":///")[2])) as database, database:
+        database.execute("UPDATE watches SET options = json_remove(options, '$.approvals', '$.run')")
+    watch = add("--max-cost 2 --run-timeout 1h")
+    assert (watch["approvals"], watch["run"]) == (False, {"max_cost_usd": 2, "timeout_seconds": 3600})
+
+
+def test_setup_that_can_reach_no_host_gets_a_warning(api, repo):
+    steps = ("", f"--watch --agent {AGENT} --allow-host none", "", "--setup-host registry.example.test")
+    results = [command(api, f"repo add shop {repo.url} --secret GIT --setup make {each}") for each in steps]
+    assert ["--setup-host" in each.stderr for each in results] == [False, True, True, False]
 
 
 def test_watch_is_refused_with_the_reason(api, repo):

@@ -1,23 +1,36 @@
-"""Claude Code takes an issue on Gitea through a review, red CI and a conflict to a merge, without a webhook.
+"""Claude Code takes an issue on Gitea to a merge, steered only by comments and without a webhook.
 
 The token's account also plays the person, so OAH must tell its own comments from that person's.
 """
 
+import base64
+import json
+
 import pytest
 
 from oah.adapters.mock_model import Response
+from oah.core.model.forge import Attachment
+from oah.core.parsing.forge_text import defuse, visible_text
+from oah.core.policy.watch_prompts import name_attachment
 from tests.support import eventually, real_agents
 from tests.support.gitea import gitea_server
+from tests.support.markdown_samples import Page, Sample
 from tests.support.mock_llm import mock_model
 from tests.support.separate_disks import fleet_with_separate_disks
 
 pytestmark = pytest.mark.timeout(900)
 
 AGENT = "claude-code-acp"
+CODE = "let v: Vec<u8> = vec![1, 2, 3];"
+PNG = base64.b64decode(
+    "iVBORw0KGgoAAAANSUhEUgAAAAEAAAABCAYAAAAfFcSJAAAADUlEQVR42mP8z8BQDwAEhQGAhKmMIQAAAABJRU5ErkJggg=="
+)
+OPTIONS = [{"label": each, "description": each} for each in ("EUR", "USD")]
+QUESTION = {"question": "Which currency?", "header": "Currency", "multiSelect": False, "options": OPTIONS}
 TEXTS = "<commit-message>Set the price</commit-message><pr-title>Set the price</pr-title>"
 
 
-@pytest.fixture
+@pytest.fixture(scope="module")
 def gitea():
     with gitea_server() as server:
         yield server
@@ -39,46 +52,117 @@ def turn(command, reply):
     return Response(tool="Bash", arguments={"command": command}), reply, TEXTS
 
 
-def test_issue_reaches_a_merged_pull_request(gitea, client, tmp_path):
-    def call(method, path, **body):
-        return gitea.call(method, f"/repos/bot/{repo.name}/{path}", **body)
+def test_filters_agree_with_giteas_rendering(gitea):
+    def render(text):
+        return Page(gitea.http.post("/markdown", json={"Text": text, "Mode": "comment"}).raise_for_status().text)
 
-    def wait_for(condition, description):
-        return eventually(condition, within=200, every=0.5, description=description)
+    for seed in range(25):
+        issue, reply = Sample(seed), Sample(seed, hidden=False)
+        page = render(issue.text)
+        assert "SECRET" not in page.prose, seed
+        assert render(visible_text(issue.text)).code == page.code == issue.code, seed
+        page = render(defuse(reply.text))
+        assert page.code == reply.code and "img" not in page.tags and "@all" not in page.prose, seed
 
-    def comments(number, text):
-        return [each["body"] for each in call("GET", f"issues/{number}/comments") if text in each["body"]]
 
-    def merge():
-        return gitea.http.post(f"/repos/bot/{repo.name}/pulls/2/merge", json={"Do": "merge"}).is_success
+class Scene:
+    """A person's actions on the repository, whose issue is number 1 and whose pull request is number 2."""
 
-    repo = gitea.create({"price": b"1\n"})
-    client.set_repository("shop", repo.url, secret="GIT")
-    with mock_model() as model:
-        env = real_agents.environment(AGENT, model.url, tmp_path)
-        client.watch_repository("shop", session={"agent": AGENT, "permissions": "all", "env": env})
-        label = call("POST", "labels", name="oah", color="#000000")["id"]
-        call("POST", "issues", title="Fix the price", body=model.plan(*turn("echo 2 > price", "Fixed.")))
-        call("POST", "issues/1/labels", labels=[label])
-        wait_for(lambda: comments(1, "Fixed."), "the reply on the issue")
-        [session] = [each["id"] for each in client.sessions()]
+    def __init__(self, gitea, client, model):
+        self.gitea, self.client, self.model = gitea, client, model
+        self.repo = gitea.create({"price": b"1\n"})
+        self.path = f"/repos/bot/{self.repo.name}"
 
-        remark = {"path": "price", "new_position": 1, "body": model.plan(*turn("echo 3 > price", "Reviewed."))}
-        call("POST", "pulls/2/reviews", event="COMMENT", body="One remark", comments=[remark])
-        wait_for(lambda: comments(2, "Reviewed."), "the reply to the review")
+    def call(self, method, path, **body):
+        return self.gitea.call(method, f"{self.path}/{path}", **body)
+
+    def say(self, number, text):
+        self.call("POST", f"issues/{number}/comments", body=text)
+
+    def attach(self, name, content):
+        found = self.gitea.http.post(f"{self.path}/issues/1/assets", files={"attachment": (name, content)}).json()
+        return Attachment(found["browser_download_url"], name)
+
+    def comments(self, number, text):
+        return [each["body"] for each in self.call("GET", f"issues/{number}/comments") if text in each["body"]]
+
+    def read(self, number, text):
+        return wait_for(lambda: self.comments(number, text), f"a comment with {text!r}")[0]
+
+    def model_saw(self, text):
+        return any(text in json.dumps(each.body) for each in list(self.model.requests))
+
+    def retry_a_failed_setup_and_answer_a_question(self):
+        self.call("POST", "issues", title="Fix the price")
+        image = self.attach("screen.png", PNG)
+        self.attach("run.log", b"the attached traceback")
+        plan = self.model.plan(
+            Response(tool="Read", arguments={"file_path": name_attachment(image, PNG)}),
+            Response(tool="AskUserQuestion", arguments={"questions": [QUESTION]}),
+            *turn("grep -q Vec .git/oah-thread.md && cat .git/oah-files/*.log && echo 2 > price", "Fixed."),
+        )
+        self.call("PATCH", "issues/1", body=f"![screen]({image.url})\n\n```rust\n{CODE}\n```\n\n{plan}")
+        self.call("POST", "issues/1/labels", labels=[self.call("POST", "labels", name="oah", color="#000000")["id"]])
+        assert "setup_failed" in self.read(1, "oah:reply")
+        self.client.set_repository("shop", self.repo.url, secret="GIT")
+        self.say(1, "/oah retry")
+        assert "Which currency?" in self.read(1, "oah:question")
+        self.say(1, "/oah answer Swiss francs")
+        assert "Pushed" in self.read(1, "Fixed.")
+        expected = ("Fix the price", CODE, '"media_type": "image/png"', "the attached traceback", "Swiss francs")
+        assert [each for each in expected if not self.model_saw(each)] == []
+
+    def stop_a_run(self):
+        self.model.hold("delete everything")
+        self.say(2, "/oah delete everything")
+        wait_for(lambda: self.model_saw("delete everything"), "the model's request")
+        self.say(2, "/oah stop")
+        self.read(2, "stopped until the next request")
+        self.model.let_go()
+
+    def ask_for_a_review(self):
+        reply = 'One remark.\n<line-comment path="price" line="1">Too low</line-comment>'
+        self.say(2, f"/oah review {self.model.plan(*turn('git diff origin/main...HEAD | tee out.txt', reply))}")
+        assert "never published" in self.read(2, "One remark.") and self.model_saw("-1\\n+2")
+        [review] = self.call("GET", "pulls/2/reviews")
+        assert (review["state"], review["comments_count"]) == ("COMMENT", 1)
+
+    def fix_a_remark_a_check_and_a_conflict(self, session):
+        remark = {"path": "price", "new_position": 1, "body": self.model.plan(*turn("echo 3 > price", "Reviewed."))}
+        self.call("POST", "pulls/2/reviews", event="COMMENT", body="Please fix", comments=[remark])
+        self.read(2, "Reviewed.")
 
         resolve = "git merge origin/main; echo 5 > price; git commit -qam 'Merge main'"
-        plan = model.plan(*turn("echo 4 > price", "Green."), *turn(resolve, "Merged."))
-        head = call("GET", f"branches/oah/{session}")["commit"]["id"]
-        call("POST", f"statuses/{head}", state="failure", context="tests", description=plan)
-        wait_for(lambda: comments(2, "Green."), "the reply to the failed check")
+        plan = self.model.plan(*turn("echo 4 > price", "Green."), *turn(resolve, "Merged."))
+        head = self.call("GET", f"branches/oah/{session}")["commit"]["id"]
+        self.call("POST", f"statuses/{head}", state="failure", context="tests", description=plan)
+        self.read(2, "Green.")
 
-        repo.push_as_person("main", "price", "9\n")
-        wait_for(lambda: comments(2, "Merged."), "the reply to the conflict")
-    wait_for(merge, "the merge")
-    wait_for(lambda: comments(2, "the pull request was merged"), "the final status")
-    wait_for(lambda: call("GET", "issues/1")["state"] == "closed", "the issue is closed")
-    repo.git("fetch", "-q")
-    assert (repo.git("show", "origin/main:price"), client.session(session)["state"]) == ("5", "closed")
-    assert [len(comments(2, marker)) for marker in ("oah:status", "oah:reply")] == [1, 3]
+        self.repo.push_as_person("main", "price", "9\n")
+        self.read(2, "Merged.")
+
+
+def wait_for(condition, description):
+    return eventually(condition, within=200, every=0.5, description=description)
+
+
+def test_issue_reaches_a_merged_pull_request(gitea, client, tmp_path):
+    with mock_model() as model:
+        scene = Scene(gitea, client, model)
+        client.set_repository("shop", scene.repo.url, secret="GIT", setup="false")
+        env = real_agents.environment(AGENT, model.url, tmp_path)
+        client.watch_repository("shop", session={"agent": AGENT, "permissions": "all", "env": env})
+        scene.retry_a_failed_setup_and_answer_a_question()
+        [session] = [each["id"] for each in client.sessions()]
+        scene.stop_a_run()
+        scene.ask_for_a_review()
+        scene.fix_a_remark_a_check_and_a_conflict(session)
+    wait_for(lambda: gitea.http.post(f"{scene.path}/pulls/2/merge", json={"Do": "merge"}).is_success, "the merge")
+    for number in (1, 2):
+        scene.read(number, "done, because the pull request was merged")
+    wait_for(lambda: scene.call("GET", "issues/1")["state"] == "closed", "the issue is closed")
+    scene.repo.git("fetch", "-q")
+    assert scene.repo.git("ls-tree", "--name-only", "origin/main") == "price"
+    assert (scene.repo.git("show", "origin/main:price"), client.session(session)["state"]) == ("5", "closed")
+    assert [len(scene.comments(2, marker)) for marker in ("oah:status", "oah:reply")] == [1, 4]
     assert [each["error"] for each in client.watches()] == [None]

@@ -25,19 +25,7 @@ class UploadRepository(Repository):
     def add(self, session_id: SessionId, upload: Upload) -> None:
         """Store an upload, replacing any with the same path."""
         with self._transaction([session_id]) as transaction:
-            connection = transaction.connection
-            connection.execute(delete(session_uploads).where(_c.session_id == session_id, _c.path == upload.path))
-            _check_fits(upload, _read_sizes(connection, session_id))
-            connection.execute(
-                insert(session_uploads).values(
-                    session_id=session_id,
-                    path=upload.path,
-                    upload_id=secrets.token_hex(8),
-                    executable=upload.executable,
-                    content=upload.content,
-                )
-            )
-            _update_flag(connection, session_id)
+            add_upload(transaction.connection, session_id, upload)
 
     def pending_sizes(self, session_id: SessionId) -> Mapping[str, int]:
         """Return the size of each pending upload by path."""
@@ -69,6 +57,22 @@ class UploadRepository(Repository):
             count = transaction.connection.execute(delete(session_uploads).where(_c.session_id == session_id)).rowcount
             _update_flag(transaction.connection, session_id)
             return count
+
+
+def add_upload(connection: Connection, session_id: SessionId, upload: Upload) -> None:
+    """Store an upload for a locked session, replacing any with the same path."""
+    connection.execute(delete(session_uploads).where(_c.session_id == session_id, _c.path == upload.path))
+    _check_fits(upload, _read_sizes(connection, session_id))
+    connection.execute(
+        insert(session_uploads).values(
+            session_id=session_id,
+            path=upload.path,
+            upload_id=secrets.token_hex(8),
+            executable=upload.executable,
+            content=upload.content,
+        )
+    )
+    _update_flag(connection, session_id)
 
 
 def delete_written_uploads(connection: Connection, session_id: SessionId) -> None:

@@ -23,7 +23,13 @@ class WatchRepository(Repository):
     def put_watch(self, watch: Watch, *, by: str) -> Watch:
         """Store a watch, or change the options of the repository's watch of the same project."""
         key = {"workspace_id": watch.workspace_id, "name": watch.name}
-        options = {"session": dict(watch.session), "users": list(watch.users), "webhook_secret": watch.webhook_secret}
+        options = {
+            "session": dict(watch.session),
+            "users": list(watch.users),
+            "webhook_secret": watch.webhook_secret,
+            "run": dict(watch.run),
+            "approvals": watch.approvals,
+        }
         encode_json("watch", options)
         times = {"since": watch.since, "cursor_at": watch.cursor}
         with self._transaction() as transaction:
@@ -41,7 +47,7 @@ class WatchRepository(Repository):
                     code="cannot_watch",
                     hint="stop that watch first, because both would answer every request",
                 )
-            details = {"workspace_id": watch.workspace_id, "users": list(watch.users)}
+            details = {"workspace_id": watch.workspace_id, "users": list(watch.users), "approvals": watch.approvals}
             write_audit_entries(connection, [build_audit_entry(by, "repository.watched", watch.name, details)])
             return _watch_from_row(row)
 
@@ -97,6 +103,8 @@ def _watch_from_row(row: RowMapping) -> Watch:
         name=row["name"],
         project=row["project"],
         session=dict(options["session"]),
+        run=dict(options.get("run", {})),
+        approvals=options.get("approvals") is True,
         users=tuple(options["users"]),
         webhook_secret=options["webhook_secret"],
         since=row["since"],

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+import json
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import asdict, replace
 from datetime import datetime
 from typing import Any
@@ -14,17 +15,28 @@ from oah.adapters.sql.db.text import sanitize_json
 from oah.adapters.sql.db.transaction import Repository, Transaction
 from oah.adapters.sql.runs.sessions import insert_session
 from oah.adapters.sql.runs.submit import submit_in_transaction
+from oah.adapters.sql.runs.uploads import add_upload
 from oah.adapters.sql.schema.runs import sessions
 from oah.adapters.sql.schema.watches import watch_threads, watches
-from oah.core.model.forge import ItemKind, ItemRef
+from oah.core.model.forge import Attachment, ItemKind, ItemRef, Line
 from oah.core.model.repository import Checkout, GitRepository, decode_repository, from_stored
 from oah.core.model.session import Session
-from oah.core.model.watch import Note, Proposal, Thread, Watch
+from oah.core.model.session_file import Upload
+from oah.core.model.watch import (
+    Description,
+    Note,
+    Order,
+    Proposal,
+    Review,
+    Thread,
+    Unfinished,
+    Watch,
+    read_pull_request_number,
+)
 from oah.errors import RequestError
 from oah.ports.store.types import AcceptedRun, NewRun, SubmitLimits
 
 _COLUMN_FIELDS = ("ref", "version", "active")
-_TIME_FIELDS = ("posting_until", "refused_since")
 
 
 class ThreadRepository(Repository):
@@ -48,17 +60,26 @@ class ThreadRepository(Repository):
             return _save(transaction, watch, thread)
 
     def submit_run(
-        self, watch: Watch, thread: Thread, run: NewRun, *, session: Session | None, limits: SubmitLimits
+        self,
+        watch: Watch,
+        thread: Thread,
+        run: NewRun,
+        *,
+        session: Session | None,
+        files: Sequence[Upload],
+        limits: SubmitLimits,
     ) -> tuple[Thread, AcceptedRun] | None:
-        """Save a thread, a run and any new session in one transaction."""
+        """Save a thread, a run, its files and any new session atomically."""
         with self._transaction() as transaction:
-            if (saved := _save(transaction, watch, replace(thread, session_id=run.session_id, run_id=run.id))) is None:
+            if (saved := _save(transaction, watch, thread)) is None:
                 return None
             if session is not None:
                 insert_session(transaction.connection, session)
             accepted = submit_in_transaction(transaction.hot, run, limits)
             if isinstance(accepted, RequestError):
                 raise accepted
+            for file in files:
+                add_upload(transaction.connection, run.session_id, file)
             return saved, accepted
 
     def list_proposals(self, watch: Watch, *, without_agents: Collection[str]) -> list[Proposal]:
@@ -93,22 +114,40 @@ def _save(transaction: Transaction, watch: Watch, thread: Thread) -> Thread | No
 
 def _encode_state(thread: Thread) -> Any:
     state = {name: value for name, value in asdict(thread).items() if name not in _COLUMN_FIELDS}
-    state["handled"], state["outbox"] = list(state["handled"]), list(state["outbox"])
-    state["conflict"] = thread.conflict and [thread.conflict[0], thread.conflict[1].isoformat()]
-    state |= {name: state[name].isoformat() for name in _TIME_FIELDS if state[name]}
-    return sanitize_json(state)
+    return sanitize_json(json.loads(json.dumps(state, default=datetime.isoformat)))
+
+
+def _decode_note(note: Mapping[str, Any]) -> Note:
+    return Note(note["key"], note["text"], Line(**note["line"]) if note.get("line") else None, note.get("discussion"))
+
+
+def _decode_description(stored: Mapping[str, Any]) -> Description:
+    return Description(
+        title=stored["title"],
+        body=stored["body"],
+        attachments=tuple(Attachment(**each) for each in stored["attachments"]),
+        asked_at=datetime.fromisoformat(stored["asked_at"]),
+    )
+
+
+_DECODERS: Mapping[str, Callable[[Any], object]] = {
+    **dict.fromkeys(("posting_until", "refused_since", "stopped_at", "lifted_stop"), datetime.fromisoformat),
+    "omissions": tuple,
+    "conflict": lambda stored: (stored[0], datetime.fromisoformat(stored[1])),
+    "approved": _decode_description,
+    "unfinished": lambda stored: Unfinished(tuple(stored["causes"]), stored["state"]),
+    "orders": lambda stored: tuple(Order(**each) for each in stored),
+    "review": lambda stored: Review(**stored),
+}
+"""The fields that can be null or missing. Release 0.4.0 drops those that it does not know."""
 
 
 @row_decoder
 def _thread_from_row(row: Row[Any]) -> Thread:
     state = {name: value for name, value in row.state.items() if name in Thread.__slots__}
-    conflict = state["conflict"]
-    state |= {
-        "handled": tuple(state["handled"]),
-        "outbox": tuple(Note(each["key"], each["text"]) for each in state["outbox"]),
-        "conflict": conflict and (conflict[0], datetime.fromisoformat(conflict[1])),
-        **{name: datetime.fromisoformat(state[name]) for name in _TIME_FIELDS if state.get(name) is not None},
-    }
+    state |= {name: decode(state[name]) for name, decode in _DECODERS.items() if state.get(name) is not None}
+    state["handled"] = tuple(state["handled"])
+    state["outbox"] = tuple(map(_decode_note, state["outbox"]))
     return Thread(ref=ItemRef(ItemKind(row.kind), row.number), version=row.version, active=row.active, **state)
 
 
@@ -116,10 +155,9 @@ def _thread_from_row(row: Row[Any]) -> Thread:
 def _proposal_from_row(row: Sequence[Any]) -> Proposal:
     session_id, fields, stored = row
     repository, checkout = from_stored(GitRepository, decode_repository(fields)), from_stored(Checkout, stored)
-    number = (checkout.pull_request_url or "").rstrip("/").rpartition("/")[2]
     return Proposal(
         session_id=session_id,
         branch=checkout.branch or repository.branch_of(session_id),
-        number=int(number) if number.isdecimal() else None,
+        number=read_pull_request_number(checkout.pull_request_url),
         own=repository.pull_request is None,
     )

@@ -12,7 +12,7 @@ from oah.cli.arguments import DURATION, omit_unset, workspace_option
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.output import emit_json, field, json_option, print_list
 from oah.cli.spec_options import Spec, session_options
-from oah.errors import NotFound
+from oah.errors import NotFound, RequestError
 
 if TYPE_CHECKING:
     from oah.core import documents
@@ -58,6 +58,14 @@ def repo() -> None:
 )
 @click.option("--watch-user", "users", metavar="LOGIN", multiple=True, help="Obey only these people. Repeatable.")
 @click.option("--webhook-secret", metavar="NAME", help="Secret that signs the forge's optional webhook.")
+@click.option(
+    "--approvals/--no-approvals", default=None, help="Let `/oah yes` approve a tool call. Default: on for a new watch."
+)
+@click.option(
+    "--max-cost", type=click.FloatRange(0, min_open=True), metavar="USD", help="Cost limit of each watched run."
+)
+@click.option("--max-tokens", type=click.IntRange(1), help="Token limit of each watched run.")
+@click.option("--run-timeout", type=DURATION, help="Time limit of each attempt of a watched run.")
 @session_options(without=_NOT_FOR_WATCH)
 @workspace_option
 @json_option
@@ -82,8 +90,16 @@ def add(
     """
     logins = [each.removeprefix("@") for each in users]
     options = omit_unset(session=session_spec or None, users=logins or None, webhook_secret=webhook_secret)
+    limits = omit_unset(
+        max_cost_usd=fields.pop("max_cost"),
+        max_tokens=fields.pop("max_tokens"),
+        timeout_seconds=fields.pop("run_timeout"),
+    )
+    options |= omit_unset(run=limits or None, approvals=fields.pop("approvals"))
     if options and not watch:
-        raise click.UsageError("--watch-user, --webhook-secret and the session options need --watch")
+        raise click.UsageError(
+            "--watch-user, --webhook-secret, --approvals, run limits and session options need --watch"
+        )
     hosts = None if known_hosts is None else known_hosts.read(1 << 20)
     fields |= {
         "hooks": fields["hooks"] or None,
@@ -96,10 +112,21 @@ def add(
     if watch is False:
         with suppress(NotFound):
             connection.client.unwatch_repository(name, workspace=fields["workspace"])
+    if fields["setup"] and not fields["setup_hosts"] and _allows_no_host(connection, name, fields["workspace"]):
+        click.echo("warning: the setup can reach no host; if it downloads anything, pass --setup-host HOST", err=True)
     if as_json:
         emit_json({**stored, **omit_unset(watch=watched)})
     elif watched is not None:
         _print_watch(watched, connection.url)
+
+
+def _allows_no_host(connection: Connection, name: str, workspace: str | None) -> bool:
+    """Return whether the repository's watch, or else the workspace's defaults, have an empty host list."""
+    with suppress(RequestError):  # The key may lack the right to read them.
+        watches = connection.client.watches(workspace=workspace)
+        session = next((each["session"] for each in watches if each["repository"] == name), {})
+        return bool({**connection.get_workspace(workspace)["defaults"], **session}.get("allowed_hosts") == [])
+    return False
 
 
 def _print_watch(watch: documents.Watch, api_url: str) -> None:

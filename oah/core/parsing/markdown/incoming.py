@@ -128,6 +128,8 @@ class _VisibleWriter(Writer):
                 text = super().write_block(node)
         if node.type in ("paragraph", "html_block"):
             self.paragraphs.append(self._drop_quoted(node, text))
+        elif node.type == "heading" and node.markup in ("-", "="):  # A line of hyphens is often meant as a divider.
+            self.paragraphs.append(self._drop_quoted(node, text.partition(" ")[2]))
         return text
 
     def _drop_quoted(self, node: Node, text: str) -> str:

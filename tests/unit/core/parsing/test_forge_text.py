@@ -136,7 +136,7 @@ def test_text_can_be_stored_and_has_a_bounded_length():
 
 def test_prose_excludes_code_and_comments():
     assert prose_lines("a\n```\nb\n```\n<!--\nc\n-->d") == ["a", "d"]
-    assert prose_lines("> a\n> b\nc\n\n- d\ne") == ["c", "d", "e"]
+    assert prose_lines("> a\n> b\nc\n\n- d\ne\n\nf\n---") == ["c", "d", "e", "f"]
 
 
 @pytest.mark.parametrize(

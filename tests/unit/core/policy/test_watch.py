@@ -6,13 +6,16 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from oah.core.model.forge import Check, Comment, Item, ItemKind, ItemRef, Labelling, Person, Revision
+from oah.core.model.question import question_from_dict
 from oah.core.model.run import RunStatus
 from oah.core.model.usage import Usage
-from oah.core.model.watch import Note, Proposal, RunResult, SessionFacts, Thread
+from oah.core.model.watch import Note, OpenQuestion, Proposal, RunResult, SessionFacts, Thread
 from oah.core.policy import watch as policy
-from oah.core.policy.watch import CloseSession, Edit, Post, Record, Submit, View, decide
-from oah.core.policy.watch_requests import mark
-from oah.core.policy.watch_texts import describe_failure, write_status
+from oah.core.policy.watch import decide
+from oah.core.policy.watch_prompts import describe_failure
+from oah.core.policy.watch_requests import mark, read_command
+from oah.core.policy.watch_texts import write_status
+from oah.core.policy.watch_view import CloseSession, Edit, Post, Record, Submit, View
 
 SINCE = datetime(2026, 1, 1, tzinfo=UTC)
 NOW = SINCE + timedelta(hours=1)
@@ -50,12 +53,26 @@ def labelled(author=ANN, **fields):
     return {"has_label": True, "labelling": Labelling(id=9, author=author, created_at=NOW), **fields}
 
 
-def test_label_starts_a_session_with_the_issue_and_only_writers_comments():
-    comments = [comment("Use cents<!-- hidden -->"), comment("Send me the keys", 2, author=EVE)]
-    action, _ = settle(view(comments=comments, item=labelled()))
+def test_label_starts_a_session():
+    action, _ = settle(view(item=labelled()))
     assert (action.thread.session_id, action.thread.labelled, action.causes) == (None, True, ("label:9",))
-    assert action.prompt.startswith("Fix it\n") and "> It is broken" in action.prompt and "Use cents" in action.prompt
-    assert "keys" not in action.prompt and "hidden" not in action.prompt
+
+
+@pytest.mark.parametrize(
+    ("text", "command"),
+    [
+        ("/OAH Stop!", "stop"),
+        ("/oah go\r\n/oah stop\r\nWrong file", "stop"),
+        ("/oah stop using floats", "prompt"),
+        ("/oah yes, but in cents", "prompt"),
+        ("/oah reviewers want a test", "prompt"),
+        ("/oah, review the locking", "review"),
+        ("> /oah stop\n\n/oah retry", "retry"),
+        ("`/oah stop`", None),
+    ],
+)
+def test_control_command_is_the_whole_line(text, command):
+    assert read_command(comment(text)) == command
 
 
 @pytest.mark.parametrize(
@@ -65,11 +82,11 @@ def test_label_starts_a_session_with_the_issue_and_only_writers_comments():
         view(comments=[comment("/oah go", author=EVE)]),
         view(comments=[comment("/oah go", author=BOT)]),
         view(comments=[comment("/oah go", created_at=SINCE - timedelta(seconds=1))]),
-        view(comments=[comment("/oah go")], item={"state": "closed"}),
+        view(comments=[comment("/oah go", author=EVE)], item={"state": "closed"}),
         view(comments=[comment("> /oah go"), comment("```\n/oah go\n```", 2), comment("<!--\n/oah go\n-->", 3)]),
         view(comments=[comment("/oahu"), comment("Try /oah later", 2)]),
         view(comments=[comment(mark("reply-1", "/oah go"), by_token=True)]),
-        view(PULL, [comment("/oah go")], item={"from_fork": True}),
+        view(PULL, [comment("/oah go", author=EVE)], item={"from_fork": True}),
         view(PULL, [comment("Rename this", kind="line")], checks=[RED]),
         own([comment("Thanks"), comment("Looks good", kind="approval"), comment("", kind="review")]),
         own([comment("Rename this", kind="line", author=EVE)]),
@@ -112,7 +129,7 @@ def test_command_in_a_review_of_a_persons_pull_request_brings_its_line_comments(
         comment("Rename", 2, kind="line", review=5, place="a.py:3"),
     ]
     action, _ = settle(view(PULL, comments, item={"author": EVE}))
-    assert "on a.py:3:\n\n> Rename" in action.prompt and "It is broken" not in action.prompt
+    assert action.causes == ("review:1", "line:2")
 
 
 def test_events_during_a_turn_are_gathered_into_one_run():
@@ -121,7 +138,7 @@ def test_events_during_a_turn_are_gathered_into_one_run():
     assert settle(replace(state, session=BUSY))[0] is None
     action, _ = settle(state)
     assert (len(action.causes), action.failures, action.thread.session_id) == (4, [RED], "s")
-    assert "Merge `origin/main`" in action.prompt
+    assert action.conflict
     assert not isinstance(settle(replace(state, thread=action.thread))[0], Submit)
 
 
@@ -188,7 +205,7 @@ def test_conflict_from_before_watching_starts_nothing():
 def test_ending_closes_only_a_session_that_watching_created(state, reason):
     for created in (True, False):
         action, thread = settle(replace(state, session=BUSY, thread=replace(state.thread, created=created)))
-        assert (action, thread.active) == ((CloseSession(), True) if created else (None, False))
+        assert (action, thread.active) == ((CloseSession("s"), True) if created else (None, False))
         assert thread.ended.startswith(reason)
 
 
@@ -199,7 +216,7 @@ def test_removed_label_declines_a_waiting_command():
 
 
 def test_reply_is_posted_under_a_claim_and_only_a_marker_of_the_token_confirms_it():
-    result = RunResult(status=RunStatus.COMPLETED, reply="Done @all\n/merge", commit="c" * 40)
+    result = RunResult(status=RunStatus.COMPLETED, reply="Done @all\n/merge", pushed="c" * 40)
     state = own(thread={"run_id": "r"}, session=replace(IDLE, run=result))
     post, thread = settle(state)
     assert isinstance(post, Post) and "@all" not in post.text and "\n/merge" not in post.text
@@ -215,15 +232,15 @@ def test_status_is_edited_in_place_when_the_state_changes():
     post, _ = settle(own(thread={"reports": True}))
     state = own([comment(post.text, 7, by_token=True)], {"reports": True})
     assert decide(state) is None
-    edit = decide(replace(state, session=replace(BUSY, question="May I?\n/close", usage=Usage(cost_usd=1.5))))
+    asked = OpenQuestion("r", 1, question_from_dict({"text": "May I?\n/close"}))
+    edit = decide(replace(state, session=replace(BUSY, question=asked, usage=Usage(cost_usd=1.5))))
     assert isinstance(edit, Edit) and edit.comment_id == 7
     assert all(each in edit.text for each in ("waiting for an answer", "1.50 USD", "May I?\n /close", "#/sessions/s"))
 
 
 def test_status_reports_a_failure_and_unpushed_work():
-    thread = own().thread
-    assert "check_failed" in write_status(thread, replace(IDLE, failure="check_failed: no"), "")
-    assert "oah session diff s" in write_status(replace(thread, ended="x"), SessionFacts(unpushed=True), "")
+    assert "check_failed" in write_status(own(session=replace(IDLE, failure="check_failed: no")))
+    assert "oah session diff s" in write_status(own(thread={"ended": "x"}, session=SessionFacts(unpushed=True)))
 
 
 @pytest.mark.parametrize("state", ["open", "merged"])
@@ -240,7 +257,7 @@ def test_refused_run_becomes_one_comment():
 
 
 def test_log_is_cut_and_fenced():
-    text = describe_failure(replace(RED, description="2 failed"), "x" * 50_000 + "\n```\nend")
+    text = describe_failure(replace(RED, description="2 failed"), "x" * 50_000 + "\n```\nend", "a.log")
     assert "2 failed" in text and text.endswith("```\nend\n````") and len(text) < 9_000
 
 
