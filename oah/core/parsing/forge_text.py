@@ -27,7 +27,7 @@ def one_line(text: str, limit: int = 200) -> str:
 
 
 def visible_text(markdown: str) -> str:
-    """Return the text that a reader of the rendered page sees, and say so if its end is missing."""
+    """Return the text that a reader of the rendered page sees, and say so if a part is missing."""
     visible = read_visible(markdown)
     return visible.text + (CUT_NOTE if visible.is_cut else "")
 

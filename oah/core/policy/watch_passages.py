@@ -174,5 +174,5 @@ def _note_cut(passage: Passage) -> Passage:
     if not read_visible(passage.source).is_cut:
         return passage
     text = "the description" if passage.key == "description" else "a comment"
-    omission = f"OAH left out the end of {text} of {passage.ref}, which is too long or has unclosed HTML outside code."
+    omission = f"OAH left out part of {text} of {passage.ref}, which is too long or has unclosed or ambiguous markup."
     return replace(passage, omission=f"{passage.omission} {omission}".strip())

@@ -172,5 +172,5 @@ def test_long_discussion_is_whole_in_the_file(world, repo):
     for number in range(4):
         repo.comment(issue, f"Part {number} {'x' * 50_000}")
     world.say(repo, issue, "/oah go\n\n<?php echo 1;")
-    assert all(each in world.prompt() for each in ("It is broken", "Part 3", "2 more texts", "left out the end"))
+    assert all(each in world.prompt() for each in ("It is broken", "Part 3", "2 more texts", "left out part"))
     assert "Part 0" not in world.prompt() and "Part 0" in everything(world)

@@ -7,6 +7,7 @@ start a code block where the forge does not.
 from __future__ import annotations
 
 import functools
+import itertools
 import re
 from collections.abc import Collection
 from dataclasses import dataclass
@@ -21,6 +22,10 @@ from oah.core.parsing.markdown.writer import MAX_NESTING, Parser, Writer, fence,
 
 MAX_CHARACTERS = 100_000
 _BARE_ADDRESS = re.compile(r"https?://[^\s<>]*[^\s<>.,:;!?)*_'\"]")
+_ADDRESS_AT_END = re.compile(r"(?:://|www\.)\S*+\Z", re.IGNORECASE)
+_FORGE_BLOCK = re.compile(r"\n[ \t]*+(?::\s|(?=[|: \t]*+-)[-|: \t]++$)", re.MULTILINE)
+"""A line that starts a definition list on Gitea, or that makes a table without a bar in its header on GitHub."""
+_OPENING = re.compile(r"[<\[]")
 _SURROGATE = re.compile("[\0\ud800-\udfff]")
 
 
@@ -33,7 +38,7 @@ class Visible:
         prose: All text outside code.
         links: The addresses of its links and images.
         withheld: Whether hidden text was removed.
-        is_cut: Whether the end is missing, because the text is too long or has HTML that is never closed.
+        is_cut: Whether visible text may be missing, because of the length or of unclosed or ambiguous markup.
     """
 
     text: str
@@ -51,7 +56,7 @@ def read_visible(markdown: str) -> Visible:
     is_long = len(markdown) > MAX_CHARACTERS
     if is_long:  # The end of a tag or a link may be lost.
         head, gap, last = source.replace("\r\n", "\n").rpartition("\n\n")
-        source = head + gap + re.split(r"[<\[]", last, maxsplit=1)[0]
+        source = head + gap + _OPENING.split(last, maxsplit=1)[0]
     too_deep: set[str] = set()
     document = Node(_build_parser().parse(source, {"too_deep": too_deep}))
     writer = _VisibleWriter(source, too_deep)
@@ -63,7 +68,7 @@ def read_visible(markdown: str) -> Visible:
         prose=prose,
         links=tuple(dict.fromkeys((*writer.links, *writer.html.links, *_BARE_ADDRESS.findall(prose)))),
         withheld=writer.withheld or writer.html.withheld,
-        is_cut=is_long or writer.html.is_hiding,
+        is_cut=is_long or writer.is_cut or writer.html.is_hiding,
     )
 
 
@@ -89,6 +94,9 @@ def _parse_comment(state: StateInline, silent: bool, /) -> bool:  # noqa: FBT001
 
 def _record_depth(state: StateInline, silent: bool, /) -> bool:  # noqa: FBT001 - the library's signature
     """Record a paragraph with so many nested brackets that the library would take its images for text."""
+    if state.src in state.env["too_deep"]:
+        state.pos = state.posMax
+        return True
     if state.level >= MAX_NESTING and ("![" in state.src or "](" in state.src):
         state.env["too_deep"].add(state.src)
     return False
@@ -98,6 +106,16 @@ def _is_quoted(node: Node) -> bool:
     return node.parent is not None and (node.parent.type == "blockquote" or _is_quoted(node.parent))
 
 
+def _is_ambiguous(inline: Node) -> bool:
+    """Return whether a forge may find other code spans in a paragraph. On GitHub, an address can absorb a backtick."""
+    return bool(_FORGE_BLOCK.search(inline.content)) or any(
+        first.type == "text"
+        and (second.type == "code_inline" or (second.type == "text_special" and second.content in "<![`\\"))
+        and _ADDRESS_AT_END.search(first.content[-2000:])
+        for first, second in itertools.pairwise(inline.children)
+    )
+
+
 class _VisibleWriter(Writer):
     def __init__(self, source: str, too_deep: Collection[str]) -> None:
         self.html = RawHtml()
@@ -105,6 +123,8 @@ class _VisibleWriter(Writer):
         self.prose: list[str] = []
         self.links: list[str] = []
         self.withheld = False
+        self.is_cut = False
+        self._definition_end: int | None = None
         self._lines = re.split(r"\r\n?|\n", source)
         self._too_deep = too_deep
         self._footnotes: dict[str, int] = {}
@@ -112,6 +132,8 @@ class _VisibleWriter(Writer):
     def write_block(self, node: Node) -> str:
         self.withheld |= node.level >= MAX_NESTING - 2
         match node.type:
+            case "code_block" | "html_block" if node.map and node.map[0] == self._definition_end:
+                return self._drop_uncertain(self._clean(self.html.read(node.content)))  # GitHub sees a paragraph.
             case "html_block":
                 text = self._clean(self.html.read(node.content)).strip("\n")
                 if text.strip() and re.search(r"<pre\b", node.content, re.IGNORECASE):
@@ -123,6 +145,7 @@ class _VisibleWriter(Writer):
                 return f"[^{number}]: {self.write_blocks(node)}".replace("\n", "\n    ")
             case "footnote_reference" | "definition":
                 self.withheld |= node.meta.get("url") not in self.links
+                self._definition_end = node.map[1] if node.map and node.type == "definition" else None
                 return ""
             case _:
                 text = super().write_block(node)
@@ -145,9 +168,16 @@ class _VisibleWriter(Writer):
 
     def write_inline(self, node: Node) -> str:
         if node.content in self._too_deep:
-            self.withheld = True
+            self.is_cut = True
             return ""
-        return self._clean("".join(map(self._write_piece, node.children))).strip()
+        text = self._clean("".join(map(self._write_piece, node.children))).strip()
+        return self._drop_uncertain(text) if _is_ambiguous(node) else text
+
+    def _drop_uncertain(self, text: str) -> str:
+        """Cut a block at the first character that could start hidden text."""
+        kept = _OPENING.split(text, maxsplit=1)[0]
+        self.is_cut |= kept != text
+        return kept
 
     def _write_piece(self, node: Node) -> str:
         if node.type == "html_inline":
