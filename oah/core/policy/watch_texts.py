@@ -78,7 +78,7 @@ def write_status(view: View) -> str:
         parts.append(_describe_obstacle(thread, view.working))
     if (thread.ended is not None or view.is_stopped) and session.unpushed and not session.busy:
         text = f"The last run did not push its work. `oah session diff {thread.session_id}` shows what was saved."
-        parts.append(text if thread.ended else f"{text} The next request can push it, unless you ask to undo it.")
+        parts.append(text if thread.ended else f"{text} `/oah retry` or the next change pushes it.")
     if thread.ended == REOPENED:
         parts.append("A review or a `/oah` comment continues the pull request in a new session.")
     elif thread.ended is not None and view.item.state == "open":
