@@ -79,7 +79,7 @@ class GiteaProject(HubProject):
         try:
             return self._api.offer(f"pulls/{ref.number}/reviews", review)
         except ForgeRefusal as error:
-            if error.status != 500:  # Gitea's answer if git does not find the file or the commit.
+            if error.status != 500:  # A lasting error about one line must not hold up the later comments.
                 raise
         return False
 
