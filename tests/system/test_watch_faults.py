@@ -78,7 +78,11 @@ class Scene:
         return [each for each in bodies if each.startswith(f"<!-- oah:{kind}")]
 
     def kill_worker(self):
-        worker = self.fleet.worker_of(wait_for(lambda: self.client.runs(status="running"), "a run")[0]["worker_id"])
+        """Kill the worker of a turn that waits at the gate. Other active runs may be cloning or pushing."""
+        issue = re.search(r"task-(\d+)", self.gate.arrivals[-1])[1]
+        [session] = [each["id"] for each in self.client.sessions() if each["labels"]["oah.issue"] == issue]
+        [run] = self.client.runs(session=session, status="running")
+        worker = self.fleet.worker_of(run["worker_id"])
         self.fleet.kill(worker)
         self.fleet.restart(worker)
 
