@@ -78,7 +78,11 @@ class Scene:
         return [each for each in bodies if each.startswith(f"<!-- oah:{kind}")]
 
     def kill_worker(self):
-        worker = self.fleet.worker_of(wait_for(lambda: self.client.runs(status="running"), "a run")[0]["worker_id"])
+        """Kill the worker of a turn that waits at the gate. Other active runs may be cloning or pushing."""
+        issue = re.search(r"task-(\d+)", self.gate.arrivals[-1])[1]
+        [session] = [each["id"] for each in self.client.sessions() if each["labels"]["oah.issue"] == issue]
+        [run] = self.client.runs(session=session, status="running")
+        worker = self.fleet.worker_of(run["worker_id"])
         self.fleet.kill(worker)
         self.fleet.restart(worker)
 
@@ -182,7 +186,9 @@ def test_twenty_issues_with_reviews_lose_and_repeat_nothing(scene):
     for pull in pulls.values():
         scene.call("PATCH", f"pulls/{pull['number']}", state="closed")
     for number in (*ISSUES, *(each["number"] for each in pulls.values())):
-        wait_for(lambda number=number: "stopped" in "".join(scene.comments(number, "status")), f"the end of {number}")
+        wait_for(
+            lambda number=number: ", because the" in "".join(scene.comments(number, "status")), f"the end of {number}"
+        )
 
     sessions = {int(each["labels"]["oah.issue"]): each["id"] for each in client.sessions()}
     assert (len(client.sessions()), len(scene.repo.pull_requests()), sorted(sessions)) == (20, 20, list(ISSUES))
