@@ -16,6 +16,7 @@ _YES = (
 )
 _NO = ("no", "deny", "reject", "cancel", "don't allow", "do not allow", "n")
 _REFUSAL = re.compile(r"(?:no|n)\s*[,:;.-]\s*(\S.*)", re.IGNORECASE | re.DOTALL)
+_REFUSING_LABEL = re.compile(rf"(?:{'|'.join(_NO)}|never)\b", re.IGNORECASE)
 _SHORTCUT = re.compile(r" \((?:\w|esc|enter)\)$")
 
 
@@ -98,6 +99,16 @@ class Question:
                 if label.split(",")[0].split(" (")[0] in _NO or label.startswith("continue without ")
             ]
         return found[0] if len(found) == 1 else None
+
+    def order_choices(self) -> tuple[Choice, ...]:
+        """Return a permission request's choices in ACP's order: yes, wider approvals, no and other refusals."""
+        approval = self.plain_choice(approve=True)
+        refusal = self.plain_choice(approve=False)
+        if self.kind is not DialogKind.PERMISSION or approval is None or refusal is None:
+            return self.choices
+        others = [choice for choice in self.choices if choice not in (approval, refusal)]
+        refusals = [choice for choice in others if _REFUSING_LABEL.match(choice.words)]
+        return (approval, *(choice for choice in others if choice not in refusals), refusal, *refusals)
 
     def split_answer(self, answer: str) -> tuple[list[Choice], str]:
         """Return the choices that an answer begins with, and the free text after them."""

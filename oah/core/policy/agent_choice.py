@@ -23,3 +23,9 @@ def choose_agent(
         raise InvalidRequest("several agents are installed", hint=f"pass --agent with one of: {', '.join(best)}")
     hint = "install one (see `oah agent list --here`), or pass --agent with one of: "
     raise InvalidRequest("no coding agent is installed", hint=hint + (", ".join(sorted(available)) or "-"))
+
+
+def list_awaited(programs: Iterable[Sequence[str]], served: Collection[str], pending: Collection[str]) -> list[str]:
+    """Return the profiles with a `pending` check that would be their program's best if they passed it."""
+    best = (next((name for name in names if name in served or name in pending), None) for names in programs)
+    return [name for name in best if name is not None and name not in served]

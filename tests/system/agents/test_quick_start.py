@@ -42,13 +42,10 @@ def test_one_command_delegates_asks_once_and_returns_reply_diff_and_tokens(lapto
     (laptop.repository / "greet.sh").write_text("echo hello > hello.txt")
     delegate = program.call_subagent(model.plan(program.call_shell("sh greet.sh"), "Part done."))
     wait = Response(tool="collaboration.wait_agent") if program.binary == "codex" else "Started."
-    # The screen profile keeps Claude Code's auto mode. The mock cannot check actions, so the subagent needs approval.
-    # In that mode, the program also asks the subagent three times for a report.
-    questions, calls = (2, 8) if agent == "claude-code" else (1, 5)
-    done = laptop.exec(f"Add a greeting {model.plan(delegate, wait, REPLY)}", input="yes\n" * questions)
+    done = laptop.exec(f"Add a greeting {model.plan(delegate, wait, REPLY)}", input="yes\n")
     assert done.stdout == REPLY + "\n", done.stderr
-    assert done.stderr.count("(permission)") == questions
-    for text in ("private server", f"using the agent {agent}\n", "_API_KEY, ", "+hello\n", f"{calls * TOKENS} input"):
+    assert done.stderr.count("(permission)") == 1
+    for text in ("private server", f"using the agent {agent}\n", "_API_KEY, ", "+hello\n", f"{5 * TOKENS} input"):
         assert text in done.stderr
     assert laptop.processes() == []
     assert not any(

@@ -15,6 +15,7 @@ from oah.cli.commands.work.changes import DISCARDED
 from oah.core.policy.caller import is_exec_pool
 from oah.errors import Conflict, InvalidRequest, NotFound
 from oah.runtime.exec_records import ExecRecords
+from oah.worker.profile_checks import PENDING
 
 URL = "http://127.0.0.1:1"
 SESSION = {"id": "ses_1", "pool": "default", "state": "open", "cwd": None, "worktree": None, "env": {}, "metadata": {}}
@@ -74,6 +75,47 @@ def leave_session(up, **fields):
     """Make a session the directory's last one."""
     up.client.runs.return_value = [{"session_id": "ses_1", "parent_run_id": None, "created_at": "2026"}]
     up.client.session.return_value = SESSION | {"agent": "claude-code-acp", "cwd": os.getcwd(), **fields}
+
+
+def test_continue_never_chooses_a_childs_conversation(up):
+    leave_session(up)
+    parent = up.client.session.return_value
+    up.client.session.side_effect = lambda session_id: parent | {"id": session_id}
+    child = {"session_id": "ses_child", "parent_run_id": "run_1", "created_at": "2027"}
+    up.client.runs.return_value.insert(0, child)
+    assert up.run(resume=True)["id"] == "ses_1"
+    up.client.runs.return_value = [child]
+    with pytest.raises(NotFound, match="no conversation"):
+        up.run(resume=True)
+
+
+@pytest.mark.parametrize(
+    ("spec", "defaults", "level"),
+    [
+        ({}, {}, "ask"),
+        ({"env": {"OAH_AGENT_ARGS": "--verbose"}}, {}, "ask"),
+        ({"permissions": "edit"}, {}, "edit"),
+        ({}, {"permissions": "edit"}, None),
+        ({"env": {"OAH_AGENT_ARGS": "--permission-mode plan"}}, {}, None),
+        ({"agent": "claude-code"}, {}, None),
+    ],
+)
+def test_chosen_screen_driver_asks_as_acp_does_unless_permissions_are_set(up, capsys, spec, defaults, level):
+    up.client.workers.return_value = []
+    up.client.agents.return_value = [{"name": "claude-code", "workers": 1}]
+    up.client.workspace = lambda _: {"defaults": defaults}
+    session = up.run(**spec)
+    assert (session["agent"], session.get("permissions")) == ("claude-code", level)
+    assert ("without the ACP adapter claude-agent-acp" in capsys.readouterr().err) == ("agent" not in spec)
+
+
+@pytest.mark.parametrize(("passes", "agent"), [(True, "claude-code-acp"), (False, "claude-code")])
+def test_choice_waits_for_the_check_of_a_better_profile(up, passes, agent):
+    screen = {"name": "claude-code", "workers": 1}
+    result = {} if passes else {"claude-code-acp": "wrong reply"}
+    up.client.workers.side_effect = [[{"withdrawn": {"claude-code-acp": PENDING}}], [{"withdrawn": result}]]
+    up.client.agents.side_effect = [[screen], [screen, {"name": "claude-code-acp", "workers": int(passes)}]]
+    assert up.run()["agent"] == agent
 
 
 def test_unrecorded_session_in_a_private_pool_gets_keys_only_if_the_user_names_it(up):

@@ -116,8 +116,8 @@ def type_text(monkeypatch):
     os.close(keyboard)
 
 
-def answer_one_question(stdin):
-    choices = [{"key": "1", "words": "Yes"}, {"key": "2", "words": "No"}]
+def answer_one_question(stdin, labels=("Yes", "No")):
+    choices = [{"key": str(number), "words": words} for number, words in enumerate(labels, 1)]
     question = {"number": 1, "kind": "permission", "name": "permission", "text": "rm -r keep", "choices": choices}
     sent = []
     client = SimpleNamespace(
@@ -133,6 +133,22 @@ def test_text_typed_before_a_question_does_not_answer_it(type_text, monkeypatch)
     type_text("1\n")
     monkeypatch.setattr(click, "echo", lambda text="", **_: "rm -r keep" in text and type_text("2\n"))
     assert answer_one_question(StandardInput(None)) == ["2"]
+
+
+@pytest.mark.parametrize(("typed", "key"), [("1", "3"), ("2", "2"), ("3", "1"), ("no", "no")])
+def test_terminal_numbers_yes_first_whatever_the_programs_order(type_text, monkeypatch, typed, key):
+    def echo(text="", **_):
+        if "rm -r keep" in text:
+            assert "1: Yes\n  2: Yes, always\n  3: No\n" in text
+            type_text(f"{typed}\n")
+
+    monkeypatch.setattr(click, "echo", echo)
+    assert answer_one_question(StandardInput(None), ("No", "Yes, always", "Yes")) == [key]
+
+
+def test_piped_number_keeps_the_programs_meaning(pipe):
+    pipe.write("1\n")
+    assert answer_one_question(StandardInput(None), ("No", "Yes")) == ["1"]
 
 
 def test_piped_answers_are_kept_for_their_questions(pipe):

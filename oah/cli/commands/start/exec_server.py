@@ -10,6 +10,8 @@ from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+import click
+
 from oah.cli.commands.start.caller_environment import CallerEnvironment
 from oah.cli.commands.start.continuation import Conversations, describe_missing_conversation
 from oah.cli.commands.start.local_profiles import InstalledAgents, find_profile
@@ -94,10 +96,12 @@ class ExecServer:
     def _installed(self) -> InstalledAgents:
         return InstalledAgents(load_settings(data_dir=self._data_dir))
 
-    def choose_agent(self) -> str:
-        """Return the coding agent to use if none is named. Raises InvalidRequest."""
-        served = [each["name"] for each in self.client.agents() if each["workers"]] if self.shared else []
-        return self._installed.choose(served, local=self.takes_callers_keys)
+    def choose_agent(self, spec: Mapping[str, Any], defaults: Mapping[str, Any]) -> dict[str, Any]:
+        """Return the fields that select a coding agent for a session that names none. Raises InvalidRequest."""
+        served = self._installed.list_served(self.client) if self.shared else []
+        agent = self._installed.choose(served, local=self.takes_callers_keys)
+        click.echo(f"using the agent {agent}", err=True)
+        return {"agent": agent, **self._installed.adapt_fallback(agent, spec, defaults)}
 
     def create_session(self, agent: str, spec: Mapping[str, Any], defaults: Mapping[str, Any]) -> documents.Session:
         """Create a session, with the user's keys and rules if its workers can get them. Raises InvalidRequest."""

@@ -63,8 +63,8 @@ def _create(server: ExecServer, spec: Spec, *, no_cwd: bool, workspace: str | No
     defaults = _get_workspace_defaults(server.client, workspace) if needs_defaults else {}
     agent = spec.get("agent") or defaults.get("agent")
     if agent is None and not is_inside_run():
-        agent = spec["agent"] = server.choose_agent()
-        click.echo(f"using the agent {agent}", err=True)
+        spec |= server.choose_agent(spec, defaults)
+        agent = spec["agent"]
     return server.create_session(str(agent), spec | omit_unset(workspace=workspace), defaults)
 
 

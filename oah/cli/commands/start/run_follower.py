@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, TypedDict
 
 import click
@@ -12,7 +13,7 @@ from oah.cli.commands.work.run_steps import format_question, get_announced_wait
 from oah.cli.errors import print_error
 from oah.cli.output import format_cell
 from oah.core.dialogue.acp.forms import FORM_ACTIONS
-from oah.core.model.question import question_from_dict
+from oah.core.model.question import Choice, Question, question_from_dict
 from oah.core.policy import auto_answer
 from oah.errors import Conflict, InvalidRequest
 
@@ -81,27 +82,45 @@ class RunFollower:
         if self._approve and isinstance(decision, auto_answer.Approve) and self._send(decision.choice, question):
             return
         self._answers.discard_typed()
-        self._print_question(question)
+        choices = self._label_choices(parsed)
+        self._print_question(question, choices)
         approves = any(choice.key not in FORM_ACTIONS for choice in parsed.choices)
         try:
             while True:
                 answer = self._answers.read_answer(lambda: self._open_question() == question, approves=approves)
+                answer = choices[answer].key if answer in choices else answer
                 if answer is None or self._refuse(parsed.read_refusal(answer)) or self._send(answer, question):
                     return
         except (EOFError, OSError):
             if self._shared:
+                self._print_own_keys(choices)
                 self._print_line(f"no answer on standard input; waiting for: oah run input {self._run_id} ANSWER")
             elif question["number"]:
                 print_error("nobody can answer this question", hint="use a terminal, --yes or --permissions")
                 self._client.cancel(self._run_id)
 
-    def _print_question(self, question: documents.Question | _AnnouncedWait) -> None:
+    def _label_choices(self, question: Question) -> dict[str, Choice]:
+        """Return the choices by the key to show. A script's prepared answers refer to the program's own keys."""
+        ordered = question.order_choices()
+        keys = [choice.key for choice in question.choices]
+        if self._answers.is_terminal and all(key.isdigit() for key in keys):
+            return dict(zip(keys, ordered, strict=True))
+        return {choice.key: choice for choice in ordered}
+
+    def _print_own_keys(self, choices: Mapping[str, Choice]) -> None:
+        if any(key != choice.key for key, choice in choices.items()):
+            own = ", ".join(f"{choice.key} ({choice.words})" for choice in choices.values())
+            self._print_line(format_cell(f"other commands number these answers differently: {own}"))
+
+    def _print_question(self, question: documents.Question | _AnnouncedWait, choices: Mapping[str, Choice]) -> None:
         if question["number"] is None:
             self._print_line(format_cell(question["text"]))
             return
         self._asked += 1
         # The question's own number counts all steps, and only `oah run input --question` needs it.
-        lines = format_question({**question, "number": self._asked, "deadline": None})
+        shown: documents.Question = {**question, "number": self._asked, "deadline": None}
+        shown["choices"] = [{"key": key, "words": choice.words} for key, choice in choices.items()]
+        lines = format_question(shown)
         if question["kind"] == "permission" and not question.get("free"):
             lines.append("  or: no, WHAT TO DO INSTEAD")
         self._print_line("\n".join(lines))
@@ -127,7 +146,10 @@ class RunFollower:
             with contextlib.suppress(Conflict):  # The question was answered elsewhere.
                 self._client.send_input(self._run_id, answer, question=question["number"])
         except InvalidRequest as error:
-            print_error(error.message, hint=error.hint)
+            # The server's hint lists the program's own keys, which a terminal may show in another order.
+            print_error(
+                error.message, hint="type one of the answers above" if self._answers.is_terminal else error.hint
+            )
             return False
         return True
 

@@ -49,7 +49,8 @@ class StandardInput:
             self._descriptor = None if mode == "ignore" else sys.stdin.fileno()
 
     @property
-    def _is_terminal(self) -> bool:
+    def is_terminal(self) -> bool:
+        """Whether answers come from a terminal."""
         return self._descriptor is not None and os.isatty(self._descriptor)
 
     def read_context(self, is_for_model: Callable[[], bool]) -> str:
@@ -74,7 +75,7 @@ class StandardInput:
     def _has_context(self, is_for_model: Callable[[], bool]) -> bool:
         """Decide whether the input is meant for the prompt. A partly read file belongs to a loop such as `read`'s."""
         assert self._descriptor is not None
-        if self._is_terminal or self._is_empty() or not is_for_model():
+        if self.is_terminal or self._is_empty() or not is_for_model():
             return False
         status = os.fstat(self._descriptor)
         if stat.S_ISREG(status.st_mode) and (position := os.lseek(self._descriptor, 0, os.SEEK_CUR)):
@@ -105,7 +106,7 @@ class StandardInput:
 
     def discard_typed(self) -> None:
         """Discard the text typed in a terminal so far. Call this before showing a question."""
-        if self._descriptor is not None and self._is_terminal:
+        if self._descriptor is not None and self.is_terminal:
             self._buffer = b""
             discard_typed_input(self._descriptor)
 
@@ -114,12 +115,12 @@ class StandardInput:
 
         If the question `approves` something, a pipe that has carried other text than answers counts as ended.
         """
-        if self._is_terminal:
+        if self.is_terminal:
             click.echo("answer: ", nl=False, err=True)
         while b"\n" not in self._buffer and not self._at_end and self._descriptor is not None:
             if not self._fill(_POLL_SECONDS) and not is_open():
                 return None
-        if approves and self._mode is None and not self._is_terminal:
+        if approves and self._mode is None and not self.is_terminal:
             self._has_other_text |= not has_only_answers(self._buffer)
             if self._has_other_text:
                 print_warning("standard input has other text than answers; pass --stdin=answers or --stdin=prompt")

@@ -25,6 +25,7 @@ from oah.core.model.retry import NO_RETRY_OVERRIDES, RetryOptions
 from oah.core.model.retry_schema import RetryTable
 from oah.core.model.run import RecoveryStrategy
 from oah.core.model.settings_layout import SettingsLayout
+from oah.core.options import Permissions
 from oah.core.parsing.validation import Schema, validate
 from oah.errors import InvalidRequest
 
@@ -76,6 +77,7 @@ class Profile:
     mount_points: tuple[str, ...] = ()
     recommended: bool = False
     fallback: str = ""
+    fallback_permissions: Permissions | None = None
     provider_env: tuple[str, ...] = ()
     user_settings: SettingsLayout | None = None
     proxy: ProxyTable | None = None
@@ -157,6 +159,8 @@ class ProfileTable(Schema):
     """It is the best profile for its program, which `oah exec` may choose."""
     fallback: _String = ""
     """The profile to choose if this one's program is missing."""
+    fallback_permissions: Permissions | None = None
+    """This profile's default permission level, which `oah exec` gives the fallback if it chooses that."""
     boot: _String = ""
     """Text written to `{scratch}/boot` before startup."""
     inject: _String = ""
@@ -244,6 +248,7 @@ def profile_from_table(table: Mapping[str, Any], *, source: str) -> Profile:
         mount_points=tuple(parsed.mount_points),
         recommended=parsed.recommended,
         fallback=parsed.fallback,
+        fallback_permissions=parsed.fallback_permissions,
         provider_env=tuple(parsed.provider_env),
         user_settings=None if parsed.user_settings is None else SettingsLayout(**parsed.user_settings.model_dump()),
         proxy=parsed.proxy,
@@ -279,6 +284,20 @@ def profile_from_table(table: Mapping[str, Any], *, source: str) -> Profile:
 def list_recommended(profiles: Mapping[str, Profile]) -> list[tuple[str, str]]:
     """Return each program's recommended profile and its fallback."""
     return [(name, profile.fallback) for name, profile in profiles.items() if profile.recommended]
+
+
+def choose_fallback_permissions(preferred: Profile, fallback: Profile, arguments: str) -> Permissions | None:
+    """Return the level at which a fallback asks the same questions as the preferred profile.
+
+    Returns None if the fallback's command or the session's further `arguments` already set what the level would.
+    """
+    level = preferred.fallback_permissions
+    launch = getattr(fallback.options.permissions, level) if level else None
+    if launch is None:
+        return None
+    command = " ".join((*fallback.argv, arguments))
+    settings = [argument.partition("=")[0] for argument in launch.argv if "=" in argument]
+    return None if any(setting in command for setting in settings) else level
 
 
 def collect_provider_rules(profiles: Mapping[str, Profile]) -> dict[str, ProviderRules]:
