@@ -29,6 +29,7 @@ class JsonSettings:
     allow: list[str] = field(default_factory=list)
     default_mode: str = ""
     endpoint: str = ""
+    env: dict[str, str] = field(default_factory=dict, repr=False)
     other: list[str] = field(default_factory=list)
 
 
@@ -58,6 +59,7 @@ def parse_json_settings(text: str, *, source: str, home: str, root: str, endpoin
         allow=rules["allow"],
         default_mode=get_text(permissions, "defaultMode"),
         endpoint=get_text(document, "env", endpoint),
+        env={name: str(value) for name, value in get_object(document, "env").items() if value is not None},
         other=other + [key for key in document if key not in ("permissions", "$schema")],
     )
 

@@ -19,3 +19,5 @@ class SettingsLayout:
     login: str = ""
     login_variable: str = ""
     links: Sequence[str] = ()
+    headers: str = ""
+    selectors: Sequence[str] = ()

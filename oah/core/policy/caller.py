@@ -53,7 +53,8 @@ class Caller:
     Attributes:
         session_id: The session that the command works on. The worker may also run its children and forks.
         provider_env: The names of the provider variables of that session's profile.
-        exported: The provider variables that are set, with keys as secret references.
+        exported: The provider variables that are set, with keys as secret references. A variable that is not in
+            `provider_env` holds request headers, which may contain credentials.
         env: Variables for every agent, such as the proxy. A session's own variables take precedence.
         home_files: Texts by path below an agent's home.
         home_links: Targets of symbolic links by path below an agent's home.
@@ -91,8 +92,7 @@ def apply_login(session: Session, caller: Caller) -> Caller:
     """
     keys = filter(is_key, caller.provider_env)
     has_key = any(name in caller.exported or session.env.get(name, refer_to(name)) != refer_to(name) for name in keys)
-    endpoints = filter(is_endpoint, caller.provider_env)
-    if has_key or session.id != caller.session_id or not all(_agrees(session, caller, name) for name in endpoints):
+    if has_key or not _is_at_callers_endpoint(session, caller):
         return caller
     return replace(
         caller,
@@ -100,6 +100,12 @@ def apply_login(session: Session, caller: Caller) -> Caller:
         home_files={**caller.home_files, **caller.login.get("home_files", {})},
         home_links={**caller.home_links, **caller.login.get("home_links", {})},
     )
+
+
+def _is_at_callers_endpoint(session: Session, caller: Caller) -> bool:
+    """Return whether this is the command's own session, with the same provider address as the user's environment."""
+    endpoints = filter(is_endpoint, caller.provider_env)
+    return session.id == caller.session_id and all(_agrees(session, caller, name) for name in endpoints)
 
 
 def _agrees(session: Session, caller: Caller, endpoint: str) -> bool:
@@ -125,7 +131,9 @@ def combine_environment(session: Session, caller: Caller) -> dict[str, EnvValue]
     }
     if keys:
         _require_same_endpoint(session, caller, ", ".join(keys))
-    return {**caller.env, **keys, **own}
+    headers = {name: value for name, value in caller.exported.items() if name not in caller.provider_env}
+    takes_headers = keys or _is_at_callers_endpoint(session, caller)
+    return {**caller.env, **(headers if takes_headers else {}), **keys, **own}
 
 
 def _require_same_endpoint(session: Session, caller: Caller, keys: str) -> None:

@@ -17,6 +17,8 @@ from oah.errors import AgentError, InvalidRequest
 
 KEY, TOKEN, URL = "ANTHROPIC_API_KEY", "ANTHROPIC_AUTH_TOKEN", "ANTHROPIC_BASE_URL"
 A, B = "http://127.0.0.1:1", "http://127.0.0.1:2"
+BEDROCK = "CLAUDE_CODE_USE_BEDROCK"
+HEADERS = "ANTHROPIC_CUSTOM_HEADERS"
 STORED = {"secret": "STORED"}
 SETTINGS, RULES = ".claude/settings.json", ".codex/rules/default.rules"
 
@@ -294,3 +296,46 @@ def test_arguments_that_replace_the_rules_cause_a_warning(profiles, arguments, w
     assert warnings == (
         ("your deny and ask rules do not apply, because OAH_AGENT_ARGS sets --settings",) if warned else ()
     )
+
+
+@pytest.mark.parametrize("agent", ["claude-code-acp", "claude-code", "claude-code-headless"])
+@pytest.mark.parametrize("name", [BEDROCK, "CLAUDE_CODE_USE_FOUNDRY", "CLAUDE_CODE_USE_VERTEX"])
+@pytest.mark.parametrize("keys", [{}, {KEY: "a"}])
+def test_session_that_would_ignore_the_selected_provider_is_refused(user, agent, name, keys):
+    user.write(".claude/.credentials.json", {})
+    session = user.create(keys, agent=agent)
+    with pytest.raises(InvalidRequest, match=f"environment selects a provider with {name}"):
+        user.serve(session, {**keys, name: "1"})
+    user.write(SETTINGS, {"env": {name: True}})
+    with pytest.raises(InvalidRequest, match=f"settings select a provider with {name}"):
+        user.serve(session, keys)
+
+
+@pytest.mark.parametrize(
+    ("value", "own"), [("0", {}), ("false", {}), ("1", {BEDROCK: "1"}), ("1", {BEDROCK: "0"}), ("1", {KEY: "own"})]
+)
+def test_session_may_choose_its_provider(user, value, own):
+    assert user.agent_env(user.create({BEDROCK: value}, env=own), {BEDROCK: value}) == own
+
+
+def test_login_does_not_replace_an_exported_key_after_another_provider_was_selected(user):
+    user.write(".claude/.credentials.json", {})
+    assert user.agent_env(user.create({KEY: "a"}), {BEDROCK: "1"}) == {}
+
+
+def test_checkouts_provider_is_followed_there_but_refused_in_a_worktree(user):
+    user.write("repo/.claude/settings.local.json", {"env": {BEDROCK: "1"}})
+    assert user.agent_env(user.create({}, cwd=str(user.home / "repo")), {}) == {}
+    with pytest.raises(InvalidRequest, match=BEDROCK):
+        user.serve(user.create({}, worktree={"repo": str(user.home / "repo")}), {})
+
+
+def test_headers_reach_only_the_users_endpoint_and_are_not_stored(user):
+    exported = {URL: A, HEADERS: "X-Team: one"}
+    session = user.create(exported)
+    assert "X-Team" not in json.dumps(session)
+    assert user.agent_env(session, exported) == exported
+    assert user.agent_env(session, {**exported, URL: B}) == {URL: A}
+    user.write(SETTINGS, {"env": exported})
+    assert user.agent_env(session, {URL: A}) == exported
+    assert user.agent_env(user.create({URL: B}), {URL: B}) == {URL: B}

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from oah.cli.commands.start.user_settings import (
+    UserSettings,
     find_settings_directory,
     read_git_identity,
     read_user_settings,
@@ -24,6 +26,7 @@ from oah.core.policy.caller import (
     is_key,
     refer_to,
 )
+from oah.core.policy.provider_choice import find_lost_selection
 from oah.errors import InvalidRequest
 
 if TYPE_CHECKING:
@@ -52,6 +55,7 @@ class CallerEnvironment:
     def __init__(self, agent: str, profile: Profile | None) -> None:
         self._agent = agent
         self._names = profile.provider_env if profile else ()
+        self._profile_variables = tuple(profile.env) if profile else ()
         self._layout = profile.user_settings if profile else None
         self._directory_variable = self._layout.variable if self._layout else ""
         self.exported = {name: os.environ[name] for name in self._names if os.environ.get(name)}
@@ -119,8 +123,15 @@ class CallerEnvironment:
         elif self._layout and self._layout.links and directory:
             linked = Path(directory)
         settings = read_user_settings(
-            self._layout, loaded=loaded, linked=linked, checkout=checkout, level=session.get("permissions")
+            self._layout,
+            loaded=loaded,
+            linked=linked,
+            checkout=checkout,
+            level=session.get("permissions"),
+            in_worktree=bool(session.get("worktree")),
         )
+        settings = self._respect_selected_provider(session, settings)
+        headers = self._find_headers(settings)
         has_key = any(is_key(name) and (name in self.exported or name in session["env"]) for name in self._names)
         notices = [f"using your stored login for {self._agent}"] if settings.login and not has_key else []
         _print_once((*notices, *settings.notices), data_dir / _NOTICES_FILE)
@@ -130,7 +141,7 @@ class CallerEnvironment:
         caller = Caller(
             session_id=session["id"],
             provider_env=list(self._names),
-            exported=self._refer_to_keys(),
+            exported=self._refer_to_keys() | {name: refer_to(name) for name in headers},
             env={**inherited, **{name: refer_to(name) for name in logins}},
             home_files={**settings.home_files, **read_git_identity(checkout)},
             home_links=settings.home_links,
@@ -140,14 +151,45 @@ class CallerEnvironment:
         ).encode()
         if len(caller) > _MAX_VARIABLE_BYTES:
             raise InvalidRequest(f"the rules in {settings.source} exceed {_MAX_VARIABLE_BYTES} bytes")
-        secrets = {SECRET_PREFIX + name: value for name, value in (self.exported | logins).items()}
+        secrets = {SECRET_PREFIX + name: value for name, value in (self.exported | logins | headers).items()}
         return {CALLER_SECRET: caller, **secrets}
+
+    def _respect_selected_provider(self, session: documents.Session, settings: UserSettings) -> UserSettings:
+        """Refuse a session that would ignore the user's provider, unless it was given a key of its own.
+
+        The API does not show whether a session's key is its own or was once exported, so that session gets no login.
+        """
+        selectors = self._layout.selectors if self._layout else ()
+        received = {*session["env"], *settings.loaded_variables, *self._profile_variables}
+        lost = find_lost_selection(selectors, {**os.environ, **settings.variables}, received)
+        if lost is None:
+            return settings
+        keys = set(filter(is_key, self._names))
+        finds_login = self._directory_variable in session["env"]
+        if keys & session["env"].keys() and not keys & self.exported.keys() and not finds_login:
+            return replace(settings, login={})
+        source = "settings select" if lost in settings.variables else "environment selects"
+        raise InvalidRequest(
+            f"the prompt was not sent: your {source} a provider with {lost}, but this session would use another",
+            hint=f"start a session with --env {lost}=1, the provider's other variables in --env and its key in "
+            f"--secret; or with --env {lost}=0 to use the default provider",
+        )
+
+    def _find_headers(self, settings: UserSettings) -> dict[str, str]:
+        """Return the variable with the user's headers. Those in settings for another address are left out."""
+        if self._layout is None:
+            return {}
+        name = self._layout.headers
+        exported = os.environ.get(self._layout.endpoint, "").rstrip("/")
+        configured = settings.variables.get(self._layout.endpoint, exported).rstrip("/")
+        variables = {**os.environ, **settings.variables} if configured == exported else os.environ
+        return {name: variables[name]} if variables.get(name) else {}
 
     def variables(self) -> dict[str, str | None]:
         """Return the variables on which `worker_secrets` and the agent's program depend, with None for unset ones."""
         names = (*_PLACES, *_INHERITED, *self._names, *(self._layout.env if self._layout else ()))
-        login = self._layout.login_variable if self._layout else ""
-        return {name: os.environ.get(name) for name in (*names, login) if name}
+        further = (self._layout.login_variable, self._layout.headers, *self._layout.selectors) if self._layout else ()
+        return {name: os.environ.get(name) for name in (*names, *further) if name}
 
     def explain_key(self, session: documents.Session, *, private: bool) -> str | None:
         """Say how to give the agent a valid key, or return None if its profile names no variable for one."""

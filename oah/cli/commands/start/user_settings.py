@@ -39,6 +39,8 @@ class UserSettings:
         home_links: See `Caller`.
         login: See `Caller`. Empty if the user has no stored login.
         endpoints: The provider addresses in settings that the agent does not load, by variable.
+        variables: The variables that the user's and the checkout's settings would give the program without OAH.
+        loaded_variables: The names of those that the session's agent loads itself.
         notices: Sentences about the settings that are not used as they are.
     """
 
@@ -49,6 +51,8 @@ class UserSettings:
     home_links: Mapping[str, str] = field(default_factory=dict)
     login: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
     endpoints: Mapping[str, str] = field(default_factory=dict)
+    variables: Mapping[str, str] = field(default_factory=dict, repr=False)
+    loaded_variables: frozenset[str] = frozenset()
     notices: tuple[str, ...] = ()
 
 
@@ -64,6 +68,7 @@ def read_user_settings(
     linked: Path | None = None,
     checkout: Path | None = None,
     level: str | None = None,
+    in_worktree: bool = False,
 ) -> UserSettings:
     """Read the settings that a profile's `user_settings` describes. Raises InvalidRequest if a file is unreadable.
 
@@ -73,6 +78,7 @@ def read_user_settings(
         linked: The configuration directory whose `links` the session's agent gets, if any.
         checkout: The user's checkout, if the session has one.
         level: The session's permission level.
+        in_worktree: Whether the agent works in a worktree of the checkout.
     """
     if layout is None:
         return UserSettings()
@@ -80,7 +86,7 @@ def read_user_settings(
     if layout.format == "prefix_rules":
         settings = _read_prefix_rules(layout, root, loaded=bool(loaded), linked=bool(linked))
     else:
-        settings = _read_permission_lists(layout, loaded, checkout, level)
+        settings = _read_permission_lists(layout, loaded, checkout, level, in_worktree=in_worktree)
     if loaded or not layout.login:
         return settings
     if linked:
@@ -130,7 +136,7 @@ def describe_unapplied_rules(agent: str) -> str | None:
 
 
 def _read_permission_lists(
-    layout: SettingsLayout, loaded: Path | None, checkout: Path | None, level: str | None
+    layout: SettingsLayout, loaded: Path | None, checkout: Path | None, level: str | None, *, in_worktree: bool
 ) -> UserSettings:
     path = (loaded or find_settings_directory(layout)) / "settings.json"
     parse = partial(parse_json_settings, home=str(Path.home()), endpoint=layout.endpoint)
@@ -138,6 +144,8 @@ def _read_permission_lists(
     # The agent loads a project's files too, but resolves `~` differently. A worktree lacks the untracked one.
     files = [checkout / layout.directory / f"settings{end}.json" for end in ("", ".local")] if checkout else []
     project = [parse(_read(file), source=str(file), root=str(checkout)) for file in files]
+    read_by_agent = [user] if loaded else []
+    read_by_agent += [] if in_worktree else project  # A worktree may lack either file, or have an older version.
     overridden, blocks = select_overridden(user.allow if loaded else [], level, str(checkout) if checkout else None)
     rules: dict[str, object] = {
         "deny": [rule for each in (user, *project) for rule in each.deny],
@@ -153,6 +161,8 @@ def _read_permission_lists(
         restricts=bool(user.deny or user.ask),
         rules={name: value for name, value in rules.items() if value},
         endpoints={layout.endpoint: user.endpoint} if user.endpoint and not loaded else {},
+        variables={name: value for each in (user, *project) for name, value in each.env.items()},
+        loaded_variables=frozenset(name for each in read_by_agent for name in each.env),
         notices=tuple(notices),
     )
 
