@@ -10,6 +10,7 @@ from unittest.mock import Mock
 import pytest
 
 from oah.cli.commands.start import exec_server, execute
+from oah.cli.commands.start.exec_options import ExecOptions
 from oah.cli.commands.start.exec_session import open_session
 from oah.cli.commands.work.changes import DISCARDED
 from oah.core.policy.caller import is_exec_pool
@@ -36,9 +37,8 @@ def up(tmp_path, monkeypatch):
     connection = SimpleNamespace(url=URL, url_is_given=True, has_server=True, data_dir=tmp_path, client=client)
 
     def run(*, resume=False, session=None, **spec):
-        server = exec_server.ExecServer(connection, ExitStack(), continues=resume)
-        options = {"resume": resume, "session": session, "keep": False, "no_cwd": False, "workspace": None}
-        opened, _ = open_session(server, session_spec=spec, **options)
+        server = exec_server.choose_server(connection, ExitStack(), continues=resume)
+        opened, _ = open_session(server, ExecOptions(resume=resume, session=session, session_spec=spec))
         server.serve(opened)
         return opened
 
@@ -152,7 +152,7 @@ def test_failure_to_reopen_or_to_change_options_leaves_the_session_as_it_was(up)
 def test_lost_files_are_reported_even_if_quiet(capsys):
     lost = {"code": "files_lost", "message": "no snapshot has the home"}
     run = {"output": "", "file_warnings": [lost], "check": None, "publication": None}
-    execute._print_result(run, "", quiet=True, as_json=False)
+    execute._print_result(run, "", ExecOptions(quiet=True))
     assert "warning: no snapshot has the home" in capsys.readouterr().err
 
 
@@ -168,5 +168,5 @@ def test_lost_files_are_reported_even_if_quiet(capsys):
     ],
 )
 def test_person_is_offered_continue_also_for_an_open_session(options, stays_open, typed, selector):
-    options = {"keep": False, "session": None, **options}
+    options = ExecOptions(**options)
     assert execute._choose_selector("ses_1", options, stays_open=stays_open, typed=typed) == selector

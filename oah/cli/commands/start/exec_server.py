@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import secrets
 import socket
-from collections.abc import Mapping
+from abc import ABC, abstractmethod
 from contextlib import ExitStack
-from functools import cached_property
+from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, ClassVar
 
 import click
 
@@ -16,14 +17,14 @@ from oah.cli.commands.start.caller_environment import CallerEnvironment
 from oah.cli.commands.start.continuation import Conversations, describe_missing_conversation
 from oah.cli.commands.start.local_profiles import InstalledAgents, find_profile
 from oah.cli.commands.start.private_server import (
-    PrivateServer,
+    PrivateHost,
     build_request,
     find_private_data_dir,
     finds_server,
     leads_terminal,
 )
 from oah.cli.commands.start.user_settings import describe_unapplied_rules
-from oah.cli.connection import Connection, is_inside_run, is_local, load_settings
+from oah.cli.connection import Connection, is_inside_run, is_local
 from oah.cli.errors import print_warning
 from oah.cli.supervisor.control import SupervisorLink
 from oah.core.policy.caller import POOL_PREFIX
@@ -32,151 +33,234 @@ from oah.runtime.exec_records import ExecRecords
 from oah.runtime.running_stack import read_published_settings
 
 if TYPE_CHECKING:
+    from oah.cli.spec_options import Spec
     from oah.client import Client
     from oah.core import documents
 
 
-class ExecServer:
-    """The server of one command. `cleanup` ends its use, and `continues` means that it must have a conversation.
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Service:
+    """How a session is served: whether its agent has the user's keys, and whether it stays for a later prompt."""
+
+    has_keys: bool = False
+    keeps_agent: bool = False
+
+
+def choose_server(connection: Connection, cleanup: ExitStack, *, continues: bool) -> ExecServer:
+    """Return the server for one command, starting a private one if necessary. `cleanup` ends its use.
+
+    Raises NotFound if the command `continues` a conversation in a project without data.
+    """
+    host = None if connection.url_is_given or is_inside_run() else PrivateHost.find_idle(cleanup)
+    if host is None and finds_server(connection):
+        return _connect(connection, cleanup)
+    host = host or PrivateHost(find_private_data_dir(connection.settings), cleanup)
+    if continues and not host.has_data:
+        raise describe_missing_conversation(None)
+    agents = InstalledAgents(host.data_dir)
+    client = host.start(with_worker=True, stay=leads_terminal(), meanwhile=partial(_preload, agents))
+    return PrivateServer(client, agents, host)
+
+
+def _preload(agents: InstalledAgents) -> object:
+    from oah.client import Client
+
+    return Client, agents.profiles
+
+
+def _connect(connection: Connection, cleanup: ExitStack) -> ExecServer:
+    agents = InstalledAgents(connection.data_dir)
+    if is_inside_run() or read_published_settings(connection.data_dir).get("api_url") != connection.url:
+        return OtherServer(connection.client, agents, connection.url)
+    link = SupervisorLink.connect(connection.data_dir)
+    if link is not None:
+        cleanup.callback(link.close)
+    if link is not None and link.url != connection.url:
+        link = None
+    return OwnServer(connection.client, agents, link, cleanup, local=is_local(connection.url))
+
+
+class ExecServer(ABC):
+    """The server of one command.
 
     Attributes:
-        shared: Whether other commands can reach the server, for example to answer a question.
+        shared: Whether other users and commands can be expected to answer a question.
         local: Whether the server's workers see this machine's directories.
-        keeps_agent: Whether the session's agent stays for a later prompt.
     """
 
-    def __init__(self, connection: Connection, cleanup: ExitStack, *, continues: bool) -> None:
-        self._connection, self._cleanup = connection, cleanup
-        self._private = None if connection.url_is_given or is_inside_run() else PrivateServer.find_idle(cleanup)
-        if self._private is None and not finds_server(connection):
-            self._private = PrivateServer(find_private_data_dir(connection.settings), cleanup)
-            if continues and not self._private.has_data:
-                raise describe_missing_conversation(None)
-        self.shared = self._private is None
-        self.local = not self.shared or is_local(connection.url)
-        self.keeps_agent = self._has_callers_keys = False
-        self._data_dir = self._private.data_dir if self._private else connection.data_dir
-        self._records = ExecRecords(self._data_dir)
-        self.client = connection.client if self._private is None else self._start(self._private)
-        name = str(self._data_dir) if self._private or self._is_own_up else connection.url
-        self.conversations = Conversations(self.client, name, local=self.local)
+    shared: ClassVar[bool] = True
 
-    def _start(self, server: PrivateServer) -> Client:
-        def preload() -> object:
-            from oah.client import Client
+    def __init__(self, client: Client, agents: InstalledAgents, *, name: str, local: bool) -> None:
+        self.client = client
+        self.local = local
+        self.conversations = Conversations(client, name, local=local)
+        self._agents = agents
+        self._data_dir = agents.data_dir
 
-            return Client, self._installed.profiles
-
-        return server.start(with_worker=True, stay=leads_terminal(), meanwhile=preload)
-
-    @cached_property
-    def _is_own_up(self) -> bool:
-        """Whether the server is the `oah up` of this data directory."""
-        published = read_published_settings(self._data_dir) if self.shared and not is_inside_run() else {}
-        return bool(published) and published.get("api_url") == self._connection.url
-
-    @cached_property
-    def _up(self) -> SupervisorLink | None:
-        """The link to the user's own `oah up`. Releases up to 0.3.0 offer none."""
-        link = SupervisorLink.connect(self._data_dir) if self._is_own_up else None
-        if link is not None:
-            self._cleanup.callback(link.close)
-        return link if link is not None and link.url == self._connection.url else None
-
-    @cached_property
+    @abstractmethod
     def takes_callers_keys(self) -> bool:
-        """Whether the workers of a new session can get this user's keys and rules."""
-        if self._up is None:
-            return self._private is not None
-        if not self._up.has_workers or read_published_settings(self._data_dir).get("redis_url"):  # It is embedded.
-            return self._up.has_workers
-        return all(each["host"] == socket.gethostname() for each in self.client.workers() if each["pool"] == "default")
+        """Return whether the workers of a new session can get this user's keys and rules."""
 
-    @cached_property
-    def _installed(self) -> InstalledAgents:
-        return InstalledAgents(load_settings(data_dir=self._data_dir))
-
-    def choose_agent(self, spec: Mapping[str, Any], defaults: Mapping[str, Any]) -> dict[str, Any]:
-        """Return the fields that select a coding agent for a session that names none. Raises InvalidRequest."""
-        served = self._installed.list_served(self.client) if self.shared else []
-        agent = self._installed.choose(served, local=self.takes_callers_keys)
-        click.echo(f"using the agent {agent}", err=True)
-        return {"agent": agent, **self._installed.adapt_fallback(agent, spec, defaults)}
-
-    def create_session(self, agent: str, spec: Mapping[str, Any], defaults: Mapping[str, Any]) -> documents.Session:
+    @abstractmethod
+    def create_session(self, agent: str, spec: Spec, defaults: Spec) -> documents.Session:
         """Create a session, with the user's keys and rules if its workers can get them. Raises InvalidRequest."""
-        fields = self._build_callers_fields(agent, spec, defaults) if self.takes_callers_keys else None
-        session = self.client.create_session(**{**spec, **(fields or {})})
-        if fields is not None:
+
+    @abstractmethod
+    def admit(self, session: documents.Session, *, named: bool) -> None:
+        """Accept an existing session, which the user has `named` or --continue has found. Raises Conflict."""
+
+    @abstractmethod
+    def serve(self, session: documents.Session) -> Service:
+        """Hand over the user's keys, and start a worker if necessary. Raises InvalidRequest or Unavailable."""
+
+    def choose_agent(self, spec: Spec, defaults: Spec) -> Spec:
+        """Return the fields that select a coding agent for a session that names none. Raises InvalidRequest."""
+        served = self._agents.list_served(self.client) if self.shared else []
+        agent = self._agents.choose(served, local=self.takes_callers_keys())
+        click.echo(f"using the agent {agent}", err=True)
+        return {"agent": agent, **self._agents.adapt_fallback(agent, spec, defaults)}
+
+    def is_model(self, agent: str) -> bool:
+        """Return whether the agent passes its input to a model. Only the server may know a custom profile."""
+        if (profile := find_profile(self._data_dir, agent)) is not None:
+            return profile.has_model or bool(profile.supported_options)
+        return not is_inside_run() and any(
+            each["name"] == agent and each.get("options") for each in self.client.agents()
+        )
+
+    def explain_key(self, session: documents.Session, service: Service) -> str | None:
+        """Say how to supply the provider's key for this session."""
+        caller = CallerEnvironment(session["agent"], find_profile(self._data_dir, session["agent"]))
+        return caller.explain_key(session, private=service.has_keys)
+
+    def _serve_without_keys(self, session: documents.Session) -> Service:
+        if self.local and not is_inside_run() and (warning := describe_unapplied_rules(session["agent"])):
+            print_warning(warning)
+        return Service()
+
+
+class OtherServer(ExecServer):
+    """A server that this user has not started here. Its workers get nothing from the user's environment."""
+
+    def __init__(self, client: Client, agents: InstalledAgents, url: str) -> None:
+        super().__init__(client, agents, name=url, local=is_local(url))
+
+    def takes_callers_keys(self) -> bool:
+        """See `ExecServer`."""
+        return False
+
+    def create_session(self, agent: str, spec: Spec, defaults: Spec) -> documents.Session:
+        """See `ExecServer`."""
+        return self.client.create_session(**spec)
+
+    def admit(self, session: documents.Session, *, named: bool) -> None:
+        """Accept any session, because none gets the user's keys."""
+
+    def serve(self, session: documents.Session) -> Service:
+        """See `ExecServer`."""
+        return self._serve_without_keys(session)
+
+
+class _UsersServer(ExecServer):
+    """A server on the user's own data directory, which records the sessions that get their keys."""
+
+    def __init__(self, client: Client, agents: InstalledAgents, *, local: bool) -> None:
+        super().__init__(client, agents, name=str(agents.data_dir), local=local)
+        self._records = ExecRecords(agents.data_dir)
+
+    def admit(self, session: documents.Session, *, named: bool) -> None:
+        """See `ExecServer`. A session in a private pool expects the user's keys, but anybody can create one."""
+        if not _has_own_pool(session):
+            return
+        if named:
             self._records.add(session["id"], session["pool"])
-        return session
-
-    def _build_callers_fields(
-        self, agent: str, spec: Mapping[str, Any], defaults: Mapping[str, Any]
-    ) -> dict[str, Any] | None:
-        """On `oah up`, only an agent that uses a provider gets the user's keys, and not if a pool was chosen."""
-        profile = find_profile(self._data_dir, agent)
-        if self.shared and (not (profile and profile.provider_env) or spec.get("pool") or defaults.get("pool")):
-            return None
-        if not self.shared and profile and (fault := self._installed.find_fault(profile)):
-            raise InvalidRequest(f"cannot run the agent '{agent}': {fault}", code="program_not_found")
-        fields = CallerEnvironment(agent, profile).session_fields(spec, defaults.get("env") or {}, shared=self.shared)
-        return fields if self._fits_shared_workers(spec) else {"pool": POOL_PREFIX + secrets.token_hex(6), **fields}
-
-    def _fits_shared_workers(self, spec: Mapping[str, Any]) -> bool:
-        """Return whether the session can stay in the default pool, whose pauses, cordons and slots then apply."""
-        if self._up is None or "worktree" not in spec:
-            return self._up is not None
-        repository = Path(spec["worktree"]["repo"]).resolve()
-        return any(repository.is_relative_to(each.resolve()) for each in self._up.repositories)
-
-    def record(self, session: documents.Session) -> None:
-        """Give the user's keys from now on to a session in a private pool that the user has named."""
-        if self._has_own_pool(session):
-            self._records.add(session["id"], session["pool"])
-
-    def require_recorded(self, session: documents.Session) -> None:
-        """Refuse a session that expects the user's keys, but that somebody else may have created. Raises Conflict."""
-        if self._has_own_pool(session) and not self._records.has(session["id"]):
+        elif not self._records.has(session["id"]):
             raise Conflict(
                 f"this directory's last session, {session['id']}, is not known to come from your `oah exec`",
                 hint=f"to give it your keys, pass --session {session['id']} instead of --continue",
             )
 
-    def _has_own_pool(self, session: documents.Session) -> bool:
-        return session["pool"].startswith(POOL_PREFIX) and (not self.shared or self._is_own_up)
+    def _create_with_keys(self, caller: CallerEnvironment, spec: Spec, defaults: Spec) -> documents.Session:
+        fields = caller.session_fields(spec, defaults.get("env") or {}, shared=self.shared)
+        session = self.client.create_session(**spec | fields)
+        self._records.add(session["id"], session["pool"])
+        return session
 
-    def serve(self, session: documents.Session) -> None:
-        """Hand over the user's keys, and start a worker if the session needs one.
 
-        Raises InvalidRequest or Unavailable.
-        """
-        self._has_callers_keys = bool(self._private or self._up or self._has_own_pool(session)) and self._records.has(
-            session["id"]
-        )
-        if self._has_callers_keys or self._private:
-            request = build_request(session, self._data_dir)
-            host = self._private or self._up or self._start_beside_up()
-            host.serve(request)
-            self.keeps_agent = isinstance(host, SupervisorLink) or (host.stays and self._has_own_pool(session))
-        applies_rules = self._has_callers_keys or not self.local or is_inside_run()
-        if not applies_rules and (warning := describe_unapplied_rules(session["agent"])):
-            print_warning(warning)
+class PrivateServer(_UsersServer):
+    """The server that `oah exec` has started. Each session gets a pool and a worker of its own."""
 
-    def _start_beside_up(self) -> PrivateServer:
-        server = PrivateServer(self._data_dir, self._cleanup)
-        server.start(with_worker=True)
-        return server
+    shared = False
 
-    def is_model(self, agent: str) -> bool:
-        """Return whether the agent passes its input to a model. Only the server may know a custom profile."""
-        if (profile := find_profile(self._data_dir, agent)) is not None:
-            return bool(profile.supported_options) or "signals" in profile.tables
-        return not is_inside_run() and any(
-            each["name"] == agent and each.get("options") for each in self.client.agents()
-        )
+    def __init__(self, client: Client, agents: InstalledAgents, host: PrivateHost) -> None:
+        super().__init__(client, agents, local=True)
+        self._host = host
 
-    def explain_key(self, session: documents.Session) -> str | None:
-        """Say how to supply the provider's key for this session."""
-        caller = CallerEnvironment(session["agent"], find_profile(self._data_dir, session["agent"]))
-        return caller.explain_key(session, private=self._has_callers_keys)
+    def takes_callers_keys(self) -> bool:
+        """See `ExecServer`."""
+        return True
+
+    def create_session(self, agent: str, spec: Spec, defaults: Spec) -> documents.Session:
+        """See `ExecServer`."""
+        profile = find_profile(self._data_dir, agent)
+        if profile and (fault := self._agents.find_fault(profile)):
+            raise InvalidRequest(f"cannot run the agent '{agent}': {fault}", code="program_not_found")
+        return self._create_with_keys(CallerEnvironment(agent, profile), _add_own_pool(spec), defaults)
+
+    def serve(self, session: documents.Session) -> Service:
+        """See `ExecServer`."""
+        self._host.serve(build_request(session, self._data_dir))
+        if not self._records.has(session["id"]):
+            return self._serve_without_keys(session)
+        return Service(has_keys=True, keeps_agent=self._host.stays and _has_own_pool(session))
+
+
+class OwnServer(_UsersServer):
+    """The user's own `oah up`. It has no `link` in releases up to 0.3.0, or on a file system without sockets."""
+
+    def __init__(
+        self, client: Client, agents: InstalledAgents, link: SupervisorLink | None, cleanup: ExitStack, *, local: bool
+    ) -> None:
+        super().__init__(client, agents, local=local)
+        self._link = link
+        self._cleanup = cleanup
+
+    def takes_callers_keys(self) -> bool:
+        """See `ExecServer`. A worker on another machine could not ask for the keys."""
+        if self._link is None or not self._link.has_workers:
+            return False
+        if read_published_settings(self._data_dir).get("redis_url"):  # It is embedded.
+            return True
+        return all(each["host"] == socket.gethostname() for each in self.client.workers() if each["pool"] == "default")
+
+    def create_session(self, agent: str, spec: Spec, defaults: Spec) -> documents.Session:
+        """See `ExecServer`. Only an agent that uses a provider gets the user's keys, and not if a pool was chosen."""
+        profile = find_profile(self._data_dir, agent) if self.takes_callers_keys() else None
+        if profile is None or not profile.provider_env or spec.get("pool") or defaults.get("pool"):
+            return self.client.create_session(**spec)
+        if "worktree" in spec and not self._shares_repository(Path(spec["worktree"]["repo"])):
+            spec = _add_own_pool(spec)
+        return self._create_with_keys(CallerEnvironment(agent, profile), spec, defaults)
+
+    def _shares_repository(self, repository: Path) -> bool:
+        """Return whether the default pool's workers may create a worktree of the repository."""
+        allowed = self._link.repositories if self._link else []
+        return any(repository.resolve().is_relative_to(each.resolve()) for each in allowed)
+
+    def serve(self, session: documents.Session) -> Service:
+        """See `ExecServer`. Without a link, a private server on the same data provides a private pool's worker."""
+        if not self._records.has(session["id"]) or not (self._link or _has_own_pool(session)):
+            return self._serve_without_keys(session)
+        if self._link is None:
+            host = PrivateHost(self._data_dir, self._cleanup)
+            return PrivateServer(host.start(with_worker=True), self._agents, host).serve(session)
+        self._link.serve(build_request(session, self._data_dir))
+        return Service(has_keys=True, keeps_agent=True)
+
+
+def _add_own_pool(spec: Spec) -> Spec:
+    return {**spec, "pool": POOL_PREFIX + secrets.token_hex(6)}
+
+
+def _has_own_pool(session: documents.Session) -> bool:
+    return session["pool"].startswith(POOL_PREFIX)

@@ -16,29 +16,22 @@ from oah.core.options import CHANGEABLE_OPTIONS
 from oah.errors import OahError
 
 if TYPE_CHECKING:
+    from oah.cli.commands.start.exec_options import ExecOptions
     from oah.cli.commands.start.exec_server import ExecServer
     from oah.cli.spec_options import Spec
     from oah.client import Client
     from oah.core import documents
 
 
-def open_session(
-    server: ExecServer, *, session_spec: Spec, keep: bool, **options: Any
-) -> tuple[documents.Session, bool]:
+def open_session(server: ExecServer, options: ExecOptions) -> tuple[documents.Session, bool]:
     """Return an open session, and whether to close it afterwards. A session that was open stays open."""
-    if options["resume"]:
-        session = server.conversations.find_last(agent=session_spec.get("agent"), workspace=options["workspace"])
-        server.require_recorded(session)
-        click.echo(f"continuing session {session['id']} with {session['agent']}", err=True)
-    elif options["session"] is not None:
-        session = server.client.session(options["session"])
-        server.record(session)
-    else:
-        session = _create(server, session_spec, no_cwd=options["no_cwd"], workspace=options["workspace"])
+    if not options.resume and options.session is None:
+        session = _create(server, options)
         server.conversations.remember(session)
-        return session, not (keep or "repository" in session)  # Only an open session can publish its work.
+        return session, not (options.keep or "repository" in session)  # Only an open session can publish its work.
+    session = find_session(server, options)
     was_open = session["state"] == "open"
-    changes = {name: session_spec[name] for name in CHANGEABLE_OPTIONS if name in session_spec}
+    changes = {name: value for name, value in options.session_spec.items() if name in CHANGEABLE_OPTIONS}
     with ExitStack() as undo:
         if not was_open:
             session = server.client.reopen_session(session["id"])
@@ -47,7 +40,19 @@ def open_session(
             session = server.client.update_session(session["id"], **changes)
         undo.pop_all()
     server.conversations.remember(session)
-    return session, not (keep or was_open)
+    return session, not (options.keep or was_open)
+
+
+def find_session(server: ExecServer, options: ExecOptions) -> documents.Session:
+    """Return the named session, or else this directory's last one. Raises NotFound or Conflict."""
+    if options.session is not None:
+        session = server.client.session(options.session)
+        server.admit(session, named=True)
+        return session
+    session = server.conversations.find_last(agent=options.session_spec.get("agent"), workspace=options.workspace)
+    server.admit(session, named=False)
+    click.echo(f"continuing session {session['id']} with {session['agent']}", err=True)
+    return session
 
 
 def _close_again(client: Client, session_id: str) -> None:
@@ -55,17 +60,17 @@ def _close_again(client: Client, session_id: str) -> None:
         client.close_session(session_id)
 
 
-def _create(server: ExecServer, spec: Spec, *, no_cwd: bool, workspace: str | None) -> documents.Session:
-    _set_directory(spec, no_cwd=no_cwd, local=server.local)
+def _create(server: ExecServer, options: ExecOptions) -> documents.Session:
+    spec = options.session_spec | _choose_directory(options, local=server.local)
     if server.local and "worktree" in spec and "ref" not in spec["worktree"]:
         _warn_about_uncommitted(Path(spec["worktree"]["repo"]))
-    needs_defaults = server.takes_callers_keys or "agent" not in spec
-    defaults = _get_workspace_defaults(server.client, workspace) if needs_defaults else {}
+    needs_defaults = "agent" not in spec or server.takes_callers_keys()
+    defaults = _get_workspace_defaults(server.client, options.workspace) if needs_defaults else {}
     agent = spec.get("agent") or defaults.get("agent")
     if agent is None and not is_inside_run():
         spec |= server.choose_agent(spec, defaults)
         agent = spec["agent"]
-    return server.create_session(str(agent), spec | omit_unset(workspace=workspace), defaults)
+    return server.create_session(str(agent), spec | omit_unset(workspace=options.workspace), defaults)
 
 
 def _warn_about_uncommitted(repository: Path) -> None:
@@ -81,12 +86,10 @@ def _get_workspace_defaults(client: Client, workspace: str | None) -> dict[str, 
     return client.workspace(workspace or client.identity()["workspace_id"] or "default").get("defaults") or {}
 
 
-def _set_directory(session_spec: Spec, *, no_cwd: bool, local: bool) -> None:
-    directories = no_cwd + len(session_spec.keys() & {"cwd", "worktree", "repository"})
-    if directories > 1:
-        raise click.UsageError("pass only one of --cwd, --no-cwd, --worktree and --repo")
-    if not directories and not is_inside_run():
-        if local:
-            session_spec["cwd"] = os.getcwd()
-        else:
-            click.echo("the API is remote, so the agent works in a directory on the worker", err=True)
+def _choose_directory(options: ExecOptions, *, local: bool) -> Spec:
+    if options.no_cwd or options.session_spec.keys() & {"cwd", "worktree", "repository"} or is_inside_run():
+        return {}
+    if local:
+        return {"cwd": os.getcwd()}
+    click.echo("the API is remote, so the agent works in a directory on the worker", err=True)
+    return {}

@@ -7,14 +7,16 @@ import os
 import signal
 import stat
 import sys
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from oah.cli.arguments import file_option, read_input, workspace_option
-from oah.cli.commands.start.exec_server import ExecServer
+from oah.cli.commands.start.exec_options import ExecOptions
+from oah.cli.commands.start.exec_server import ExecServer, Service, choose_server
 from oah.cli.commands.start.exec_session import open_session
 from oah.cli.commands.start.run_follower import RunFollower
 from oah.cli.commands.start.standard_input import StandardInput
@@ -24,9 +26,8 @@ from oah.cli.connection import Connection, pass_connection
 from oah.cli.errors import Exit, print_error, print_file_warnings, print_run_warnings, print_warning
 from oah.cli.grouped_help import GroupedCommand
 from oah.cli.output import emit_json, json_option, write_text
-from oah.cli.spec_options import Spec, reject_session_options, run_options, session_options, to_submit_arguments
+from oah.cli.spec_options import Spec, run_options, session_options, to_submit_arguments
 from oah.cli.waiting import report_waiting
-from oah.core.options import CHANGEABLE_OPTIONS
 from oah.errors import NotFound, OahError
 
 if TYPE_CHECKING:
@@ -60,6 +61,15 @@ _HELP_SECTIONS = {
 }
 
 
+@dataclass(frozen=True, slots=True)
+class _Outcome:
+    """A command's last run, the live output that was shown, and whether the user interrupted the run."""
+
+    run: _FinishedRun
+    shown: str
+    interrupted: bool
+
+
 @click.command("exec", cls=GroupedCommand, sections=_HELP_SECTIONS)
 @click.argument("text", metavar="[TEXT|-]", required=False)
 @file_option
@@ -79,17 +89,7 @@ _HELP_SECTIONS = {
 @workspace_option
 @json_option
 @pass_connection
-def execute(
-    connection: Connection,
-    /,
-    text: str | None,
-    *,
-    run_spec: Spec,
-    approve: bool,
-    quiet: bool,
-    as_json: bool,
-    **options: Any,
-) -> None:
+def execute(connection: Connection, /, **parsed: Any) -> None:
     """Run one prompt in the current directory.
 
     \b
@@ -105,104 +105,89 @@ def execute(
     The reply goes to standard output. Progress, questions, the diff and the token count go to standard error. Exits
     with 0 if the run completes and 1 otherwise. Ctrl-C cancels the run, and a second Ctrl-C kills the agent.
     """
-    prompt = read_input(text, options.pop("file"))
+    options = ExecOptions(**parsed)
+    options.validate()
+    _send_prompt(connection, options)
+
+
+def _send_prompt(connection: Connection, options: ExecOptions) -> None:
+    prompt = read_input(options.text, options.file)
     if not prompt.strip():
         raise click.UsageError("the prompt is empty")
-    _check_continuation(options)
-    stdin = StandardInput(options.pop("stdin"))
+    stdin = StandardInput(options.stdin)
     with _terminate_as_interrupt(), contextlib.ExitStack() as cleanup:
-        server = ExecServer(connection, cleanup, continues=options["resume"])
-        client = server.client
-        session, closes = open_session(server, **options)
+        server = choose_server(connection, cleanup, continues=options.resume)
+        session, closes = open_session(server, options)
+        service = Service()
         closing = cleanup.enter_context(contextlib.ExitStack())
         if closes:
-            closing.callback(_close_session, server, session)
-        server.serve(session)
+            closing.callback(lambda: _close_session(server.client, session, service))
+        service = server.serve(session)
         context = stdin.read_context(lambda: server.is_model(session["agent"]))
         prompt += f"\n\n{context}" if context.strip() else ""
-        follow = partial(
-            RunFollower, client, answers=stdin, approve=approve, quiet=quiet or as_json, shared=server.shared
-        )
-        run, shown, interrupted = _converse(client, session["id"], prompt, run_spec, follow, quiet=quiet or as_json)
-        stays_open = not closes or run["status"] in ("failed", "timed_out")  # Only an open session can requeue a run.
+        run = server.client.submit(session["id"], prompt, **to_submit_arguments(options.run_spec))
+        outcome = _converse(server, run["id"], stdin, options)
+        # Only an open session can requeue a run.
+        stays_open = not closes or outcome.run["status"] in ("failed", "timed_out")
         if stays_open:
             closing.pop_all()
-        typed = sys.stderr.isatty() and not (quiet or as_json)
+        typed = sys.stderr.isatty() and options.shows_progress
         if selector := _choose_selector(session["id"], options, stays_open=stays_open, typed=typed):
             cleanup.callback(click.echo, f"continue with: oah exec {selector} 'PROMPT'", err=True)
-        _print_result(run, shown, quiet=quiet, as_json=as_json)
-    _exit_unless_completed(server, session, run, interrupted=interrupted)
+        _print_result(outcome.run, outcome.shown, options)
+    _exit_unless_completed(outcome, partial(server.explain_key, session, service))
 
 
 def requeue_and_follow(connection: Connection, run_id: str, *, reason: str | None, as_json: bool) -> None:
     """Requeue a run on a private server, and follow it as `oah exec` does. That server works only for a command."""
-    stdin = StandardInput(None)
+    options = ExecOptions(as_json=as_json)
     with _terminate_as_interrupt(), contextlib.ExitStack() as cleanup:
-        server = ExecServer(connection, cleanup, continues=False)
-        client = server.client
-        ended = client.run(run_id)
-        session = client.session(ended["session_id"])
-        server.record(session)
-        server.serve(session)
-        client.requeue(ended["id"], reason=reason)
-        follow = partial(RunFollower, client, answers=stdin, approve=False, quiet=as_json, shared=server.shared)
-        follower = follow(ended["id"])
-        interrupted = _follow_or_cancel(client, ended["id"], follower, after=session["event_seq"])
-        run, shown = _collect_result(client, ended["id"]), follower.shown
-        if follower.refusal is not None and not interrupted:
-            _print_changes(run, preview=not as_json)
-            prompt = _REFUSAL + follower.refusal
-            run, shown, interrupted = _converse(client, session["id"], prompt, {}, follow, quiet=as_json)
-        _print_result(run, shown, quiet=False, as_json=as_json)
-    _exit_unless_completed(server, session, run, interrupted=interrupted)
+        server = choose_server(connection, cleanup, continues=False)
+        ended = server.client.run(run_id)
+        session = server.client.session(ended["session_id"])
+        server.admit(session, named=True)
+        service = server.serve(session)
+        server.client.requeue(ended["id"], reason=reason)
+        outcome = _converse(server, ended["id"], StandardInput(None), options, after=session["event_seq"])
+        _print_result(outcome.run, outcome.shown, options)
+    _exit_unless_completed(outcome, partial(server.explain_key, session, service))
 
 
-def _exit_unless_completed(
-    server: ExecServer, session: documents.Session, run: _FinishedRun, *, interrupted: bool
-) -> None:
+def _exit_unless_completed(outcome: _Outcome, explain_key: Callable[[], str | None]) -> None:
+    run = outcome.run
     if run["status"] != "completed":
         reason = f": {run['error']['code']}: {run['error']['message']}" if run["error"] else ""
-        hint = server.explain_key(session) if run["error"] and run["error"]["code"] in _KEY_ERRORS else None
+        hint = explain_key() if run["error"] and run["error"]["code"] in _KEY_ERRORS else None
         print_error(f"run {run['id']} {run['status']}{reason}", hint=hint)
-        click.get_current_context().exit(Exit.INTERRUPTED if interrupted else Exit.FAILED)
+        click.get_current_context().exit(Exit.INTERRUPTED if outcome.interrupted else Exit.FAILED)
 
 
-def _check_continuation(options: Mapping[str, Any]) -> None:
-    """Refuse the options of a new session. With --continue, the agent and workspace select the conversation."""
-    if options["resume"] and options["session"]:
-        raise click.UsageError("pass only one of --continue and --session")
-    if options["resume"]:
-        reject_session_options("--no-cwd", allowed=(*CHANGEABLE_OPTIONS, "agent"), cause="--continue")
-    elif options["session"] is not None:
-        reject_session_options("--no-cwd", "--workspace", allowed=CHANGEABLE_OPTIONS)
-
-
-def _choose_selector(session_id: str, options: Mapping[str, Any], *, stays_open: bool, typed: bool) -> str | None:
+def _choose_selector(session_id: str, options: ExecOptions, *, stays_open: bool, typed: bool) -> str | None:
     """Return the option to suggest for the next prompt. A person needs no ID, unless they work with IDs."""
-    if stays_open and (not typed or options["keep"] or options["session"]):
+    if stays_open and (not typed or options.keep or options.session):
         return f"--session {session_id}"
     return "-c" if typed else None
 
 
 def _converse(
-    client: Client, session_id: str, prompt: str, spec: Spec, follow: Callable[[str], RunFollower], *, quiet: bool
-) -> tuple[_FinishedRun, str, bool]:
-    """Run the prompt, and then the reason for each refused request.
-
-    Returns the last run, its live output and whether the user interrupted it.
-    """
+    server: ExecServer, run_id: str, stdin: StandardInput, options: ExecOptions, *, after: int | None = None
+) -> _Outcome:
+    """Follow a run from the event after `after`, and then run the reason for each refused request."""
+    client = server.client
+    spec = {name: value for name, value in options.run_spec.items() if name not in _FIRST_PROMPT_FIELDS}
     while True:
-        run_id = client.submit(session_id, prompt, **to_submit_arguments(spec))["id"]
-        follower = follow(run_id)
-        interrupted = _follow_or_cancel(client, run_id, follower)
+        follower = RunFollower(
+            client, run_id, stdin, approve=options.approve, quiet=not options.shows_progress, shared=server.shared
+        )
+        interrupted = _follow_or_cancel(client, run_id, follower, after=after)
         run = _collect_result(client, run_id)
         if interrupted or follower.refusal is None:
-            return run, follower.shown, interrupted
+            return _Outcome(run, follower.shown, interrupted)
         if run["patch"]:
-            _print_changes(run, preview=not quiet)
-        prompt = _REFUSAL + follower.refusal
-        spec = {name: value for name, value in spec.items() if name not in _FIRST_PROMPT_FIELDS}
+            _print_changes(run, preview=options.shows_progress)
         spec |= _deduct_usage(spec, run)
+        run_id = client.submit(run["session_id"], _REFUSAL + follower.refusal, **to_submit_arguments(spec))["id"]
+        after = None
 
 
 def _deduct_usage(spec: Spec, run: documents.Run) -> Spec:
@@ -238,10 +223,10 @@ def _hang_up(_number: int, _frame: object) -> None:
     raise KeyboardInterrupt
 
 
-def _close_session(server: ExecServer, session: documents.Session) -> None:
+def _close_session(client: Client, session: documents.Session, service: Service) -> None:
     """Close the session. A reopened one may have got prompts from elsewhere, which keep it open."""
     try:
-        server.client.close_session(session["id"], cancel=not session["event_seq"], keep_agent=server.keeps_agent)
+        client.close_session(session["id"], cancel=not session["event_seq"], keep_agent=service.keeps_agent)
     except OahError as error:
         if error.code != "session_busy":
             print_warning(f"session {session['id']} was not closed: {error.message}")
@@ -277,12 +262,12 @@ def _collect_result(client: Client, run_id: str) -> _FinishedRun:
     return run
 
 
-def _print_result(run: _FinishedRun, shown: str, *, quiet: bool, as_json: bool) -> None:
-    if as_json:
+def _print_result(run: _FinishedRun, shown: str, options: ExecOptions) -> None:
+    if options.as_json:
         emit_json(run)
     else:
         _print_reply(run["output"] or "", shown)
-        if not quiet:
+        if not options.quiet:
             _print_summary(run)
     print_file_warnings(run)
     print_repository_results(run, err=True)

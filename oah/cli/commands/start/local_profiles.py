@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from oah.cli.commands.start.caller_environment import CallerEnvironment
+from oah.cli.connection import load_settings
 from oah.core.dialogue import profiles as builtin
 from oah.core.policy.agent_choice import choose_agent, list_awaited
 from oah.errors import Forbidden
@@ -53,15 +54,19 @@ def stamp_program(profile: Profile | None) -> str:
 
 
 class InstalledAgents:
-    """The agents whose programs a worker with these settings finds."""
+    """The agents whose programs a worker on this data directory finds."""
 
-    def __init__(self, settings: Settings) -> None:
-        self._settings = settings
+    def __init__(self, data_dir: Path) -> None:
+        self.data_dir = data_dir
+
+    @cached_property
+    def _settings(self) -> Settings:
+        return load_settings(data_dir=self.data_dir)
 
     @cached_property
     def profiles(self) -> dict[str, Profile]:
         """The built-in profiles and those of the data directory."""
-        return _load_profiles(self._settings.data_dir)
+        return _load_profiles(self.data_dir)
 
     def choose(self, served: Collection[str] = (), *, local: bool) -> str:
         """Return the available coding agent, or among several the one with a key. Raises InvalidRequest.

@@ -79,7 +79,7 @@ def start_for_command(connection: Connection) -> Client | None:
     group, command = context.find_root().invoked_subcommand, " ".join(context.command_path.split()[-2:])
     if not (group in _DATA_GROUPS or command in (*_DATA_COMMANDS, *_WORKER_COMMANDS)):
         return None
-    server = PrivateServer(find_private_data_dir(connection.settings), context.with_resource(ExitStack()))
+    server = PrivateHost(find_private_data_dir(connection.settings), context.with_resource(ExitStack()))
     if not (server.has_data or command in _SETUP_COMMANDS) or finds_server(connection):
         return None
     client = server.start(with_worker=command in _WORKER_COMMANDS)
@@ -106,7 +106,7 @@ def leads_terminal() -> bool:
     return False
 
 
-class PrivateServer:
+class PrivateHost:
     """A command's use of a private server. `cleanup` ends it."""
 
     def __init__(self, data_dir: Path, cleanup: ExitStack) -> None:
@@ -115,7 +115,7 @@ class PrivateServer:
         self._stack: PrivateStack | None = None
 
     @classmethod
-    def find_idle(cls, cleanup: ExitStack) -> PrivateServer | None:
+    def find_idle(cls, cleanup: ExitStack) -> PrivateHost | None:
         """Return the server that an earlier command with the same settings has left, without loading the settings."""
         server = cls(Path(os.environ.get("OAH_DATA_DIR") or _find_project() / ".oah").absolute(), cleanup)
         return server if server._join(replace=False) else None

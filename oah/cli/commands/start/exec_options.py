@@ -1,0 +1,45 @@
+"""The options of `oah exec`."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+import click
+
+from oah.cli.spec_options import Spec, reject_session_options
+from oah.core.options import CHANGEABLE_OPTIONS
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ExecOptions:
+    """The parsed command line. `resume` is --continue, and `approve` is --yes."""
+
+    text: str | None = None
+    file: str | None = None
+    stdin: str | None = None
+    resume: bool = False
+    session: str | None = None
+    workspace: str | None = None
+    keep: bool = False
+    no_cwd: bool = False
+    approve: bool = False
+    quiet: bool = False
+    as_json: bool = False
+    session_spec: Spec = field(default_factory=dict)
+    run_spec: Spec = field(default_factory=dict)
+
+    @property
+    def shows_progress(self) -> bool:
+        """Whether to print live output and changes."""
+        return not (self.quiet or self.as_json)
+
+    def validate(self) -> None:
+        """Raise click.UsageError if options conflict. With --continue, the agent and workspace select the session."""
+        if self.resume and self.session:
+            raise click.UsageError("pass only one of --continue and --session")
+        if self.resume:
+            reject_session_options("--no-cwd", allowed=(*CHANGEABLE_OPTIONS, "agent"), cause="--continue")
+        elif self.session is not None:
+            reject_session_options("--no-cwd", "--workspace", allowed=CHANGEABLE_OPTIONS)
+        if self.no_cwd + len(self.session_spec.keys() & {"cwd", "worktree", "repository"}) > 1:
+            raise click.UsageError("pass only one of --cwd, --no-cwd, --worktree and --repo")
