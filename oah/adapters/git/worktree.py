@@ -93,10 +93,10 @@ class GitWorktrees:
             raise AgentError(f"{repo} has no commit {worktree.ref or 'HEAD'}", code="ref_missing")
         try:
             shutil.rmtree(at, ignore_errors=True)  # partially created or empty
-            _write_metadata(at, WorktreeMetadata(str(repo), branch, made=False))
+            write_metadata(at, WorktreeMetadata(str(repo), branch, made=False))
             self._create(at, repo, branch, base)
-            warnings = self._run_script(at, "populate_worktree")
-            _write_metadata(at, WorktreeMetadata(str(repo), branch, made=True, base=base))
+            warnings = self._run_script(at, "populate_worktree", str(repo))
+            write_metadata(at, WorktreeMetadata(str(repo), branch, made=True, base=base))
         except OSError as error:
             raise AgentError(f"cannot create the worktree: {error}", code="worktree_failed") from error
         return warnings
@@ -104,7 +104,7 @@ class GitWorktrees:
     def take_offline(self, at: Path) -> None:
         """See ports.worktrees.Worktrees."""
         if (metadata := self.read_metadata(at)) is not None and not metadata.offline:
-            _write_metadata(at, replace(metadata, offline=True))
+            write_metadata(at, replace(metadata, offline=True))
 
     def export(self, at: Path, *, with_history: bool) -> None:
         """See ports.worktrees.Worktrees."""
@@ -126,7 +126,7 @@ class GitWorktrees:
         self._find_common_dir(repo)
         base = (state / "base").read_text(encoding="ascii").strip() if not (state / "base").is_symlink() else None
         metadata = WorktreeMetadata(str(repo), BRANCH.format(session=session_id), made=False, base=base)
-        _write_metadata(at, metadata)
+        write_metadata(at, metadata)
         AgentUser(self.uid, self.gid).make_directory(at)
         try:
             any_commit = self._git(repo, "rev-list", "-1", "--branches", "--remotes") or "HEAD"
@@ -137,7 +137,7 @@ class GitWorktrees:
             self._roll_back(at, repo, None)
             discard(state)
             raise AgentError(f"cannot restore the worktree of {repo}: {error}", code="worktree_failed") from error
-        _write_metadata(at, replace(metadata, made=True))
+        write_metadata(at, replace(metadata, made=True))
         return warnings
 
     def is_committed(self, at: Path) -> bool:
@@ -318,7 +318,8 @@ def _metadata_path(at: Path) -> Path:
     return sidecar(at, "worktree")
 
 
-def _write_metadata(at: Path, note: WorktreeMetadata) -> None:
+def write_metadata(at: Path, note: WorktreeMetadata) -> None:
+    """Replace a worktree's metadata file atomically. Raises OSError."""
     path = _metadata_path(at)
     path.parent.mkdir(parents=True, exist_ok=True)
     temp_path = sidecar(at, "worktree-new")

@@ -4,6 +4,7 @@ from pathlib import Path
 
 import pytest
 
+from oah.adapters.agents.host.sandbox.session_roots import Pin
 from oah.adapters.git import worktree
 from oah.errors import AgentError
 from tests.support.moving_session import MovingSession, shell
@@ -127,3 +128,24 @@ def test_lfs_content_is_checked_out_and_moves(moving, tmp_path):
     assert moving.run("a", f"cat a.csv; git status -s; {commit('b.csv')}") == ["a.csv"]
     assert moving.warnings == []
     assert moving.run("b", "rm b.csv; git checkout -q b.csv; cat *.csv; git status -s") == ["a.csv", "b.csv"]
+
+
+def test_submodule_works_while_the_sandbox_has_moved_the_worktree(moving, tmp_path):
+    shell(tmp_path / "a" / "repo", f"git submodule -q add {tmp_path}/b/repo vendor/lib; git commit -qm lib")
+    moving.run("a", "touch vendor/lib/draft")
+    pin = Pin(str(tmp_path / "a"), "ses_1")
+    try:
+        pin.gather([moving.place.cwd], [])
+        assert moving.work("git status -s; git -C vendor/lib status -s") == ["?", "vendor/lib", "??", "draft"]
+    finally:
+        pin.release()
+
+
+@pytest.mark.parametrize(("listed", "copied"), [("*.env draft app", ["./-a/b.env", "./.env"]), ("missing", [])])
+def test_worktree_gets_the_ignored_files_in_worktreeinclude(moving, tmp_path, listed, copied):
+    repository = tmp_path / "a" / "repo"
+    shell(repository, "printf '*.env\\n*.log\\n' > .gitignore; git add .; git commit -qm ignore; echo edit > app")
+    shell(repository, "mkdir ./-a .oah; touch .env ./-a/b.env .oah/c.env other.log draft")
+    (repository / ".worktreeinclude").write_text(listed.replace(" ", "\r\n"))
+    found = moving.run("a", "git status -s; find . -name '*.env' -o -name '*.log' | sort")
+    assert (found, moving.warnings) == (copied, [])

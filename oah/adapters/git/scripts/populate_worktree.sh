@@ -1,5 +1,6 @@
 # Fill in a new worktree's LFS content and submodules from the repository's own copies, without using the network.
-# Runs in the worktree, as the agents' user. Prints a line for anything that stays missing.
+# Runs in the worktree, as the agents' user. The argument is the checkout.
+# Prints a line for anything that stays missing.
 set -eu
 common=$(git rev-parse --path-format=absolute --git-common-dir)
 
@@ -22,6 +23,9 @@ checkout_submodules() {
         if [ -d "$source" ] && git submodule --quiet init -- "$path" &&
             git -c protocol.allow=never -c protocol.file.allow=always -c "$section.url=$source" \
                 submodule --quiet update --checkout -- "$path" < /dev/null >&2; then
+            # Git writes a relative link, which breaks while the sandbox has moved the worktree.
+            module=$(git -C "$path" rev-parse --absolute-git-dir)
+            printf 'gitdir: %s\n' "$module" > "$path/.git"
             git -C "$path" remote set-url origin "$(git config "$section.url")"
             git -C "$path" config oah.base "$(git -C "$path" rev-parse HEAD)"  # cleanup keeps later commits
             (cd "./$path" && checkout_lfs && checkout_submodules "$source")
@@ -31,5 +35,17 @@ checkout_submodules() {
     done
 }
 
+# Copy the ignored files, such as .env, that the checkout $1 lists in .worktreeinclude. Existing files are kept.
+copy_included() {
+    [ -f "$1/.worktreeinclude" ] || return 0
+    {
+        git -C "$1" ls-files -z --others --ignored --exclude-from="$1/.worktreeinclude" -- ':(exclude,glob)**/.oah/**' |
+            git check-ignore -z --stdin |
+            tar -C "$1" --null --files-from=- -cf - |
+            tar --skip-old-files -xf -
+    } 2>&1 | sed -n '1s/^/some files in .worktreeinclude were not copied: /p'
+}
+
 checkout_lfs
 checkout_submodules "$common"
+copy_included "$1"
