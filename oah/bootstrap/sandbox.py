@@ -19,7 +19,9 @@ from oah.bootstrap.agent_path import agent_path
 from oah.core.dialogue.profiles import PROFILES_DIR
 from oah.core.policy.sandbox import PathPolicy, is_within
 from oah.errors import InvalidRequest
+from oah.ports.sandbox import Mechanism
 from oah.runtime.credentials import credentials_path
+from oah.runtime.project_data import projects_directory
 from oah.settings import Settings
 from oah.worker.identity import has_older_worker
 
@@ -34,11 +36,12 @@ def build_sandbox(settings: Settings) -> KernelSandbox | None:
     mechanism = find_mechanism(section.agent_uid, section.agent_gid)
     if mechanism == "Landlock" and _find_landlock_conflict(settings):
         mechanism = None
+    hidden = (*list_hidden_paths(settings), *_list_projects_data(mechanism))
     tools = (sys.prefix, os.path.dirname(oah.__file__), *filter(os.path.isabs, agent_path(settings).split(os.pathsep)))
     return KernelSandbox(
         mechanism=mechanism,
         policy=PathPolicy(
-            hidden=list_hidden_paths(settings),
+            hidden=hidden,
             # Git must see the same tracked and ignored files in the data directory as it does outside the sandbox.
             readable=_resolve(data / ".gitignore", data / PROFILES_DIR, *tools),
             writable=_resolve(*section.repository_directories, *section.shared_paths),
@@ -101,6 +104,28 @@ def list_hidden_paths(settings: Settings) -> tuple[str, ...]:
     )
 
 
+def describe_isolation_limits(settings: Settings) -> list[str]:
+    """Return notices about what a local user's agents can reach or cannot do, unless the user turned isolation off."""
+    section = settings.worker
+    if section.isolation == "off":
+        return []
+    notices = []
+    if (gap := find_isolation_gap(settings)) is not None:
+        notices.append(f"warning: {gap[0]} (hint: {gap[1]})")
+    sandbox = build_sandbox(settings)
+    home = os.path.realpath(os.path.expanduser("~"))
+    if sandbox and sandbox.mechanism == "Landlock" and any(is_within(path, home) for path in sandbox.policy.hidden):
+        notices.append(f"without user namespaces, agents cannot create or remove entries directly in {home}")
+    return notices
+
+
+def _list_projects_data(mechanism: Mechanism | None) -> tuple[str, ...]:
+    """Return the directory with the data of the user's projects, unless hiding it would close the temporary one."""
+    path = os.path.realpath(projects_directory())
+    closes_temporary = mechanism == "Landlock" and is_within(path, os.path.realpath(tempfile.gettempdir()))
+    return (path,) if os.path.isdir(path) and not closes_temporary else ()
+
+
 def _find_landlock_gap(settings: Settings) -> tuple[str, str] | None:
     if conflict := _find_landlock_conflict(settings):
         return (
@@ -110,7 +135,7 @@ def _find_landlock_gap(settings: Settings) -> tuple[str, str] | None:
     if project := _find_project(settings):
         return (
             f"agents are not isolated if they work in {project}: Landlock cannot hide .oah from them",
-            "allow user namespaces, or move .oah to a place such as ~/.local/state/oah and set OAH_DATA_DIR",
+            "allow user namespaces, or move the data out of the project with `oah data move`",
         )
     abi = landlock.abi_version()
     if abi < landlock.TRUNCATE_ABI:

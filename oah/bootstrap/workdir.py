@@ -18,6 +18,7 @@ from oah.bootstrap.sandbox import list_hidden_paths
 from oah.ports.blobs import Blobs
 from oah.ports.broker.protocol import WorkerRegistry
 from oah.ports.store.protocol import Store
+from oah.runtime.project_data import projects_directory
 from oah.services.runs.files import SessionFiles
 from oah.settings import Settings
 
@@ -78,4 +79,4 @@ def build_session_files(store: Store, registry: WorkerRegistry, blobs: Blobs, *,
 
 
 def _private_directories(settings: Settings) -> tuple[Path, ...]:
-    return tuple(map(Path, list_hidden_paths(settings)))
+    return (*map(Path, list_hidden_paths(settings)), projects_directory().resolve())

@@ -20,6 +20,7 @@ _LOCATIONS = {
     "config": "configuration:config",
     "console": "commands.start.console:console",
     "controller": "commands.admin.controllers:controller",
+    "data": "data.command:data",
     "db": "commands.admin.database:db",
     "dead-letter": "commands.failures.dead_letters:dead_letter",
     "doctor": "doctor.command:doctor",

@@ -18,6 +18,7 @@ from oah.cli.errors import print_warning
 from oah.cli.output import emit_json, field, json_option, print_table
 from oah.core.parsing.masking import MASK, mask_text, mask_url
 from oah.errors import InvalidRequest
+from oah.runtime.project_data import INSIDE
 
 if TYPE_CHECKING:
     from oah.settings import Settings
@@ -75,6 +76,8 @@ def _describe_settings(settings: Settings) -> Iterator[dict[str, object]]:
     for path in setting_paths(type(settings)):
         section = reduce(lambda table, name: table[name], path[:-1], values)
         fallback = "oah up" if len(path) == 1 and path[0] in settings.model_fields_set else "default"
+        if fallback == "oah up" and path == ("data_dir",) and settings.data_dir.name != INSIDE:
+            fallback = "default"
         yield {
             "name": ".".join(path),
             "env": env_name(path),

@@ -55,10 +55,10 @@ def load_client_settings(*, warn: bool = True) -> Settings:
             print_warning(warning)
     data_dir = settings.data_dir if "data_dir" in settings.model_fields_set else find_data_dir()
     published = read_published_settings(data_dir)
-    if data_dir != settings.data_dir and published:
-        published["data_dir"] = data_dir
     if not (published or "api_url" in settings.model_fields_set) and (login_url := load_credentials().url):
         published = {"api_url": login_url}
+    if data_dir != settings.data_dir:
+        published["data_dir"] = data_dir
     unset = {name: value for name, value in published.items() if name not in settings.model_fields_set}
     return load_settings(**unset) if unset else settings
 

@@ -30,7 +30,7 @@ COMMAND_GROUPS = {
     "Messages and events": "mailbox message webhook bus gateway",
     "Handle failures": "requeue recovery quarantine dead-letter job",
     "Operate the fleet": "worker pool rollout queue pause resume pauses cap",
-    "Administer": "workspace key secret repo audit config db blobs api controller",
+    "Administer": "workspace key secret repo audit config data db blobs api controller",
 }
 """Sections of `oah --help`. Commands that are not listed appear under "Other"."""
 

@@ -10,6 +10,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+from oah.runtime.project_data import INSIDE, find_outside, find_project, locate_data
+
 _FILENAME = "up.json"
 
 
@@ -37,9 +39,10 @@ def read_published_settings(data_dir: Path) -> dict[str, Any]:
 
 
 def find_data_dir() -> Path:
-    """Return the nearest `.oah` on which this user runs `oah up`, searching upwards as git does, or else `./.oah`."""
+    """Return the data of the nearest project with an `oah up` of this user, or else that of the current directory."""
     for directory in (Path.cwd(), *Path.cwd().parents):
-        data_dir = directory / ".oah"
+        data_dir = locate_data(directory)
         if read_published_settings(data_dir) and data_dir.stat().st_uid == os.geteuid():
             return data_dir
-    return Path.cwd() / ".oah"
+    record = find_outside(find_project())
+    return Path.cwd() / INSIDE if record is None else record.data_dir

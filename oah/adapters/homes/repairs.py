@@ -41,7 +41,8 @@ def relocate_references(root: Path, moves: Mapping[str, str], user: AgentUser) -
     paths = {os.fsencode(old): os.fsencode(new) for old, new in moves.items() if old != new}
     if not paths:
         return
-    old_paths = re.compile(rb"(?:%b)(?!\w)" % b"|".join(map(re.escape, paths)))
+    paths = {new: new for new in paths.values()} | paths  # A new path may start with an old one.
+    old_paths = re.compile(rb"(?:%b)(?![\w-])" % b"|".join(map(re.escape, sorted(paths, key=len, reverse=True))))
     relocated = partial(old_paths.sub, lambda match: paths[match[0]])
     for entry in walk(root, names=("node_modules",)):
         with contextlib.suppress(PermissionError):  # write-protected entries stay as they are
@@ -85,10 +86,16 @@ def relocate_home(home: Path, moves: Mapping[str, str], rules: HomeRules) -> Non
 def _relocate(path: Path, mode: int, moves: Mapping[str, str]) -> None:
     for old, new in moves.items():
         if stat.S_ISREG(mode):
-            path.write_bytes(path.read_bytes().replace(os.fsencode(old), os.fsencode(new)))
+            path.write_bytes(os.fsencode(_replace(os.fsdecode(path.read_bytes()), old, new)))
         elif stat.S_ISDIR(mode):
-            renamed = path.with_name(path.name.replace(_slug(old), _slug(new)))
+            renamed = path.with_name(_replace(path.name, _slug(old), _slug(new)))
             path = path if os.path.lexists(renamed) else path.rename(renamed)
+
+
+def _replace(text: str, old: str, new: str) -> str:
+    """Replace a path so that a repeated call changes nothing, even if the new path contains the old one."""
+    either = "|".join(map(re.escape, sorted((old, new), key=len, reverse=True)))
+    return re.sub(either, lambda _: new, text)
 
 
 def _slug(path: str) -> str:

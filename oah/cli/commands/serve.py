@@ -12,7 +12,7 @@ from typing import Any
 
 import click
 
-from oah.cli.connection import load_settings
+from oah.cli.data.placement import load_server_settings, warn_about_server_data
 from oah.cli.errors import OneLineErrors
 from oah.runtime.gc_tuning import pause_gc
 
@@ -34,7 +34,8 @@ def api_run(ctx: click.Context, /, *, api_only: bool, **options: Any) -> None:
     By default, the process also runs an embedded worker and the leader's tasks.
     """
     with pause_gc():
-        settings = load_settings(**options)
+        settings = load_server_settings(**options)
+        warn_about_server_data(settings)
         from oah.bootstrap.api import run_api
 
         ctx.exit(run_api(settings, api_only=api_only))
@@ -49,7 +50,7 @@ def api_run(ctx: click.Context, /, *, api_only: bool, **options: Any) -> None:
 def worker_run(ctx: click.Context, /, **options: Any) -> None:
     """Run a worker that claims sessions and executes runs."""
     with pause_gc():
-        settings = load_settings(worker=options)
+        settings = load_server_settings(worker=options)
         from oah.bootstrap.worker import run_worker
 
         ctx.exit(run_worker(settings, caller_secrets=partial(_request_caller_secrets, settings.data_dir)))
@@ -69,7 +70,7 @@ def controller_run(ctx: click.Context, /) -> None:
     While it is the leader, it recovers lost runs, reconciles Redis with SQL and relays committed runs.
     """
     with pause_gc():
-        settings = load_settings()
+        settings = load_server_settings()
         from oah.bootstrap.controller import run_controller
 
         ctx.exit(run_controller(settings))
@@ -82,7 +83,7 @@ def controller_run(ctx: click.Context, /) -> None:
 def gateway_run(ctx: click.Context, /, *, host: str | None, gateway_port: int | None) -> None:
     """Run the gateway that serves mailboxes over NATS."""
     with pause_gc():
-        settings = load_settings(gateway={"host": host}, gateway_port=gateway_port)
+        settings = load_server_settings(gateway={"host": host}, gateway_port=gateway_port)
         from oah.bootstrap.gateway import run_gateway
 
         ctx.exit(run_gateway(settings))
@@ -94,7 +95,7 @@ def gateway_run(ctx: click.Context, /, *, host: str | None, gateway_port: int | 
 def server_run(ctx: click.Context, /, *, gateway: bool) -> None:
     """Run the API and a controller in one process. Only `oah up` starts this command."""
     with pause_gc():
-        settings = load_settings()
+        settings = load_server_settings()
         from oah.bootstrap.server import run_server
 
         ctx.exit(run_server(settings, gateway=gateway))

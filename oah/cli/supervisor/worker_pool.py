@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from oah.adapters.processes.state_file import PoolStateFile
-from oah.cli.connection import load_settings
 from oah.cli.errors import Exit
 from oah.cli.supervisor.log_output import InterruptCounter, LogOutput, report_child_exit, stop_stack
 from oah.cli.supervisor.process import ChildSpec
@@ -123,18 +122,8 @@ class _WorkersOnlyPlan(StackPlan):
             yield self.worker(f"{self.prefix}-{number}")
 
 
-@click.command()
-@click.option("--workers", type=click.IntRange(0, 512), default=1, show_default=True, help="Initial number of workers.")
-@click.option("--pool", help="Pool to serve.")
-@click.option("--slots", type=click.IntRange(1, 512), help="Concurrent runs per worker.")
-@click.pass_context
-def supervise(ctx: click.Context, /, *, workers: int, slots: int | None, **options: Any) -> None:
-    """Supervise an autoscaled pool of local workers.
-
-    The controller must use OAH_SCALE__TARGET=processes and share this data directory. Crashed workers are restarted.
-    Ctrl-C drains all workers.
-    """
-    settings = load_settings(worker=options)
+def supervise_pool(settings: Settings, *, workers: int, slots: int | None) -> Exit:
+    """Run the pool until it is interrupted, and return the exit code."""
     prefix = settings.worker.name or socket.gethostname()
     plan = _WorkersOnlyPlan(
         data_dir=settings.data_dir,
@@ -161,4 +150,4 @@ def supervise(ctx: click.Context, /, *, workers: int, slots: int | None, **optio
     finally:
         worker_pool.close()
         stop_stack(stack, output, interrupts, grace=settings.worker.drain_grace_seconds + 5)
-    ctx.exit(Exit.DONE)
+    return Exit.DONE

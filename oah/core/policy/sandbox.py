@@ -41,6 +41,14 @@ class PathPolicy:
         return _access(self.rules(), path) == "hidden"
 
 
+def single_out(rules: Mapping[str, Access], path: str) -> dict[str, Access]:
+    """Return equivalent rules that name `path` itself if it is inside a hidden directory."""
+    named = dict(rules)
+    if _access(named, path) == "hidden":
+        named[path] = "hidden"
+    return dict(sorted(named.items()))
+
+
 def list_exceptions(rules: Mapping[str, str], root: str) -> list[str]:
     """Return the outermost accessible paths inside `root`, or none if it has no rule that hides it."""
     inside = [path for path in rules if path != root and is_within(path, root) and rules.get(root) == "hidden"]

@@ -16,6 +16,7 @@ from typing import Any, Protocol
 
 from oah.core.model.event import Event
 from oah.core.model.ids import ClaimToken, EpochId, KeyId, RunId, SessionId, WorkerId, WorkspaceId
+from oah.core.model.path_moves import PathMoves
 from oah.core.model.run import (
     Attempt,
     RecoveryStrategy,
@@ -363,6 +364,10 @@ class SessionStore(Protocol):
     def update_session(
         self, session_id: SessionId, workspace_id: WorkspaceId | None, changes: Mapping[str, Any]
     ) -> Session: ...
+    def relocate_sessions(self, moves: PathMoves, *, place: str) -> list[Session]:
+        """Update the directories of the sessions whose home is at `place` or nowhere yet, and return those sessions."""
+        ...
+
     def close_session(self, session_id: SessionId, workspace_id: WorkspaceId | None) -> Session:
         """Close a session, or mark it `closing` while it still has runs.
 

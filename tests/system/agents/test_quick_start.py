@@ -4,6 +4,7 @@ import json
 import os
 import re
 import time
+from pathlib import Path
 
 import pytest
 
@@ -49,7 +50,9 @@ def test_one_command_delegates_asks_once_and_returns_reply_diff_and_tokens(lapto
         assert text in done.stderr
     assert laptop.processes() == []
     assert not any(
-        b"dummy-exported-key" in file.read_bytes() for file in laptop.repository.glob(".oah/*.*") if file.is_file()
+        b"dummy-exported-key" in file.read_bytes()
+        for file in Path(laptop.oah("data", "path").strip()).glob("*.*")
+        if file.is_file()
     )
 
 
@@ -142,7 +145,7 @@ def test_own_configuration_directory_approves_nothing(laptop, model):
     calls = map(PROGRAMS["claude-code"].call_shell, ("mkdir one", "touch two"))
     done = laptop.exec(model.plan(*calls, "Done."), input="no\nno\n")
     assert done.stderr.count("(permission)") == 2
-    assert sorted(os.listdir(laptop.repository)) == [".git", ".oah"]
+    assert sorted(os.listdir(laptop.repository)) == [".git"]
 
 
 @pytest.mark.parametrize("agent", ["codex-acp"])
@@ -152,7 +155,7 @@ def test_codex_rules_apply_and_a_key_stays_with_its_endpoint(laptop, model):
     calls = map(PROGRAMS["codex"].call_shell, ("touch one", "touch two"))
     done = laptop.exec("--keep", model.plan(*calls, "Done."), input="yes\n")
     assert done.stderr.count("(permission)") == 1
-    assert sorted(os.listdir(laptop.repository)) == [".git", ".oah", "two"]
+    assert sorted(os.listdir(laptop.repository)) == [".git", "two"]
 
     laptop.env |= {"OPENAI_API_KEY": "dummy-other-key", "OPENAI_BASE_URL": f"{model.url}/other/v1"}
     continue_session(laptop, done)

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from datetime import timedelta
 from typing import Any
 
-from sqlalchemy import Connection, Text, bindparam, cast, func, insert, null, select, text, update
+from sqlalchemy import Connection, Row, Text, bindparam, cast, func, insert, null, select, text, update
 
 from oah.adapters.sql.columns import MICROSECOND, from_us, in_values, now
 from oah.adapters.sql.db.pagination import fetch_page
@@ -19,6 +19,7 @@ from oah.adapters.sql.runs.list_filters import list_conditions
 from oah.adapters.sql.runs.listing import PageCandidates
 from oah.adapters.sql.schema.runs import ACTIVE, idempotency_keys, runs, sessions, workspaces
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
+from oah.core.model.path_moves import PathMoves
 from oah.core.model.session import HoldReason, Session, SessionState
 from oah.errors import Conflict, InvalidRequest, NotFound
 from oah.ports.store.protocol import Page
@@ -154,6 +155,19 @@ class SessionRepository(Repository):
                 limit=limit,
             )
 
+    def relocate_sessions(self, moves: PathMoves, *, place: str) -> list[Session]:
+        """Update the directories of the sessions whose home is at `place` or nowhere yet, and return those sessions."""
+        query = select(sessions.c.id, sessions.c.cwd, sessions.c.home, sessions.c.worktree).order_by(sessions.c.id)
+        relocated = []
+        with self._database.write() as connection:
+            for row in connection.execute(query).all():
+                if row.home and row.home.get("place") not in (place, ""):
+                    continue
+                if values := _relocate_paths(row, moves):
+                    connection.execute(update(sessions).where(sessions.c.id == row.id).values(**values))
+                relocated.append(_get_session(connection, row.id, None))
+        return relocated
+
     def update_session(
         self, session_id: SessionId, workspace_id: WorkspaceId | None, changes: Mapping[str, Any]
     ) -> Session:
@@ -265,3 +279,15 @@ def _get_session(connection: Connection, session_id: SessionId, workspace_id: Wo
     if row is None or (workspace_id is not None and row[WORKSPACE_INDEX] != workspace_id):
         raise NotFound(f"session {session_id} not found")
     return session_from_row(row)
+
+
+def _relocate_paths(row: Row[Any], moves: PathMoves) -> dict[str, Any]:
+    """Return the new value of each column that names a moved directory."""
+    values: dict[str, Any] = {}
+    if row.cwd:
+        values["cwd"] = moves.apply(row.cwd)
+    if row.home:
+        values["home"] = {**row.home, "cwd": moves.apply(row.home["cwd"])}
+    if row.worktree:
+        values["worktree"] = {**row.worktree, "repo": moves.apply(row.worktree["repo"])}
+    return {name: value for name, value in values.items() if value != getattr(row, name)}

@@ -10,7 +10,8 @@ import click
 
 from oah.cli.arguments import DURATION, limit_option, omit_unset
 from oah.cli.commands.serve import ServeCommand
-from oah.cli.connection import Connection, load_settings, pass_connection
+from oah.cli.connection import Connection, pass_connection
+from oah.cli.data.placement import load_server_settings
 from oah.cli.errors import Exit, print_error
 from oah.cli.output import Column, emit_json, field, format_age, json_option, print_fields, print_list
 from oah.cli.waiting import progress_bar
@@ -105,7 +106,7 @@ def run_(ctx: click.Context, /) -> None:
     A controller starts this process automatically.
     """
     with pause_gc():
-        settings = load_settings()
+        settings = load_server_settings()
         from oah.bootstrap.jobs import run_job_worker
 
         ctx.exit(run_job_worker(settings))

@@ -11,6 +11,7 @@ import click
 from oah.cli.arguments import DURATION
 from oah.cli.commands.serve import worker_run
 from oah.cli.connection import Connection, pass_connection
+from oah.cli.data.placement import load_server_settings
 from oah.cli.output import (
     Column,
     emit_json,
@@ -23,7 +24,7 @@ from oah.cli.output import (
     slots_cell,
     version_cell,
 )
-from oah.cli.supervisor.worker_pool import supervise
+from oah.cli.supervisor.worker_pool import supervise_pool
 
 if TYPE_CHECKING:
     from oah.core import documents
@@ -101,7 +102,6 @@ def worker() -> None:
 
 
 worker.add_command(worker_run)
-worker.add_command(supervise)
 
 
 @worker.command("list")
@@ -226,3 +226,18 @@ def _send_command(
         for each in shown:
             click.echo(f"{each} {verb} requested")
     return target_ids
+
+
+@worker.command()
+@click.option("--workers", type=click.IntRange(0, 512), default=1, show_default=True, help="Initial number of workers.")
+@click.option("--pool", help="Pool to serve.")
+@click.option("--slots", type=click.IntRange(1, 512), help="Concurrent runs per worker.")
+@click.pass_context
+def supervise(ctx: click.Context, /, *, workers: int, slots: int | None, **options: Any) -> None:
+    """Supervise an autoscaled pool of local workers.
+
+    The controller must use OAH_SCALE__TARGET=processes and share this data directory. Crashed workers are restarted.
+    Ctrl-C drains all workers.
+    """
+    settings = load_server_settings(worker=options)
+    ctx.exit(supervise_pool(settings, workers=workers, slots=slots))

@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING
 import click
 
 from oah.cli.commands.serve import ServeCommand
-from oah.cli.connection import Connection, load_settings, pass_connection
+from oah.cli.connection import Connection, pass_connection
+from oah.cli.data.placement import load_server_settings
 from oah.cli.doctor.bus import build_status_document
 from oah.cli.output import emit_json, field, json_option, print_list, print_table
 from oah.errors import NotFound
@@ -95,7 +96,7 @@ def redrive(connection: Connection, /, request_id: str | None, *, database: str 
 def relay_run(ctx: click.Context, /) -> None:
     """Run the relay, which turns bus requests into runs."""
     with pause_gc():
-        settings = load_settings()
+        settings = load_server_settings()
         from oah.bootstrap.relay import run_relay
 
         ctx.exit(run_relay(settings))

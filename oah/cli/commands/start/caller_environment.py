@@ -16,6 +16,7 @@ from oah.cli.commands.start.user_settings import (
     read_git_identity,
     read_user_settings,
 )
+from oah.cli.notices import print_once
 from oah.core.parsing.masking import mask_text
 from oah.core.policy.caller import (
     CALLER_SECRET,
@@ -46,7 +47,6 @@ _MAX_VARIABLE_BYTES = 130_000
 """Linux allows 128 KiB per variable."""
 _SETTINGS_DIRECTORY = "oah.settings_directory"
 """Metadata key for the configuration directory in a session's variables, whose values the API does not return."""
-_NOTICES_FILE = "exec.notices"
 
 
 class CallerEnvironment:
@@ -134,7 +134,7 @@ class CallerEnvironment:
         headers = self._find_headers(settings)
         has_key = any(is_key(name) and (name in self.exported or name in session["env"]) for name in self._names)
         notices = [f"using your stored login for {self._agent}"] if settings.login and not has_key else []
-        _print_once((*notices, *settings.notices), data_dir / _NOTICES_FILE)
+        print_once(data_dir, *notices, *settings.notices)
         names = (*_INHERITED, *(self._layout.env if self._layout else ()))
         inherited = {name: os.environ[name] for name in names if os.environ.get(name)}
         logins = {name: value for name, value in inherited.items() if name.upper() in _PROXIES and "@" in value}
@@ -219,14 +219,3 @@ def _find_checkout(session: documents.Session) -> Path | None:
     worktree = session.get("worktree")
     directory = worktree["repo"] if worktree else session.get("cwd")
     return Path(directory) if directory else None
-
-
-def _print_once(notices: tuple[str, ...], record: Path) -> None:
-    """Print the notices that `record` does not list yet, and add them to it."""
-    with record.open("a+", encoding="utf-8", errors="backslashreplace") as file:
-        file.seek(0)
-        shown = file.read().splitlines()
-        for notice in notices:
-            if notice not in shown:
-                click.echo(notice, err=True)
-                print(notice, file=file)

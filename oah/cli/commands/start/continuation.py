@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-import hashlib
 import os
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from oah.cli.commands.work.changes import is_discarded
 from oah.cli.connection import is_inside_run
+from oah.cli.data.last_sessions import LastSessions
 from oah.errors import NotFound
 
 if TYPE_CHECKING:
@@ -17,6 +18,12 @@ if TYPE_CHECKING:
     from oah.core import documents
 
 _RECENT_RUNS = 50
+_START_TIME_FIELD = 19
+
+
+class _Candidate(NamedTuple):
+    prompted_at: str
+    session: documents.Session
 
 
 class Conversations:
@@ -28,36 +35,56 @@ class Conversations:
 
     def __init__(self, client: Client, server: str, *, local: bool) -> None:
         self._client, self._local, self._directory = client, local, os.getcwd()
-        state = Path(os.environ.get("XDG_STATE_HOME") or Path.home() / ".local/state")
-        name = hashlib.sha256(os.fsencode(f"{server}\0{self._directory}")).hexdigest()[:32]
-        self._record = state / "oah/last-session" / name
+        self._records = LastSessions(server, self._directory)
 
     def remember(self, session: documents.Session) -> None:
-        """Record a session that the server would not find by this directory. A read-only home only loses the record."""
-        if not (is_inside_run() or (self._local and session["cwd"] == self._directory)):
-            with suppress(OSError):
-                self._record.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-                self._record.write_text(session["id"], encoding="ascii")
+        """Record this terminal's session, and a session that the server would not find by this directory."""
+        if not is_inside_run():
+            elsewhere = not self._local or session["cwd"] != self._directory
+            self._records.add(session["id"], elsewhere=elsewhere, terminal=_identify_terminal())
 
     def find_last(self, *, agent: str | None, workspace: str | None) -> documents.Session:
-        """Return the session with the latest prompt. Raises NotFound."""
-        candidates: list[tuple[str, documents.Session]] = []
-        if self._local:
-            runs = self._client.runs(cwd=self._directory, agent=agent, workspace=workspace, limit=_RECENT_RUNS)
-            if run := next((each for each in runs if not each["parent_run_id"]), None):
-                session = self._client.session(run["session_id"])
-                if session["cwd"] == self._directory:  # A server of 0.3.0 or earlier ignores the filter.
-                    candidates.append((run["created_at"], session))
-        with suppress(OSError, NotFound):
-            recorded = self._record.read_text(encoding="ascii", errors="replace")
-            for run in (
-                self._client.runs(session=recorded, agent=agent, workspace=workspace, limit=1) if recorded else ()
-            ):
-                candidates.append((run["created_at"], self._client.session(recorded)))
-        candidates = [each for each in candidates if not is_discarded(each[1])]
+        """Return the session with the latest prompt. Raises NotFound.
+
+        If that session belongs to another terminal and this terminal has one too, return this terminal's.
+        """
+        terminals = self._records.read_terminals()
+        own = self._find_recorded(terminals.get(_identify_terminal() or "", ""), agent, workspace)
+        elsewhere = self._find_recorded(self._records.read_elsewhere(), agent, workspace)
+        candidates = [each for each in (self._find_local(agent, workspace), elsewhere, own) if each is not None]
         if not candidates:
             raise describe_missing_conversation(agent)
-        return max(candidates, key=lambda candidate: candidate[0])[1]
+        latest = max(candidates, key=lambda candidate: candidate.prompted_at).session
+        return own.session if own is not None and latest["id"] in terminals.values() else latest
+
+    def _find_local(self, agent: str | None, workspace: str | None) -> _Candidate | None:
+        if not self._local:
+            return None
+        runs = self._client.runs(cwd=self._directory, agent=agent, workspace=workspace, limit=_RECENT_RUNS)
+        found = self._describe([each for each in runs if not each["parent_run_id"]])
+        # A server of 0.3.0 or earlier ignores the filter.
+        return found if found is not None and found.session["cwd"] == self._directory else None
+
+    def _find_recorded(self, session_id: str, agent: str | None, workspace: str | None) -> _Candidate | None:
+        with suppress(NotFound):
+            if session_id:
+                return self._describe(self._client.runs(session=session_id, agent=agent, workspace=workspace, limit=1))
+        return None
+
+    def _describe(self, runs: Sequence[documents.Run]) -> _Candidate | None:
+        if not runs:
+            return None
+        session = self._client.session(runs[0]["session_id"])
+        return None if is_discarded(session) else _Candidate(runs[0]["created_at"], session)
+
+
+def _identify_terminal() -> str | None:
+    """Return the ID and start time of the controlling terminal's first process, or None without a terminal."""
+    with suppress(OSError), open("/dev/tty", "rb", buffering=0):
+        leader = os.getsid(0)
+        status = Path(f"/proc/{leader}/stat").read_bytes().rpartition(b")")[2].split()
+        return f"{leader}-{status[_START_TIME_FIELD].decode()}"
+    return None
 
 
 def describe_missing_conversation(agent: str | None) -> NotFound:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import click
 
-from oah.cli.commands.start.private_server import find_private_data_dir
 from oah.cli.connection import Connection, pass_connection
+from oah.cli.data.placement import find_private_data_dir
 from oah.cli.supervisor.control import SupervisorLink
 
 
@@ -17,7 +17,7 @@ def down(connection: Connection, /) -> None:
     This is `oah up`, or the private server that `oah exec` has left. A private server first lets running commands
     finish. Sessions and results are kept.
     """
-    data_dir = find_private_data_dir(connection.settings)
+    data_dir = find_private_data_dir()
     link = SupervisorLink.connect(connection.data_dir) or SupervisorLink.connect(data_dir)
     if link is None:
         click.echo(f"found no server to stop in {data_dir}", err=True)

@@ -19,8 +19,8 @@ from oah.cli.commands.start.local_profiles import InstalledAgents, find_profile
 from oah.cli.commands.start.private_server import (
     PrivateHost,
     build_request,
-    find_private_data_dir,
     finds_server,
+    has_private_data,
     leads_terminal,
 )
 from oah.cli.commands.start.user_settings import describe_unapplied_rules
@@ -54,9 +54,9 @@ def choose_server(connection: Connection, cleanup: ExitStack, *, continues: bool
     host = None if connection.url_is_given or is_inside_run() else PrivateHost.find_idle(cleanup)
     if host is None and finds_server(connection):
         return _connect(connection, cleanup)
-    host = host or PrivateHost(find_private_data_dir(connection.settings), cleanup)
-    if continues and not host.has_data:
+    if host is None and continues and not has_private_data():
         raise describe_missing_conversation(None)
+    host = host or PrivateHost.open(cleanup)
     agents = InstalledAgents(host.data_dir)
     client = host.start(with_worker=True, stay=leads_terminal(), meanwhile=partial(_preload, agents))
     return PrivateServer(client, agents, host)

@@ -1,6 +1,6 @@
 """The server that `oah exec` runs if the user has none.
 
-It keeps its data in the project's `.oah`, so history, rules and sessions last. Each session has a pool of its own.
+It keeps each project's data, so history, rules and sessions last. Each session has a pool of its own.
 Several commands can therefore share the directory, and a worker with the caller's keys takes no other work.
 
 In a script, the server ends with the command. In a terminal, it stays for the next prompt.
@@ -23,21 +23,23 @@ import oah
 from oah.cli.commands.start.caller_environment import CallerEnvironment
 from oah.cli.commands.start.local_profiles import find_profile, stamp_program
 from oah.cli.connection import Connection, load_settings, read_admin_key
+from oah.cli.data.placement import find_private_data_dir, open_private_data
+from oah.cli.notices import print_once
 from oah.cli.supervisor import idle_server
 from oah.cli.supervisor.control import SupervisorLink
 from oah.cli.supervisor.private_stack import PrivateStack
 from oah.cli.supervisor.session_workers import IDLE_SECONDS, WorkerRequest
-from oah.cli.supervisor.stack import EXEC_LOCK_FILE, StackPlan, free_port, is_port_in_use
+from oah.cli.supervisor.stack import EMBEDDED_URL, EXEC_LOCK_FILE, StackPlan, free_port, is_port_in_use
 from oah.core.dialogue.profiles import PROFILES_DIR
 from oah.core.policy.caller import POOL_PREFIX
 from oah.errors import OahError
 from oah.runtime.credentials import credentials_path
 from oah.runtime.exec_records import ExecRecords
+from oah.runtime.project_data import INSIDE, find_project, locate_data
 
 if TYPE_CHECKING:
     from oah.client import Client
     from oah.core import documents
-    from oah.settings import Settings
 
 _DATA_GROUPS = ("secret", "repo", "workspace", "usage", "requeue", "recovery", "quarantine")
 _DATA_COMMANDS = (
@@ -61,14 +63,14 @@ def finds_server(connection: Connection) -> bool:
         return False
 
 
-def find_private_data_dir(settings: Settings) -> Path:
-    """Return the configured data directory, or else the project's."""
-    return settings.data_dir if "data_dir" in settings.model_fields_set else _find_project() / ".oah"
+def has_private_data() -> bool:
+    """Return whether the project has the results of an earlier command."""
+    return (find_private_data_dir() / EXEC_LOCK_FILE).exists()
 
 
 def has_only_private_server(connection: Connection) -> bool:
     """Return whether the user's runs are those that `oah exec` has left without a server."""
-    return not finds_server(connection) and (find_private_data_dir(connection.settings) / EXEC_LOCK_FILE).exists()
+    return not finds_server(connection) and has_private_data()
 
 
 def start_for_command(connection: Connection) -> Client | None:
@@ -79,9 +81,9 @@ def start_for_command(connection: Connection) -> Client | None:
     group, command = context.find_root().invoked_subcommand, " ".join(context.command_path.split()[-2:])
     if not (group in _DATA_GROUPS or command in (*_DATA_COMMANDS, *_WORKER_COMMANDS)):
         return None
-    server = PrivateHost(find_private_data_dir(connection.settings), context.with_resource(ExitStack()))
-    if not (server.has_data or command in _SETUP_COMMANDS) or finds_server(connection):
+    if not (has_private_data() or command in _SETUP_COMMANDS) or finds_server(connection):
         return None
+    server = PrivateHost.open(context.with_resource(ExitStack()))
     client = server.start(with_worker=command in _WORKER_COMMANDS)
     if command in _WORKER_COMMANDS:
         session, records = client.session(context.params["session_id"]), ExecRecords(server.data_dir)
@@ -111,19 +113,23 @@ class PrivateHost:
 
     def __init__(self, data_dir: Path, cleanup: ExitStack) -> None:
         self.data_dir, self._cleanup = data_dir, cleanup
+        self._placement = cleanup.enter_context(ExitStack())
         self._link: SupervisorLink | None = None
         self._stack: PrivateStack | None = None
 
     @classmethod
+    def open(cls, cleanup: ExitStack) -> PrivateHost:
+        """Prepare the project's data directory, which then stays in place until `start` returns. Raises Conflict."""
+        with ExitStack() as placement:
+            host = cls(placement.enter_context(open_private_data()), cleanup)
+            host._placement.push(placement.pop_all())
+        return host
+
+    @classmethod
     def find_idle(cls, cleanup: ExitStack) -> PrivateHost | None:
         """Return the server that an earlier command with the same settings has left, without loading the settings."""
-        server = cls(Path(os.environ.get("OAH_DATA_DIR") or _find_project() / ".oah").absolute(), cleanup)
+        server = cls(Path(os.environ.get("OAH_DATA_DIR") or locate_data(find_project())).absolute(), cleanup)
         return server if server._join(replace=False) else None
-
-    @property
-    def has_data(self) -> bool:
-        """Whether the directory has the results of an earlier command."""
-        return (self.data_dir / EXEC_LOCK_FILE).exists()
 
     @property
     def stays(self) -> bool:
@@ -136,11 +142,11 @@ class PrivateHost:
         `meanwhile` is called while a new server loads.
         """
         if self._link is None:
-            self.data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
             with (self.data_dir / EXEC_LOCK_FILE).open("w") as lock:  # Only one command creates the database and keys.
                 fcntl.flock(lock, fcntl.LOCK_EX)
                 if not self._join():
                     self._launch(meanwhile, with_worker=with_worker, stay=stay)
+        self._placement.close()
         from oah.client import Client
 
         url = self._link.url if self._link else self._require_stack().plan.url
@@ -181,12 +187,21 @@ class PrivateHost:
                 lifetime = f"it stops after {IDLE_SECONDS // 60} idle minutes, or with `oah down`"
                 click.echo(f"starting a private server with its data in {self.data_dir}; {lifetime}", err=True)
                 meanwhile()
+                self._report_isolation()
             if self._join():
                 return
         click.echo(f"starting a private server for this command, with its data in {self.data_dir}", err=True)
         self._stack = self._cleanup.enter_context(PrivateStack(plan, with_worker=with_worker))
         meanwhile()
+        if with_worker:
+            self._report_isolation()
         self._stack.wait_ready()
+
+    def _report_isolation(self) -> None:
+        from oah.bootstrap.sandbox import describe_isolation_limits
+
+        settings = load_settings(data_dir=self.data_dir, redis_url=EMBEDDED_URL)
+        print_once(self.data_dir, *describe_isolation_limits(settings))
 
 
 def _validate_secrets_key(data_dir: Path) -> None:
@@ -199,15 +214,11 @@ def _compute_fingerprint(data_dir: Path) -> str:
     """Digest the version of OAH and everything that a server reads only at its start."""
     variables = sorted(each for each in os.environ.items() if each[0].upper().startswith("OAH_"))
     files = [Path(oah.__file__), Path(os.environ.get("OAH_CONFIG") or "oah.toml"), credentials_path()]
+    project = None if os.environ.get("OAH_DATA_DIR") else find_project()
+    # A new server follows a renamed project, and finds profiles that the checkout has gained.
+    place = (str(project), os.path.isdir(project / INSIDE / PROFILES_DIR)) if project else None
     stamps = []
     for file in (*files, *sorted((data_dir / PROFILES_DIR).glob("*.toml"))):
         with suppress(OSError):
             stamps.append((str(file.absolute()), file.stat().st_ctime_ns))
-    return hashlib.sha256(ascii((oah.__version__, sys.executable, variables, stamps)).encode()).hexdigest()
-
-
-def _find_project() -> Path:
-    """Return the root of the enclosing repository, unless the current directory has data of its own."""
-    here = Path.cwd()
-    roots = (each for each in (here, *here.parents) if (each / ".git").exists() and each.stat().st_uid == os.geteuid())
-    return here if (here / ".oah").is_dir() else next(roots, here)
+    return hashlib.sha256(ascii((oah.__version__, sys.executable, variables, stamps, place)).encode()).hexdigest()

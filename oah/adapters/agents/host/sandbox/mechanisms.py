@@ -17,7 +17,7 @@ from pathlib import Path
 
 import oah
 from oah.adapters.agents.host.sandbox import session_roots
-from oah.core.policy.sandbox import PathPolicy, list_exceptions
+from oah.core.policy.sandbox import PathPolicy, list_exceptions, single_out
 from oah.errors import AgentError, Unavailable
 from oah.ports.sandbox import Confinement, Mechanism
 
@@ -85,7 +85,8 @@ class KernelSandbox:
     ) -> Iterator[Confinement]:
         """See ports.sandbox.Sandbox. Landlock has no mounts."""
         data, paths = self.data, [str(path) for path in directories]
-        exceptions = list_exceptions(confinement.rules, data) if self.mechanism != "Landlock" else []
+        rules = single_out(confinement.rules, data)
+        exceptions = list_exceptions(rules, data) if self.mechanism != "Landlock" else []
         movable = all(path in exceptions and session_roots.is_movable(data, path) for path in paths)
         if not (movable and self.may_move()):
             yield confinement
@@ -95,7 +96,7 @@ class KernelSandbox:
             pin = session_roots.Pin(data, session_id)
             release = weakref.finalize(pin, pin.release)  # This also runs if the worker exits with an unclosed agent.
             pin.gather(paths, [path for path in exceptions if path not in paths and os.path.exists(path)])
-            confinement = replace(confinement, root=pin.root)
+            confinement = replace(confinement, rules=rules, root=pin.root)
         except OSError as error:
             _warn_once(error.strerror)
         try:

@@ -96,9 +96,12 @@ def _apply(rules: dict[str, str], root: str | None) -> None:
     originals = {path: descriptor for path in rules if (descriptor := open_exact(path)) is not None}
     gathered = [path for path in originals if rules[path] == "write" and root and _is_below(root, path)]
     data = root and usual_path(root)
+    source = os.open(root, os.O_PATH) if root else None  # A hidden parent of the data directory will cover it.
     for path, descriptor in originals.items():
-        if root and path == data:
-            _mount_root(root, path, gathered)
+        if source is not None and path == data:
+            _create_mount_point(path, directory=True)
+            _mount_root(f"/proc/self/fd/{source}", path, gathered)
+            os.close(source)
         elif path not in gathered:
             _mount_rule(f"/proc/self/fd/{descriptor}", path, hidden=rules[path] == "hidden")
         os.close(descriptor)

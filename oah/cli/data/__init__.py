@@ -1,0 +1,1 @@
+"""Place, move and delete the data directories of a user's projects."""

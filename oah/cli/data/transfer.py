@@ -1,0 +1,61 @@
+"""Move and delete a directory so that an interruption leaves no partial one under its name."""
+
+from __future__ import annotations
+
+import errno
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+
+def move_directory(source: Path, target: Path) -> None:
+    """Move a directory to a path that is free or an empty directory. Raises OSError.
+
+    Between file systems, the source is removed only after its complete copy is on disk under the target's name.
+    """
+    try:
+        source.rename(target)
+    except OSError as error:
+        if error.errno != errno.EXDEV:
+            raise
+        _copy(source, target)
+        delete_directory(source)
+
+
+def delete_directory(directory: Path) -> None:
+    """Delete a directory, including write-protected parts. Raises OSError."""
+    remove_leftovers(directory)
+    directory.rename(_scratch_path(directory))
+    remove_leftovers(directory)
+
+
+def remove_leftovers(directory: Path) -> None:
+    """Delete the remains of an interrupted copy to this path, or of its deletion. Raises OSError."""
+    if os.path.isdir(_scratch_path(directory)):
+        from oah.adapters.homes.layout import remove_tree
+
+        remove_tree(_scratch_path(directory), sys.maxsize)
+
+
+def _copy(source: Path, target: Path) -> None:
+    """Use cp, because shutil keeps neither hard links nor owners, and fails on sockets."""
+    draft = _scratch_path(target)
+    remove_leftovers(target)
+    try:
+        _run("cp", "-a", source, draft)
+        _run("sync", "-f", draft)
+        draft.rename(target)
+        _run("sync", "-f", target)
+    finally:
+        remove_leftovers(target)
+
+
+def _run(*command: str | Path) -> None:
+    done = subprocess.run(command, capture_output=True, text=True, errors="replace", check=False)
+    if done.returncode:
+        raise OSError(done.stderr.partition("\n")[0] or f"{command[0]} was stopped")
+
+
+def _scratch_path(directory: Path) -> Path:
+    return directory.with_name(f"{directory.name}.unfinished-move")

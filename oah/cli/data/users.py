@@ -1,0 +1,53 @@
+"""End the use of a data directory before it is moved, repaired or deleted."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+from collections.abc import Callable
+from pathlib import Path
+from typing import IO
+
+import click
+
+from oah.cli.supervisor.control import SupervisorLink
+from oah.cli.supervisor.instance_lock import LOCK_FILENAME
+from oah.errors import Conflict
+
+
+def vacate(data_dir: Path) -> None:
+    """Stop the private servers once their commands have finished. Raises Conflict if another server is running."""
+    from oah.adapters.agents.host.sandbox.session_roots import scatter_unpinned
+    from oah.adapters.embedded.private import stop_if_unused
+
+    in_use = Conflict(f"a server is using {data_dir}", hint="stop it first, for example with `oah down`")
+    if _is_locked(data_dir / LOCK_FILENAME):
+        raise in_use
+    _stop_private_servers(data_dir)
+    has_database_open = _is_locked(data_dir / "oah.db-shm", fcntl.lockf)
+    if has_database_open or any(map(_is_locked, data_dir.glob("workers/*/lock"))) or not stop_if_unused(data_dir):
+        raise in_use
+    for failure in scatter_unpinned(os.path.realpath(data_dir)):
+        raise failure
+
+
+def _stop_private_servers(data_dir: Path) -> None:
+    logs = list(filter(_is_locked, data_dir.glob("exec-*.log")))  # Each private server locks its log.
+    if logs:
+        click.echo("waiting for the private server to finish its work and stop", err=True)
+    if (link := SupervisorLink.connect(data_dir)) is not None:
+        link.stop(wait=True)
+    for log in logs:
+        with log.open("rb") as file:
+            fcntl.flock(file, fcntl.LOCK_SH)
+
+
+def _is_locked(path: Path, lock: Callable[[IO[bytes], int], object] = fcntl.flock) -> bool:
+    try:
+        with path.open("r+b") as file:
+            lock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return True
+    except FileNotFoundError:
+        pass
+    return False

@@ -1,0 +1,20 @@
+"""Print a notice only once for each data directory."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import click
+
+_FILE = "exec.notices"
+
+
+def print_once(data_dir: Path, *notices: str) -> None:
+    """Print the notices that the directory has not recorded yet, and record them. Raises OSError."""
+    with (data_dir / _FILE).open("a+", encoding="utf-8", errors="surrogateescape") as file:
+        file.seek(0)
+        shown = file.read().splitlines()
+        for notice in notices:
+            if notice not in shown:
+                click.echo(notice, err=True)
+                print(notice, file=file)

@@ -1,0 +1,177 @@
+"""Find the data that a project keeps in its user's state directory.
+
+A project carries a random token, which survives a rename but is also copied. Its data is in `projects/<ID>`, whose ID
+starts with that token. `projects/<ID>.json` names the one directory that owns the data, so a copy gets none of it.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import os
+import re
+from contextlib import suppress
+from dataclasses import asdict, dataclass, replace
+from pathlib import Path
+
+INSIDE = ".oah"
+"""The name of a data directory inside its project."""
+_TOKEN_FILE = ".git/oah-project"
+_TOKEN_ATTRIBUTE = "user.oah.project"
+_TOKEN_BYTES = 4
+_DATA_FILES = ("oah.db", "admin.key", "secrets.key", "homes")
+
+
+def state_directory() -> Path:
+    """Return OAH's part of the user's state directory, which may not exist."""
+    configured = os.environ.get("XDG_STATE_HOME", "")
+    base = configured if os.path.isabs(configured) else os.path.expanduser("~/.local/state")
+    return Path(os.path.realpath(base), "oah")
+
+
+def projects_directory() -> Path:
+    """Return the parent of all projects' data directories."""
+    return state_directory() / "projects"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ProjectRecord:
+    """The owner of one data directory.
+
+    Attributes:
+        id: The name of the data directory.
+        project: The path at which the project was last used.
+        device: The device of that directory.
+        inode: Its inode number.
+        for_servers: Whether `oah up` and the other servers also use this place, instead of moving the data to `.oah`.
+    """
+
+    id: str
+    project: str
+    device: int
+    inode: int
+    for_servers: bool = False
+
+    @property
+    def data_dir(self) -> Path:
+        """The data directory. It does not exist while the data is inside the project."""
+        return projects_directory() / self.id
+
+    @property
+    def path(self) -> Path:
+        """The file that stores this record."""
+        return self.data_dir.with_suffix(".json")
+
+    def has_project(self) -> bool:
+        """Return whether the project is still at its recorded path."""
+        return self.id.startswith(_read_tokens(Path(self.project))) and os.path.isdir(self.project)
+
+    def has_moved_to(self, project: Path) -> bool:
+        """Return whether a directory with the same token is the project itself, and not a copy."""
+        status = project.stat()
+        if status.st_dev == self.device:
+            return status.st_ino == self.inode
+        return not self.has_project()  # A move to another file system changes the inode.
+
+    def save(self) -> None:
+        """Store the record atomically. Raises OSError."""
+        write_json(self.path, asdict(self))
+
+
+def list_records(prefix: str = "") -> list[ProjectRecord]:
+    """Return the readable records whose IDs start with `prefix`."""
+    records = []
+    with suppress(OSError):
+        for file in sorted(projects_directory().glob(f"{prefix}*.json")):
+            with suppress(OSError, ValueError, TypeError, AttributeError):
+                stored = json.loads(file.read_bytes()) | {"id": file.stem}
+                records.append(
+                    ProjectRecord(**{name: stored[name] for name in stored.keys() & ProjectRecord.__slots__})
+                )
+    return records
+
+
+def find_record(project: Path) -> ProjectRecord | None:
+    """Return the record that a project owns, even if the project has been renamed."""
+    candidates = [record for token in _read_tokens(project) for record in list_records(token)]
+    in_place = [record for record in candidates if record.project == str(project)]
+    return next(iter(in_place or [record for record in candidates if record.has_moved_to(project)]), None)
+
+
+def register(project: Path) -> ProjectRecord:
+    """Return the project's record, after creating it or updating its path. Raises OSError."""
+    status = project.stat()
+    found = find_record(project)
+    if found is None:
+        name = _ensure_token(project) + os.urandom(2).hex()
+        record = ProjectRecord(id=name, project=str(project), device=status.st_dev, inode=status.st_ino)
+    else:
+        record = replace(found, project=str(project), device=status.st_dev, inode=status.st_ino)
+    if record != found:
+        record.save()
+    return record
+
+
+def find_outside(project: Path) -> ProjectRecord | None:
+    """Return the project's record if its data is outside it. Data in `.oah` takes precedence."""
+    record = None if holds_data(project / INSIDE) else find_record(project)
+    return record if record is not None and record.data_dir.is_dir() else None
+
+
+def locate_data(project: Path) -> Path:
+    """Return the project's existing data directory, or else its `.oah`."""
+    record = find_outside(project)
+    return project / INSIDE if record is None else record.data_dir
+
+
+def holds_data(directory: Path) -> bool:
+    """Return whether a server has used a directory. A checkout's `.oah` may only have profiles."""
+    return any(os.path.exists(directory / name) for name in _DATA_FILES)
+
+
+def find_project() -> Path:
+    """Return the root of the enclosing repository, unless the current directory has data of its own."""
+    here = Path.cwd()
+    if os.path.isdir(here / INSIDE) or find_outside(here) is not None:
+        return here
+    return find_checkout(here) or here
+
+
+def find_checkout(path: Path) -> Path | None:
+    """Return the root of this user's git checkout that contains a path."""
+    roots = (each for each in (path, *path.parents) if os.path.exists(each / ".git"))
+    return next((each for each in roots if each.stat().st_uid == os.geteuid()), None)
+
+
+def write_json(path: Path, document: object) -> None:
+    """Replace a file so that a crash leaves its old or its new content. Raises OSError."""
+    draft = path.with_name(f".{path.name}.{os.getpid()}")
+    with draft.open("w", encoding="ascii") as file:
+        json.dump(document, file)
+        file.flush()
+        os.fsync(file.fileno())
+    draft.replace(path)
+
+
+def _read_tokens(project: Path) -> tuple[str, ...]:
+    """Return the project's tokens. The last is derived from its path, for a directory that cannot carry one."""
+    stored = []
+    with suppress(OSError):
+        stored.append((project / _TOKEN_FILE).read_bytes().strip())
+    with suppress(OSError, AttributeError):  # The SDK also runs on systems without extended attributes.
+        stored.append(os.getxattr(project, _TOKEN_ATTRIBUTE))
+    valid = (token.decode() for token in stored if re.fullmatch(b"[0-9a-f]{%d}" % (2 * _TOKEN_BYTES), token))
+    return (*valid, hashlib.sha256(bytes(project)).digest()[:_TOKEN_BYTES].hex())
+
+
+def _ensure_token(project: Path) -> str:
+    """Return the project's token. It is stored in `.git` if possible, and otherwise in an extended attribute."""
+    if len(_read_tokens(project)) == 1:
+        token = os.urandom(_TOKEN_BYTES).hex().encode()
+        try:
+            (project / _TOKEN_FILE).unlink(missing_ok=True)
+            (project / _TOKEN_FILE).write_bytes(token + b"\n")
+        except OSError:
+            with suppress(OSError):
+                os.setxattr(project, _TOKEN_ATTRIBUTE, token)
+    return _read_tokens(project)[0]

@@ -1,0 +1,232 @@
+"""Where a project's data is, and that its sessions survive every move."""
+
+import errno
+import json
+import os
+import re
+import shutil
+import subprocess
+import sys
+from contextlib import closing
+from datetime import UTC, datetime
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+
+from oah.adapters.git.worktree import GitWorktrees
+from oah.adapters.sql.store import open_store
+from oah.bootstrap.sandbox import build_sandbox
+from oah.cli.connection import load_client_settings
+from oah.cli.data.last_sessions import LastSessions
+from oah.cli.data.placement import load_server_settings
+from oah.cli.main import oah
+from oah.core.model.home import Worktree
+from oah.core.model.lane import Lane
+from oah.core.model.session import Session, SessionState
+from oah.runtime.project_data import projects_directory
+from oah.runtime.running_stack import publish_settings
+from oah.settings import Settings
+from tests.support.moving_session import Killed, shell
+
+
+@pytest.fixture(autouse=True)
+def project(tmp_path, monkeypatch):
+    for name in [name for name in os.environ if name == "CI" or name.startswith("OAH_")]:
+        monkeypatch.delenv(name)
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+    shell(tmp_path, "git init -q app")
+    monkeypatch.chdir(tmp_path / "app")
+    return tmp_path / "app"
+
+
+def data(*arguments, code=0, answer=None):
+    result = CliRunner().invoke(oah, ["data", *arguments], input=answer, catch_exceptions=False)
+    assert result.exit_code == code, result.output
+    return result
+
+
+def data_dir():
+    return Path(data("path").stdout.strip())
+
+
+def use():
+    (data_dir() / "admin.key").write_text("key")
+    return data_dir()
+
+
+def slug(path):
+    return "".join(each if each.isalnum() else "-" for each in str(path))
+
+
+def leave_sessions():
+    """Leave a conversation in the checkout, and a changed worktree whose submodule has git's own relative links."""
+    project, directory = Path.cwd(), use()
+    shell(project, "git init -q ../lib; git -C ../lib commit -qm lib --allow-empty")
+    shell(project, "git submodule -q add ../lib vendor/lib; git commit -qm start")
+    worktree = Worktree(repo=str(project))
+    with closing(open_store(f"sqlite:///{directory}/oah.db")) as store:
+        store.migrate()
+        common = ("default", Lane("default", "claude-code"), SessionState.OPEN, datetime.now(UTC))
+        store.sessions.create_session(Session("ses_1", *common, cwd=str(project)))
+        store.sessions.create_session(Session("ses_2", *common, worktree=worktree))
+    (directory / "homes/default/ses_1/.claude/projects" / slug(project)).mkdir(parents=True)
+    (directory / "homes/.mark").write_text("place")
+    GitWorktrees(allowed=(project,), path=os.environ["PATH"]).ensure(directory / "work/ses_2", "ses_2", worktree)
+    relative = 'link=$(realpath --relative-to=. "$(git rev-parse --git-dir)"); echo "gitdir: $link" > .git'
+    shell(directory / "work/ses_2", f"touch draft; cd vendor/lib; touch inner; {relative}")
+    LastSessions(str(directory), f"{project}/vendor").add("ses_2", elsewhere=True, terminal=None)
+
+
+def assert_sessions_work():
+    project, directory = Path.cwd(), data_dir()
+    with closing(open_store(f"sqlite:///{directory}/oah.db")) as store:
+        assert store.sessions.get_session("ses_1", None).cwd == str(project)
+        assert store.sessions.get_session("ses_2", None).worktree.repo == str(project)
+    assert os.listdir(directory / "homes/default/ses_1/.claude/projects") == [slug(project)]
+    status = shell(directory / "work/ses_2", "git status -s draft; git -C vendor/lib status -s")
+    assert status == ["??", "draft", "??", "inner"]
+    assert str(directory / "work/ses_2") in shell(project, "git worktree list")
+    assert LastSessions(str(directory), f"{project}/vendor").read_elsewhere() == "ses_2"
+
+
+def test_new_data_is_outside_and_found_from_a_subdirectory(project, monkeypatch):
+    directory = use()
+    assert (directory.parent, os.listdir(project)) == (projects_directory(), [".git"])
+    (project / "src").mkdir()
+    os.chdir("src")
+    monkeypatch.setenv("CI", "true")
+    assert data_dir() == load_client_settings().data_dir == directory
+
+
+@pytest.mark.parametrize("reason", ["existing", "CI", "OAH_DATA_DIR", "XDG_STATE_HOME"])
+def test_data_stays_inside_with_one_warning(project, monkeypatch, reason):
+    if reason == "existing":
+        (project / ".oah").mkdir()
+    else:
+        monkeypatch.setenv(reason, {"CI": "true", "OAH_DATA_DIR": ".oah", "XDG_STATE_HOME": os.devnull}[reason])
+    assert "inside a git checkout" in data("path").stderr
+    assert (data_dir(), data("path").stderr) == (project / ".oah", "")
+    assert not (project.parent / "state").exists()
+
+
+def test_copy_gets_no_data_even_if_the_original_was_renamed(project):
+    original = use()
+    shutil.copytree(project, project.with_name("copy"))
+    project.rename(project.with_name("renamed"))
+    os.chdir("../copy")
+    assert data_dir() != original
+    os.chdir("../renamed")
+    assert data_dir() == original
+
+
+def test_new_repository_at_the_same_path_gets_no_data(project):
+    original = use()
+    shell(project, "rm -rf .git; git init -q")
+    assert data_dir() != original
+
+
+def test_directory_keeps_its_data_when_it_becomes_a_repository(project):
+    shutil.rmtree(".git")
+    original = use()
+    shell(project, "git init -q")
+    assert data_dir() == original
+
+
+@pytest.mark.parametrize("inside", [False, True])
+def test_sessions_follow_a_rename_even_if_the_repair_is_repeated(project, inside):
+    if inside:
+        (project / ".oah").mkdir()
+    leave_sessions()
+    before = (data_dir() / "location.json").read_bytes()
+    project.rename(project.with_name("app-2"))
+    (data_dir() / "location.json").write_bytes(before)
+    assert_sessions_work()
+
+
+def test_server_moves_the_data_inside_until_the_user_moves_it_out(project, capsys):
+    leave_sessions()
+    assert load_server_settings().data_dir == data_dir() == project / ".oah"
+    assert "moved the project's data" in capsys.readouterr().err
+    assert shell(project, "git status -s") == []
+    assert_sessions_work()
+
+    data("move")
+    assert load_server_settings().data_dir == data_dir() and not (project / ".oah").exists()
+    assert_sessions_work()
+    with publish_settings(data_dir(), {"api_url": "http://127.0.0.1:1"}):
+        assert load_client_settings().api_url == "http://127.0.0.1:1"
+
+    data("move", "--back")
+    assert data_dir() == project / ".oah"
+    assert_sessions_work()
+
+
+@pytest.mark.parametrize("renames", [0, 1, 2])
+def test_interrupted_move_between_file_systems_loses_nothing(project, monkeypatch, renames):
+    (project / ".oah").mkdir()
+    leave_sessions()
+    real_rename, done = Path.rename, []
+
+    def rename(source, target):
+        if source.parent != target.parent:
+            raise OSError(errno.EXDEV, "cross-device link")
+        if len(done) < renames:
+            done.append(real_rename(source, target))
+        if len(done) == renames:
+            raise Killed
+
+    with monkeypatch.context() as patch, pytest.raises(Killed):
+        patch.setattr(Path, "rename", rename)
+        data("move")
+    assert_sessions_work()
+    if renames == 1:  # Both copies are complete, and only the user may delete one.
+        data("delete", re.search(r"oah data delete (\w+)", data("move", code=4).stderr)[1], "--yes")
+    data("move")
+    assert_sessions_work()
+    assert not list(project.glob(".oah*"))
+
+
+def test_move_overwrites_no_data(project):
+    outside = use()
+    shell(project, "mkdir .oah; echo other > .oah/admin.key")
+    assert f"other data in {outside}" in data("path").stderr
+    assert "oah data delete" in data("move", code=4).stderr
+    assert (outside / "admin.key").read_text() == "key"
+
+
+def test_data_with_an_open_database_is_neither_moved_nor_deleted():
+    leave_sessions()
+    script = "import sqlite3; db = sqlite3.connect('oah.db'); db.execute('select 1 from runs'); input('open\\n')"
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    with subprocess.Popen([sys.executable, "-c", script], cwd=data_dir(), **pipes) as server:
+        server.stdout.readline()
+        assert "a server is using" in data("move", "--back", code=4).stderr
+        assert "a server is using" in data("delete", "--yes", code=4).stderr
+        server.communicate(b"\n")
+
+
+def test_profiles_that_a_checkout_gains_are_loaded_and_hide_no_data(project):
+    outside = use()
+    shell(project, "mkdir -p .oah/agents.d; touch .oah/agents.d/own.toml")
+    assert data_dir() == outside and (outside / "agents.d/own.toml").exists()
+    load_server_settings()
+    assert (project / ".oah/admin.key").exists() and (project / ".oah/agents.d/own.toml").exists()
+
+
+def test_delete_asks_first_and_keeps_only_the_branches(project):
+    leave_sessions()
+    [listed] = json.loads(data("list", "--json").stdout)["items"]
+    assert (listed["project"], listed["project_exists"]) == (str(project), True)
+    CliRunner().invoke(oah, ["data", "delete"], input="n\n")
+    assert_sessions_work()
+    data("delete", "..", "--yes", code=3)
+    data("delete", listed["id"], answer="y\n")
+    assert os.listdir(projects_directory()) == [".lock"]
+    assert shell(project, "git worktree list | wc -l; git branch --list 'oah/*'") == ["1", "oah/ses_2"]
+
+
+def test_sandbox_hides_the_data_of_other_projects(tmp_path, monkeypatch):
+    other = use()
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path / "app"))  # Landlock cannot hide a temporary directory.
+    assert build_sandbox(Settings(data_dir=tmp_path / "own")).policy.hides(str(other / "admin.key"))
