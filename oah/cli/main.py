@@ -16,6 +16,7 @@ from oah.cli.command_tree import LazyCommands
 from oah.cli.connection import Connection
 from oah.cli.environment import env_file_option
 from oah.cli.errors import OneLineErrors
+from oah.cli.near_misses import AdvisingGroup
 from oah.runtime.gc_tuning import tune_gc_for_command
 from oah.runtime.run_variables import read_run_variables
 
@@ -25,26 +26,18 @@ if TYPE_CHECKING:
     from oah.client import Client
 
 COMMAND_GROUPS = {
-    "Get started": "exec up down console login logout doctor top",
-    "Run agents": "session run agent schedule usage",
+    "Get started": "exec session run console top secret repo up down doctor",
+    "Set up and track work": "agent data login logout schedule usage",
     "Messages and events": "mailbox message webhook bus gateway",
     "Handle failures": "requeue recovery quarantine dead-letter job",
     "Operate the fleet": "worker pool rollout queue pause resume pauses cap",
-    "Administer": "workspace key secret repo audit config data db blobs api controller",
+    "Administer": "workspace key audit config db blobs api controller",
 }
 """Sections of `oah --help`. Commands that are not listed appear under "Other"."""
 
 
-class Root(OneLineErrors, click.Group):
+class Root(OneLineErrors, AdvisingGroup):
     """The `oah` command."""
-
-    def resolve_command(
-        self, ctx: click.Context, args: list[str]
-    ) -> tuple[str | None, click.Command | None, list[str]]:
-        """Point to `oah exec` if the command's name is a sentence, as agent programs accept it."""
-        if " " in args[0].strip() and not ctx.resilient_parsing and args[0].split()[0] not in self.commands:
-            raise click.UsageError(f"No such command {args[0]!r}. To send a prompt, use: oah exec 'PROMPT'", ctx)
-        return super().resolve_command(ctx, args)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """List the commands by task."""

@@ -25,6 +25,7 @@ from oah.cli.commands.work.run_control import cancel, steer
 from oah.cli.commands.work.run_steps import format_question, give_input, steps, wait_children
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.errors import Exit, get_error_code, print_error, print_file_warnings, print_run_warnings, print_warning
+from oah.cli.near_misses import AdvisingGroup
 from oah.cli.output import (
     Column,
     emit_json,
@@ -67,7 +68,7 @@ _COLUMNS: Sequence[Column[documents.Run]] = (
 )
 
 
-@click.group()
+@click.group(cls=AdvisingGroup)
 def run() -> None:
     """Submit, inspect and control runs."""
 

@@ -19,6 +19,7 @@ from oah.cli.commands.work.changes import apply, discard, publish, session_diff
 from oah.cli.commands.work.files import discard_uploads, download, files, upload
 from oah.cli.commands.work.session_messages import messages, send, wake
 from oah.cli.connection import Connection, pass_connection
+from oah.cli.near_misses import AdvisingGroup
 from oah.cli.output import Column, emit_json, field, format_age, json_option, print_item, print_list
 from oah.cli.spec_options import (
     Spec,
@@ -40,7 +41,7 @@ _COLUMNS: Sequence[Column[documents.Session]] = (
 )
 
 
-@click.group()
+@click.group(cls=AdvisingGroup)
 def session() -> None:
     """Manage agent sessions."""
 
