@@ -8,8 +8,8 @@ from oah.core.model.question import Choice, DialogKind, Question
 
 def test_permission_shows_its_edit_without_control_characters():
     edit = {"path": "calc.py", "old": "def add():\n  a - b", "new": "def add():\n  a + b\x1b[2K"}
-    lines = format_question({"number": 1, "kind": "permission", "text": "Edit?", "edits": [edit]})
-    assert lines[2:7] == ["+++ calc.py", "@@ -1,2 +1,2 @@", " def add():", "-  a - b", "+  a + b [2K"]
+    lines = format_question({"number": 1, "kind": "permission", "text": "Edit?\ncalc.py", "edits": [edit]})
+    assert lines[1:6] == ["calc.py", "@@", " def add():", "-  a - b", "+  a + b [2K"]
 
 
 @pytest.mark.parametrize(

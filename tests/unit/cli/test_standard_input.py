@@ -193,3 +193,19 @@ def test_output_of_a_step_starts_on_a_new_line(capsys):
     client = SimpleNamespace(stream=lambda run_id, after: events)
     RunFollower(client, "run_1", StandardInput("ignore"), approve=False, quiet=False, shared=False).follow()
     assert capsys.readouterr().err == "Done.\n3 passed\n"
+
+
+@pytest.mark.parametrize(
+    ("output", "reason"),
+    [
+        ("```\nExit code 1\nno such file\n```", ": no such file"),
+        ([{"type": "text", "text": "no such file"}], ": no such file"),
+        ({"formatted_output": "", "exit_code": 2}, ": exit code 2"),
+        (None, ""),
+    ],
+)
+def test_failed_call_shows_its_reason(capsys, output, reason):
+    step = {"kind": "tool", "name": "Bash", "outcome": "failed", "data": {"output": output}}
+    client = SimpleNamespace(stream=lambda run_id, after: [SimpleNamespace(type="run.step_finished", data=step)])
+    RunFollower(client, "run_1", StandardInput("ignore"), approve=False, quiet=False, shared=False).follow()
+    assert capsys.readouterr().err == f"> Bash: failed{reason}\n"

@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from oah.client import Client, Event
     from oah.core import documents
 
+_OUTPUT_FIELDS = ("error", "message", "stderr", "formatted_output", "output", "text")
 _ALLOW = auto_answer.Rules(auto_answer.PERMISSION_RULES["all"])
 
 
@@ -67,7 +68,8 @@ class RunFollower:
         elif event.type == "run.step_started" and data["kind"] == "step":  # A check or a push has output of its own.
             self._end_line()
         elif event.type == "run.step_finished" and data["kind"] == "tool" and data["outcome"] != "completed":
-            self._print_line(format_cell(f"> {data['name']}: {data['outcome']}"))
+            reason = _summarize_failure((data.get("data") or {}).get("output"))
+            self._print_line(format_cell(f"> {data['name']}: {data['outcome']}{reason}", width=200))
         elif event.type == "run.retrying":
             self._print_line(
                 format_cell(f"attempt {event.attempt} failed, retrying: {data.get('error', {}).get('message')}")
@@ -168,3 +170,14 @@ def _summarize_input(value: object) -> str:
     if isinstance(value, dict):
         value = value.get("command") or value.get("cmd") or value.get("file_path") or value
     return format_cell(value)
+
+
+def _summarize_failure(output: object) -> str:
+    """Return the last line of a failed call's output, with a separator, or an empty text."""
+    if isinstance(output, list):
+        return _summarize_failure(output[-1]) if output else ""
+    if isinstance(output, dict):
+        status = f"exit code {output['exit_code']}" if output.get("exit_code") else None
+        return _summarize_failure(next(filter(None, map(output.get, _OUTPUT_FIELDS)), status))
+    lines = (line.strip() for line in reversed(str(output or "").splitlines()))
+    return next((f": {line}" for line in lines if line and not line.startswith("```")), "")

@@ -74,9 +74,12 @@ def get_announced_wait(run: documents.Run) -> str | None:
 def format_question(question: documents.Question) -> list[str]:
     """Format a question's text and edits, followed by its choices and their keys."""
     lines = [format_cell(line) for line in str(question.get("text") or "").splitlines() if line.strip()]
-    for edit in question.get("edits") or ():
-        old, new = (edit[side].splitlines() for side in ("old", "new"))
-        lines += map(format_cell, difflib.unified_diff(old, new, edit["path"], edit["path"], lineterm=""))
+    edits = question.get("edits") or ()
+    for edit in edits:
+        path = format_cell(edit["path"])
+        if len(edits) > 1 or path not in lines:
+            lines.append(path)
+        lines += _format_edit(edit["old"], edit["new"])
     heading = f"question {question['number']} ({question['kind']})"
     until = f", until {question['deadline']}" if question.get("deadline") else ""
     choices = [format_cell(f"  {each['key']}: {each['words']}") for each in question.get("choices") or ()]
@@ -87,6 +90,12 @@ def format_question(question: documents.Question) -> list[str]:
     if question.get("free"):
         choices.append("  or any text")
     return [*lines, "", f"{heading}{until}{', answered' if question.get('answered') else ''}", *choices]
+
+
+def _format_edit(old: str, new: str) -> list[str]:
+    """Return the changed lines. They get no numbers, because an agent may send only a part of the file."""
+    changes = list(difflib.unified_diff(old.splitlines(), new.splitlines(), lineterm=""))[2:]
+    return ["@@" if line.startswith("@@") else format_cell(line) for line in changes]
 
 
 @click.command("wait-children")
