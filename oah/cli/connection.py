@@ -136,6 +136,7 @@ class Connection:
         open_client: Callable[[str, str | None], Client] | None = None,
     ) -> None:
         self.start_private_server: Callable[[Connection], Client | None] | None = None
+        self.is_private = False
         self._url = url
         self._open_client = open_client or _open_client
 
@@ -143,6 +144,11 @@ class Connection:
         """Override the configured API URL, unless `url` is None."""
         if url is not None:
             self._url = url
+
+    def use_private_server(self, url: str) -> None:
+        """Record that `client` belongs to a private server."""
+        self.is_private = True
+        self.url = url
 
     @property
     def has_server(self) -> bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import tempfile
 import time
 from collections.abc import Sequence
@@ -20,6 +21,13 @@ _AGENT_EXIT_SECONDS = 30
 def has_uncommitted_changes(repository: Path) -> bool:
     """Return whether a checkout has changes that a new worktree would lack."""
     return repository.is_dir() and bool(run_git(repository, "--no-optional-locks", "status", "--porcelain").stdout)
+
+
+def list_worktree_sessions(checkout: Path) -> list[str]:
+    """Return the IDs of the sessions that have a worktree or a branch in a checkout's repository."""
+    worktrees = run_git(checkout, "worktree", "list", "--porcelain").stdout
+    branches = run_git(checkout, "for-each-ref", f"refs/heads/{BRANCH.format(session='')}").stdout
+    return sorted(set(re.findall(r"/(ses_\w+)$", os.fsdecode(worktrees + branches), re.MULTILINE)))
 
 
 @dataclass(frozen=True, slots=True)

@@ -35,12 +35,31 @@ def test_later_commands_reach_the_results():
         done = laptop.exec("--agent", "shell", "--worktree", ".", "--keep", "echo new > n.txt")
         session = re.search(r"--session (\w+)", done.stderr)[1]
         assert "n.txt" in laptop.oah("session", "files", session)
-        laptop.oah("session", "apply", session)
-        laptop.oah("session", "discard", session)
+        laptop.oah("session", "apply")
+        laptop.oah("session", "discard")
         assert not list(laptop.repository.glob(".git/worktrees/*")) + list(
             laptop.repository.glob(".git/refs/heads/oah/*")
         )
         assert ((laptop.repository / "n.txt").read_text(), laptop.processes()) == ("new\n", [])
+
+
+def test_detached_task_is_found_by_other_commands_and_survives_a_rename():
+    with open_laptop() as laptop:
+        try:
+            laptop.exec("--agent", "shell", "--detach", "until [ -e go ]; do sleep 0.1; done; echo kept | tee ~/note")
+            assert "/console/#/login" in laptop.oah("console", "--no-open")
+            (laptop.repository / "go").touch()
+            assert laptop.exec("--follow").stdout == "kept\n"
+            other = laptop.oah("session", "create", "--agent", "shell").strip()
+            probe = 'touch a; ln a ~/b; find "$HOME/../../../.." -name "*.key" -o -name "location.json"; echo end'
+            assert laptop.oah("run", "submit", other, probe, "--wait") == "end\n"
+
+            laptop.repository = laptop.repository.rename(laptop.home / "renamed")
+            done = laptop.exec("-c", "cat ~/note; pwd; ls -1A")
+            assert done.stdout.split() == ["kept", str(laptop.repository), ".git", "go"]
+            assert "unfinished runs" not in done.stderr
+        finally:
+            laptop.oah("down")
 
 
 def test_failed_run_is_requeued_and_followed_without_a_server():

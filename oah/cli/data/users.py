@@ -10,6 +10,7 @@ from typing import IO
 
 import click
 
+from oah.cli.errors import print_warning
 from oah.cli.supervisor.control import SupervisorLink
 from oah.cli.supervisor.instance_lock import LOCK_FILENAME
 from oah.errors import Conflict
@@ -31,12 +32,18 @@ def vacate(data_dir: Path) -> None:
         raise failure
 
 
+def stop_server(link: SupervisorLink) -> None:
+    """Stop a supervisor, and wait until it has exited."""
+    if link.stop(wait=True):
+        print_warning("unfinished runs have returned to their queues; continue with `oah exec --follow` or `oah up`")
+
+
 def _stop_private_servers(data_dir: Path) -> None:
     logs = list(filter(_is_locked, data_dir.glob("exec-*.log")))  # Each private server locks its log.
     if logs:
-        click.echo("waiting for the private server to finish its work and stop", err=True)
+        click.echo("stopping the private server, once the commands that use it have ended", err=True)
     if (link := SupervisorLink.connect(data_dir)) is not None:
-        link.stop(wait=True)
+        stop_server(link)
     for log in logs:
         with log.open("rb") as file:
             fcntl.flock(file, fcntl.LOCK_SH)

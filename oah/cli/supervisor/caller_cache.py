@@ -1,4 +1,4 @@
-"""Keep the keys and rules of `oah exec` sessions in the memory of `oah up`, whose workers ask for them at each run."""
+"""Keep the keys and rules of `oah exec` sessions in a supervisor's memory, for the workers that ask for them."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _REMEMBERED_SESSIONS = 1_000
 
 
 class CallerCache:
-    """Thread-safe. A session has the variables of its last command, or else those of `oah up` itself."""
+    """Thread-safe. A session has the variables of its last command, or else those of the supervisor."""
 
     def __init__(
         self,

@@ -44,8 +44,11 @@ class Supervisor(Protocol):
     def release(self, worker: SessionWorker, *, finished: bool) -> None:
         """End the use of a worker. `finished` is false if the command was killed."""
 
-    def shut_down(self) -> None:
-        """Begin to stop."""
+    def attend(self, session_id: str | None) -> None:
+        """Keep working after the command has left, for one session or with None for all. Raises Unavailable."""
+
+    def shut_down(self, *, interrupt: bool) -> bool:
+        """Begin to stop. With `interrupt`, do not wait for unattended runs, and return whether there are any."""
 
 
 @contextmanager
@@ -150,19 +153,26 @@ class ControlServer:
 
     def _answer(self, channel: _Channel) -> None:
         channel.send(**self._supervisor.describe())
-        message = channel.receive()
+        message = self._receive_request(channel)
         if "serve" in message:
             worker, finished = self._supervisor.acquire(WorkerRequest(**message["serve"])), False
             try:
                 channel.send(ready=True)
-                finished = "done" in channel.receive()
+                finished = "done" in self._receive_request(channel)
             finally:
                 if worker is not None:
                     self._supervisor.release(worker, finished=finished)
         elif "stop" in message:
             self._watchers.append(channel.socket.dup())  # The command sees this close when the process exits.
-            self._supervisor.shut_down()
-            channel.send(stopping=True)
+            interrupted = self._supervisor.shut_down(interrupt=bool(message.get("interrupt")))
+            channel.send(stopping=True, interrupted=interrupted)
+
+    def _receive_request(self, channel: _Channel) -> dict[str, Any]:
+        """Answer `attend`, which a command may send at any time, and return the next other message."""
+        while "attend" in (message := channel.receive()):
+            self._supervisor.attend(message["attend"])
+            channel.send(attending=True)
+        return message
 
 
 class _Channel:
@@ -222,14 +232,28 @@ class SupervisorLink:
                 return
         raise Unavailable("the server stopped before the session's worker was ready", hint="run the command again")
 
-    def stop(self, *, wait: bool) -> None:
-        """Stop the supervisor. A private server first lets its other commands finish."""
+    def attend(self, session_id: str | None) -> None:
+        """Make a private server keep working after `close`, for one session or for all. Raises Unavailable."""
         with suppress(OSError):
-            self._channel.send(stop=True)
+            self._channel.send(attend=session_id)
+            if _check(self._channel.receive()):
+                return
+        raise Unavailable("the private server has stopped", hint="run the command again")
+
+    def stop(self, *, wait: bool) -> bool:
+        """Stop the supervisor, and return whether that interrupted a run.
+
+        A private server first lets its other commands finish. Without `wait`, its unattended runs finish too.
+        """
+        reply = {}
+        with suppress(OSError):
+            self._channel.send(stop=True, interrupt=wait)
             self._channel.socket.settimeout(None if wait else _REPLY_SECONDS)
-            while self._channel.receive() and wait:
+            reply = self._channel.receive()
+            while wait and self._channel.receive():
                 pass
         self._channel.close()
+        return bool(reply.get("interrupted"))
 
     def close(self) -> None:
         """Report that the command has finished."""

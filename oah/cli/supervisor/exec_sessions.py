@@ -19,8 +19,9 @@ from typing import TYPE_CHECKING, Any
 from oah.cli.connection import read_admin_key
 from oah.cli.supervisor.caller_cache import CallerCache
 from oah.cli.supervisor.control import ControlServer, listen, read_token
+from oah.cli.supervisor.local_api import LocalApi
 from oah.cli.supervisor.session_workers import SessionWorker, SessionWorkers, WorkerRequest
-from oah.cli.supervisor.stack import EXEC_LOCK_FILE, REPOSITORIES_VARIABLE, StackPlan, fetch_page
+from oah.cli.supervisor.stack import EXEC_LOCK_FILE, REPOSITORIES_VARIABLE, StackPlan
 from oah.core.policy.caller import POOL_PREFIX, is_exec_pool
 from oah.errors import Unavailable
 from oah.runtime.exec_records import ExecRecords
@@ -30,7 +31,6 @@ if TYPE_CHECKING:
 
 _POLL_SECONDS = 1.0
 _RETRY_SECONDS = 15.0
-_WORK_FIELDS = ("ready", "running", "waiting", "unserved", "bound")
 
 
 class ExecSessions:
@@ -40,7 +40,8 @@ class ExecSessions:
         self, plan: StackPlan, workers: SessionWorkers, report: Callable[[str], None], *, has_workers: bool
     ) -> None:
         self._plan, self._workers, self._report, self._has_workers = plan, workers, report, has_workers
-        self._callers = CallerCache(plan, self._get_session)
+        self._api = LocalApi(plan)
+        self._callers = CallerCache(plan, self._api.get_session)
         self._records = ExecRecords(plan.data_dir)
         self._busy_pools: Collection[str] = ()
         self._tried_at: dict[str, float] = {}
@@ -82,10 +83,10 @@ class ExecSessions:
 
     def _may_be_busy(self, session: documents.Session) -> bool:
         try:
-            current = self._get_session(session["id"])  # A prompt from the console may have started since.
+            has_runs = self._api.has_runs(session["id"])  # A prompt from the console may have started since.
         except Unavailable:
             return True
-        return bool(current["active_run_id"] or current["queued_count"]) or session["pool"] in self._busy_pools
+        return has_runs or session["pool"] in self._busy_pools
 
     def read_secrets(self, session_id: str) -> Mapping[str, str]:
         """See `Supervisor`."""
@@ -97,9 +98,13 @@ class ExecSessions:
         if finished:
             self._workers.prepare()
 
-    def shut_down(self) -> None:
-        """See `Supervisor`."""
+    def attend(self, session_id: str | None) -> None:
+        """See `Supervisor`. `oah up` always serves all sessions."""
+
+    def shut_down(self, *, interrupt: bool) -> bool:
+        """See `Supervisor`. `oah up` reports its own drain."""
         os.kill(os.getpid(), signal.SIGTERM)
+        return False
 
     def _watch(self) -> None:
         while not self._stopped.wait(_POLL_SECONDS):
@@ -108,8 +113,7 @@ class ExecSessions:
                     self._poll()
 
     def _poll(self) -> None:
-        pools = [each for each in self._get("/v1/pools")["items"] if is_exec_pool(each["pool"])]
-        busy = {each["pool"]: each for each in pools if not each["sure"] or any(each[name] for name in _WORK_FIELDS)}
+        busy = {pool: load for pool, load in self._api.list_busy_pools().items() if is_exec_pool(pool)}
         self._busy_pools = busy
         self._workers.maintain(busy)
         now = time.monotonic()
@@ -118,7 +122,7 @@ class ExecSessions:
         for pool in unserved - self._tried_at.keys():
             self._tried_at[pool] = now
             if session_id := self._records.find_session(pool):
-                self._adopt(self._get_session(session_id))
+                self._adopt(self._api.get_session(session_id))
 
     def _adopt(self, session: documents.Session) -> None:
         self._report(f"starting a worker for session {session['id']}")
@@ -129,13 +133,3 @@ class ExecSessions:
         variables = self._callers.get_variables(session["id"]).items()
         changed = {name: value for name, value in variables if os.environ.get(name) != value}
         return WorkerRequest(session=session, variables=changed)
-
-    def _get_session(self, session_id: str) -> documents.Session:
-        session: documents.Session = self._get(f"/v1/sessions/{session_id}")
-        return session
-
-    def _get(self, path: str) -> Any:
-        body = fetch_page(self._plan, path, key=read_admin_key(self._plan.data_dir))
-        if body is None:
-            raise Unavailable(f"the API did not return {path}")
-        return json.loads(body)

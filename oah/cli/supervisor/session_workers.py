@@ -150,6 +150,14 @@ class SessionWorkers:
             if worker.outdated or not keep:
                 self._outdate(worker)
 
+    def hold(self, pool: str) -> SessionWorker | None:
+        """Return the pool's newest worker, if it has one. Pass it to `release` afterwards."""
+        with self._lock:
+            worker = next((each for each in reversed(self._active) if each.pool == pool), None)
+            if worker is not None:
+                worker.users += 1
+            return worker
+
     def serves(self, pool: str) -> bool:
         """Return whether the pool has a worker that is not stopping."""
         with self._lock:

@@ -9,7 +9,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from oah.cli.commands.start import exec_server, execute
+from oah.cli.commands.start import continuation, exec_server, execute
 from oah.cli.commands.start.exec_options import ExecOptions
 from oah.cli.commands.start.exec_session import open_session
 from oah.cli.commands.work.changes import DISCARDED
@@ -116,6 +116,21 @@ def test_choice_waits_for_the_check_of_a_better_profile(up, passes, agent):
     up.client.workers.side_effect = [[{"withdrawn": {"claude-code-acp": PENDING}}], [{"withdrawn": result}]]
     up.client.agents.side_effect = [[screen], [screen, {"name": "claude-code-acp", "workers": int(passes)}]]
     assert up.run()["agent"] == agent
+
+
+@pytest.mark.parametrize(("other", "continued"), [("second", "ses_1"), (None, "ses_2")], ids=["terminal", "console"])
+def test_continue_skips_a_newer_conversation_only_if_another_terminal_has_it(up, monkeypatch, other, continued):
+    runs = [{"session_id": f"ses_{n}", "parent_run_id": None, "created_at": str(n)} for n in (2, 1)]
+    up.client.runs = lambda session=None, **_: [each for each in runs if session in (None, each["session_id"])]
+    up.client.session = lambda session_id: SESSION | {"id": session_id, "agent": "shell", "cwd": os.getcwd()}
+    for terminal, options in (
+        ("first", {"session": "ses_1"}),
+        (other, {"session": "ses_2"}),
+        ("first", {"resume": True}),
+    ):
+        monkeypatch.setattr(continuation, "_identify_terminal", Mock(return_value=terminal))
+        session = up.run(**options)
+    assert session["id"] == continued
 
 
 def test_unrecorded_session_in_a_private_pool_gets_keys_only_if_the_user_names_it(up):

@@ -7,10 +7,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from oah.cli.supervisor import control, exec_sessions, session_workers
+from oah.cli.supervisor import control, exec_sessions, local_api, session_workers
 from oah.cli.supervisor.caller_cache import CallerCache
 from oah.cli.supervisor.session_workers import IDLE_SECONDS, SessionWorkers, WorkerRequest
 from oah.cli.supervisor.stack import StackPlan
+from oah.cli.supervisor.unattended_work import UnattendedWork
 from oah.errors import AgentError, Unavailable
 from oah.runtime.exec_records import ExecRecords
 from tests.support import eventually
@@ -107,7 +108,7 @@ def up(tmp_path, monkeypatch, stack):
         "/v1/pools": {"items": [{"pool": OWN_POOL, "sure": True, "ready": 1, "workers": 0}]},
         "/v1/sessions/ses_1": session,
     }
-    monkeypatch.setattr(exec_sessions, "fetch_page", lambda _, path, key: json.dumps(pages[path]))
+    monkeypatch.setattr(local_api, "fetch_page", lambda _, path, key: json.dumps(pages[path]))
     monkeypatch.setattr(session_workers, "is_ready", lambda *_: True)
     return exec_sessions.ExecSessions(StackPlan(tmp_path), stack.workers, print, has_workers=True), session
 
@@ -121,6 +122,46 @@ def test_up_starts_a_worker_only_for_a_session_that_exec_has_recorded(tmp_path, 
     supervisor._tried_at.clear()
     supervisor._poll()
     assert [json.loads(child.lifeline.readline())["session"] for child in stack.children] == [session]
+
+
+@pytest.fixture
+def private(tmp_path, monkeypatch, stack):
+    """A private server's unattended work. Its one session has a run, which the pools' load does not show."""
+    session = {"id": "ses_1", "pool": OWN_POOL, "active_run_id": None, "queued_count": 1}
+    pages = {"/v1/pools": {"items": []}, "/v1/sessions/ses_1": session}
+    monkeypatch.setattr(local_api, "fetch_page", lambda _, path, key: json.dumps(pages[path]))
+    api = local_api.LocalApi(StackPlan(tmp_path))
+    callers = CallerCache(StackPlan(tmp_path), api.get_session)
+    callers.remember(WorkerRequest(session=session, secrets={"KEY": "dummy-a"}))
+    ExecRecords(tmp_path).add("ses_1", OWN_POOL)
+    return UnattendedWork(api, stack.workers, callers, ExecRecords(tmp_path)), session, pages["/v1/pools"]["items"]
+
+
+def test_detached_worker_outlasts_idleness_and_a_new_server_until_its_run_ends(stack, private):
+    work, session, _ = private
+    use(stack, request(OWN_POOL))
+    work.detach("ses_1")
+    stack.now += 2 * IDLE_SECONDS
+    work.poll(adopt=False)
+    stack.workers.maintain()
+    stack.workers.stop_unused()
+    assert (stack.running(), work.is_busy) == ([True], True)
+    session["queued_count"] = 0
+    work.poll(adopt=False)
+    assert (stack.running(), work.is_busy) == ([False], False)
+
+
+def test_private_server_adopts_work_only_on_request_and_gives_keys_only_to_recorded_pools(stack, private):
+    work, _, pools = private
+    names = (OWN_POOL, "default", "gpu", "private-ba9876543210")
+    pools += [{"pool": name, "sure": True, "ready": 1, "workers": 0} for name in names]
+    work.poll(adopt=False)
+    assert stack.children == []
+    work.poll(adopt=True)
+    work.poll(adopt=True)
+    requests = [json.loads(child.lifeline.readline()) for child in stack.children]
+    served = sorted((each["session"]["pool"], each["secrets"]) for each in requests)
+    assert served == [("default", None), (OWN_POOL, {"KEY": "dummy-a"})]
 
 
 def test_command_queues_behind_a_prompt_from_the_console(tmp_path, stack, up):

@@ -205,6 +205,24 @@ def test_missing_command_prints_help_and_exits_2() -> None:
     assert "Get started:" in result.stderr
 
 
+@pytest.mark.parametrize(
+    ("arguments", "advice"),
+    [
+        (["fix it"], "oah exec 'PROMPT'"),
+        (["run", "fix it"], "oah exec 'PROMPT'"),
+        (["-p", "fix"], "oah exec 'PROMPT'"),
+        (["--continue"], "oah exec -c"),
+        (["run", "apply"], "oah session apply"),
+        (["session", "discard", "--force"], "needs a SESSION"),
+        (["exec", "--detach", "--yes", "fix"], "--permissions all"),
+        (["exec", "--follow", "fix"], "sends no prompt"),
+    ],
+)
+def test_near_miss_names_the_right_command(arguments, advice) -> None:
+    result = CliRunner().invoke(oah, arguments)
+    assert (result.exit_code, advice in result.stderr) == (2, True), result.stderr
+
+
 def test_config_show_uses_file_format_for_hooks(tmp_path, monkeypatch: pytest.MonkeyPatch) -> None:
     file = tmp_path / "hooks.toml"
     file.write_text('[[hooks]]\nname = "a"\nwhen = "before_run"\ncommand = ["true"]\n')

@@ -13,7 +13,8 @@ from oah.cli.connection import Connection, pass_connection
 def console(connection: Connection, /, *, no_open: bool) -> None:
     """Open the web console, signed in.
 
-    The printed link works once, within five minutes, and grants the permissions of your API key.
+    The printed link works once, within five minutes, and grants the permissions of your API key. Without a server, this
+    opens the project's private one, which then stays for an idle hour.
     """
     import webbrowser
 

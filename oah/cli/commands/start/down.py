@@ -6,6 +6,7 @@ import click
 
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.data.placement import find_private_data_dir
+from oah.cli.data.users import stop_server
 from oah.cli.supervisor.control import SupervisorLink
 
 
@@ -15,7 +16,7 @@ def down(connection: Connection, /) -> None:
     """Stop this project's local server.
 
     This is `oah up`, or the private server that `oah exec` has left. A private server first lets running commands
-    finish. Sessions and results are kept.
+    finish, and returns detached runs to their queues. Sessions and results are kept.
     """
     data_dir = find_private_data_dir()
     link = SupervisorLink.connect(connection.data_dir) or SupervisorLink.connect(data_dir)
@@ -23,4 +24,4 @@ def down(connection: Connection, /) -> None:
         click.echo(f"found no server to stop in {data_dir}", err=True)
         return
     click.echo(f"stopping the server at {link.url}", err=True)
-    link.stop(wait=True)
+    stop_server(link)

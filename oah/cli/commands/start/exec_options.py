@@ -21,6 +21,8 @@ class ExecOptions:
     session: str | None = None
     workspace: str | None = None
     keep: bool = False
+    detach: bool = False
+    follow: bool = False
     no_cwd: bool = False
     approve: bool = False
     quiet: bool = False
@@ -37,9 +39,18 @@ class ExecOptions:
         """Raise click.UsageError if options conflict. With --continue, the agent and workspace select the session."""
         if self.resume and self.session:
             raise click.UsageError("pass only one of --continue and --session")
-        if self.resume:
+        if self.detach and self.approve:
+            raise click.UsageError("--yes cannot answer for a detached run; pass --permissions all instead")
+        if self.follow:
+            self._validate_follow()
+        elif self.resume:
             reject_session_options("--no-cwd", allowed=(*CHANGEABLE_OPTIONS, "agent"), cause="--continue")
         elif self.session is not None:
             reject_session_options("--no-cwd", "--workspace", allowed=CHANGEABLE_OPTIONS)
         if self.no_cwd + len(self.session_spec.keys() & {"cwd", "worktree", "repository"}) > 1:
             raise click.UsageError("pass only one of --cwd, --no-cwd, --worktree and --repo")
+
+    def _validate_follow(self) -> None:
+        if self.detach or self.text is not None or self.file is not None or self.run_spec:
+            raise click.UsageError("--follow sends no prompt, so it takes no text, no run options and no --detach")
+        reject_session_options("--no-cwd", allowed=("agent",), cause="--follow")

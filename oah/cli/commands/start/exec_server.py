@@ -28,7 +28,7 @@ from oah.cli.connection import Connection, is_inside_run, is_local
 from oah.cli.errors import print_warning
 from oah.cli.supervisor.control import SupervisorLink
 from oah.core.policy.caller import POOL_PREFIX
-from oah.errors import Conflict, InvalidRequest
+from oah.errors import Conflict, InvalidRequest, Unavailable
 from oah.runtime.exec_records import ExecRecords
 from oah.runtime.running_stack import read_published_settings
 
@@ -46,9 +46,10 @@ class Service:
     keeps_agent: bool = False
 
 
-def choose_server(connection: Connection, cleanup: ExitStack, *, continues: bool) -> ExecServer:
+def choose_server(connection: Connection, cleanup: ExitStack, *, continues: bool, stay: bool = False) -> ExecServer:
     """Return the server for one command, starting a private one if necessary. `cleanup` ends its use.
 
+    With `stay`, a private server outlasts the command even in a script.
     Raises NotFound if the command `continues` a conversation in a project without data.
     """
     host = None if connection.url_is_given or is_inside_run() else PrivateHost.find_idle(cleanup)
@@ -58,7 +59,7 @@ def choose_server(connection: Connection, cleanup: ExitStack, *, continues: bool
         raise describe_missing_conversation(None)
     host = host or PrivateHost.open(cleanup)
     agents = InstalledAgents(host.data_dir)
-    client = host.start(with_worker=True, stay=leads_terminal(), meanwhile=partial(_preload, agents))
+    client = host.start(with_worker=True, stay=stay or leads_terminal(), meanwhile=partial(_preload, agents))
     return PrivateServer(client, agents, host)
 
 
@@ -113,6 +114,14 @@ class ExecServer(ABC):
     def serve(self, session: documents.Session) -> Service:
         """Hand over the user's keys, and start a worker if necessary. Raises InvalidRequest or Unavailable."""
 
+    @abstractmethod
+    def detach(self, session: documents.Session) -> None:
+        """Let the session's submitted runs continue after this command. Raises Unavailable."""
+
+    def resume(self, session: documents.Session) -> None:
+        """Let a detached session's runs continue. A shared server provides its own workers. Raises OahError."""
+        self.detach(session)
+
     def choose_agent(self, spec: Spec, defaults: Spec) -> Spec:
         """Return the fields that select a coding agent for a session that names none. Raises InvalidRequest."""
         served = self._agents.list_served(self.client) if self.shared else []
@@ -159,6 +168,9 @@ class OtherServer(ExecServer):
     def serve(self, session: documents.Session) -> Service:
         """See `ExecServer`."""
         return self._serve_without_keys(session)
+
+    def detach(self, session: documents.Session) -> None:
+        """Do nothing, because the server's workers do not depend on this command."""
 
 
 class _UsersServer(ExecServer):
@@ -214,6 +226,16 @@ class PrivateServer(_UsersServer):
             return self._serve_without_keys(session)
         return Service(has_keys=True, keeps_agent=self._host.stays and _has_own_pool(session))
 
+    def detach(self, session: documents.Session) -> None:
+        """See `ExecServer`."""
+        self._host.attend(session["id"])
+
+    def resume(self, session: documents.Session) -> None:
+        """See `ExecServer`. A running worker keeps its keys, which this shell may not have."""
+        if not any(each["pool"] == session["pool"] and _is_working(each) for each in self.client.workers()):
+            self.serve(session)
+        self.detach(session)
+
 
 class OwnServer(_UsersServer):
     """The user's own `oah up`. It has no `link` in releases up to 0.3.0, or on a file system without sockets."""
@@ -256,6 +278,16 @@ class OwnServer(_UsersServer):
             return PrivateServer(host.start(with_worker=True), self._agents, host).serve(session)
         self._link.serve(build_request(session, self._data_dir))
         return Service(has_keys=True, keeps_agent=True)
+
+    def detach(self, session: documents.Session) -> None:
+        """See `ExecServer`."""
+        if self._link is None and _has_own_pool(session):
+            raise Unavailable("this `oah up` cannot take over the session's worker", hint="restart `oah up`")
+
+
+def _is_working(worker: documents.Worker) -> bool:
+    """Return whether a local worker can take runs. A killed one is listed until its heartbeat expires."""
+    return not worker["draining"] and Path(f"/proc/{worker['pid']}").exists()
 
 
 def _add_own_pool(spec: Spec) -> Spec:

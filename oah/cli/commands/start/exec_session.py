@@ -12,6 +12,7 @@ import click
 from oah.cli.arguments import omit_unset
 from oah.cli.connection import is_inside_run
 from oah.cli.errors import print_warning
+from oah.cli.output import format_cell
 from oah.core.options import CHANGEABLE_OPTIONS
 from oah.errors import OahError
 
@@ -52,6 +53,8 @@ def find_session(server: ExecServer, options: ExecOptions) -> documents.Session:
     session = server.conversations.find_last(agent=options.session_spec.get("agent"), workspace=options.workspace)
     server.admit(session, named=False)
     click.echo(f"continuing session {session['id']} with {session['agent']}", err=True)
+    if session.get("title"):
+        click.echo(format_cell(f"  title: {session['title']}", width=100), err=True)
     return session
 
 

@@ -17,7 +17,7 @@ import click
 from oah.cli.arguments import file_option, read_input, workspace_option
 from oah.cli.commands.start.exec_options import ExecOptions
 from oah.cli.commands.start.exec_server import ExecServer, Service, choose_server
-from oah.cli.commands.start.exec_session import open_session
+from oah.cli.commands.start.exec_session import find_session, open_session
 from oah.cli.commands.start.run_follower import RunFollower
 from oah.cli.commands.start.standard_input import StandardInput
 from oah.cli.commands.work.changes import describe_diff, print_preview, print_repository_results
@@ -40,11 +40,14 @@ if TYPE_CHECKING:
         patch: str | None
 
 
+_RECENT_RUNS = 20
 _KEY_ERRORS = ("provider_authentication", "agent_blocked")
 _REFUSAL = "I refused your last tool call. Continue the task as follows: "
 _FIRST_PROMPT_FIELDS = ("attachments", "command", "delay_seconds", "run_at", "on_busy")
 _HELP_SECTIONS = {
-    "Common options": "--agent --model --permissions --yes --continue --keep --session --attach --file",
+    "Common options": (
+        "--agent --model --permissions --yes --continue --detach --follow --keep --session --attach --file"
+    ),
     "Input and output": "--stdin --quiet --json --output-schema --command",
     "Agent": "--effort --instructions --mcp-servers --env --secret --allow-host --max-memory --max-processes",
     "Directory and repository": (
@@ -76,6 +79,10 @@ class _Outcome:
 @click.option("--continue", "-c", "resume", is_flag=True, help="Continue this directory's last conversation.")
 @click.option("--session", help="Continue this session, even if it is closed.")
 @click.option("--keep", is_flag=True, help="Leave the session open, so that retention does not remove it.")
+@click.option("--detach", is_flag=True, help="Leave the task running, and print its run's ID. The session stays open.")
+@click.option(
+    "--follow", is_flag=True, help="Return to the last task, or to that of --session. Ctrl-C leaves it again."
+)
 @click.option("--no-cwd", is_flag=True, help="Let the worker provide the directory, as for a remote API.")
 @click.option("--yes", "-y", "approve", is_flag=True, help="Approve each permission request of the agent.")
 @click.option(
@@ -107,7 +114,10 @@ def execute(connection: Connection, /, **parsed: Any) -> None:
     """
     options = ExecOptions(**parsed)
     options.validate()
-    _send_prompt(connection, options)
+    if options.follow:
+        _return_to_task(connection, options)
+    else:
+        _send_prompt(connection, options)
 
 
 def _send_prompt(connection: Connection, options: ExecOptions) -> None:
@@ -116,7 +126,7 @@ def _send_prompt(connection: Connection, options: ExecOptions) -> None:
         raise click.UsageError("the prompt is empty")
     stdin = StandardInput(options.stdin)
     with _terminate_as_interrupt(), contextlib.ExitStack() as cleanup:
-        server = choose_server(connection, cleanup, continues=options.resume)
+        server = choose_server(connection, cleanup, continues=options.resume, stay=options.detach)
         session, closes = open_session(server, options)
         service = Service()
         closing = cleanup.enter_context(contextlib.ExitStack())
@@ -126,6 +136,10 @@ def _send_prompt(connection: Connection, options: ExecOptions) -> None:
         context = stdin.read_context(lambda: server.is_model(session["agent"]))
         prompt += f"\n\n{context}" if context.strip() else ""
         run = server.client.submit(session["id"], prompt, **to_submit_arguments(options.run_spec))
+        if options.detach:
+            _detach(server, session, run, as_json=options.as_json)
+            closing.pop_all()
+            return
         outcome = _converse(server, run["id"], stdin, options)
         # Only an open session can requeue a run.
         stays_open = not closes or outcome.run["status"] in ("failed", "timed_out")
@@ -136,6 +150,36 @@ def _send_prompt(connection: Connection, options: ExecOptions) -> None:
             cleanup.callback(click.echo, f"continue with: oah exec {selector} 'PROMPT'", err=True)
         _print_result(outcome.run, outcome.shown, options)
     _exit_unless_completed(outcome, partial(server.explain_key, session, service))
+
+
+def _detach(server: ExecServer, session: documents.Session, run: documents.SubmitReceipt, *, as_json: bool) -> None:
+    with contextlib.ExitStack() as undo:
+        undo.callback(server.client.cancel, run["id"])  # Otherwise, it would run with the session's next prompt.
+        server.detach(session)
+        undo.pop_all()
+    if as_json:
+        emit_json(run)
+    else:
+        click.echo(run["id"])
+    click.echo(f"the task continues; return to it with: oah exec --follow --session {session['id']}", err=True)
+
+
+def _return_to_task(connection: Connection, options: ExecOptions) -> None:
+    """Show a session's unfinished runs in order, or else its last result. A stopped task gets a worker again."""
+    stdin = StandardInput(options.stdin)
+    with _terminate_as_interrupt(), contextlib.ExitStack() as cleanup:
+        server = choose_server(connection, cleanup, continues=True, stay=True)
+        session = find_session(server, options)
+        runs = server.client.runs(session=session["id"], limit=session["queued_count"] + _RECENT_RUNS)
+        if not runs:
+            raise NotFound(f"session {session['id']} has no run to follow")
+        unfinished = [run for run in reversed(runs) if run["ended_at"] is None]
+        if unfinished:
+            server.resume(session)
+        for run in unfinished or runs[:1]:
+            outcome = _converse(server, run["id"], stdin, options)
+            _print_result(outcome.run, outcome.shown, options)
+            _exit_unless_completed(outcome, lambda: None)
 
 
 def requeue_and_follow(connection: Connection, run_id: str, *, reason: str | None, as_json: bool) -> None:
@@ -176,10 +220,16 @@ def _converse(
     client = server.client
     spec = {name: value for name, value in options.run_spec.items() if name not in _FIRST_PROMPT_FIELDS}
     while True:
+        waits = server.shared or options.follow
         follower = RunFollower(
-            client, run_id, stdin, approve=options.approve, quiet=not options.shows_progress, shared=server.shared
+            client, run_id, stdin, approve=options.approve, quiet=not options.shows_progress, shared=waits
         )
-        interrupted = _follow_or_cancel(client, run_id, follower, after=after)
+        if options.follow:
+            interrupted = False
+            with report_waiting(client, run_id, queued_only=True):
+                follower.follow(after=after)
+        else:
+            interrupted = _follow_or_cancel(client, run_id, follower, after=after)
         run = _collect_result(client, run_id)
         if interrupted or follower.refusal is None:
             return _Outcome(run, follower.shown, interrupted)
@@ -188,6 +238,8 @@ def _converse(
         spec |= _deduct_usage(spec, run)
         run_id = client.submit(run["session_id"], _REFUSAL + follower.refusal, **to_submit_arguments(spec))["id"]
         after = None
+        if options.follow:
+            server.resume(client.session(run["session_id"]))
 
 
 def _deduct_usage(spec: Spec, run: documents.Run) -> Spec:

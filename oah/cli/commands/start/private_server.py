@@ -28,14 +28,14 @@ from oah.cli.notices import print_once
 from oah.cli.supervisor import idle_server
 from oah.cli.supervisor.control import SupervisorLink
 from oah.cli.supervisor.private_stack import PrivateStack
-from oah.cli.supervisor.session_workers import IDLE_SECONDS, WorkerRequest
+from oah.cli.supervisor.session_workers import WorkerRequest
 from oah.cli.supervisor.stack import EMBEDDED_URL, EXEC_LOCK_FILE, StackPlan, free_port, is_port_in_use
 from oah.core.dialogue.profiles import PROFILES_DIR
 from oah.core.policy.caller import POOL_PREFIX
-from oah.errors import OahError
+from oah.errors import OahError, Unavailable
 from oah.runtime.credentials import credentials_path
 from oah.runtime.exec_records import ExecRecords
-from oah.runtime.project_data import INSIDE, find_project, locate_data
+from oah.runtime.project_data import INSIDE, find_outside, find_project, locate_data
 
 if TYPE_CHECKING:
     from oah.client import Client
@@ -48,6 +48,12 @@ _DATA_COMMANDS = (
 )
 _SETUP_COMMANDS = ("secret set", "repo add", "workspace update")
 _WORKER_COMMANDS = ("session publish", "session files", "session download")
+_VIEWS = ("console", "top", "doctor", "agent list")
+_SUBMITTING_COMMANDS = (
+    *(f"run {name}" for name in ("submit", "batch", "steer", "requeue")),
+    *("console", "session send", "session wake", "schedule trigger"),
+)
+"""They leave runs that no command provides a worker for."""
 _PLAN_ENV = {"OAH_CONTROLLER__PORT": "0", "OAH_WORKER__DRAIN_GRACE_SECONDS": "0"}
 
 
@@ -74,23 +80,41 @@ def has_only_private_server(connection: Connection) -> bool:
 
 
 def start_for_command(connection: Connection) -> Client | None:
-    """Use a private server if the current command can work on the data that `oah exec` has left."""
+    """Use the running private server, or start one if the current command can work on the project's data."""
     context = click.get_current_context(silent=True)
     if context is None:  # another thread
         return None
-    group, command = context.find_root().invoked_subcommand, " ".join(context.command_path.split()[-2:])
-    if not (group in _DATA_GROUPS or command in (*_DATA_COMMANDS, *_WORKER_COMMANDS)):
+    command = context.command_path.removeprefix(context.find_root().command_path).strip()
+    if not (has_private_data() or command in (*_SETUP_COMMANDS, "console")):
         return None
-    if not (has_private_data() or command in _SETUP_COMMANDS) or finds_server(connection):
+    if not (_may_start(command) or _is_running()) or finds_server(connection):
         return None
     server = PrivateHost.open(context.with_resource(ExitStack()))
-    client = server.start(with_worker=command in _WORKER_COMMANDS)
+    client = server.start(with_worker=command in _WORKER_COMMANDS, stay=command in _SUBMITTING_COMMANDS)
+    connection.use_private_server(server.url)
+    if command in _SUBMITTING_COMMANDS:
+        server.attend(None)
     if command in _WORKER_COMMANDS:
         session, records = client.session(context.params["session_id"]), ExecRecords(server.data_dir)
         if session["pool"].startswith(POOL_PREFIX) or records.has(session["id"]):
             records.add(session["id"], session["pool"])
             server.serve(build_request(session, server.data_dir))
     return client
+
+
+def _may_start(command: str) -> bool:
+    """Return whether a command starts a private server. A script may use a view as its own server's health check."""
+    if command not in _VIEWS:
+        return command.partition(" ")[0] in _DATA_GROUPS or command in (*_DATA_COMMANDS, *_WORKER_COMMANDS)
+    record = find_outside(find_project())
+    return leads_terminal() or (record is not None and not record.for_servers)
+
+
+def _is_running() -> bool:
+    link = SupervisorLink.connect(find_private_data_dir())
+    if link is not None:
+        link.close()
+    return link is not None
 
 
 def build_request(session: documents.Session, data_dir: Path) -> WorkerRequest:
@@ -136,6 +160,11 @@ class PrivateHost:
         """Whether the server outlasts this command."""
         return self._link is not None
 
+    @property
+    def url(self) -> str:
+        """The base URL of the started server's API."""
+        return self._link.url if self._link else self._require_stack().plan.url
+
     def start(self, *, with_worker: bool, stay: bool = False, meanwhile: Callable[[], object] = tuple) -> Client:
         """Join the idle server or start one, and return a client for it. Raises Unavailable.
 
@@ -149,8 +178,7 @@ class PrivateHost:
         self._placement.close()
         from oah.client import Client
 
-        url = self._link.url if self._link else self._require_stack().plan.url
-        return self._cleanup.enter_context(Client(url, read_admin_key(self.data_dir)))
+        return self._cleanup.enter_context(Client(self.url, read_admin_key(self.data_dir)))
 
     def serve(self, request: WorkerRequest) -> None:
         """Get a ready worker for a session. Raises Unavailable."""
@@ -159,6 +187,13 @@ class PrivateHost:
             return
         self._require_stack().workers.acquire_ready(request)
         self._cleanup.enter_context(self._require_stack().maintained())
+
+    def attend(self, session_id: str | None) -> None:
+        """Keep working after this command, for one session or with None for all. Raises Unavailable."""
+        if self._link is None:
+            hint = "use `oah up`, or a data directory on a file system with sockets"
+            raise Unavailable(f"the private server on {self.data_dir} cannot outlast this command", hint=hint)
+        self._link.attend(session_id)
 
     def _require_stack(self) -> PrivateStack:
         assert self._stack is not None  # set by `start`
@@ -184,7 +219,7 @@ class PrivateHost:
         if stay:
             with suppress(OSError):  # Some file systems have no sockets.
                 idle_server.launch(plan, _compute_fingerprint(self.data_dir))
-                lifetime = f"it stops after {IDLE_SECONDS // 60} idle minutes, or with `oah down`"
+                lifetime = "it stops when it has been idle, or with `oah down`"
                 click.echo(f"starting a private server with its data in {self.data_dir}; {lifetime}", err=True)
                 meanwhile()
                 self._report_isolation()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -12,7 +13,7 @@ from oah.cli.errors import Exit, print_error, print_run_warnings, print_warning
 from oah.cli.output import emit_json, format_cell, json_option
 from oah.cli.waiting import report_waiting
 from oah.core.parsing.patch import FilePatch, split_patch
-from oah.errors import Conflict, NotFound
+from oah.errors import Conflict, InvalidRequest, NotFound
 
 if TYPE_CHECKING:
     from oah.core import documents
@@ -20,6 +21,7 @@ if TYPE_CHECKING:
 
 DISCARDED = "oah.discarded"
 """Metadata key for the last run before a session's worktree was deleted. A later run restores the worktree."""
+_RECENT_RUNS = 50
 _MAX_FILE_LINES = 120
 _MAX_PREVIEW_LINES = 200
 _MAX_FILE_BYTES = 20_000
@@ -28,14 +30,17 @@ _stat_option = click.option("--stat", is_flag=True, help="List the changed files
 
 
 @click.command()
-@click.argument("run_id", metavar="RUN")
+@click.argument("run_id", metavar="[RUN]", required=False)
 @_stat_option
 @pass_connection
-def diff(connection: Connection, /, run_id: str, *, stat: bool) -> None:
+def diff(connection: Connection, /, run_id: str | None, *, stat: bool) -> None:
     """Print a run's changes as a patch.
+
+    RUN defaults to the last run in this directory or on its private server.
 
     Apply it at the top of a repository with: oah run diff RUN | git apply
     """
+    run_id = _find_last_run(connection) if run_id is None else run_id
     patch = connection.client.diff(run_id)
     summary = connection.client.run(run_id)["diff"]
     assert summary is not None  # Otherwise, the run has no patch either.
@@ -48,12 +53,15 @@ def diff(connection: Connection, /, run_id: str, *, stat: bool) -> None:
 
 
 @click.command("diff")
-@click.argument("session_id", metavar="SESSION")
+@click.argument("session_id", metavar="[SESSION]", required=False)
 @_stat_option
 @pass_connection
-def session_diff(connection: Connection, /, session_id: str, *, stat: bool) -> None:
-    """Print a session's whole change since its base commit."""
-    patch = _fetch_change(connection, session_id)
+def session_diff(connection: Connection, /, session_id: str | None, *, stat: bool) -> None:
+    """Print a session's whole change since its base commit.
+
+    SESSION can be left out if only one has a worktree of this checkout.
+    """
+    patch = _fetch_change(connection, _choose_session(connection, session_id))
     if stat:
         _list_files(split_patch(patch), err=False)
     else:
@@ -61,16 +69,18 @@ def session_diff(connection: Connection, /, session_id: str, *, stat: bool) -> N
 
 
 @click.command()
-@click.argument("session_id", metavar="SESSION")
+@click.argument("session_id", metavar="[SESSION]", required=False)
 @pass_connection
-def apply(connection: Connection, /, session_id: str) -> None:
+def apply(connection: Connection, /, session_id: str | None) -> None:
     """Merge a session's change into the current checkout.
 
     Your own edits and renames are kept, and nothing is staged or committed. Exits with 1 if files have conflict
-    markers. Afterwards, `oah session discard` removes a session's worktree.
+    markers. Afterwards, `oah session discard` removes a session's worktree. SESSION can be left out if only one has a
+    worktree of this checkout.
     """
     from oah.cli.local_checkout import apply_patch
 
+    session_id = _choose_session(connection, session_id)
     patch = _fetch_change(connection, session_id)
     conflicts = apply_patch(patch, Path.cwd(), session_id)
     files = split_patch(patch)
@@ -82,19 +92,22 @@ def apply(connection: Connection, /, session_id: str) -> None:
 
 
 @click.command()
-@click.argument("session_id", metavar="SESSION")
+@click.argument("session_id", metavar="[SESSION]", required=False)
 @click.option("--force", is_flag=True, help="Also discard changes that were not applied.")
 @pass_connection
-def discard(connection: Connection, /, session_id: str, *, force: bool) -> None:
+def discard(connection: Connection, /, session_id: str | None, *, force: bool) -> None:
     """Close a session, and delete its worktree and branch.
 
     Run this on the machine that has the repository. Changes that are neither applied to it nor on another branch are
-    refused without --force. Ignored files are deleted.
+    refused without --force. Ignored files are deleted. Without --force, SESSION can be left out if only one has a
+    worktree of this checkout.
     """
     from oah.cli.local_worktree import LocalWorktree
 
+    if force and session_id is None:
+        raise click.UsageError("--force needs a SESSION")
     client = connection.client
-    session = client.session(session_id)
+    session = client.session(_choose_session(connection, session_id))
     name = f"session {session['id']}"
     if not session["worktree"]:
         raise Conflict(f"{name} has no worktree", hint="close it with `oah session close`")
@@ -114,6 +127,37 @@ def discard(connection: Connection, /, session_id: str, *, force: bool) -> None:
     worktree.remove()
     client.update_session(session["id"], metadata={**session["metadata"], DISCARDED: _get_last_run_id(session)})
     click.echo(f"deleted the worktree and the branch {worktree.branch}")
+
+
+def _find_last_run(connection: Connection) -> str:
+    client = connection.client
+    here = str(Path.cwd())
+    runs = client.runs(cwd=None if connection.is_private else here, limit=_RECENT_RUNS)
+    run = next((each for each in runs if not each["parent_run_id"]), None)
+    # A server of 0.3.0 or earlier ignores the filter.
+    if run is None or not (connection.is_private or client.session(run["session_id"])["cwd"] == here):
+        raise NotFound(f"no run has worked in {here}", hint="name one from `oah run list`")
+    click.echo(f"using run {run['id']}", err=True)
+    return run["id"]
+
+
+def _choose_session(connection: Connection, session_id: str | None) -> str:
+    """Return the named session, or else the only one with a worktree of this checkout. Raises OahError."""
+    from oah.cli.local_worktree import list_worktree_sessions
+
+    if session_id is not None:
+        return session_id
+    found = []
+    for candidate in list_worktree_sessions(Path.cwd()):
+        with suppress(NotFound):  # It belongs to another server, or to the original of a copied project.
+            found.append(connection.client.session(candidate)["id"])
+    if not found:
+        hint = "name one from `oah session list`; `oah run diff` shows the changes made in the checkout itself"
+        raise InvalidRequest("no session has a worktree of this checkout", hint=hint)
+    if len(found) > 1:
+        raise InvalidRequest("several sessions have a worktree of this checkout", hint=f"name one: {', '.join(found)}")
+    click.echo(f"using session {found[0]}", err=True)
+    return found[0]
 
 
 def is_discarded(session: documents.Session) -> bool:
