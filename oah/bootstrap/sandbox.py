@@ -120,10 +120,13 @@ def describe_isolation_limits(settings: Settings) -> list[str]:
 
 
 def _list_projects_data(mechanism: Mechanism | None) -> tuple[str, ...]:
-    """Return the directory with the data of the user's projects, unless hiding it would close the temporary one."""
+    """Return the directory with the data of the user's projects.
+
+    Landlock closes a hidden path's ancestors, so it gets the path only if that exists outside the temporary directory.
+    """
     path = os.path.realpath(projects_directory())
-    closes_temporary = mechanism == "Landlock" and is_within(path, os.path.realpath(tempfile.gettempdir()))
-    return (path,) if os.path.isdir(path) and not closes_temporary else ()
+    suits_landlock = os.path.isdir(path) and not is_within(path, os.path.realpath(tempfile.gettempdir()))
+    return (path,) if mechanism != "Landlock" or suits_landlock else ()
 
 
 def _find_landlock_gap(settings: Settings) -> tuple[str, str] | None:

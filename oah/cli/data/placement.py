@@ -21,6 +21,7 @@ import click
 from oah.cli.data.location import update_location
 from oah.cli.data.transfer import move_directory, remove_leftovers
 from oah.cli.data.users import vacate
+from oah.cli.errors import print_warning
 from oah.cli.notices import print_once
 from oah.core.dialogue.profiles import PROFILES_DIR
 from oah.errors import Conflict
@@ -83,8 +84,11 @@ def load_server_settings(**overrides: Any) -> Settings:
             return _load_configured(**overrides | {"data_dir": _prepare(project)})
     if record is not None and not record.for_servers and project == settings.data_dir.parent:
         move_inside(project)
-    elif not configured and os.access(settings.data_dir, os.W_OK):
-        _update_inside(settings.data_dir.parent)
+    elif not configured:
+        try:
+            _update_inside(settings.data_dir.parent)
+        except OSError as error:  # A full disk does not keep a server from starting.
+            print_warning(f"cannot update the paths in {settings.data_dir}: {error}")
     return settings
 
 
@@ -159,7 +163,6 @@ def _prepare(project: Path) -> Path:
         update_location(project, data_dir)
         _link_profiles(inside / PROFILES_DIR, data_dir)
         return data_dir
-    inside.mkdir(mode=0o700, exist_ok=True)
     _update_inside(project)
     if record is not None and holds_data(record.data_dir):
         print_once(inside, f"warning: using {inside}, and not this project's other data in {record.data_dir}")
@@ -167,6 +170,7 @@ def _prepare(project: Path) -> Path:
 
 
 def _update_inside(project: Path) -> None:
+    (project / INSIDE).mkdir(mode=0o700, exist_ok=True)
     with suppress(Conflict):  # A running server reaches the same directory by another path, as in a container.
         update_location(project, project / INSIDE)
 

@@ -41,10 +41,11 @@ class PathPolicy:
         return _access(self.rules(), path) == "hidden"
 
 
-def single_out(rules: Mapping[str, Access], path: str) -> dict[str, Access]:
+def single_out(rules: Mapping[str, str], path: str) -> dict[str, str]:
     """Return equivalent rules that name `path` itself if it is inside a hidden directory."""
     named = dict(rules)
-    if _access(named, path) == "hidden":
+    nearest = max((root for root in rules if is_within(path, root)), key=len, default=path)
+    if rules.get(nearest) == "hidden":
         named[path] = "hidden"
     return dict(sorted(named.items()))
 

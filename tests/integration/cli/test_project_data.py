@@ -19,6 +19,7 @@ from oah.adapters.sql.store import open_store
 from oah.bootstrap.sandbox import build_sandbox
 from oah.cli.connection import load_client_settings
 from oah.cli.data.last_sessions import LastSessions
+from oah.cli.data.location import find_moves
 from oah.cli.data.placement import load_server_settings
 from oah.cli.main import oah
 from oah.core.model.home import Worktree
@@ -185,6 +186,12 @@ def test_interrupted_move_between_file_systems_loses_nothing(project, monkeypatc
     data("move")
     assert_sessions_work()
     assert not list(project.glob(".oah*"))
+
+
+def test_sessions_follow_a_project_that_only_a_server_has_used(project):
+    load_server_settings()
+    renamed = project.rename(project.with_name("other"))
+    assert find_moves(renamed, renamed / ".oah").apply(str(project)) == str(renamed)
 
 
 def test_move_overwrites_no_data(project):

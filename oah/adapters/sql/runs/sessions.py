@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from datetime import timedelta
 from typing import Any
 
-from sqlalchemy import Connection, Row, Text, bindparam, cast, func, insert, null, select, text, update
+from sqlalchemy import Connection, Text, bindparam, cast, func, insert, null, select, text, update
 
 from oah.adapters.sql.columns import MICROSECOND, from_us, in_values, now
 from oah.adapters.sql.db.pagination import fetch_page
@@ -281,7 +281,7 @@ def _get_session(connection: Connection, session_id: SessionId, workspace_id: Wo
     return session_from_row(row)
 
 
-def _relocate_paths(row: Row[Any], moves: PathMoves) -> dict[str, Any]:
+def _relocate_paths(row: Any, moves: PathMoves) -> dict[str, Any]:
     """Return the new value of each column that names a moved directory."""
     values: dict[str, Any] = {}
     if row.cwd:
