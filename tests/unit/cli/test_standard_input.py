@@ -118,7 +118,8 @@ def type_text(monkeypatch):
 
 def answer_one_question(stdin, labels=("Yes", "No")):
     choices = [{"key": str(number), "words": words} for number, words in enumerate(labels, 1)]
-    question = {"number": 1, "kind": "permission", "name": "permission", "text": "rm -r keep", "choices": choices}
+    text = "\n".join(["rm -r keep", *(f"  {each['key']}. {each['words']}" for each in choices)])
+    question = {"number": 1, "kind": "permission", "name": "permission", "text": text, "choices": choices}
     sent = []
     client = SimpleNamespace(
         stream=lambda run_id, after: [SimpleNamespace(type="run.waiting_tool", data={})],
@@ -140,6 +141,7 @@ def test_terminal_numbers_yes_first_whatever_the_programs_order(type_text, monke
     def echo(text="", **_):
         if "rm -r keep" in text:
             assert "1: Yes\n  2: Yes, always\n  3: No\n" in text
+            assert "1. No" not in text and "3. Yes" not in text
             type_text(f"{typed}\n")
 
     monkeypatch.setattr(click, "echo", echo)

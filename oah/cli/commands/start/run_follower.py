@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import re
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, TypedDict
 
@@ -22,6 +23,7 @@ if TYPE_CHECKING:
     from oah.core import documents
 
 _OUTPUT_FIELDS = ("error", "message", "stderr", "formatted_output", "output", "text")
+_LISTED_CHOICE = re.compile(r"\W*(?P<key>\d)\. (?P<words>.+)")
 _ALLOW = auto_answer.Rules(auto_answer.PERMISSION_RULES["all"])
 
 
@@ -122,6 +124,7 @@ class RunFollower:
         # The question's own number counts all steps, and only `oah run input --question` needs it.
         shown: documents.Question = {**question, "number": self._asked, "deadline": None}
         shown["choices"] = [{"key": key, "words": choice.words} for key, choice in choices.items()]
+        shown["text"] = _remove_other_numbers(question["text"], choices)
         lines = format_question(shown)
         if question["kind"] == "permission" and not question.get("free"):
             lines.append("  or: no, WHAT TO DO INSTEAD")
@@ -163,6 +166,17 @@ class RunFollower:
         if self._mid_line:
             click.echo(err=True)
             self._mid_line = False
+
+
+def _remove_other_numbers(text: str, choices: Mapping[str, Choice]) -> str:
+    """Remove the numbers in a screen dialog's own list that the terminal gives to other choices."""
+    lines = text.splitlines()
+    renumbered = {choice.key: choice.words for key, choice in choices.items() if key != choice.key}
+    for index in reversed(range(len(lines))):
+        listed = _LISTED_CHOICE.fullmatch(lines[index].rstrip())
+        if listed and renumbered.pop(listed["key"], None) is not None:
+            lines[index] = f"- {listed['words']}"
+    return "\n".join(lines)
 
 
 def _summarize_input(value: object) -> str:
