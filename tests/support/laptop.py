@@ -18,6 +18,7 @@ class Laptop:
         subprocess.run(["git", "init", "-q", self.repository], check=True)
         # With a port of its own, `oah exec` does not contact a server that the developer is running.
         self.env = {"HOME": str(home), "PATH": "/usr/bin:/bin", "LANG": "C.UTF-8", "OAH_API_PORT": str(free_port())}
+        self.env["XDG_STATE_HOME"] = str(home / ".local/state")  # Also for a server that inherits the test's variables.
         self.options = []
 
     def start(self, *arguments, cwd=""):

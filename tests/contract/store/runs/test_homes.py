@@ -12,6 +12,7 @@ from oah.adapters.blobs.directory import DirectoryBlobs
 from oah.core.model.artifact import home_archive_prefix
 from oah.core.model.home import HomeMode, SessionHome, Worktree
 from oah.core.model.ids import SessionId
+from oah.core.model.path_moves import PathMoves
 from oah.core.model.run import Outcome, RunStatus
 from oah.core.model.session import HoldReason
 from oah.core.policy.retention import RetentionKind, Rules
@@ -195,3 +196,13 @@ def test_local_home_moves_without_waiting_only_with_a_movable_checkpoint(store, 
     assert try_start_at(store_driver, "p2").portable == portable
     assert store.conversations.end_preferences([S1]) == ({S1} if portable else set())
     assert isinstance(try_start_at(store_driver, "p2"), SessionOnOtherHost) != portable
+
+
+def test_relocation_changes_only_the_sessions_of_one_host(store: Store, store_driver: StoreDriver) -> None:
+    elsewhere = replace(LOCAL, place="p2")
+    complete_run(store, store_driver, LOCAL)
+    complete_run(store, store_driver, elsewhere, store_driver.session("s2"))
+    for _ in range(2):
+        [moved] = store.sessions.relocate_sessions(PathMoves({"/w": "/w/new"}), place="p1")
+        assert (moved.id, moved.home) == (S1, replace(LOCAL, cwd="/w/new"))
+    assert store.sessions.get_session(S2, None).home == elsewhere
