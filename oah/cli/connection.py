@@ -55,10 +55,10 @@ def load_client_settings(*, warn: bool = True) -> Settings:
             print_warning(warning)
     data_dir = settings.data_dir if "data_dir" in settings.model_fields_set else find_data_dir()
     published = read_published_settings(data_dir)
-    if data_dir != settings.data_dir and published:
-        published["data_dir"] = data_dir
     if not (published or "api_url" in settings.model_fields_set) and (login_url := load_credentials().url):
         published = {"api_url": login_url}
+    if data_dir != settings.data_dir:
+        published["data_dir"] = data_dir
     unset = {name: value for name, value in published.items() if name not in settings.model_fields_set}
     return load_settings(**unset) if unset else settings
 
@@ -136,6 +136,7 @@ class Connection:
         open_client: Callable[[str, str | None], Client] | None = None,
     ) -> None:
         self.start_private_server: Callable[[Connection], Client | None] | None = None
+        self.is_private = False
         self._url = url
         self._open_client = open_client or _open_client
 
@@ -143,6 +144,11 @@ class Connection:
         """Override the configured API URL, unless `url` is None."""
         if url is not None:
             self._url = url
+
+    def use_private_server(self, url: str) -> None:
+        """Record that `client` belongs to a private server."""
+        self.is_private = True
+        self.url = url
 
     @property
     def has_server(self) -> bool:

@@ -4,6 +4,7 @@ import json
 import os
 import re
 import time
+from pathlib import Path
 
 import pytest
 
@@ -42,17 +43,16 @@ def test_one_command_delegates_asks_once_and_returns_reply_diff_and_tokens(lapto
     (laptop.repository / "greet.sh").write_text("echo hello > hello.txt")
     delegate = program.call_subagent(model.plan(program.call_shell("sh greet.sh"), "Part done."))
     wait = Response(tool="collaboration.wait_agent") if program.binary == "codex" else "Started."
-    # The screen profile keeps Claude Code's auto mode. The mock cannot check actions, so the subagent needs approval.
-    # In that mode, the program also asks the subagent three times for a report.
-    questions, calls = (2, 8) if agent == "claude-code" else (1, 5)
-    done = laptop.exec(f"Add a greeting {model.plan(delegate, wait, REPLY)}", input="yes\n" * questions)
+    done = laptop.exec(f"Add a greeting {model.plan(delegate, wait, REPLY)}", input="yes\n")
     assert done.stdout == REPLY + "\n", done.stderr
-    assert done.stderr.count("(permission)") == questions
-    for text in ("private server", f"using the agent {agent}\n", "_API_KEY, ", "+hello\n", f"{calls * TOKENS} input"):
+    assert done.stderr.count("(permission)") == 1
+    for text in ("private server", f"using the agent {agent}\n", "_API_KEY, ", "+hello\n", f"{5 * TOKENS} input"):
         assert text in done.stderr
     assert laptop.processes() == []
     assert not any(
-        b"dummy-exported-key" in file.read_bytes() for file in laptop.repository.glob(".oah/*.*") if file.is_file()
+        b"dummy-exported-key" in file.read_bytes()
+        for file in Path(laptop.oah("data", "path").strip()).glob("*.*")
+        if file.is_file()
     )
 
 
@@ -145,7 +145,7 @@ def test_own_configuration_directory_approves_nothing(laptop, model):
     calls = map(PROGRAMS["claude-code"].call_shell, ("mkdir one", "touch two"))
     done = laptop.exec(model.plan(*calls, "Done."), input="no\nno\n")
     assert done.stderr.count("(permission)") == 2
-    assert sorted(os.listdir(laptop.repository)) == [".git", ".oah"]
+    assert sorted(os.listdir(laptop.repository)) == [".git"]
 
 
 @pytest.mark.parametrize("agent", ["codex-acp"])
@@ -155,7 +155,7 @@ def test_codex_rules_apply_and_a_key_stays_with_its_endpoint(laptop, model):
     calls = map(PROGRAMS["codex"].call_shell, ("touch one", "touch two"))
     done = laptop.exec("--keep", model.plan(*calls, "Done."), input="yes\n")
     assert done.stderr.count("(permission)") == 1
-    assert sorted(os.listdir(laptop.repository)) == [".git", ".oah", "two"]
+    assert sorted(os.listdir(laptop.repository)) == [".git", "two"]
 
     laptop.env |= {"OPENAI_API_KEY": "dummy-other-key", "OPENAI_BASE_URL": f"{model.url}/other/v1"}
     continue_session(laptop, done)

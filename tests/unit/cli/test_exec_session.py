@@ -9,12 +9,14 @@ from unittest.mock import Mock
 
 import pytest
 
-from oah.cli.commands.start import exec_server, execute
+from oah.cli.commands.start import continuation, exec_server, execute
+from oah.cli.commands.start.exec_options import ExecOptions
 from oah.cli.commands.start.exec_session import open_session
 from oah.cli.commands.work.changes import DISCARDED
 from oah.core.policy.caller import is_exec_pool
 from oah.errors import Conflict, InvalidRequest, NotFound
 from oah.runtime.exec_records import ExecRecords
+from oah.worker.profile_checks import PENDING
 
 URL = "http://127.0.0.1:1"
 SESSION = {"id": "ses_1", "pool": "default", "state": "open", "cwd": None, "worktree": None, "env": {}, "metadata": {}}
@@ -35,9 +37,8 @@ def up(tmp_path, monkeypatch):
     connection = SimpleNamespace(url=URL, url_is_given=True, has_server=True, data_dir=tmp_path, client=client)
 
     def run(*, resume=False, session=None, **spec):
-        server = exec_server.ExecServer(connection, ExitStack(), continues=resume)
-        options = {"resume": resume, "session": session, "keep": False, "no_cwd": False, "workspace": None}
-        opened, _ = open_session(server, session_spec=spec, **options)
+        server = exec_server.choose_server(connection, ExitStack(), continues=resume)
+        opened, _ = open_session(server, ExecOptions(resume=resume, session=session, session_spec=spec))
         server.serve(opened)
         return opened
 
@@ -76,6 +77,62 @@ def leave_session(up, **fields):
     up.client.session.return_value = SESSION | {"agent": "claude-code-acp", "cwd": os.getcwd(), **fields}
 
 
+def test_continue_never_chooses_a_childs_conversation(up):
+    leave_session(up)
+    parent = up.client.session.return_value
+    up.client.session.side_effect = lambda session_id: parent | {"id": session_id}
+    child = {"session_id": "ses_child", "parent_run_id": "run_1", "created_at": "2027"}
+    up.client.runs.return_value.insert(0, child)
+    assert up.run(resume=True)["id"] == "ses_1"
+    up.client.runs.return_value = [child]
+    with pytest.raises(NotFound, match="no conversation"):
+        up.run(resume=True)
+
+
+@pytest.mark.parametrize(
+    ("spec", "defaults", "level"),
+    [
+        ({}, {}, "ask"),
+        ({"env": {"OAH_AGENT_ARGS": "--verbose"}}, {}, "ask"),
+        ({"permissions": "edit"}, {}, "edit"),
+        ({}, {"permissions": "edit"}, None),
+        ({"env": {"OAH_AGENT_ARGS": "--permission-mode plan"}}, {}, None),
+        ({"agent": "claude-code"}, {}, None),
+    ],
+)
+def test_chosen_screen_driver_asks_as_acp_does_unless_permissions_are_set(up, capsys, spec, defaults, level):
+    up.client.workers.return_value = []
+    up.client.agents.return_value = [{"name": "claude-code", "workers": 1}]
+    up.client.workspace = lambda _: {"defaults": defaults}
+    session = up.run(**spec)
+    assert (session["agent"], session.get("permissions")) == ("claude-code", level)
+    assert ("without the ACP adapter claude-agent-acp" in capsys.readouterr().err) == ("agent" not in spec)
+
+
+@pytest.mark.parametrize(("passes", "agent"), [(True, "claude-code-acp"), (False, "claude-code")])
+def test_choice_waits_for_the_check_of_a_better_profile(up, passes, agent):
+    screen = {"name": "claude-code", "workers": 1}
+    result = {} if passes else {"claude-code-acp": "wrong reply"}
+    up.client.workers.side_effect = [[{"withdrawn": {"claude-code-acp": PENDING}}], [{"withdrawn": result}]]
+    up.client.agents.side_effect = [[screen], [screen, {"name": "claude-code-acp", "workers": int(passes)}]]
+    assert up.run()["agent"] == agent
+
+
+@pytest.mark.parametrize(("other", "continued"), [("second", "ses_1"), (None, "ses_2")], ids=["terminal", "console"])
+def test_continue_skips_a_newer_conversation_only_if_another_terminal_has_it(up, monkeypatch, other, continued):
+    runs = [{"session_id": f"ses_{n}", "parent_run_id": None, "created_at": str(n)} for n in (2, 1)]
+    up.client.runs = lambda session=None, **_: [each for each in runs if session in (None, each["session_id"])]
+    up.client.session = lambda session_id: SESSION | {"id": session_id, "agent": "shell", "cwd": os.getcwd()}
+    for terminal, options in (
+        ("first", {"session": "ses_1"}),
+        (other, {"session": "ses_2"}),
+        ("first", {"resume": True}),
+    ):
+        monkeypatch.setattr(continuation, "_identify_terminal", Mock(return_value=terminal))
+        session = up.run(**options)
+    assert session["id"] == continued
+
+
 def test_unrecorded_session_in_a_private_pool_gets_keys_only_if_the_user_names_it(up):
     leave_session(up, pool="private-0123456789ab")
     with pytest.raises(Conflict, match="not known to come from"):
@@ -110,7 +167,7 @@ def test_failure_to_reopen_or_to_change_options_leaves_the_session_as_it_was(up)
 def test_lost_files_are_reported_even_if_quiet(capsys):
     lost = {"code": "files_lost", "message": "no snapshot has the home"}
     run = {"output": "", "file_warnings": [lost], "check": None, "publication": None}
-    execute._print_result(run, "", quiet=True, as_json=False)
+    execute._print_result(run, "", ExecOptions(quiet=True))
     assert "warning: no snapshot has the home" in capsys.readouterr().err
 
 
@@ -126,5 +183,5 @@ def test_lost_files_are_reported_even_if_quiet(capsys):
     ],
 )
 def test_person_is_offered_continue_also_for_an_open_session(options, stays_open, typed, selector):
-    options = {"keep": False, "session": None, **options}
+    options = ExecOptions(**options)
     assert execute._choose_selector("ses_1", options, stays_open=stays_open, typed=typed) == selector

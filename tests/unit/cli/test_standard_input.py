@@ -116,9 +116,10 @@ def type_text(monkeypatch):
     os.close(keyboard)
 
 
-def answer_one_question(stdin):
-    choices = [{"key": "1", "words": "Yes"}, {"key": "2", "words": "No"}]
-    question = {"number": 1, "kind": "permission", "name": "permission", "text": "rm -r keep", "choices": choices}
+def answer_one_question(stdin, labels=("Yes", "No")):
+    choices = [{"key": str(number), "words": words} for number, words in enumerate(labels, 1)]
+    text = "\n".join(["rm -r keep", *(f"  {each['key']}. {each['words']}" for each in choices)])
+    question = {"number": 1, "kind": "permission", "name": "permission", "text": text, "choices": choices}
     sent = []
     client = SimpleNamespace(
         stream=lambda run_id, after: [SimpleNamespace(type="run.waiting_tool", data={})],
@@ -133,6 +134,23 @@ def test_text_typed_before_a_question_does_not_answer_it(type_text, monkeypatch)
     type_text("1\n")
     monkeypatch.setattr(click, "echo", lambda text="", **_: "rm -r keep" in text and type_text("2\n"))
     assert answer_one_question(StandardInput(None)) == ["2"]
+
+
+@pytest.mark.parametrize(("typed", "key"), [("1", "3"), ("2", "2"), ("3", "1"), ("no", "no")])
+def test_terminal_numbers_yes_first_whatever_the_programs_order(type_text, monkeypatch, typed, key):
+    def echo(text="", **_):
+        if "rm -r keep" in text:
+            assert "1: Yes\n  2: Yes, always\n  3: No\n" in text
+            assert "1. No" not in text and "3. Yes" not in text
+            type_text(f"{typed}\n")
+
+    monkeypatch.setattr(click, "echo", echo)
+    assert answer_one_question(StandardInput(None), ("No", "Yes, always", "Yes")) == [key]
+
+
+def test_piped_number_keeps_the_programs_meaning(pipe):
+    pipe.write("1\n")
+    assert answer_one_question(StandardInput(None), ("No", "Yes")) == ["1"]
 
 
 def test_piped_answers_are_kept_for_their_questions(pipe):
@@ -177,3 +195,19 @@ def test_output_of_a_step_starts_on_a_new_line(capsys):
     client = SimpleNamespace(stream=lambda run_id, after: events)
     RunFollower(client, "run_1", StandardInput("ignore"), approve=False, quiet=False, shared=False).follow()
     assert capsys.readouterr().err == "Done.\n3 passed\n"
+
+
+@pytest.mark.parametrize(
+    ("output", "reason"),
+    [
+        ("```\nExit code 1\nno such file\n```", ": no such file"),
+        ([{"type": "text", "text": "no such file"}], ": no such file"),
+        ({"formatted_output": "", "exit_code": 2}, ": exit code 2"),
+        (None, ""),
+    ],
+)
+def test_failed_call_shows_its_reason(capsys, output, reason):
+    step = {"kind": "tool", "name": "Bash", "outcome": "failed", "data": {"output": output}}
+    client = SimpleNamespace(stream=lambda run_id, after: [SimpleNamespace(type="run.step_finished", data=step)])
+    RunFollower(client, "run_1", StandardInput("ignore"), approve=False, quiet=False, shared=False).follow()
+    assert capsys.readouterr().err == f"> Bash: failed{reason}\n"
