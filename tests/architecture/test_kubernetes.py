@@ -179,7 +179,8 @@ class TestPods:
                     probe: container[f"{probe}Probe"]["httpGet"]["path"]
                     for probe in ("startup", "readiness", "liveness")
                 }
-                assert paths == {"startup": "/healthz", "readiness": "/readyz", "liveness": "/healthz"}
+                readiness = "/readyz?exclude=redis" if container["name"] == "api" else "/readyz"
+                assert paths == {"startup": "/healthz", "readiness": readiness, "liveness": "/healthz"}
                 patience = container["livenessProbe"]["periodSeconds"] * container["livenessProbe"]["failureThreshold"]
                 assert patience >= 60  # tolerate a busy process
                 assert {port["name"] for port in container["ports"]} >= {"http"}

@@ -37,7 +37,8 @@ spec:
           ports: [{name: http, containerPort: 8787}]
           # Startup may include a schema migration, which can take minutes.
           startupProbe: {httpGet: {path: /healthz, port: http}, periodSeconds: 2, failureThreshold: 150}
-          readinessProbe: {httpGet: {path: /readyz, port: http}, periodSeconds: 5, timeoutSeconds: 3}
+          # The API accepts submits without Redis, so it must stay in its Service.
+          readinessProbe: {httpGet: {path: "/readyz?exclude=redis", port: http}, periodSeconds: 5, timeoutSeconds: 3}
           livenessProbe: {httpGet: {path: /healthz, port: http}, periodSeconds: 10, failureThreshold: 6, timeoutSeconds: 3}
           lifecycle: {preStop: {exec: {command: [sleep, "3"]}}} # let proxies remove the endpoint first
           securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}

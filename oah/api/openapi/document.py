@@ -86,6 +86,8 @@ def build_openapi(routers: Iterable[APIRouter], version: str) -> dict[str, Any]:
             if path.startswith(PROTECTED_PREFIX):
                 operation["security"] = [{"bearerKey": []}]
                 operation["responses"] |= {code: {"$ref": f"#/components/responses/Error{code}"} for code in PROBLEMS}
+            elif "422" in operation["responses"]:
+                operation["responses"]["422"] = {"$ref": "#/components/responses/Error422"}
     problem = {problems.MEDIA_TYPE: {"schema": schema_of(documents.Problem)}}
     components["schemas"] = dict(sorted(schemas.items()))
     components["responses"] = {

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from fastapi import APIRouter
+from typing import Annotated, Literal
+
+from fastapi import APIRouter, Query
 from starlette.responses import Response
 
 from oah.api.openapi.responses import returns, returns_media
@@ -24,10 +26,17 @@ async def check_health(api_state: ApiStateDep) -> Response:
 
 
 @router.get("/readyz", **returns(documents.Readiness, other_statuses={503: "The process is not ready."}))
-def check_readiness(api_state: ApiStateDep) -> Response:
+def check_readiness(
+    api_state: ApiStateDep,
+    exclude: Annotated[
+        Literal["redis"] | None, Query(description="Skip this check. Submits are accepted without Redis.")
+    ] = None,
+) -> Response:
     """Check readiness. Returns 503 if a dependency or background thread has failed, or during shutdown."""
     checks: dict[str, str] = {}
     for name, check in api_state.context.ready.items():
+        if name == exclude:
+            continue
         try:
             check()
         except OahError as error:

@@ -331,6 +331,7 @@ def test_submit_succeeds_during_broker_outage(apis):
         assert submit(http, session).status_code == 202
         eventually(lambda: apis.state.enqueuer.dropped == 1)
         assert http.get("/readyz").status_code == 503
+        assert http.get("/readyz?exclude=redis").status_code == 200
         apis.broker.on()
         assert place(apis, session) is Placement.IDLE
         [unheard] = apis.store.queues.pending_enqueue(EPOCH, older_than=timedelta(0), limit=10)
@@ -389,6 +390,7 @@ def test_store_outage_returns_503_with_retry_after(api):
         ):
             problem(answer, 503, "unavailable")
             assert answer.headers["retry-after"] == "2"
+        assert http.get("/readyz?exclude=redis").status_code == 503
         ready = http.get("/readyz")
         assert ready.status_code == 503
         assert "store" in ready.json()["detail"]

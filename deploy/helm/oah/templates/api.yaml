@@ -34,7 +34,8 @@ spec:
             {{- end }}
             {{- include "oah.env" .Values.api.env | nindent 12 }}
           ports: [{name: http, containerPort: 8787}]
-          {{- include "oah.probes" 3 | nindent 10 }}
+          {{- /* The API accepts submits without Redis, so it must stay in its Service. */}}
+          {{- include "oah.probes" 3 | replace "/readyz" (quote "/readyz?exclude=redis") | nindent 10 }}
           lifecycle: {preStop: {exec: {command: [sleep, "3"]}}} # let proxies remove the endpoint first
           {{- include "oah.confined" . | nindent 10 }}
           resources: {{ toYaml .Values.api.resources | nindent 12 }}
