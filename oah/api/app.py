@@ -115,7 +115,7 @@ def create_app(context: ApiContext) -> FastAPI:
     # Middleware runs in reverse order of registration, so metrics and authentication come first.
     app.add_middleware(UnknownParameterWarnings)
     app.add_middleware(ShortIds, store=context.store.short_ids)
-    app.add_middleware(BodyLimit, limit=context.body_bytes)
+    app.add_middleware(BodyLimit, limit=context.body_bytes, clock=context.clock)
     app.add_middleware(AuthMiddleware, mode=context.auth, keyring=state.keyring)
     app.add_middleware(MetricsMiddleware, telemetry=context.telemetry, clock=context.clock)
     return app

@@ -16,7 +16,8 @@ from starlette.exceptions import HTTPException
 from starlette.responses import Response
 
 from oah.core import documents
-from oah.core.specs.faults import fault_message, summarize_faults
+from oah.core.specs.bounded import MAX_ERRORS
+from oah.core.specs.faults import fault_message, shorten_name, summarize_faults
 from oah.errors import (
     Conflict,
     Forbidden,
@@ -122,8 +123,8 @@ def _headers(error: OahError) -> dict[str, str]:
 def _validation_response(request: Request, error: RequestValidationError) -> Response:
     """Build a 422 response that lists invalid fields without echoing their values."""
     faults = [
-        {"field": ".".join(str(part) for part in fault["loc"]), "message": fault_message(fault)}
-        for fault in error.errors()[:20]
+        {"field": ".".join(map(shorten_name, fault["loc"])), "message": fault_message(fault)}
+        for fault in error.errors()[:MAX_ERRORS]
     ]
     if isinstance(error.body, bytes):  # FastAPI leaves a body unparsed unless it is declared as JSON.
         hint = "add the header 'Content-Type: application/json'"
@@ -139,19 +140,29 @@ def _body_type(request: Request, error: RequestValidationError) -> object:
     return field and field.field_info.annotation
 
 
+def _drop_tracebacks(error: BaseException | None) -> None:
+    """Free the parsed body now. Frames refer to it and to the error, and such a cycle lasts until a full collection."""
+    while error is not None:
+        error.__traceback__ = None
+        error = error.__context__
+
+
 def install(app: FastAPI) -> None:
     """Register handlers that turn every exception into a problem response."""
 
     @app.exception_handler(OahError)
     async def _handle_oah_error(_: Request, error: OahError) -> Response:
+        _drop_tracebacks(error)
         return error_response(error)
 
     @app.exception_handler(RequestValidationError)
     async def _invalid(request: Request, error: RequestValidationError) -> Response:
+        _drop_tracebacks(error)
         return _validation_response(request, error)
 
     @app.exception_handler(HTTPException)
     async def _http(_: Request, error: HTTPException) -> Response:
+        _drop_tracebacks(error)
         code = _CODE.get(error.status_code, "error")
         return response(error.status_code, code, str(error.detail), headers=error.headers)
 

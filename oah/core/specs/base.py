@@ -5,18 +5,17 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Annotated, Any, ClassVar, Self, get_args
 
-from pydantic import BaseModel, ConfigDict, Field, ValidationError, ValidationInfo, field_validator, model_validator
+from pydantic import ConfigDict, Field, ValidationError, ValidationInfo, field_validator, model_validator
 
+from oah.core.specs.bounded import BoundedModel
 from oah.core.specs.faults import summarize_faults
 from oah.errors import InvalidRequest
 
 Number = Annotated[float, Field(allow_inf_nan=False)]
 
 
-class Body(BaseModel):
+class Body(BoundedModel):
     """Base class for request bodies. Unknown fields are rejected, to catch typos."""
-
-    model_config = ConfigDict(extra="forbid", populate_by_name=False)
 
     @field_validator("*", mode="before")
     @classmethod

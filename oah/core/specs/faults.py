@@ -10,6 +10,7 @@ from pydantic import BaseModel
 from oah.core.parsing.names import nearest_name
 
 _UNKNOWN_FIELD = "extra_forbidden"
+_MAX_NAME_LENGTH = 200
 
 
 def summarize_faults(annotation: object, faults: Sequence[Mapping[str, Any]], *location: str) -> str:
@@ -27,11 +28,16 @@ def summarize_faults(annotation: object, faults: Sequence[Mapping[str, Any]], *l
             known = dict(_list_fields(annotation))
         elif part in (getattr(each, "__name__", None) for each in _list_types(annotation)):
             continue  # pydantic names the member of a union that it tried.
-        path.append(str(part))
+        path.append(shorten_name(part))
     message = f"{'.'.join(path)}: {fault_message(fault)}"
-    if fault["type"] == _UNKNOWN_FIELD and (nearest := _nearest_field(str(fault["loc"][-1]), siblings)):
+    if fault["type"] == _UNKNOWN_FIELD and (nearest := _nearest_field(shorten_name(fault["loc"][-1]), siblings)):
         return f"{message}; did you mean '{nearest}'?"
     return message
+
+
+def shorten_name(part: object) -> str:
+    """Return one part of an error's location. The sender chose it, so it can be as long as the document."""
+    return str(part)[:_MAX_NAME_LENGTH]
 
 
 def fault_message(fault: Mapping[str, Any]) -> str:

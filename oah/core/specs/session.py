@@ -5,13 +5,14 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, ClassVar, Literal
 
-from pydantic import BaseModel, ConfigDict, Field
+from pydantic import Field
 
 from oah.core.model.message import WakeMode
 from oah.core.model.session import EnvValue
 from oah.core.options import Permissions, SessionOptions
 from oah.core.specs.agent import McpServerBody, ServerName
 from oah.core.specs.base import Body, Restricted
+from oah.core.specs.bounded import BoundedModel
 from oah.core.specs.hosts import HostList
 from oah.core.specs.repository import RepositoryChoice
 
@@ -19,10 +20,9 @@ Effort = Literal["low", "medium", "high", "xhigh", "max"]
 MODEL_PATTERN = r"^[A-Za-z0-9][!-~]{0,255}$"
 
 
-class SecretRef(BaseModel):
+class SecretRef(BoundedModel):
     """A reference to a secret, resolved for each run."""
 
-    model_config = ConfigDict(extra="forbid")
     secret: str = Field(description="Name of a secret of the workspace or the worker.")
 
 

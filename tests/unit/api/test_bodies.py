@@ -1,9 +1,21 @@
-"""Tests for the streaming request body size limit."""
+"""Tests for the limits on the size, memory and validation errors of request bodies."""
 
 import asyncio
 import json
+from contextlib import ExitStack, suppress
 
+import pytest
+from pydantic import ValidationError
+
+from oah.api.middleware.body_buffers import SLOW_SECONDS, BodyBuffers
 from oah.api.middleware.body_limit import BodyLimit
+from oah.api.schemas.message_requests import MessageBody
+from oah.api.schemas.requests import BatchBody, SessionBody
+from oah.errors import Unavailable
+from tests.support.clock import ManualClock
+
+MEGABYTE = b"x" * 1_000_000
+MANY = dict.fromkeys(map(str, range(500)), 0)
 
 
 class FakeAsgiClient:
@@ -17,6 +29,8 @@ class FakeAsgiClient:
 
     async def receive(self):
         piece = self.pieces.pop(0)
+        if piece is None:
+            return {"type": "http.disconnect"}
         self.read += len(piece)
         return {"type": "http.request", "body": piece, "more_body": bool(self.pieces)}
 
@@ -36,7 +50,7 @@ async def echo(scope, receive, send):
 
 
 def run(wire, limit=10):
-    asyncio.run(BodyLimit(echo, limit=limit)(wire.scope, wire.receive, wire.send))
+    asyncio.run(BodyLimit(echo, limit=limit, clock=ManualClock())(wire.scope, wire.receive, wire.send))
     return wire
 
 
@@ -63,3 +77,72 @@ def test_understated_content_length_does_not_bypass_limit():
     wire = run(FakeAsgiClient([b"x" * 6] * 1000, headers=[(b"content-length", b"3")]))
     assert wire.status == 413
     assert wire.read == 12
+
+
+@pytest.mark.parametrize("method", ["POST", "PUT", "PATCH", "DELETE"])
+@pytest.mark.parametrize("pieces", [[None], [b"{}", None]])
+def test_cut_off_body_reaches_no_route(method, pieces):
+    wire = FakeAsgiClient(pieces)
+    wire.scope["method"] = method
+    assert run(wire).status == 400
+
+
+def fill(buffers, stack, sender):
+    """Begin uploads of a megabyte until one is refused."""
+    accepted = []
+    with suppress(Unavailable):
+        for _ in range(100):
+            buffer = stack.enter_context(buffers.open(sender))
+            buffers.append(buffer, MEGABYTE)
+            accepted.append(buffer)
+    return accepted
+
+
+def test_each_sender_leaves_room_for_the_next_and_for_small_requests():
+    buffers = BodyBuffers(ManualClock(), capacity_bytes=8_000_000)
+    for _ in range(2):
+        with ExitStack() as stack:
+            assert [len(fill(buffers, stack, sender)) for sender in "ab"] == [4, 2]
+            small = stack.enter_context(buffers.open("a"))
+            buffers.append(small, b"{}")
+            assert buffers.finish(small, is_json=True) == b"{}"
+
+
+def test_slow_body_is_dropped_only_when_its_memory_is_needed():
+    clock = ManualClock()
+    buffers = BodyBuffers(clock, capacity_bytes=4_000_000)
+    with ExitStack() as stack:
+        first, second = fill(buffers, stack, "a")
+        clock.seconds += SLOW_SECONDS
+        buffers.append(stack.enter_context(buffers.open("a")), MEGABYTE)
+        with pytest.raises(Unavailable, match="too slowly"):
+            buffers.append(first, b"")
+        assert buffers.finish(second, is_json=False) == MEGABYTE
+
+
+def test_documents_with_very_many_values_are_parsed_one_at_a_time():
+    buffers = BodyBuffers(ManualClock(), capacity_bytes=8_000_000)
+    dense = json.dumps([{}] * 50_000).encode()
+    with buffers.open("a") as first, buffers.open("b") as second:
+        buffers.append(first, dense)
+        buffers.append(second, dense)
+        assert buffers.finish(first, is_json=True) == dense
+        with pytest.raises(Unavailable):
+            buffers.finish(second, is_json=True)
+
+
+@pytest.mark.parametrize(
+    ("model", "document", "errors"),
+    [
+        (SessionBody, {**MANY, "agent": "shell"}, 20),
+        (SessionBody, {"agent": "shell", "labels": MANY}, 1),
+        (SessionBody, {"agent": "shell", "env": {"A": {**MANY, "secret": "a"}}}, 21),
+        (SessionBody, {"agent": "shell", "mcp_servers": {"a": {"command": "a", "args": [0] * 500}}}, 1),
+        (MessageBody, {"headers": {"a": [0] * 500}}, 2),
+        (BatchBody, {"items": [0] * 500}, 1),
+    ],
+)
+def test_validation_stops_early(model, document, errors):
+    with pytest.raises(ValidationError) as refused:
+        model.model_validate(document)
+    assert refused.value.error_count() == errors
