@@ -29,6 +29,7 @@ from psycopg.types.string import TextLoader
 from oah.adapters.sql.columns import EARLIEST, LATEST
 from oah.adapters.sql.db.database import MarkedOwners, RunSignal
 from oah.adapters.sql.db.errors import translate_sql_errors
+from oah.adapters.sql.postgres.diagnostics import CONNECTIONS
 from oah.adapters.sql.postgres.options import TIMEOUTS, split_options, timeout_seconds
 from oah.adapters.sql.postgres.pipeline import Pipeline, Query
 from oah.core.parsing.masking import mask_url
@@ -123,6 +124,11 @@ class BoundedConnection(psycopg.Connection[Any]):
     def sees_tables(self) -> bool:
         """Return whether OAH's tables are on the current search path."""
         return self._query(b"SELECT to_regclass('dispatch_epochs')")[0] is not None
+
+    def is_server_nearly_full(self) -> bool:
+        """Return whether three quarters of the server's connection slots are taken. A pooler manages them itself."""
+        statement = f"SELECT used > 0.75 * allowed FROM ({CONNECTIONS}) slots".encode()
+        return not self.behind_pooler and self._query(statement)[0] == b"t"
 
     def begin(self, timeout: float | None = None) -> None:
         """Begin a transaction in one round trip. Raises `OperationalError` unless the server accepts writes."""

@@ -11,7 +11,7 @@ from typing import Any
 
 import psycopg
 from sqlalchemy import Connection, Engine, create_engine, event, exc, text
-from sqlalchemy.pool import NullPool, QueuePool
+from sqlalchemy.pool import NullPool
 
 from oah.adapters.sql.db.database import Database, MarkedOwners, commit_or_raise
 from oah.adapters.sql.db.errors import translate_sql_errors
@@ -20,6 +20,7 @@ from oah.adapters.sql.postgres.cursor import BatchCursor, LookupCursor, SharedCu
 from oah.adapters.sql.postgres.diagnostics import read_server_facts
 from oah.adapters.sql.postgres.execution import PostgresExecution
 from oah.adapters.sql.postgres.outbox import PostgresOutbox
+from oah.adapters.sql.postgres.pool import ShrinkingPool
 from oah.adapters.sql.postgres.submit import PostgresSubmit
 
 COUNTER_SHARDS = 128
@@ -47,7 +48,7 @@ class PostgresDatabase(Database):
         self.part = os.getpid() % COUNTER_SHARDS
         self._transactions = itertools.count()
         connector = Connector(url)
-        self._hot_engine = _create_engine(connector.open_hot, dispatch_pool or pool, pool_reset_on_return=None)
+        self._hot_engine = _create_engine(connector.open_hot, dispatch_pool or pool, reset_on_return=None)
         self._default_engine = _create_engine(connector.open_default, pool)
         self._migration_engine = _create_engine(connector.open_for_migration, None)
         for engine in (self._default_engine, self._migration_engine):
@@ -119,15 +120,14 @@ class PostgresDatabase(Database):
     def close(self) -> None:
         """Close every connection."""
         self._mark_connection.close()
-        self._hot_engine.dispose()
-        self._default_engine.dispose()
+        self._hot_engine.pool.dispose()
+        self._default_engine.pool.dispose()
 
 
 def _create_engine(connect: Callable[[], BoundedConnection], pool_size: int | None, **options: Any) -> Engine:
-    pooling: dict[str, Any] = {"poolclass": NullPool}
-    if pool_size is not None:
-        pooling = {"poolclass": QueuePool, "pool_size": pool_size, "max_overflow": 0, "pool_timeout": 10}
-    return create_engine("postgresql+psycopg://", creator=connect, **pooling, **options)
+    if pool_size is None:
+        return create_engine("postgresql+psycopg://", creator=connect, poolclass=NullPool)
+    return create_engine("postgresql+psycopg://", pool=ShrinkingPool(connect, pool_size, **options))
 
 
 def _begin_on_checkout(connection: BoundedConnection, *_: object) -> None:

@@ -6,6 +6,13 @@ from sqlalchemy import Connection, text
 
 SETTINGS = ("server_version", "server_encoding", "fsync", "synchronous_commit", "max_connections", "statement_timeout")
 
+# Superusers can also use the reserved slots.
+CONNECTIONS = """
+SELECT (SELECT count(*) FROM pg_stat_activity WHERE datid IS NOT NULL AND usesysid IS NOT NULL) AS used,
+  current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int
+    - coalesce(current_setting('reserved_connections', true)::int, 0) AS allowed
+"""
+
 # Each of these keeps vacuum from removing dead rows. Other roles' start times are NULL without pg_read_all_stats.
 OLDEST_SNAPSHOT = text("""
 SELECT holder, remedy, transactions, coalesce(extract(epoch FROM clock_timestamp() - since)::bigint, 0) AS seconds
@@ -31,8 +38,10 @@ WHERE transactions IS NOT NULL ORDER BY transactions DESC, wrote DESC, since LIM
 
 
 def read_server_facts(connection: Connection) -> dict[str, str]:
-    """Return the server's settings and, as `snapshot_*`, the holder of its oldest snapshot."""
+    """Return the server's settings, its connection slots and, as `snapshot_*`, the holder of its oldest snapshot."""
     facts = {name: str(connection.execute(text(f"SHOW {name}")).scalar()) for name in SETTINGS}
+    slots = connection.execute(text(CONNECTIONS)).one()
+    facts |= {"connections_used": str(slots.used), "connections_allowed": str(slots.allowed)}
     for oldest in connection.execute(OLDEST_SNAPSHOT).mappings():
         facts |= {f"snapshot_{name}": str(value) for name, value in oldest.items()}
     return facts

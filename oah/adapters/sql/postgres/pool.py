@@ -1,0 +1,129 @@
+"""A connection pool that shares a PostgreSQL server's connection slots with other processes.
+
+SQLAlchemy's own pool keeps every connection that it has opened, and fails a caller as soon as the server refuses one.
+"""
+
+from __future__ import annotations
+
+import re
+import threading
+import time
+from collections import deque
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+import psycopg
+from sqlalchemy import exc
+from sqlalchemy.pool import ConnectionPoolEntry, Pool
+
+from oah.adapters.sql.postgres.connections import BoundedConnection
+
+IDLE_SECONDS = 15.0
+WAIT_SECONDS = 10.0
+GROWTH_PAUSE_SECONDS = 0.5
+_REFUSAL = re.compile("too many (clients|connections)|connection slots are reserved|no more connections allowed")
+"""libpq reports no SQLSTATE for a failure to connect."""
+
+
+class _Idle(NamedTuple):
+    entry: ConnectionPoolEntry
+    since: float
+
+
+class ShrinkingPool(Pool):
+    """Opens up to `size` connections, and closes all but one when they are idle.
+
+    If the server refuses a connection, the caller waits for a pooled one. If the server is nearly full, a further
+    connection serves only one transaction, so that other processes can still open their first.
+    """
+
+    def __init__(self, connect: Callable[[], BoundedConnection], size: int, **options: Any) -> None:
+        super().__init__(connect, **options)  # type: ignore[arg-type]
+        self._size = size
+        self._changed = threading.Condition()
+        self._idle: deque[_Idle] = deque()
+        self._count = 0
+        """Connections that are idle, in use or being opened."""
+        self._temporary: set[ConnectionPoolEntry] = set()
+        self._grow_at = 0.0
+        self._timer: threading.Timer | None = None
+
+    def dispose(self) -> None:
+        """Close the idle connections."""
+        with self._changed:
+            if self._timer is not None:
+                self._timer.cancel()
+                self._timer = None
+            while self._idle:
+                self._discard(self._idle.pop().entry)
+
+    def _do_get(self) -> ConnectionPoolEntry:
+        deadline = time.monotonic() + WAIT_SECONDS
+        problem = "all connections of the pool are in use"
+        while True:
+            try:
+                return self._take_or_reserve(deadline) or self._open()
+            except TimeoutError:
+                raise exc.TimeoutError(f"after {WAIT_SECONDS:g} s, {problem}") from None
+            except psycopg.OperationalError as error:
+                if not _REFUSAL.search(str(error)):
+                    raise
+                problem = f"PostgreSQL is still at its connection limit: {error}"
+                self._grow_at = time.monotonic() + GROWTH_PAUSE_SECONDS
+
+    def _do_return_conn(self, record: ConnectionPoolEntry) -> None:
+        with self._changed:
+            is_surplus = record in self._temporary and self._count > 1
+            self._temporary.discard(record)
+            if is_surplus or record.dbapi_connection is None:
+                self._discard(record)
+                return
+            self._idle.append(_Idle(record, time.monotonic()))
+            self._changed.notify()
+            self._schedule_shrink()
+
+    def _take_or_reserve(self, deadline: float) -> ConnectionPoolEntry | None:
+        """Return the most recently used connection, or None if the caller may open one. Raises TimeoutError."""
+        with self._changed:
+            while not self._idle:
+                now = time.monotonic()
+                if now >= deadline:
+                    raise TimeoutError
+                if self._count < self._size and now >= self._grow_at:
+                    self._count += 1
+                    return None
+                self._changed.wait(min(deadline - now, GROWTH_PAUSE_SECONDS))
+            return self._idle.pop().entry
+
+    def _open(self) -> ConnectionPoolEntry:
+        entry = None
+        try:
+            entry = self._create_connection()
+            assert isinstance(entry.dbapi_connection, BoundedConnection)
+            if self._count > 1 and entry.dbapi_connection.is_server_nearly_full():
+                self._temporary.add(entry)
+                self._grow_at = time.monotonic() + GROWTH_PAUSE_SECONDS
+        except BaseException:
+            self._discard(entry)
+            raise
+        return entry
+
+    def _discard(self, entry: ConnectionPoolEntry | None) -> None:
+        if entry is not None:
+            entry.close()
+        with self._changed:
+            self._count -= 1
+            self._changed.notify()
+
+    def _schedule_shrink(self) -> None:
+        if self._count > 1 and self._timer is None:
+            self._timer = threading.Timer(IDLE_SECONDS, self._shrink)
+            self._timer.daemon = True
+            self._timer.start()
+
+    def _shrink(self) -> None:
+        with self._changed:
+            while self._count > 1 and self._idle and time.monotonic() - self._idle[0].since >= IDLE_SECONDS:
+                self._discard(self._idle.popleft().entry)
+            self._timer = None
+            self._schedule_shrink()
