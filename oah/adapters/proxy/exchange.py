@@ -19,6 +19,7 @@ import httpx
 from oah.adapters.proxy.connection import CHUNK_BYTES, AgentConnection
 from oah.adapters.proxy.headers import KeyFilter, build_request_headers, parse_retry_after
 from oah.adapters.proxy.metering import UsageReader, find_model
+from oah.core.policy.dummy_keys import is_ordinary_text
 from oah.core.policy.provider_waits import choose_wait
 from oah.ports.proxy import Forward, Hold, Refuse, Ticket
 
@@ -88,6 +89,8 @@ class Exchange:
                     start = await _read_start(chunks)
                     if await self._hold_key(response, start):
                         return timedelta(0)
+                if response.is_success:
+                    keys = KeyFilter(key for key in route.keys.values() if not is_ordinary_text(key))
                 await self._relay(response, start, chunks, keys)
         except (httpx.HTTPError, httpx.InvalidURL, zlib.error) as error:
             if self._agent.can_respond:

@@ -172,6 +172,15 @@ def test_session_cannot_redirect_the_key(site):
         assert (second.requests, len(site.provider.requests)) == ([], 3)
 
 
+@pytest.mark.parametrize(
+    ("key", "status", "is_hidden"), [("placeholder", 200, False), ("placeholder", 401, True), (KEY, 200, True)]
+)
+def test_dummy_key_is_hidden_only_in_errors(site, key, status, is_hidden):
+    site.secrets.put("default", "bound", key, by="test")
+    site.provider.replies.append(Reply(status, [f"<input {key}>".encode()]))
+    assert site.begin().ask().text == f"<input {'*' * len(key) if is_hidden else key}>"
+
+
 def test_key_that_the_provider_repeats_is_masked(site):
     site.provider.replies.append(Reply(401, [b"bad " + KEY[:9].encode(), KEY[9:].encode() + b" s"], {"x-key": KEY}))
     response = site.begin().ask()

@@ -1,0 +1,19 @@
+"""Recognize the keys that people make up for a provider that needs none, such as a local model."""
+
+from __future__ import annotations
+
+import re
+
+_MAX_LENGTH = 32
+_WORD = re.compile(r"(?:[a-z]{1,14}|[A-Z]{1,14}|[a-z]{0,8}(?:[A-Z][a-z]{2,10}){1,3})\d{0,4}|\d{1,4}")
+_COUNTING = "01234567890abcdefghijklmnopqrstuvwxyz"
+
+
+def is_ordinary_text(key: str) -> bool:
+    """Return whether a model could write a key without having seen it, as with `placeholder` or `sk-1234567890`."""
+    parts = [part for part in re.split(r"[-_. <>]", key) if not _is_filler(part)]
+    return sum(map(len, parts)) < _MAX_LENGTH and all(map(_WORD.fullmatch, parts))
+
+
+def _is_filler(part: str) -> bool:
+    return part in _COUNTING or len(set(part)) == 1
