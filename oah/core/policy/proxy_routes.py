@@ -15,6 +15,8 @@ from oah.core.policy import egress
 from oah.errors import AgentError, InvalidRequest
 
 PROXY_URL_VARIABLE = "OAH_PROXY_URL"
+ORIGIN_VARIABLE = "OAH_PROVIDER_ORIGIN"
+"""The origin that answers the model requests. A session may set it for a gateway that passes them on unchanged."""
 _PROXY_VARIABLES = frozenset({"HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY"})
 _NEVER_AN_ORIGIN = (egress.AddressRange.LINK_LOCAL, egress.AddressRange.UNSPECIFIED, egress.AddressRange.MULTICAST)
 
@@ -114,6 +116,12 @@ def _find_endpoint(rules: ProviderRules, env: Mapping[str, str], origins: list[s
         if origins:
             raise AgentError(message, code="origin_mismatch") from None
         raise AgentError(message, code="limit_unenforceable") from None
+
+
+def describe_provider(plan: RoutePlan, rules: ProviderRules, env: Mapping[str, str]) -> dict[str, str]:
+    """Return the variable that names the provider behind the proxy, unless the session has set it."""
+    origins = [plan.origins[name] for name in rules.keys if name in plan.origins]
+    return {ORIGIN_VARIABLE: origins[0]} if origins and not env.get(ORIGIN_VARIABLE) else {}
 
 
 def exempt_loopback(env: Mapping[str, str]) -> dict[str, str]:

@@ -15,7 +15,7 @@ from oah.adapters.agents.drivers.base import DriverContext, PtyAgent
 from oah.adapters.agents.logs.reader import SignalReader, parse_background_wait
 from oah.adapters.agents.logs.tool_hook import TOOL_LOG, UNENFORCED_WARNING, ToolHook
 from oah.core.dialogue.config.profile import Profile
-from oah.core.dialogue.launch import plan_launch
+from oah.core.dialogue.launch import plan_launch, uses_gateway
 from oah.core.parsing.structured_output import format_instruction
 from oah.ports.agent import AgentSpec, TurnRequest, TurnResult, TurnStatus
 
@@ -33,6 +33,8 @@ class CodingAgent(PtyAgent):
         self.launch.add(profile.options.title, spec.conversation_title)
         if spec.proxy_url is not None:
             self.launch.add(profile.proxy, spec.proxy_url)
+        if profile.proxy is not None and uses_gateway(profile.proxy, {**profile.env, **spec.env}):
+            self.launch.add(profile.proxy.gateway)
         self._mount_points: list[Path] = []
         self.tool_hook = ToolHook(spec, self.scratch)
         if spec.deny_patterns or (self.signal_rules and f"{{scratch}}/{TOOL_LOG}" in self.signal_rules.extra_files):

@@ -35,6 +35,8 @@ class ProxyTable(LaunchTable):
     """The address that the program uses without that variable."""
     ca_variables: Strings = ()
     """The program's own variables for a file of CA certificates. The proxy trusts them if the worker sets them."""
+    gateway: LaunchTable | None = None
+    """Applies, with or without the proxy, if the session's key is for another host than that of `default_url`."""
 
 
 class PermissionsTable(Schema):
