@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import Protocol
 
+from oah.core.model.provider_error import ProviderFailure
 from oah.core.model.usage import Usage
 from oah.ports.network import Gate
 
@@ -52,11 +53,21 @@ class Ticket(Protocol):
     @property
     def session_id(self) -> str: ...
 
-    def admit(self) -> Forward | Hold | Refuse:
+    @property
+    def is_model(self) -> bool:
+        """Whether the request has the key of the agent's model provider."""
+
+    def admit(self, model: str) -> Forward | Hold | Refuse:
         """Decide what happens to the request now. Called before each time that it is sent."""
 
-    def hold_key(self, wait: timedelta) -> None:
-        """Make all workers hold the requests that have this request's key."""
+    def hold_key(self, wait: timedelta, message: str) -> None:
+        """Make all workers hold the requests that have this request's key and model."""
+
+    def record_latency(self, seconds: float) -> None:
+        """Record the time until a response's headers arrived. Does not block."""
+
+    def record_outcome(self, failure: ProviderFailure | None) -> None:
+        """Record how a response ended. Does not block."""
 
     def report(self, usage: Usage, model: str) -> None:
         """Replace the usage of the response so far. Does not block."""

@@ -21,7 +21,9 @@ from oah.errors import InvalidRequest
 from oah.settings.coercion import base_type, is_section
 
 PREFIX = "OAH_"
-_NOT_A_SETTING = re.compile(r"OAH_(CONFIG|AGENTS_DIR|NATS_URL|ATTEMPT|(SECRET|RUN|SESSION|TEST|TESTING|CHAOS)_.+)")
+_NOT_A_SETTING = re.compile(
+    r"OAH_(CONFIG|AGENTS_DIR|NATS_URL|PROXY_URL|PROVIDER_ORIGIN|ATTEMPT|(SECRET|RUN|SESSION|TEST|TESTING|CHAOS)_.+)"
+)
 # For a Service named oah-api, Kubernetes sets OAH_API_PORT=tcp://..., OAH_API_SERVICE_HOST and more in every pod.
 _SERVICE_LINK = re.compile(r"\w*_(PORT=(tcp|udp|sctp)://|(SERVICE_(HOST|PORT)|PORT_\d+_(TCP|UDP|SCTP))\w*=)")
 

@@ -13,6 +13,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 
+from oah.core.model.provider_error import ProviderError
 from oah.core.model.question import DialogKind
 from oah.core.policy.retention import RetentionKind
 from oah.core.policy.retry import ERROR_CODE_LABELS
@@ -494,11 +495,27 @@ _PROCESS = (
     histogram("oah_loop_pass_seconds", "Duration of one loop iteration", _LATENCY_BUCKETS, loop=None),
 )
 
+_AGENT_WORK = (
+    counter(
+        "oah_provider_responses_total",
+        "Responses of model providers to the worker's proxy, including errors inside streams and failures to connect",
+        origin=None,
+        outcome=of("ok", *ProviderError),
+    ),
+    histogram(
+        "oah_provider_latency_seconds",
+        "Time until a model provider's response headers reach the worker's proxy",
+        (0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30, 60, 300),
+        origin=None,
+    ),
+)
+
 METRICS: tuple[Metric, ...] = (
     *_RUNS,
     *_MAINTENANCE,
     *_DISPATCH,
     *_WORKERS,
+    *_AGENT_WORK,
     *POOLS,
     *SCALING,
     *_EXTERNAL_IO,

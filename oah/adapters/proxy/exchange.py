@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import random
+import re
 import time
 import zlib
 from collections.abc import AsyncIterator, Callable
 from concurrent.futures import Executor
 from contextlib import aclosing
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import timedelta
 from tempfile import SpooledTemporaryFile
 
@@ -19,6 +20,8 @@ import httpx
 from oah.adapters.proxy.connection import CHUNK_BYTES, AgentConnection
 from oah.adapters.proxy.headers import KeyFilter, build_request_headers, parse_retry_after
 from oah.adapters.proxy.metering import UsageReader, find_model
+from oah.adapters.proxy.response_body import ResponseBody
+from oah.core.model.provider_error import ProviderError, ProviderFailure
 from oah.core.policy.dummy_keys import is_ordinary_text
 from oah.core.policy.provider_waits import choose_wait
 from oah.ports.proxy import Forward, Hold, Refuse, Ticket
@@ -26,6 +29,8 @@ from oah.ports.proxy import Forward, Hold, Refuse, Ticket
 MAX_REQUEST_BYTES = 64 * 1024 * 1024
 _SPOOL_BYTES = 256 * 1024
 """A longer request waits on disk, because it may have to be sent again."""
+_MAX_MESSAGE_LENGTH = 500
+_MODEL_IN_PATH = re.compile(rb"/(?:models?|deployments)/([\w.@-]{1,200})[:/%]")
 _JITTER_SECONDS = 0.25
 _TIMEOUTS = {"timeout": httpx.Timeout(900, connect=30).as_dict()}
 
@@ -51,6 +56,7 @@ class Exchange:
         self._size = 0
         self._arrived_at = time.monotonic()
         self._refusals = 0
+        self._model = ""
 
     async def run(self) -> None:
         """Serve the request. If the agent leaves, the request to the provider is dropped too."""
@@ -70,8 +76,9 @@ class Exchange:
             return done.pop().result()
 
     async def _serve(self) -> None:
+        self._model = self._find_model()
         while True:
-            decision = await asyncio.wrap_future(self._upstream.threads.submit(self._ticket.admit))
+            decision = await asyncio.wrap_future(self._upstream.threads.submit(self._ticket.admit, self._model))
             if isinstance(decision, Refuse):
                 return await self._agent.refuse(decision)
             wait = decision.wait if isinstance(decision, Hold) else await self._try_forward(decision)
@@ -81,22 +88,62 @@ class Exchange:
 
     async def _try_forward(self, route: Forward) -> timedelta | None:
         """Send the request once. Return None if the agent has its response, or the time until the next admission."""
-        keys = KeyFilter(route.keys.values())
+        sent_at = time.monotonic()
         try:
-            async with aclosing(await self._upstream.client.send(self._build_request(route), stream=True)) as response:
-                chunks, start = _read_decoded(response), b""
-                if response.status_code == httpx.codes.TOO_MANY_REQUESTS:
-                    start = await _read_start(chunks)
-                    if await self._hold_key(response, start):
-                        return timedelta(0)
-                if response.is_success:
-                    keys = KeyFilter(key for key in route.keys.values() if not is_ordinary_text(key))
-                await self._relay(response, start, chunks, keys)
+            async with (
+                aclosing(await self._upstream.client.send(self._build_request(route), stream=True)) as response,
+                aclosing(ResponseBody(response, is_model=self._ticket.is_model)) as body,
+            ):
+                self._ticket.record_latency(time.monotonic() - sent_at)
+                return await self._answer(route, response, body)
         except (httpx.HTTPError, httpx.InvalidURL, zlib.error) as error:
+            message = f"cannot reach {route.origin}: {type(error).__name__}: {error}"
+            failure = _sanitize(ProviderFailure(ProviderError.UNAVAILABLE, message), route)
+            self._ticket.record_outcome(failure)
             if self._agent.can_respond:
-                reason = keys.mask(f"{type(error).__name__}: {error}".encode()).decode()
-                await self._agent.refuse(Refuse(502, "api_error", f"cannot reach {route.origin}: {reason}"), retry=True)
+                await self._agent.refuse(Refuse(502, "api_error", failure.message), retry=True)
         return None
+
+    async def _answer(self, route: Forward, response: httpx.Response, body: ResponseBody) -> timedelta | None:
+        refusal = await body.peek()
+        if refusal is None:
+            await self._relay_output(route, response, body)
+            return None
+        refusal = _sanitize(refusal, route)
+        self._ticket.record_outcome(refusal)
+        if await self._hold_key(response, refusal):
+            return timedelta(0)
+        # Programs retry a gateway's 429 for minutes. Gemini CLI needs Google's own error to choose another model.
+        if refusal.kind is ProviderError.QUOTA and self._ticket.is_model and b"RESOURCE_EXHAUSTED" not in body.start:
+            await self._agent.refuse(Refuse(429, "insufficient_quota", refusal.message))
+        else:
+            await self._relay(response, body, KeyFilter(route.keys.values()))
+        return None
+
+    async def _relay_output(self, route: Forward, response: httpx.Response, body: ResponseBody) -> None:
+        """Pass on a response that began well. If it ends in a rate limit, the program's own retry is held."""
+        keys = KeyFilter(key for key in route.keys.values() if not is_ordinary_text(key))
+        try:
+            await self._relay(response, body, keys)
+        except (asyncio.CancelledError, ConnectionError):  # A program may leave as soon as it has the last event.
+            await self._record_end(route, response, body)
+            raise
+        await self._record_end(route, response, body)
+
+    async def _record_end(self, route: Forward, response: httpx.Response, body: ResponseBody) -> None:
+        failure = None if body.failure is None else _sanitize(body.failure, route)
+        self._ticket.record_outcome(failure)
+        if failure is not None:
+            await asyncio.shield(self._hold_key(response, failure))
+
+    def _find_model(self) -> str:
+        """Return the model that the request names near the start or the end of its body, or else in its path."""
+        for offset in (0, max(self._size - _SPOOL_BYTES, 0)):
+            self._body.seek(offset)
+            if model := find_model(self._body.read(_SPOOL_BYTES)):
+                return model
+        in_path = _MODEL_IN_PATH.search(self._head.target)
+        return in_path[1].decode() if in_path else ""
 
     def _build_request(self, route: Forward) -> httpx.Request:
         headers = build_request_headers(self._head.headers, route.keys)
@@ -115,26 +162,24 @@ class Exchange:
         while chunk := self._body.read(CHUNK_BYTES):
             yield chunk
 
-    async def _hold_key(self, response: httpx.Response, start: bytes) -> bool:
-        """Hold the key after a 429, and return whether the request should be sent again."""
+    async def _hold_key(self, response: httpx.Response, failure: ProviderFailure) -> bool:
+        """Hold the key and model after a rate limit, and return whether waiting can help."""
+        if response.status_code not in (httpx.codes.OK, httpx.codes.TOO_MANY_REQUESTS):
+            return False
         waited = timedelta(seconds=time.monotonic() - self._arrived_at)
-        stated = parse_retry_after(response.headers)
-        wait = choose_wait(start.decode(errors="replace"), stated, refusals=self._refusals, waited=waited)
+        wait = choose_wait(failure, parse_retry_after(response.headers), refusals=self._refusals, waited=waited)
         if wait is None or response.headers.get("x-should-retry") == "false":
             return False
         self._refusals += 1
-        await asyncio.wrap_future(self._upstream.threads.submit(self._ticket.hold_key, wait))
+        await asyncio.wrap_future(self._upstream.threads.submit(self._ticket.hold_key, wait, failure.message))
         return True
 
-    async def _relay(
-        self, response: httpx.Response, start: bytes, chunks: AsyncIterator[bytes], keys: KeyFilter
-    ) -> None:
+    async def _relay(self, response: httpx.Response, body: ResponseBody, keys: KeyFilter) -> None:
         """Pass the response on. Usage is reported before the agent gets bytes that could prompt its next request."""
         reader = self._create_reader(response)
         await self._agent.start_response(response.status_code, keys.filter_headers(response.headers.raw))
-        await self._agent.write(keys.feed(start))
         try:
-            async for chunk in chunks:
+            async for chunk in body:
                 if reader is not None and reader.feed(chunk):
                     self._report(reader)
                 await self._agent.write(keys.feed(chunk))
@@ -147,9 +192,8 @@ class Exchange:
     def _create_reader(self, response: httpx.Response) -> UsageReader | None:
         if self._head.method != b"POST" or not response.is_success:  # Reading a stored response again costs nothing.
             return None
-        self._body.seek(0)
         events = "json" not in response.headers.get("content-type", "")
-        return UsageReader(events=events, requested_model=find_model(self._body.read(_SPOOL_BYTES)))
+        return UsageReader(events=events, requested_model=self._model)
 
     def _report(self, reader: UsageReader) -> None:
         if usage := reader.measure():
@@ -157,30 +201,8 @@ class Exchange:
             self._upstream.save_soon(self._ticket)
 
 
-def _read_decoded(response: httpx.Response) -> AsyncIterator[bytes]:
-    """Return the body in bounded parts. A gateway may compress it although the request asks for no encoding."""
-    encoding = response.headers.get("content-encoding", "").lower()
-    if encoding in ("", "identity"):
-        return response.aiter_raw()
-    if encoding not in ("gzip", "deflate"):
-        raise httpx.DecodingError(f"unsupported content encoding {encoding[:40]!r}")
-    return _inflate(response.aiter_raw())
-
-
-async def _inflate(chunks: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
-    inflater = zlib.decompressobj(zlib.MAX_WBITS | 32)  # Detects the header of gzip or zlib.
-    async for chunk in chunks:
-        data = inflater.decompress(chunk, CHUNK_BYTES)
-        while data:
-            yield data
-            await asyncio.sleep(0)
-            data = inflater.decompress(inflater.unconsumed_tail, CHUNK_BYTES)
-        if inflater.unused_data:
-            raise httpx.DecodingError("data after the end of the compressed body")
-
-
-async def _read_start(chunks: AsyncIterator[bytes]) -> bytes:
-    start = b""
-    while len(start) < CHUNK_BYTES and (chunk := await anext(chunks, None)) is not None:
-        start += chunk
-    return start
+def _sanitize(failure: ProviderFailure, route: Forward) -> ProviderFailure:
+    """Make a provider's message one short, printable line without the key."""
+    text = KeyFilter(route.keys.values()).mask(failure.message.encode(errors="replace")).decode()
+    printable = "".join(each if each.isprintable() else " " for each in text[:_MAX_MESSAGE_LENGTH])
+    return replace(failure, message=printable.strip())

@@ -27,6 +27,9 @@ from oah.core.model.usage import UNKNOWN_USAGE, Usage
 from oah.core.model.usage_limit import UsageLimit
 from oah.ports.store.types import RunFence, Settlement
 
+HOLD_MESSAGE = "hold_message"
+"""The key in an attempt's `usage` for the provider's explanation of `held_until`."""
+
 
 class UsageRepository(Repository):
     """Implements `UsageStore`."""
@@ -108,11 +111,14 @@ class UsageRepository(Repository):
         with self._database.read() as connection:
             return timedelta(microseconds=max(-(connection.execute(statement).scalar() or 0), 0))
 
-    def mark_held(self, fence: RunFence, wait: timedelta) -> None:
+    def mark_held(self, fence: RunFence, wait: timedelta, message: str = "") -> None:
         """See ports.store.results.UsageStore."""
-        statement = update(run_attempts).filter_by(run_id=fence.run_id, attempt=fence.attempt)
+        key = {"run_id": fence.run_id, "attempt": fence.attempt}
+        until = _after(wait) if wait > timedelta(0) else None
         with self._transaction([fence.session_id]) as transaction:
-            transaction.connection.execute(statement.values(held_until=_after(wait) if wait > timedelta(0) else None))
+            stored = transaction.connection.execute(select(run_attempts.c.usage).filter_by(**key)).scalar()
+            usage = {**decode_description(stored), HOLD_MESSAGE: message}
+            transaction.connection.execute(update(run_attempts).filter_by(**key).values(held_until=until, usage=usage))
 
 
 def record_attempt_usage(transaction: Transaction, fence: RunFence, total: Usage) -> None:
@@ -148,10 +154,11 @@ def _advance_attempt(connection: Connection, fence: RunFence, total: Usage) -> U
     row = connection.execute(select(run_attempts.c.usage).filter_by(**key)).first()
     if row is None:
         return UNKNOWN_USAGE
-    recorded = usage_from_dict(decode_description(row.usage))
+    stored = decode_description(row.usage)
+    recorded = usage_from_dict(stored)
     total = recorded.at_least(total)
     if total != recorded:
-        connection.execute(update(run_attempts).filter_by(**key).values(usage=asdict(total)))
+        connection.execute(update(run_attempts).filter_by(**key).values(usage={**stored, **asdict(total)}))
     return total.since(recorded)
 
 

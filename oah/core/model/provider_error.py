@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from dataclasses import dataclass
 from enum import StrEnum
 
 
@@ -22,6 +23,14 @@ class ProviderError(StrEnum):
         return self in (ProviderError.RATE_LIMIT, ProviderError.UNAVAILABLE)
 
 
+@dataclass(frozen=True, slots=True)
+class ProviderFailure:
+    """A failed model request, with the provider's own explanation."""
+
+    kind: ProviderError
+    message: str
+
+
 _SEARCHED_CHARACTERS = 4096
 _CONTEXT = re.compile(
     r"context ?(length|window)|(prompt|input|context) ([ia]s )?too (long|large)|input token count.{0,40}exceeds"
@@ -29,11 +38,13 @@ _CONTEXT = re.compile(
 _QUOTA = re.compile(
     r"insufficient quota|credit balance|billing error|out of credits|usage ?limit|spend(ing)? limit|hit your \w* ?limit"
     r"|quota exceeded\. check your plan|daily (\w+ )?quota|per ?day|terminalquota"
+    r"|(?<!thinking )(?<!token )(?<!retry )budget ?(has been )?exceeded|(exceeded|crossed) ?budget|insufficient credits"
 )
 _STOPPED = re.compile(r"content filter|max output tokens")
 _STATUS = re.compile(r"(?:^|(?:status|code|error|http)\W{0,4})([45]\d\d)(?![\w.]\d|\w)")
 _STATUS_ERRORS = {
     401: ProviderError.AUTHENTICATION,
+    402: ProviderError.QUOTA,
     403: ProviderError.AUTHENTICATION,
     408: ProviderError.UNAVAILABLE,
     413: ProviderError.CONTEXT_TOO_LONG,

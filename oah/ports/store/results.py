@@ -75,8 +75,8 @@ class UsageStore(Protocol):
         """Return how much longer a key is held, which is zero if it is not."""
         ...
 
-    def mark_held(self, fence: RunFence, wait: timedelta) -> None:
-        """Record how much longer an attempt waits for a provider's rate limit."""
+    def mark_held(self, fence: RunFence, wait: timedelta, message: str = "") -> None:
+        """Record how much longer an attempt waits for a provider's rate limit, and the provider's message."""
         ...
 
 

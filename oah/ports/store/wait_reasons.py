@@ -37,6 +37,14 @@ class WaitDetails:
 
 
 @dataclass(frozen=True, slots=True)
+class ProviderWait:
+    """A wait for a rate limit. `message` is the provider's, and is empty if another run's request was refused."""
+
+    until: datetime
+    message: str
+
+
+@dataclass(frozen=True, slots=True)
 class StuckItem:
     """A run or session that has made no progress for `age`."""
 
@@ -71,8 +79,8 @@ class WaitReasonStore(Protocol):
         """Return wait details for the given runs that are queued. Uses three statements, or four if caps exist."""
         ...
 
-    def get_provider_waits(self, runs: Sequence[RunId]) -> dict[RunId, datetime]:
-        """Return the end of the wait of each given run whose current attempt waits for a provider's rate limit."""
+    def get_provider_waits(self, runs: Sequence[RunId]) -> dict[RunId, ProviderWait]:
+        """Return the wait of each given run whose current attempt waits for a provider's rate limit."""
         ...
 
     def find_stuck(

@@ -71,9 +71,9 @@ def get_wait_reasons(
             step = open_steps.get(run.id)
             found[run.id] = reason if step is None else _add_step_details(reason, step)
     running = [run.id for run in runs if run.status is RunStatus.RUNNING]
-    for run_id, until in (wait_reason_store.get_provider_waits(running) if running else {}).items():
-        message = "waiting for the model provider's rate limit"
-        found[run_id] = WaitReason(WaitCode.PROVIDER_RATE_LIMIT, message, {"until": until})
+    for run_id, wait in (wait_reason_store.get_provider_waits(running) if running else {}).items():
+        message = "waiting for the model provider's rate limit" + (f": {wait.message}" if wait.message else "")
+        found[run_id] = WaitReason(WaitCode.PROVIDER_RATE_LIMIT, message, {"until": wait.until})
     queued = [run.id for run in runs if run.status is RunStatus.QUEUED]
     return {**found, **_explain_queued_runs(wait_reason_store, read_state, queued)}
 

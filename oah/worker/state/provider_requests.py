@@ -14,6 +14,7 @@ from dataclasses import dataclass, field, replace
 from datetime import timedelta
 
 from oah.core.model.ids import WorkspaceId
+from oah.core.model.provider_error import ProviderError, ProviderFailure
 from oah.core.model.run import RunError
 from oah.core.model.usage import UNKNOWN_USAGE, Usage
 from oah.core.policy.proxy_routes import is_header_value
@@ -25,6 +26,7 @@ from oah.ports.proxy import Forward, Hold, Refuse
 from oah.ports.secrets import Secrets
 from oah.ports.store.results import UsageStore
 from oah.ports.store.types import RunFence
+from oah.ports.telemetry import NullTelemetry, Telemetry
 
 log = logging.getLogger(__name__)
 
@@ -72,10 +74,12 @@ class ProviderRequests:
         limited: bool,
         has_model: bool,
         unreported_cost: float,
+        telemetry: Telemetry | None = None,
     ) -> None:
         self.fence = fence
         self.has_model = has_model
         self._store, self._secrets, self._clock = store, secrets, clock
+        self._telemetry = telemetry or NullTelemetry()
         self._workspace_id = workspace_id
         self._limited, self._limits_cost = limited, False
         self._unreported_cost = unreported_cost
@@ -85,6 +89,10 @@ class ProviderRequests:
         self._unpriced: str | None = None
         self._stop: tuple[RunError, float] | None = None
         self._held_until = self._shown_until = 0.0
+        self._waits: dict[Request, tuple[float, str]] = {}
+        """The end and the explanation of each open request's wait."""
+        self._failure: tuple[str, ProviderFailure] | None = None
+        """The model and the error of this turn's latest failed request, unless that model has answered since."""
 
     # --- for the slot thread ---
 
@@ -125,10 +133,19 @@ class ProviderRequests:
         metered, self._counted = total.since(self._counted), total
         warnings = (*result.warnings, *self._list_gaps(metered, result.usage))
         result = replace(result, usage=self._combine(metered, result.usage.sanitized()), warnings=warnings)
+        result = self._explain_quota(result)
         if self._stop is None or cancelled or result.error_code == "host_lost":
             return result
         error = self._stop[0]
         return replace(result, status=TurnStatus.FAILED, error_code=error.code, error_message=error.message)
+
+    def _explain_quota(self, result: TurnResult) -> TurnResult:
+        """Give a turn that an exhausted quota ended the provider's message, which programs replace with their own."""
+        _, failure = self._failure or ("", None)
+        self._failure = None
+        if failure is None or failure.kind is not ProviderError.QUOTA or result.error_code not in set(ProviderError):
+            return result
+        return replace(result, error_code=failure.kind.value, error_message=failure.message)
 
     def _combine(self, metered: Usage, reported: Usage) -> Usage:
         """Combine the usage that the proxy metered with the usage that the program reported.
@@ -166,10 +183,30 @@ class ProviderRequests:
             if usage.total_tokens and usage.cost_usd is None:
                 self._unpriced = model
 
+    def record_latency(self, request: Request, seconds: float) -> None:
+        """Measure the time until a model's response began."""
+        if request.is_model:
+            self._telemetry.observe("oah_provider_latency_seconds", seconds, origin=request.origin)
+
+    def record_outcome(self, request: Request, failure: ProviderFailure | None) -> None:
+        """Count a model's response, and log a failure unless it repeats the previous one."""
+        if not request.is_model:
+            return
+        outcome = "ok" if failure is None else failure.kind.value
+        self._telemetry.count("oah_provider_responses_total", origin=request.origin, outcome=outcome)
+        model, previous = self._failure or (None, None)
+        if failure is not None:
+            if previous is None or previous.kind is not failure.kind:
+                log.warning("run %s: %s from %s: %s", self.fence.run_id, outcome, request.origin, failure.message)
+            self._failure = (request.model, failure)
+        elif model == request.model:
+            self._failure = None
+
     def close(self, request: Request) -> None:
         """End a request."""
         with self._changed:
             self._closed += self._open.pop(request, UNKNOWN_USAGE)
+            self._waits.pop(request, None)
             self._changed.notify_all()
 
     def save(self) -> None:
@@ -178,7 +215,7 @@ class ProviderRequests:
             self._store.record_usage(self.fence, total)
             self._saved = total
 
-    def admit(self, routes: Mapping[str, Route], *, own_wait: timedelta) -> Forward | Hold | Refuse:
+    def admit(self, request: Request, *, own_wait: timedelta) -> Forward | Hold | Refuse:
         """Decide whether to forward, delay or refuse a request.
 
         This checks the usage limits, reads the current keys and looks in SQL for a rate limit on them. `own_wait` is
@@ -190,10 +227,10 @@ class ProviderRequests:
                 self._stop = self._stop or (error, self._clock.monotonic())
                 # Both the status and the code are needed to make every program give up at once.
                 return Refuse(429, "insufficient_quota", error.message)
-            for route in routes.values():
+            for route in request.routes.values():
                 self._refresh_key(route)
-            wait = max(wait, self._store.find_key_hold(digest_keys(routes)))
-            self._show_wait(wait)
+            wait = max(wait, self._store.find_key_hold(request.digest))
+            self._show_wait(request, wait)
         except Unavailable:
             if self._limited:
                 return Hold(timedelta(seconds=1))
@@ -203,25 +240,28 @@ class ProviderRequests:
         if wait > timedelta(0):
             self._held_until = self._clock.monotonic() + (min(wait, _POLL) + _POLL).total_seconds()
             return Hold(min(wait, _POLL))
-        return Forward(next(iter(routes.values())).origin, {name: route.key for name, route in routes.items()})
+        return Forward(request.origin, {name: route.key for name, route in request.routes.items()})
 
-    def hold_key(self, routes: Mapping[str, Route], wait: timedelta) -> float:
+    def hold_key(self, request: Request, wait: timedelta) -> float:
         """Share a provider's rate limit with all workers, and return its end on the monotonic clock."""
         until = self._clock.monotonic() + wait.total_seconds()
         with suppress(Unavailable):
-            self._store.hold_key(digest_keys(routes), wait)
+            self._store.hold_key(request.digest, wait)
         return until
 
     def time_until(self, monotonic: float) -> timedelta:
         """Return the time until a reading of the monotonic clock."""
         return timedelta(seconds=monotonic - self._clock.monotonic())
 
-    def _show_wait(self, wait: timedelta) -> None:
-        """Store the end of the wait for the run's wait reason, unless the stored one is still right."""
+    def _show_wait(self, request: Request, wait: timedelta) -> None:
+        """Store the end of the longest wait for the run's wait reason, unless the stored one is still right."""
         now = self._clock.monotonic()
-        until = now + max(wait.total_seconds(), 0)
+        with self._changed:
+            if request in self._open:
+                self._waits[request] = (now + wait.total_seconds(), request.refusal)
+            until, message = max([(now, ""), *self._waits.values()])
         if abs(until - max(self._shown_until, now)) >= _SHOWN_SECONDS:
-            self._store.mark_held(self.fence, wait)
+            self._store.mark_held(self.fence, timedelta(seconds=until - now), message)
             self._shown_until = until
 
     def _find_reached_limit(self) -> RunError | None:
@@ -250,20 +290,40 @@ class Request:
     def __init__(self, requests: ProviderRequests, routes: Mapping[str, Route]) -> None:
         self.session_id: str = requests.fence.session_id
         self.is_model = any(route.is_model for route in routes.values())
+        self.routes = routes
+        self.origin = next(iter(routes.values())).origin
+        self.model = ""
+        self.refusal = ""
+        """The provider's explanation of the latest rate limit that this request has hit."""
         self._requests = requests
-        self._routes = routes
         self._held: tuple[str, float] | None = None
         """The digest of a key that the provider refused, and the end of that wait, in case SQL is unavailable."""
 
-    def admit(self) -> Forward | Hold | Refuse:
-        """See ports.proxy.Ticket."""
-        digest, until = self._held or ("", 0.0)
-        wait = self._requests.time_until(until) if digest == digest_keys(self._routes) else timedelta(0)
-        return self._requests.admit(self._routes, own_wait=wait)
+    @property
+    def digest(self) -> str:
+        """Identifies the model and the keys at their origin, whichever secret or workspace they come from."""
+        parts = sorted({f"{route.origin} {route.key}" for route in self.routes.values()})
+        return hashlib.sha256("\n".join(filter(None, (*parts, self.model))).encode(errors="replace")).hexdigest()[:16]
 
-    def hold_key(self, wait: timedelta) -> None:
+    def admit(self, model: str) -> Forward | Hold | Refuse:
         """See ports.proxy.Ticket."""
-        self._held = digest_keys(self._routes), self._requests.hold_key(self._routes, wait)
+        self.model = model
+        digest, until = self._held or ("", 0.0)
+        wait = self._requests.time_until(until) if digest == self.digest else timedelta(0)
+        return self._requests.admit(self, own_wait=wait)
+
+    def hold_key(self, wait: timedelta, message: str) -> None:
+        """See ports.proxy.Ticket."""
+        self.refusal = message
+        self._held = self.digest, self._requests.hold_key(self, wait)
+
+    def record_latency(self, seconds: float) -> None:
+        """See ports.proxy.Ticket."""
+        self._requests.record_latency(self, seconds)
+
+    def record_outcome(self, failure: ProviderFailure | None) -> None:
+        """See ports.proxy.Ticket."""
+        self._requests.record_outcome(self, failure)
 
     def report(self, usage: Usage, model: str) -> None:
         """See ports.proxy.Ticket."""
@@ -282,9 +342,3 @@ class Request:
     def close(self) -> None:
         """See ports.proxy.Ticket."""
         self._requests.close(self)
-
-
-def digest_keys(routes: Mapping[str, Route]) -> str:
-    """Identify a request's keys at their origin, whichever secret or workspace they come from."""
-    parts = sorted({f"{route.origin} {route.key}" for route in routes.values()})
-    return hashlib.sha256("\n".join(parts).encode(errors="replace")).hexdigest()[:16]

@@ -15,7 +15,7 @@ import httpx
 import pytest
 
 from oah.adapters.agents.profiles import load_profiles
-from oah.adapters.proxy import exchange, server
+from oah.adapters.proxy import exchange, response_body, server
 from oah.adapters.sql.store import open_store
 from oah.adapters.system.cipher import AesCipher
 from oah.adapters.system.ids import SystemIds
@@ -30,6 +30,7 @@ from oah.ports.agent import TurnResult, TurnStatus
 from oah.ports.store.protocol import Settlement
 from oah.services.access.secrets import WorkspaceSecrets
 from oah.services.monitoring.wait_reasons import get_wait_reasons
+from oah.worker.state.provider_requests import Route
 from tests.support import eventually
 from tests.support.provider import ProxyWorker, Reply, scripted_provider
 from tests.support.store_driver import StoreDriver
@@ -38,6 +39,8 @@ KEY = "sk-dummy-Zq81mVx07LbT4cRw"
 BOUND = {"KEY": {"secret": "bound"}}
 EVENTS = {"content-type": "text/event-stream"}
 START = b'data: {"message": {"model": "gpt-5", "usage": {"input_tokens": 7, "output_tokens": 1}}}\n\n'
+CREATED = b'data: {"type": "response.created", "response": {"error": null}}\n\n'
+LIMITED = b'data: {"response": {"error": {"code": "rate_limit_exceeded", "message": "Try again in %b."}}}\n\n'
 DONE = TurnResult(status=TurnStatus.COMPLETED)
 
 
@@ -453,3 +456,56 @@ def test_exhausted_quota_reaches_the_agent(site):
     site.provider.replies.append(Reply(429, [b'{"error": {"code": "insufficient_quota"}}']))
     response = site.begin().ask()
     assert (response.status_code, response.json()["error"]["code"]) == (429, "insufficient_quota")
+
+
+def test_rate_limit_holds_only_its_model_and_shows_the_providers_message(site):
+    error = json.dumps({"error": {"message": f"{KEY}\0is too fast"}}).encode()
+    site.provider.replies.append(Reply(429, [error], {"retry-after": "600"}))
+    attempt = site.begin()
+    with connect(attempt) as held:
+        head = f"POST / HTTP/1.1\r\nhost: x\r\nx-api-key: {attempt.env['KEY']}\r\ncontent-length: 13\r\n\r\n"
+        held.sendall(head.encode() + b'{"model":"a"}')
+        eventually(lambda: site.wait_reason(attempt))
+        assert attempt.ask(json={"model": "b"}).status_code == 200
+        eventually(lambda: site.usage(attempt))
+        assert site.wait_reason(attempt).message.endswith(f"rate limit: {'*' * len(KEY)} is too fast")
+
+
+def test_refusal_at_the_start_of_a_stream_is_waited_out(site):
+    refusal = LIMITED % b"10ms"
+    site.provider.replies.extend([Reply(body=[CREATED, refusal[:30], refusal[30:]], headers=EVENTS)] * 2)
+    site.provider.replies.append(Reply(body=[CREATED, START], headers=EVENTS))
+    assert site.begin().ask().content == CREATED + START
+
+
+def test_refusal_after_output_reaches_the_agent_and_holds_its_retry(site):
+    stream = START + LIMITED % b"600s"
+    site.provider.replies.append(Reply(body=[stream], headers=EVENTS))
+    attempt = site.begin()
+    assert attempt.ask().content == stream
+    retry = attempt.assignment.requests.open({"": Route(site.provider.url, KEY)})
+    eventually(lambda: site.store.usage.find_key_hold(retry.digest) > timedelta(minutes=5))
+
+
+def test_opening_events_are_passed_on_while_the_model_thinks(site, monkeypatch):
+    monkeypatch.setattr(response_body, "PEEK_SECONDS", 0.05)
+    attempt, gate = site.begin(), threading.Event()
+    site.provider.replies.append(Reply(body=[CREATED, gate, START], headers=EVENTS))
+    with site.worker.http.stream(
+        "POST", attempt.assignment.proxy_url, headers={"x-api-key": attempt.env["KEY"]}
+    ) as got:
+        gate.set()
+        assert got.read() == CREATED + START
+
+
+@pytest.mark.parametrize(
+    ("status", "message"), [(429, "Exceeded budget for deployment"), (400, "Budget has been exceeded!"), (402, "Pay")]
+)
+def test_exhausted_budget_fails_the_turn_with_the_gateways_message(site, status, message):
+    site.provider.replies.extend([Reply(status, [json.dumps({"error": {"message": message}}).encode()])] * 2)
+    attempt = site.begin()
+    attempt.ask()
+    assert finish(attempt).error_code is None  # The program did without that request.
+    assert attempt.ask().headers["x-should-retry"] == "false"
+    result = finish(attempt, TurnResult(status=TurnStatus.FAILED, error_code="provider_rate_limit"))
+    assert (result.error_code, result.error_message) == ("provider_quota", message)

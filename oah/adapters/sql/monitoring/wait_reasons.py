@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from datetime import datetime, timedelta
+from datetime import timedelta
 from typing import Any
 
 from sqlalchemy import ColumnElement, Connection, Text, and_, func, literal, select, text, union_all
@@ -17,6 +17,7 @@ from oah.adapters.sql.pauses import PausesAndCaps, read_pauses_and_caps
 from oah.adapters.sql.recovery.owners import ACTIVE
 from oah.adapters.sql.schema.results import budgets
 from oah.adapters.sql.schema.runs import dispatch_epochs, run_attempts, runs, session_owners, sessions, workspaces
+from oah.adapters.sql.usage import HOLD_MESSAGE
 from oah.core.model.home import session_home_from_dict
 from oah.core.model.ids import RunId, SessionId, WorkerId, WorkspaceId
 from oah.core.model.lane import Lane
@@ -24,7 +25,7 @@ from oah.core.model.run import RunClass, RunStatus, StartReason
 from oah.core.model.session import HoldReason
 from oah.core.policy.recovery import is_suspect
 from oah.core.policy.wait_reasons import BlockingRun, CapUsage
-from oah.ports.store.wait_reasons import Diagnosis, StuckItem, WaitDetails
+from oah.ports.store.wait_reasons import Diagnosis, ProviderWait, StuckItem, WaitDetails
 
 _SQLITE_HAS_HOLD = "json_type(sessions.holds, '$.' || :held_for) IS NOT NULL"
 MAX_SCANNED_RUNS = 10_000
@@ -45,12 +46,15 @@ class WaitReasonRepository(Repository):
             restrictions = read_pauses_and_caps(connection)
         return dict(decode_readable(lambda row: (RunId(row.id), _wait_state_from_row(row, active, restrictions)), rows))
 
-    def get_provider_waits(self, runs: Sequence[RunId]) -> dict[RunId, datetime]:
-        """Return the end of the wait of each given run whose current attempt waits for a provider's rate limit."""
+    def get_provider_waits(self, runs: Sequence[RunId]) -> dict[RunId, ProviderWait]:
+        """Return the wait of each given run whose current attempt waits for a provider's rate limit."""
         c = run_attempts.c
-        statement = select(c.run_id, c.held_until).where(c.run_id.in_(runs), c.ended_at.is_(None), c.held_until > now())
+        statement = select(c.run_id, c.held_until, c.usage[HOLD_MESSAGE].as_string()).where(
+            c.run_id.in_(runs), c.ended_at.is_(None), c.held_until > now()
+        )
         with self._database.read() as connection:
-            return {RunId(run_id): until for run_id, until in connection.execute(statement)}
+            rows = connection.execute(statement).all()
+        return {RunId(run_id): ProviderWait(until, message or "") for run_id, until, message in rows}
 
     def find_stuck(
         self,

@@ -4,6 +4,7 @@ from datetime import timedelta
 
 import pytest
 
+from oah.core.model.provider_error import ProviderFailure, classify_provider_error
 from oah.core.model.provider_rules import ProviderRules
 from oah.core.policy.provider_waits import choose_wait
 from oah.core.policy.proxy_routes import RoutePlan, exempt_loopback, parse_origin, plan_routes
@@ -83,5 +84,6 @@ def test_loopback_joins_the_sessions_exemptions():
 )
 def test_wait_after_a_429(message, stated, refusals, waited, expected):
     stated = None if stated is None else timedelta(seconds=stated)
-    wait = choose_wait(message, stated, refusals=refusals, waited=timedelta(seconds=waited))
+    failure = ProviderFailure(classify_provider_error(message, status=429), message)
+    wait = choose_wait(failure, stated, refusals=refusals, waited=timedelta(seconds=waited))
     assert (wait and wait.total_seconds()) == expected
