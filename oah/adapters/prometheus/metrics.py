@@ -497,6 +497,15 @@ _PROCESS = (
 
 _AGENT_WORK = (
     counter(
+        "oah_model_tokens_total",
+        "Tokens recorded in SQL; cached tokens are also counted as input",
+        workspace=None,
+        agent=None,
+        model=None,
+        kind=of("input", "output", "cached"),
+    ),
+    counter("oah_model_cost_usd_total", "Cost in US dollars recorded in SQL", workspace=None, agent=None, model=None),
+    counter(
         "oah_provider_responses_total",
         "Responses of model providers to the worker's proxy, including errors inside streams and failures to connect",
         origin=None,

@@ -18,10 +18,11 @@ import h11
 import httpx
 
 from oah.adapters.proxy.connection import CHUNK_BYTES, AgentConnection
-from oah.adapters.proxy.headers import KeyFilter, build_request_headers, parse_retry_after
-from oah.adapters.proxy.metering import UsageReader, find_model
+from oah.adapters.proxy.headers import KeyFilter, build_request_headers, parse_cost, parse_retry_after
+from oah.adapters.proxy.metering import UsageReader, find_model, find_service_tier
 from oah.adapters.proxy.response_body import ResponseBody
 from oah.core.model.provider_error import ProviderError, ProviderFailure
+from oah.core.model.usage import Usage
 from oah.core.policy.dummy_keys import is_ordinary_text
 from oah.core.policy.provider_waits import choose_wait
 from oah.ports.proxy import Forward, Hold, Refuse, Ticket
@@ -137,13 +138,16 @@ class Exchange:
             await asyncio.shield(self._hold_key(response, failure))
 
     def _find_model(self) -> str:
-        """Return the model that the request names near the start or the end of its body, or else in its path."""
-        for offset in (0, max(self._size - _SPOOL_BYTES, 0)):
-            self._body.seek(offset)
-            if model := find_model(self._body.read(_SPOOL_BYTES)):
-                return model
         in_path = _MODEL_IN_PATH.search(self._head.target)
-        return in_path[1].decode() if in_path else ""
+        return self._search_request(find_model) or (in_path[1].decode() if in_path else "")
+
+    def _search_request(self, find: Callable[[bytes], str]) -> str:
+        """Find an option near the start or the end of the body. The conversation between them can be long."""
+        for offset in sorted({0, max(self._size - _SPOOL_BYTES, 0)}):
+            self._body.seek(offset)
+            if found := find(self._body.read(_SPOOL_BYTES)):
+                return found
+        return ""
 
     def _build_request(self, route: Forward) -> httpx.Request:
         headers = build_request_headers(self._head.headers, route.keys)
@@ -181,11 +185,12 @@ class Exchange:
         try:
             async for chunk in body:
                 if reader is not None and reader.feed(chunk):
-                    self._report(reader)
+                    self._report(reader.measure(), reader.model)
                 await self._agent.write(keys.feed(chunk))
         finally:
-            if reader is not None and reader.finish():
-                self._report(reader)
+            if reader is not None:
+                reader.finish()  # A gateway states its cost last, so a missing price is certain only now.
+                self._report(reader.measure().mark_unpriced(), reader.model)
         await self._agent.write(keys.flush())
         await self._agent.end_response()
 
@@ -193,11 +198,13 @@ class Exchange:
         if self._head.method != b"POST" or not response.is_success:  # Reading a stored response again costs nothing.
             return None
         events = "json" not in response.headers.get("content-type", "")
-        return UsageReader(events=events, requested_model=self._model)
+        cost = None if events else parse_cost(response.headers)
+        tier = self._search_request(find_service_tier)
+        return UsageReader(events=events, requested_model=self._model, requested_tier=tier, stated_cost=cost)
 
-    def _report(self, reader: UsageReader) -> None:
-        if usage := reader.measure():
-            self._ticket.report(usage, reader.model)
+    def _report(self, usage: Usage, model: str) -> None:
+        if usage:
+            self._ticket.report(usage, model)
             self._upstream.save_soon(self._ticket)
 
 

@@ -48,6 +48,13 @@ def parse_retry_after(headers: Mapping[str, str]) -> timedelta | None:
     return None
 
 
+def parse_cost(headers: Mapping[str, str]) -> float | None:
+    """Return the cost that LiteLLM states for a response that is not streamed. It sends 0 if it knows none."""
+    with suppress(KeyError, ValueError):
+        return float(headers["x-litellm-response-cost"]) or None
+    return None
+
+
 class KeyFilter:
     """Masks keys that a provider repeats, for example in an error. Only a possible start of a key is held back."""
 

@@ -8,17 +8,22 @@ from __future__ import annotations
 import json
 import re
 from contextlib import suppress
+from dataclasses import replace
 from typing import Any
 
 import genai_prices
 from genai_prices.data import providers
 
-from oah.core.model.usage import UNKNOWN_USAGE, Usage
+from oah.core.model.usage import MAX_COST_USD, UNKNOWN_USAGE, Usage, sum_usage
 
 MAX_DOCUMENT_BYTES = 256 * 1024
 """Of a longer event or body, only the end is kept. Providers put the usage there."""
 _MODEL = re.compile(rb'"model(?:Version)?"\s*:\s*"([^"\\]{1,200})"')
 _USAGE = re.compile(r'"(usage|usageMetadata)"\s*:\s*(?=\{)')
+_SERVICE_TIER = re.compile(rb'"service_tier"\s*:\s*"(\w{1,40})"')
+_BEDROCK_MODEL = re.compile(r"([\w-]+\.)?(anthropic|amazon|meta|mistral|openai|deepseek|qwen)\.")
+_PRICE_OPTIONS = ("service_tier", "speed", "inference_geo")
+_SEPARATE_ITERATIONS = ("compaction", "advisor_message")
 _PROVIDERS = {provider.id: provider for provider in providers}
 
 
@@ -28,10 +33,20 @@ def find_model(data: bytes) -> str:
     return "" if found is None else found[1].decode(errors="replace")
 
 
+def find_service_tier(data: bytes) -> str:
+    """Return the service tier that a request asks for, or an empty string."""
+    found = _SERVICE_TIER.search(data)
+    return "" if found is None else found[1].decode()
+
+
 class UsageReader:
     """Follows one response, which is JSON or a stream of server-sent events. Later counts replace earlier ones."""
 
-    def __init__(self, *, events: bool, requested_model: str) -> None:
+    def __init__(
+        self, *, events: bool, requested_model: str, requested_tier: str = "", stated_cost: float | None = None
+    ) -> None:
+        self._price_context = {"service_tier": requested_tier} if requested_tier else {}
+        self._stated_cost = stated_cost
         self._events = events
         self._requested_model = requested_model
         self._served_model = ""
@@ -67,25 +82,52 @@ class UsageReader:
         return self._counts != before
 
     def measure(self) -> Usage:
-        """Return the usage so far. Its cost is None if neither the served nor the requested model has a price."""
-        provider, flavor = self._identify_format()
-        counts = {"completion_tokens": 0, "output_tokens": 0, **self._counts}  # Embeddings have no output.
+        """Return the usage so far. A gateway's own cost replaces the list price."""
         try:
-            _, usage = _PROVIDERS[provider].extract_usage({self._field: counts}, api_flavor=flavor)
-            return Usage(
-                input_tokens=int(usage.input_tokens),
-                output_tokens=int(usage.output_tokens),
-                cached_tokens=int(usage.cache_read_tokens),
-                cost_usd=self._find_price(usage),
-            ).sanitized()
+            usage = sum_usage([self._measure_part(counts) for counts in self._list_parts()])
         except (ValueError, TypeError, ArithmeticError):
             return UNKNOWN_USAGE
+        stated = self._find_stated_cost()
+        # A gateway that lacks a price may state 0, which must not turn off the cost limits for a listed model.
+        if stated or (stated == 0 and usage.cost_usd is None):
+            usage = replace(usage, cost_usd=stated, unpriced_tokens=None)
+        return usage.sanitized()
 
-    def _find_price(self, usage: genai_prices.Usage) -> float | None:
-        # A gateway may answer with its own name for the model, or put the provider's name in front.
-        for model in filter(None, (self._served_model, self._requested_model)):
+    def _list_parts(self) -> list[dict[str, Any]]:
+        """Return the counts to price. Anthropic's totals leave out compactions and the calls to an advisor model."""
+        iterations = self._counts.get("iterations")
+        listed = [each for each in iterations if isinstance(each, dict)] if isinstance(iterations, list) else []
+        return [self._counts, *(each for each in listed if each.get("type") in _SEPARATE_ITERATIONS)]
+
+    def _measure_part(self, counts: dict[str, Any]) -> Usage:
+        provider, flavor = self._identify_format()
+        counts = {"completion_tokens": 0, "output_tokens": 0, **counts}  # Embeddings have no output.
+        _, usage = _PROVIDERS[provider].extract_usage({self._field: counts}, api_flavor=flavor)
+        # A gateway may answer with its own name for the model.
+        models = (str(counts["model"]),) if counts.get("model") else (self._served_model, self._requested_model)
+        return Usage(
+            input_tokens=int(usage.input_tokens),
+            output_tokens=int(usage.output_tokens),
+            cached_tokens=int(usage.cache_read_tokens),
+            cost_usd=self._find_list_price(usage, models),
+        )
+
+    def _find_list_price(self, usage: genai_prices.Usage, models: tuple[str, ...]) -> float | None:
+        for model in filter(None, models):
+            name = model.rpartition("/")[2]  # A gateway may put the provider's name in front.
+            provider = "aws" if _BEDROCK_MODEL.match(name) else None
             with suppress(LookupError, ValueError):
-                return float(genai_prices.calc_price(usage, model.rpartition("/")[2]).total_price) or None
+                price = genai_prices.calc_price(usage, name, provider_id=provider, price_context=self._price_context)
+                return float(price.total_price) or None
+        return None
+
+    def _find_stated_cost(self) -> float | None:
+        cost = self._counts.get("cost", self._stated_cost)
+        with suppress(KeyError, TypeError, OverflowError):
+            if self._counts.get("is_byok"):  # With the customer's own key, OpenRouter's cost is only its fee.
+                cost += self._counts["cost_details"]["upstream_inference_cost"]
+            if 0 <= cost <= MAX_COST_USD:
+                return float(cost)
         return None
 
     def _identify_format(self) -> tuple[str, str]:
@@ -113,8 +155,12 @@ class UsageReader:
             if isinstance(counts := holder.get(name), dict):
                 self._field = name
                 self._counts |= {key: value for key, value in counts.items() if value is not None}
+                options = {option: counts.get(option) or holder.get(option) for option in _PRICE_OPTIONS}
+                self._price_context |= {option: value for option, value in options.items() if isinstance(value, str)}
                 model = holder.get("model") or holder.get("modelVersion")
-                self._served_model = model[:200] if isinstance(model, str) else self._served_model
+                self._served_model = (
+                    model[:200].encode(errors="replace").decode() if isinstance(model, str) else self._served_model
+                )
 
 
 def _parse_last_usage(text: str) -> dict[str, Any]:

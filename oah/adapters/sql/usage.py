@@ -5,25 +5,26 @@ Locks are taken in this order: sessions, usage rows by key, budgets by workspace
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, replace
-from datetime import UTC, date, timedelta
+from datetime import date, timedelta
 from typing import Any
 
-from sqlalchemy import Connection, cast, delete, func, select, update
+from sqlalchemy import Connection, delete, func, select, update
 
 from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
 from oah.adapters.sql.columns import MICROSECOND, age_us, now, now_plus_us
 from oah.adapters.sql.db.rows import decode_description, session_from_row
 from oah.adapters.sql.db.text import sanitize_json
 from oah.adapters.sql.db.transaction import Repository, Transaction
-from oah.adapters.sql.schema.results import budgets, provider_holds, workspace_usage
-from oah.adapters.sql.schema.runs import run_attempts, runs, sessions
+from oah.adapters.sql.db.usage_metrics import RecordedUsage
+from oah.adapters.sql.schema.results import budgets, provider_holds
+from oah.adapters.sql.schema.runs import run_attempts, runs, sessions, workspaces
+from oah.adapters.sql.workspace_usage import add_to_today, sum_by_agent
 from oah.core.model.budget import Budget, BudgetPeriod, BudgetStatus
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.report import report_from_dict, usage_from_dict
-from oah.core.model.usage import UNKNOWN_USAGE, Usage
+from oah.core.model.usage import UNKNOWN_USAGE, Usage, UsageChange, sum_usage
 from oah.core.model.usage_limit import UsageLimit
 from oah.ports.store.types import RunFence, Settlement
 
@@ -39,7 +40,7 @@ class UsageRepository(Repository):
     ) -> Mapping[str, Usage]:
         """Return the totals per agent profile between two UTC days, both included."""
         with self._database.read() as connection:
-            return _sum_by_agent(connection, workspace_id, since or date.min, until or date.max)
+            return sum_by_agent(connection, workspace_id, since or date.min, until or date.max)
 
     def get_budget(self, workspace_id: WorkspaceId) -> BudgetStatus | None:
         """Return the workspace's budget, or None if it has none."""
@@ -62,10 +63,10 @@ class UsageRepository(Repository):
             write_audit_entries(connection, [entry])
             return _enforce_budget(connection, workspace_id)
 
-    def record_usage(self, fence: RunFence, total: Usage) -> None:
+    def record_usage(self, fence: RunFence, total: Usage, model: str = "") -> None:
         """See ports.store.results.UsageStore."""
         with self._transaction([fence.session_id]) as transaction:
-            record_attempt_usage(transaction, fence, total)
+            record_attempt_usage(transaction, fence, total, model)
 
     def list_limits(self, run_id: RunId, workspace_id: WorkspaceId) -> list[UsageLimit]:
         """See ports.store.results.UsageStore."""
@@ -121,14 +122,15 @@ class UsageRepository(Repository):
             transaction.connection.execute(update(run_attempts).filter_by(**key).values(held_until=until, usage=usage))
 
 
-def record_attempt_usage(transaction: Transaction, fence: RunFence, total: Usage) -> None:
+def record_attempt_usage(transaction: Transaction, fence: RunFence, total: Usage, model: str = "") -> None:
     """Count what an unsettled attempt has used beyond its recorded usage. The session must be locked."""
     connection, is_run = transaction.connection, runs.c.id == fence.run_id
-    if added := _advance_attempt(connection, fence, total):
+    change = _advance_attempt(connection, fence, total)
+    if change.added:
         report = decode_description(connection.execute(select(runs.c.report).where(is_run)).scalar())
-        usage = asdict(usage_from_dict(report.get("usage")) + added)
+        usage = asdict(change.apply_to(usage_from_dict(report.get("usage"))))
         connection.execute(update(runs).where(is_run).values(report={**report, "usage": usage}))
-        _add_to_totals(transaction, [(fence, added)])
+        _add_to_totals(transaction, [(fence, change)], model)
 
 
 def record_reports(transaction: Transaction, settled: Sequence[Settlement]) -> None:
@@ -138,28 +140,27 @@ def record_reports(transaction: Transaction, settled: Sequence[Settlement]) -> N
         report, is_run = settlement.outcome.report, runs.c.id == settlement.fence.run_id
         if not report:
             continue
-        if report.usage:
-            report = replace(report, usage=_advance_attempt(connection, settlement.fence, report.usage))
+        change = _advance_attempt(connection, settlement.fence, report.usage) if report.usage else UsageChange()
         earlier = report_from_dict(connection.execute(select(runs.c.report).where(is_run)).scalar())
-        merged = sanitize_json(earlier.followed_by(report).to_dict())
-        connection.execute(update(runs).where(is_run).values(report=merged))
-        if report.usage:
-            spent.append((settlement.fence, report.usage))
+        merged = replace(earlier.followed_by(report), usage=change.apply_to(earlier.usage))
+        connection.execute(update(runs).where(is_run).values(report=sanitize_json(merged.to_dict())))
+        if change.added:
+            spent.append((settlement.fence, change))
     _add_to_totals(transaction, spent)
 
 
-def _advance_attempt(connection: Connection, fence: RunFence, total: Usage) -> Usage:
+def _advance_attempt(connection: Connection, fence: RunFence, total: Usage) -> UsageChange:
     """Raise an attempt's recorded usage to `total`, and return the difference. The session must be locked."""
     key = {"run_id": fence.run_id, "attempt": fence.attempt}
     row = connection.execute(select(run_attempts.c.usage).filter_by(**key)).first()
     if row is None:
-        return UNKNOWN_USAGE
+        return UsageChange()
     stored = decode_description(row.usage)
     recorded = usage_from_dict(stored)
     total = recorded.at_least(total)
     if total != recorded:
         connection.execute(update(run_attempts).filter_by(**key).values(usage={**stored, **asdict(total)}))
-    return total.since(recorded)
+    return UsageChange(total.since(recorded), total.count_unpriced() - recorded.count_unpriced())
 
 
 def _sum_tree(connection: Connection, run_id: RunId) -> Usage:
@@ -174,29 +175,22 @@ def _after(wait: timedelta) -> Any:
     return now_plus_us(wait // MICROSECOND)
 
 
-def _add_to_totals(transaction: Transaction, spent: Sequence[tuple[RunFence, Usage]]) -> None:
+def _add_to_totals(transaction: Transaction, spent: Sequence[tuple[RunFence, UsageChange]], model: str = "") -> None:
     """Add usage to its sessions and workspaces, and update their budgets."""
     connection = transaction.connection
-    totals: dict[tuple[WorkspaceId, str], Usage] = defaultdict(Usage)
-    for fence, usage in spent:
-        session = session_from_row(transaction.sessions[fence.session_id])
+    changes = [(session_from_row(transaction.sessions[fence.session_id]), change) for fence, change in spent]
+    changes.sort(key=lambda each: (each[0].workspace_id, each[0].lane.profile))
+    for session, change in changes:
+        agent = session.lane.profile
         connection.execute(
-            update(sessions).where(sessions.c.id == session.id).values(usage=asdict(session.usage + usage))
+            update(sessions).filter_by(id=session.id).values(usage=asdict(change.apply_to(session.usage)))
         )
-        totals[session.workspace_id, session.lane.profile] += usage
-    for workspace_id, agent in sorted(totals):
-        _add_to_today(transaction, workspace_id, agent, totals[workspace_id, agent])
-    for workspace_id in sorted({workspace_id for workspace_id, _ in totals}):
+        add_to_today(transaction, session.workspace_id, agent, change)
+        workspace = connection.execute(select(workspaces.c.name).filter_by(id=session.workspace_id)).scalar_one()
+        used_model = model or session.options.get("model") or "default"
+        transaction.recorded_usage.append(RecordedUsage(workspace, agent, used_model, change.added))
+    for workspace_id in sorted({session.workspace_id for session, _ in changes}):
         _enforce_budget(connection, workspace_id)
-
-
-def _add_to_today(transaction: Transaction, workspace_id: WorkspaceId, agent: str, usage: Usage) -> None:
-    today = transaction.connection.execute(select(now())).scalar_one().astimezone(UTC).date()
-    key = {"workspace_id": workspace_id, "day": today, "agent": agent}
-    known = {name: value for name, value in asdict(usage).items() if value is not None}
-    row = transaction.upsert(workspace_usage).values(**key, **known)
-    sums = {name: func.coalesce(workspace_usage.c[name], 0) + row.excluded[name] for name in known}
-    transaction.connection.execute(row.on_conflict_do_update(index_elements=list(key), set_=sums))
 
 
 def _enforce_budget(connection: Connection, workspace_id: WorkspaceId) -> BudgetStatus | None:
@@ -218,13 +212,5 @@ def _select_budget(workspace_id: WorkspaceId) -> Any:
 def _read_status(connection: Connection, row: Any) -> BudgetStatus:
     budget = Budget(BudgetPeriod(row.period), row.max_tokens, row.max_cost_usd, row.stop_active_runs)
     start, end = budget.period.bounds(row.now)
-    by_agent = _sum_by_agent(connection, row.workspace_id, start.date(), date.max)
-    return BudgetStatus(budget, sum(by_agent.values(), UNKNOWN_USAGE), end)
-
-
-def _sum_by_agent(connection: Connection, workspace_id: WorkspaceId, since: date, until: date) -> dict[str, Usage]:
-    c = workspace_usage.c
-    sums = [cast(func.sum(c[name]), c[name].type).label(name) for name in Usage.__slots__]
-    statement = select(c.agent, *sums).where(c.workspace_id == workspace_id, c.day.between(since, until))
-    rows = connection.execute(statement.group_by(c.agent).order_by(c.agent))
-    return {row.agent: usage_from_dict(row._asdict()) for row in rows}
+    by_agent = sum_by_agent(connection, row.workspace_id, start.date(), date.max)
+    return BudgetStatus(budget, sum_usage(by_agent.values()), end)

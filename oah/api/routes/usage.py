@@ -17,7 +17,7 @@ from oah.api.schemas.results import usage_document
 from oah.api.state import ApiState, ApiStateDep
 from oah.core import documents
 from oah.core.model.budget import Budget, BudgetPeriod, BudgetStatus
-from oah.core.model.usage import UNKNOWN_USAGE
+from oah.core.model.usage import sum_usage
 from oah.core.model.workspace import Scope
 from oah.core.specs.base import Body
 from oah.errors import InvalidRequest
@@ -60,7 +60,7 @@ def get_workspace_usage(
     return json_response(
         {
             "workspace_id": workspace_id,
-            "usage": usage_document(sum(by_agent.values(), UNKNOWN_USAGE)),
+            "usage": usage_document(sum_usage(by_agent.values())),
             "agents": {agent: usage_document(usage) for agent, usage in by_agent.items()},
             "budget": _budget_status_document(store.usage.get_budget(workspace_id)),
         }

@@ -1,6 +1,6 @@
 """Documents for usage, budgets, diffs and session files."""
 
-from typing import Annotated, Literal, TypedDict
+from typing import Annotated, Literal, NotRequired, TypedDict
 
 from oah.core.documents.scalars import Timestamp
 
@@ -18,7 +18,8 @@ class Usage(TypedDict):
     input_tokens: Annotated[int | None, "Tokens sent to the model, including cached ones."]
     output_tokens: Annotated[int | None, "Tokens that the model generated."]
     cached_tokens: Annotated[int | None, "The part of the input tokens that was read from a prompt cache."]
-    cost_usd: Annotated[float | None, "The program's own cost estimate in US dollars."]
+    cost_usd: Annotated[float | None, "The estimated cost in US dollars."]
+    unpriced_tokens: NotRequired[Annotated[int, "Tokens without a price. Present if a known cost is incomplete."]]
 
 
 class DiffSummary(TypedDict):

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, fields
+from collections.abc import Collection
+from dataclasses import dataclass, fields, replace
 from typing import TypeVar
 
 MAX_TOKENS = 10**12
@@ -19,12 +20,14 @@ class Usage:
         output_tokens: All tokens that the model generated, including reasoning.
         cached_tokens: The part of `input_tokens` that was read from a prompt cache.
         cost_usd: The estimated cost, in US dollars.
+        unpriced_tokens: The input and output tokens that have no price. Use `count_unpriced` to read it.
     """
 
     input_tokens: int | None = None
     output_tokens: int | None = None
     cached_tokens: int | None = None
     cost_usd: float | None = None
+    unpriced_tokens: int | None = None
 
     def __add__(self, other: Usage) -> Usage:
         """Add the known values. A sum is unknown only if both sides are."""
@@ -33,6 +36,7 @@ class Usage:
             output_tokens=_add(self.output_tokens, other.output_tokens),
             cached_tokens=_add(self.cached_tokens, other.cached_tokens),
             cost_usd=_add(self.cost_usd, other.cost_usd),
+            unpriced_tokens=_add(self.unpriced_tokens, other.unpriced_tokens),
         )
 
     def at_least(self, other: Usage) -> Usage:
@@ -57,6 +61,18 @@ class Usage:
         """The sum of input and output tokens."""
         return _add(self.input_tokens, self.output_tokens)
 
+    def count_unpriced(self) -> int:
+        """Return the number of tokens without a price, which is all of them if no cost is known."""
+        return (self.total_tokens if self.cost_usd is None else self.unpriced_tokens) or 0
+
+    def mark_unpriced(self) -> Usage:
+        """Record that no further price will arrive, so that a sum with priced usage still shows the gap."""
+        return replace(self, unpriced_tokens=self.count_unpriced() or None)
+
+    def with_unpriced(self, tokens: int) -> Usage:
+        """Return a total that states its tokens without a price, if its cost is known but incomplete."""
+        return replace(self, unpriced_tokens=tokens if tokens > 0 and self.cost_usd is not None else None)
+
     def sanitized(self) -> Usage:
         """Replace negative, non-finite and implausibly large values with None. Agents are not trusted."""
         return Usage(
@@ -64,10 +80,28 @@ class Usage:
             output_tokens=_within(self.output_tokens, MAX_TOKENS),
             cached_tokens=_within(self.cached_tokens, MAX_TOKENS),
             cost_usd=_within(self.cost_usd, MAX_COST_USD),
+            unpriced_tokens=_within(self.unpriced_tokens, MAX_TOKENS),
         )
 
 
 UNKNOWN_USAGE = Usage()
+
+
+@dataclass(frozen=True, slots=True)
+class UsageChange:
+    """A change to totals. `unpriced_tokens` is negative if a cost has arrived for tokens that were counted earlier."""
+
+    added: Usage = UNKNOWN_USAGE
+    unpriced_tokens: int = 0
+
+    def apply_to(self, total: Usage) -> Usage:
+        """Return the new total."""
+        return (total + self.added).with_unpriced(total.count_unpriced() + self.unpriced_tokens)
+
+
+def sum_usage(parts: Collection[Usage]) -> Usage:
+    """Add up the usage of separate requests, runs or agents, some of which may have no cost."""
+    return sum(parts, UNKNOWN_USAGE).with_unpriced(sum(part.count_unpriced() for part in parts))
 
 
 def _add(left: _Number | None, right: _Number | None) -> _Number | None:

@@ -52,10 +52,11 @@ class UsageStore(Protocol):
         """Replace or remove the budget. Usage from earlier in the period counts towards it."""
         ...
 
-    def record_usage(self, fence: RunFence, total: Usage) -> None:
+    def record_usage(self, fence: RunFence, total: Usage, model: str = "") -> None:
         """Raise an attempt's usage to `total`, and add the difference to its run, session and workspace.
 
-        Idempotent. The attempt may have ended or been lost, because the provider bills it anyway.
+        Idempotent. The attempt may have ended or been lost, because the provider bills it anyway. Metrics attribute
+        the difference to `model`, or else to the session's model.
         """
         ...
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import hashlib
 import logging
+import re
 import threading
 from collections.abc import Mapping
 from contextlib import suppress
@@ -38,6 +39,8 @@ _SETTLE_SECONDS = 2
 """Longest wait at the end of a turn for model requests that are still open, such as one that generates a title."""
 _SHOWN_SECONDS = 0.5
 """The end of a rate limit wait is written to SQL again only if it has moved by at least this many seconds."""
+_PRICED_BY_PROGRAM = re.compile("claude|opus|sonnet|haiku", re.IGNORECASE)
+"""The program that estimates costs applies the prices of these models to any model, even a free one."""
 _BYPASSED = "the worker's proxy saw none of the usage that the program reported, so no limit could stop the run"
 
 
@@ -84,8 +87,11 @@ class ProviderRequests:
         self._limited, self._limits_cost = limited, False
         self._unreported_cost = unreported_cost
         self._changed = threading.Condition()
-        self._open: dict[Request, Usage] = {}
-        self._closed = self._saved = self._counted = UNKNOWN_USAGE
+        self._open: dict[Request, tuple[str, Usage]] = {}
+        self._closed: dict[str, Usage] = {}
+        self._saved: dict[str, Usage] = {}
+        """Like `_closed`, this has the usage by model."""
+        self._counted = UNKNOWN_USAGE
         self._unpriced: str | None = None
         self._stop: tuple[RunError, float] | None = None
         self._held_until = self._shown_until = 0.0
@@ -99,8 +105,7 @@ class ProviderRequests:
     @property
     def total(self) -> Usage:
         """The usage of all responses so far."""
-        with self._changed:
-            return sum(self._open.values(), self._closed)
+        return sum(self._sum_by_model().values(), UNKNOWN_USAGE)
 
     @property
     def unreported_cost(self) -> float:
@@ -150,14 +155,20 @@ class ProviderRequests:
     def _combine(self, metered: Usage, reported: Usage) -> Usage:
         """Combine the usage that the proxy metered with the usage that the program reported.
 
-        Token counts come from the proxy. The program's cost is added only as far as it exceeds the metered cost,
-        including metered cost from earlier turns that it had not reported.
+        Token counts come from the proxy. If the program may know more, its cost is added as far as it exceeds the
+        metered cost, including metered cost from earlier turns that it had not reported.
         """
         if not (self.has_model and metered):
             return reported + metered
         excess = (reported.cost_usd or 0) - (metered.cost_usd or 0) - self._unreported_cost
         self._unreported_cost = max(-excess, 0)
-        return metered + Usage(cost_usd=excess) if excess > 0 else metered
+        return metered + Usage(cost_usd=excess) if excess > 0 and self._may_know_more(metered, reported) else metered
+
+    def _may_know_more(self, metered: Usage, reported: Usage) -> bool:
+        """Return whether the program may have sent requests past the proxy, or may know a price that the list lacks."""
+        if reported.total_tokens is None or reported.total_tokens > (metered.total_tokens or 0):
+            return True
+        return bool(metered.unpriced_tokens and _PRICED_BY_PROGRAM.search(self._unpriced or ""))
 
     def _list_gaps(self, metered: Usage, reported: Usage) -> list[str]:
         """Describe the usage that a limit could not see."""
@@ -173,14 +184,15 @@ class ProviderRequests:
         """Begin a request with these placeholders, which lead to one origin."""
         request = Request(self, routes)
         with self._changed:
-            self._open[request] = UNKNOWN_USAGE
+            self._open[request] = ("", UNKNOWN_USAGE)
         return request
 
     def report(self, request: Request, usage: Usage, model: str) -> None:
-        """Replace a request's usage."""
+        """Replace a request's usage. It stays with the first model named, which may have been saved with it."""
         with self._changed:
-            self._open[request] = usage
-            if usage.total_tokens and usage.cost_usd is None:
+            first_model, earlier = self._open[request]
+            self._open[request] = (first_model if earlier else model, usage)
+            if usage.unpriced_tokens:
                 self._unpriced = model
 
     def record_latency(self, request: Request, seconds: float) -> None:
@@ -205,15 +217,27 @@ class ProviderRequests:
     def close(self, request: Request) -> None:
         """End a request."""
         with self._changed:
-            self._closed += self._open.pop(request, UNKNOWN_USAGE)
+            model, usage = self._open.pop(request, ("", UNKNOWN_USAGE))
+            self._closed[model] = self._closed.get(model, UNKNOWN_USAGE) + usage
             self._waits.pop(request, None)
             self._changed.notify_all()
 
     def save(self) -> None:
         """Store the usage so far. Repeating this counts nothing twice. Raises OahError."""
-        if (total := self.total) != self._saved:
-            self._store.record_usage(self.fence, total)
-            self._saved = total
+        saved = self._saved
+        current = self._sum_by_model()
+        for model, usage in current.items():
+            if usage != saved.get(model, UNKNOWN_USAGE):
+                saved = {**saved, model: usage}
+                self._store.record_usage(self.fence, sum(saved.values(), UNKNOWN_USAGE), model)
+        self._saved = saved
+
+    def _sum_by_model(self) -> dict[str, Usage]:
+        with self._changed:
+            totals = dict(self._closed)
+            for model, usage in self._open.values():
+                totals[model] = totals.get(model, UNKNOWN_USAGE) + usage
+        return dict(sorted(totals.items()))
 
     def admit(self, request: Request, *, own_wait: timedelta) -> Forward | Hold | Refuse:
         """Decide whether to forward, delay or refuse a request.

@@ -15,6 +15,7 @@ import httpx
 import pytest
 
 from oah.adapters.agents.profiles import load_profiles
+from oah.adapters.prometheus.telemetry import PrometheusTelemetry
 from oah.adapters.proxy import exchange, response_body, server
 from oah.adapters.sql.store import open_store
 from oah.adapters.system.cipher import AesCipher
@@ -54,7 +55,8 @@ def site(sqlite_url, tmp_path, monkeypatch):
         monkeypatch.delenv(name, raising=False)
         monkeypatch.delenv(name.lower(), raising=False)
     with ExitStack() as stack:
-        store = stack.enter_context(closing(open_store(sqlite_url)))
+        telemetry = PrometheusTelemetry(process="worker", version="0")
+        store = stack.enter_context(closing(open_store(sqlite_url, telemetry=telemetry)))
         provider, driver = stack.enter_context(scripted_provider()), StoreDriver(store, sqlite_url)
         secrets = WorkspaceSecrets(store.secrets, AesCipher("k" * 32, tmp_path), WorkerSecrets())
         secrets.put("default", "bound", KEY, by="test", origin=provider.url)
@@ -307,6 +309,39 @@ def test_end_of_a_turn_waits_only_for_model_requests(site, monkeypatch):
             stack.enter_context(site.worker.http.stream("GET", attempt.env["OAH_PROXY_URL"], headers=headers))
             finish(attempt)
     assert ready == [True, False]
+
+
+def answer_as(model, **headers):
+    body = json.dumps({"model": model, "usage": {"input_tokens": 10, "output_tokens": 5}}).encode()
+    return Reply(body=[body], headers={"content-type": "application/json", **headers})
+
+
+@pytest.mark.parametrize(("model", "cost"), [("gpt-5", 0.0000625), ("house-model", None), ("team-opus", 0.5)])
+def test_programs_estimate_counts_only_for_an_unlisted_model_of_its_maker(site, model, cost):
+    site.provider.replies.append(answer_as(model))
+    attempt = site.begin()
+    attempt.ask()
+    estimate = Usage(input_tokens=10, output_tokens=5, cost_usd=0.5)
+    assert finish(attempt, replace(DONE, usage=estimate)).usage.cost_usd == cost
+
+
+def test_usage_is_counted_by_model_during_the_turn(site):
+    site.provider.replies.extend([answer_as("free"), *[answer_as("paid", **{"x-litellm-response-cost": "0.25"})] * 2])
+    attempt = site.begin()
+    for _ in range(3):
+        attempt.ask()
+    labels = {"workspace": "default", "agent": "noop"}
+    eventually(lambda: site.telemetry.value("oah_model_cost_usd_total", model="paid", **labels) == 0.5)
+    assert site.telemetry.value("oah_model_tokens_total", model="free", kind="input", **labels) == 10
+    assert (site.usage(attempt).cost_usd, site.usage(attempt).unpriced_tokens) == (0.5, 15)
+
+
+def test_cost_at_the_end_of_a_stream_makes_an_alias_fit_for_a_cost_limit(site):
+    events = [START.replace(b"gpt-5", b"alias"), b'data: {"usage": {"output_tokens": 3, "cost": 1}}\n\n']
+    site.provider.replies.extend([Reply(body=events, headers=EVENTS)] * 2)
+    attempt = site.begin(max_cost_usd=2)
+    assert [attempt.ask().status_code for _ in range(3)] == [200, 200, 429]
+    assert (finish(attempt).error_code, site.usage(attempt).unpriced_tokens) == ("usage_limit", None)
 
 
 def test_cost_that_the_program_reports_late_counts_once(site):

@@ -36,8 +36,8 @@ STREAMS = {
 }
 
 
-def measure(text, *, events=False, step=7, requested=""):
-    reader, data = UsageReader(events=events, requested_model=requested), text.encode()
+def measure(text, *, events=False, step=7, requested="", **options):
+    reader, data = UsageReader(events=events, requested_model=requested, **options), text.encode()
     for start in range(0, len(data), step):
         reader.feed(data[start : start + step])
         assert len(reader._pending) <= MAX_DOCUMENT_BYTES
@@ -78,6 +78,39 @@ def test_unknown_model_has_no_cost_unless_a_known_one_was_requested():
 )
 def test_malformed_usage_is_unknown(body):
     assert measure(body + '"usage"' * body.startswith("[")) == UNKNOWN_USAGE
+
+
+def price(model, usage, requested_tier="", **fields):
+    return measure(json.dumps({"model": model, "usage": usage, **fields}), requested_tier=requested_tier).cost_usd
+
+
+def test_price_follows_the_tier_that_served_the_request():
+    standard = price("gpt-5", RESPONSES)
+    assert price("gpt-5", RESPONSES, service_tier="priority") == price("gpt-5", RESPONSES, "priority") == 2 * standard
+    assert price("gpt-5", RESPONSES, "priority", service_tier="default") == standard
+    assert price("claude-opus-5-6", {**MESSAGES, "speed": "fast"}) == 2 * price("claude-opus-5-6", MESSAGES)
+
+
+def test_long_cache_writes_and_bedrock_regions_cost_more():
+    standard = price("claude-opus-5-6", MESSAGES)
+    hourly = {**MESSAGES, "cache_creation": {"ephemeral_1h_input_tokens": 10}}
+    assert price("claude-opus-5-6", hourly) == pytest.approx(standard + 10 * 3e-6)
+    assert price("us.anthropic.claude-opus-5-6", MESSAGES) == pytest.approx(1.1 * standard)
+
+
+def test_compactions_and_advisors_are_added_at_their_own_prices():
+    kinds = ({"type": "compaction"}, {"type": "message"}, {"type": "advisor_message", "model": "house-model"})
+    counts = {**MESSAGES, "iterations": [{**MESSAGES, "cache_creation": None, **kind} for kind in kinds]}
+    usage = measure(json.dumps({"model": "claude-opus-5-6", "usage": counts}))
+    assert (usage.total_tokens, usage.unpriced_tokens) == (303, 101)
+    assert usage.cost_usd == 2 * price("claude-opus-5-6", MESSAGES)
+
+
+def test_gateways_own_cost_replaces_the_list_price():
+    own_key = {"cost": 0.25, "is_byok": True, "cost_details": {"upstream_inference_cost": 5}}
+    assert [price("gpt-5", CHAT | stated) for stated in ({"cost": 0.25}, own_key)] == [0.25, 5.25]
+    assert price("house-model", {**CHAT, "cost": 0}) == 0
+    assert {price("gpt-5", {**CHAT, "cost": bad}) for bad in (0, -1, "1", {}, float("nan"))} == {price("gpt-5", CHAT)}
 
 
 def test_stated_wait_is_read_in_each_form():

@@ -19,6 +19,7 @@ from sqlalchemy.dialects import postgresql, sqlite
 from oah.adapters.sql.columns import now
 from oah.adapters.sql.db.database import Database
 from oah.adapters.sql.db.statements import SessionQueueState, Statements
+from oah.adapters.sql.db.usage_metrics import RecordedUsage, count_usage
 from oah.adapters.sql.schema.runs import run_events, run_steps, sessions, workspace_counters
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.run import RunStatus
@@ -61,6 +62,8 @@ class Repository:
             self._telemetry.count("oah_dead_letters_total", total, kind=kind, what=action)
         for status, run_class in transaction.ended_runs:
             self._telemetry.count("oah_runs_settled_total", status=status, class_=run_class)
+        for recorded in transaction.recorded_usage:
+            count_usage(self._telemetry, recorded)
 
 
 class Transaction:
@@ -77,6 +80,8 @@ class Transaction:
         """Dead letter counts by kind and action, reported to telemetry after the commit."""
         self.ended_runs: list[tuple[RunStatus, str]] = []
         """Status and class of the runs that this transaction ended, reported to telemetry after the commit."""
+        self.recorded_usage: list[RecordedUsage] = []
+        """Additions to the usage totals, reported to telemetry after the commit."""
         self.queued_deltas: Counter[WorkspaceId] = Counter()
         """Changes to the workspaces' queued-run counters, written just before the commit."""
 
@@ -180,6 +185,7 @@ class Savepoint:
             transaction.dead_letter_counts.copy(),
         )
         self._ended_count = len(transaction.ended_runs)
+        self._usage_count = len(transaction.recorded_usage)
         self._nested = transaction.connection.begin_nested()
 
     def commit(self) -> None:
@@ -189,6 +195,7 @@ class Savepoint:
     def rollback(self) -> None:
         """Undo the row and counter changes made since the savepoint."""
         self._nested.rollback()
+        del self._transaction.recorded_usage[self._usage_count :]
         del self._transaction.ended_runs[self._ended_count :]
         self._transaction.queued_deltas, self._transaction.dead_letter_counts = (
             self._queued_deltas,

@@ -45,6 +45,20 @@ def test_metered_usage_counts_once_however_it_arrives(store_driver):
     assert store_driver.run(run.id).report.source == "hook"
 
 
+def test_totals_state_their_tokens_without_a_price(store_driver):
+    run, usage = store_driver.submit(), store_driver.store.usage
+    first = fence_of(store_driver.start())
+    usage.record_usage(first, tokens(10))
+    store_driver.store.attempts.release([first])
+    second = fence_of(store_driver.start())
+    usage.record_usage(second, tokens(20))
+    report = RunReport(usage=Usage(input_tokens=30, cost_usd=0.5))
+    store_driver.store.attempts.settle([Settlement(second, Outcome(RunStatus.COMPLETED, report=report))])
+    assert totals(store_driver, run.id) == {Usage(input_tokens=40, cost_usd=0.5, unpriced_tokens=10)}
+    usage.record_usage(first, Usage(input_tokens=10, cost_usd=0.25))
+    assert totals(store_driver, run.id) == {Usage(input_tokens=40, cost_usd=0.75)}
+
+
 def test_usage_of_an_unsettled_attempt_remains(store_driver):
     run = store_driver.submit()
     first = fence_of(store_driver.start())

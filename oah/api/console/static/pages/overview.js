@@ -7,7 +7,7 @@ import { RUN_COLUMNS } from "../components/run-columns.js";
 import { Table } from "../components/table.js";
 import { get } from "../lib/api.js";
 import { can, workspaceName, workspaces } from "../lib/auth.js";
-import { count, dollars, duration, number, shortId, sum, tokens, words } from "../lib/format.js";
+import { cost, count, duration, number, shortId, sum, tokens, words } from "../lib/format.js";
 import { useApi, useResource } from "../lib/hooks.js";
 import { html } from "../lib/preact.js";
 import { href, navigate, withQuery } from "../lib/router.js";
@@ -124,7 +124,7 @@ function Usage() {
   const columns = {
     Workspace: (row) => workspaceName(row.workspace_id),
     Tokens: (row) => tokens(row.usage),
-    Cost: (row) => dollars(row.usage.cost_usd),
+    Cost: (row) => cost(row.usage),
     Budget: budgetUse,
   };
   return html`<${Card} title="Usage today" actions=${html`<small>UTC</small>`}>

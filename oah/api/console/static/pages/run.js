@@ -19,7 +19,18 @@ import { Reply, RunNotices } from "../components/reply.js";
 import { LiveTerminal } from "../components/terminal.js";
 import { Timeline } from "../components/timeline.js";
 import { can, workspaceName } from "../lib/auth.js";
-import { dollars, duration, isFinished, mebibytes, NONE, number, shortId, words, workerName } from "../lib/format.js";
+import {
+  NONE,
+  cost,
+  dollars,
+  duration,
+  isFinished,
+  mebibytes,
+  number,
+  shortId,
+  words,
+  workerName,
+} from "../lib/format.js";
 import { useApi } from "../lib/hooks.js";
 import { html } from "../lib/preact.js";
 
@@ -47,7 +58,7 @@ function Summary(/** @type {Props} */ { run }) {
     "Input tokens": number(run.usage.input_tokens),
     Cached: number(run.usage.cached_tokens),
     "Output tokens": number(run.usage.output_tokens),
-    Cost: dollars(run.usage.cost_usd),
+    Cost: cost(run.usage),
     "CPU time": duration(run.cpu_seconds),
     "Peak memory": mebibytes(run.peak_memory_bytes),
   };

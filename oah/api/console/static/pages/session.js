@@ -20,7 +20,17 @@ import { PromptBox } from "../components/prompt-box.js";
 import { SessionFiles } from "../components/session-files.js";
 import { post, remove } from "../lib/api.js";
 import { can, workspaceName } from "../lib/auth.js";
-import { compact, dollars, repositoryOf, sessionState, sessionTitle, shortId, tokens, words } from "../lib/format.js";
+import {
+  compact,
+  cost,
+  dollars,
+  repositoryOf,
+  sessionState,
+  sessionTitle,
+  shortId,
+  tokens,
+  words,
+} from "../lib/format.js";
 import { useAction, useApi } from "../lib/hooks.js";
 import { html, useRef } from "../lib/preact.js";
 import { href, withQuery } from "../lib/router.js";
@@ -88,7 +98,7 @@ function Details(/** @type {Props} */ { session }) {
     Branch: session.branch,
     Queued: session.queued_count,
     Tokens: tokens(session.usage),
-    Cost: dollars(session.usage.cost_usd),
+    Cost: cost(session.usage),
     Created: html`<${Time} at=${session.created_at} />`,
     Labels: Labels({ values: session.labels }),
     Metadata: Labels({ values: session.metadata }),
@@ -100,7 +110,7 @@ function Details(/** @type {Props} */ { session }) {
 function Spending(/** @type {Props} */ { session: { usage, workspace_id }, latest: [run] }) {
   const budget = useApi(`workspaces/${workspace_id}/usage`, {}, 30_000).data?.budget;
   const parts = [
-    usage.cost_usd != null && dollars(usage.cost_usd),
+    usage.cost_usd != null && cost(usage),
     usage.output_tokens != null && `${tokens(usage)} tokens`,
     run?.max_cost_usd != null && `run limit: ${dollars(run.max_cost_usd)}`,
     run?.max_tokens != null && `run limit: ${compact(run.max_tokens)} tokens`,

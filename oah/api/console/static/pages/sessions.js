@@ -12,7 +12,7 @@ import {
   workspaceFilter,
 } from "../components/table.js";
 import {
-  dollars,
+  cost,
   repositoryName,
   repositoryOf,
   sessionAttention,
@@ -63,7 +63,7 @@ export function Sessions({ query }) {
     Repository: (row) => row.repository && html`<div><${Change} session=${row} /></div>`,
     Workspace: workspaceColumn(),
     Tokens: (row) => tokens(row.usage),
-    Cost: (row) => dollars(row.usage.cost_usd),
+    Cost: (row) => cost(row.usage),
     Created: (row) => html`<${Time} at=${row.created_at} />`,
   };
   return html`<${PageHeader} title="Sessions" description="Conversations with agents. Each runs one prompt at a time.">

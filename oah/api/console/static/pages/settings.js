@@ -5,7 +5,7 @@ import { PagedTable, stateOptions } from "../components/table.js";
 import { get, patch, post, put, remove } from "../lib/api.js";
 import { can, workspaces } from "../lib/auth.js";
 import { useDraft } from "../lib/drafts.js";
-import { dollars, number, tokens, words } from "../lib/format.js";
+import { cost, dollars, number, tokens, words } from "../lib/format.js";
 import { useApi, useList } from "../lib/hooks.js";
 import { html } from "../lib/preact.js";
 
@@ -133,7 +133,7 @@ function Budget({ workspace }) {
       Period: budget ? words(budget.period) : "No budget is set",
       "Tokens used": tokens(budget?.used ?? usage),
       "Token limit": number(budget?.max_tokens),
-      Cost: dollars((budget?.used ?? usage).cost_usd),
+      Cost: cost(budget?.used ?? usage),
       "Cost limit": dollars(budget?.max_cost_usd),
       State: budget?.exhausted && "Exhausted: new runs wait",
       Resets: Time({ at: budget?.resets_at }),

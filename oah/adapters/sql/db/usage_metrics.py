@@ -1,0 +1,28 @@
+"""Count the usage that a transaction has committed, so that the metrics agree with the stored totals."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from oah.core.model.usage import Usage
+from oah.ports.telemetry import Telemetry
+
+
+class RecordedUsage(NamedTuple):
+    """An addition to the totals. `workspace` is a name."""
+
+    workspace: str
+    agent: str
+    model: str
+    usage: Usage
+
+
+def count_usage(telemetry: Telemetry, recorded: RecordedUsage) -> None:
+    """Add the known values to the counters."""
+    workspace, agent, model, usage = recorded
+    tokens = {"input": usage.input_tokens, "output": usage.output_tokens, "cached": usage.cached_tokens}
+    for kind, count in tokens.items():
+        if count is not None:
+            telemetry.count("oah_model_tokens_total", count, workspace=workspace, agent=agent, model=model, kind=kind)
+    if usage.cost_usd is not None:
+        telemetry.count("oah_model_cost_usd_total", usage.cost_usd, workspace=workspace, agent=agent, model=model)
