@@ -49,8 +49,16 @@ FAULTS = {
     "OahBusRelayFailing": {'oah_loop_failures_total{loop="bus_read"}': "0+1"},
     "OahStoreErrors": {'oah_sql_errors_total{kind="unavailable"}': "0+7"},
     "OahTraceExportFailing": {'oah_loop_failures_total{loop="traces"}': "0+1"},
+    "OahRunsFailing": {"oah_pool_failing": 1},
+    "OahProviderRefuses": {'oah_recent_failed_runs{code="provider_authentication"}': 1},
+    "OahProviderUnavailable": {'oah_provider_responses_total{outcome="provider_unavailable"}': "0+5"},
+    "OahProviderRateLimited": {'oah_long_waiting_runs{reason="provider_rate_limit"}': 1},
+    "OahWatchFailing": {'oah_watches{state="failing"}': 1},
+    "OahConnectionsScarce": {'oah_sql_connections{kind="used"}': 95, 'oah_sql_connections{kind="allowed"}': 97},
 }
 HARMLESS = {
+    "failing-checks": {'oah_recent_failed_runs{code="check_failed"}': 9, "oah_pool_failing": 0},
+    "rare-overload": FAULTS["OahProviderUnavailable"] | {'oah_provider_responses_total{outcome="ok"}': "0+100"},
     "delayed-run": {"oah_workers_active": 0, "oah_queued_runs": 1, "oah_deferred_runs": 1, "oah_ready_runs": 0},
     "paused-pool": {"oah_workers_active": 0, "oah_ready_runs": 1, "oah_pool_capped_sessions": 1, "oah_pool_ready": 0},
     "standby-controller": {'oah_leader{instance="second"}': 0},

@@ -105,6 +105,7 @@ def test_every_dashboard_query_shows_its_events_when_they_occur(tmp_path: Path) 
 def run_faulty_workload(fleet: Fleet) -> None:
     """Cause the events whose series do not exist on a healthy system."""
     client = fleet.client
+    client.wait(client.submit(client.create_session("exec"), "false"), timeout=120)
     sessions = [client.create_session("noop")["id"] for _ in range(12)]
     client.cordon_pool("default")
     for session in sessions:
@@ -153,6 +154,7 @@ def test_alerts_and_dashboards_follow_a_real_deployment(start_fleet, short_tmp: 
                 'sum(oah_runs_settled_total{status="completed"})': count,
                 'sum(oah_runs_settled_total{status="cancelled"})': count,
                 "sum(oah_cost_usd_total)": count * 0.25,
+                "sum(oah_model_cost_usd_total)": count * 0.25,
                 "oah_deferred_runs": count,
             }.items():
                 eventually(
@@ -168,7 +170,8 @@ def test_alerts_and_dashboards_follow_a_real_deployment(start_fleet, short_tmp: 
         request_over_the_bus(fleet, tmp_path, prometheus)
         run_faulty_workload(fleet)
         wait_for(lambda: "OahLaneWithoutWorker" in prometheus.alerts())
-        empty = dashboard_queries("local")
+        absent = ("oah_provider_", "oah_sql_connections")  # This fleet has neither a proxy nor PostgreSQL.
+        empty = {query for query in dashboard_queries("local") if not any(name in query for name in absent)}
 
         def every_query_has_data() -> bool:
             empty.difference_update([query for query in empty if prometheus.values(query)])

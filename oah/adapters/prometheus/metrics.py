@@ -496,6 +496,24 @@ _PROCESS = (
 )
 
 _AGENT_WORK = (
+    gauge(
+        "oah_recent_failed_runs",
+        "Runs that failed or timed out in the last 15 minutes, among the latest 2,000 finished runs (leader)",
+        pool=None,
+        code=None,
+    ),
+    gauge(
+        "oah_pool_failing",
+        "1 if 25% of a pool's recent runs, and at least five, failed for a reason outside their tasks (leader)",
+        pool=None,
+    ),
+    gauge("oah_sleeping_runs", "Runs that wait for an answer without an agent process (leader)"),
+    gauge("oah_watches", "Watched repositories, by the result of their last poll (leader)", state=of("ok", "failing")),
+    gauge(
+        "oah_sql_connections",
+        "Connections of all applications to PostgreSQL, and its limit for ordinary roles (leader)",
+        kind=of("used", "allowed"),
+    ),
     counter(
         "oah_model_tokens_total",
         "Tokens recorded in SQL; cached tokens are also counted as input",

@@ -27,6 +27,7 @@ from oah.core.model.workspace import Scope
 from oah.ports.store.commands import CommandKind
 from oah.services.fleet import commands, cordons
 from oah.services.monitoring import snapshots, wait_reasons
+from oah.services.monitoring.work_health import serialize_work_health
 
 router = APIRouter(prefix="/v1", tags=["fleet"])
 
@@ -186,7 +187,7 @@ def get_diagnosis(
     """Report stalled work in the workspaces that the caller can access.
 
     The report covers unresponsive owners, overdue cancellations, sessions held for an unkillable process, and
-    long-waiting eligible runs with their wait reasons.
+    long-waiting eligible runs with their wait reasons. It also counts recent failures.
     """
     context = state.context
     found = wait_reasons.diagnose(
@@ -199,6 +200,7 @@ def get_diagnosis(
         limit=limit,
     )
     document = wait_reasons.serialize_diagnosis(found)
+    document["health"] = serialize_work_health(context.store.activity.get_work_health(caller.workspace_id))
     if not caller.admin:
         document["unserved_lanes"] = []  # This list aggregates all workspaces.
     return json_response(document)

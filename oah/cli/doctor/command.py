@@ -43,6 +43,7 @@ from oah.cli.doctor.secrets import examine_secrets, examine_stored_secrets
 from oah.cli.doctor.servers import check_database_server, check_redis_server
 from oah.cli.doctor.stuck import check_diagnosis
 from oah.cli.doctor.watches import examine_watches
+from oah.cli.doctor.work_health import check_connections, check_work_health
 from oah.cli.errors import Exit
 from oah.cli.output import STATUS_COLOURS, emit_json, json_option
 from oah.core.model.worker import describe_pressure
@@ -50,6 +51,7 @@ from oah.core.parsing.masking import mask_text, mask_url
 from oah.errors import InvalidRequest, NotFound, OahError
 
 if TYPE_CHECKING:
+    from oah.client import Client
     from oah.core import documents
     from oah.ports.broker.protocol import Broker
     from oah.ports.store.protocol import Store
@@ -125,7 +127,7 @@ def examine_api(connection: Connection) -> list[Finding]:
         yield from check_queue(client.queue())
 
     def stuck() -> Iterator[Finding]:
-        yield from check_diagnosis(client.diagnosis())
+        yield from _examine_diagnosis(client)
         with suppress(NotFound):  # Release 0.1.0 has no bus.
             yield from check_bus_status(client.bus_status())
 
@@ -146,6 +148,16 @@ def examine_api(connection: Connection) -> list[Finding]:
         "watch": lambda: examine_watches(client),
     }
     return [*found, *(finding for check, probe in probes.items() for finding in run_check(check, probe))]
+
+
+def _examine_diagnosis(client: Client) -> Iterator[Finding]:
+    diagnosis = client.diagnosis()
+    yield from check_diagnosis(diagnosis)
+    if health := diagnosis.get("health"):  # Releases before 0.5.0 do not report it.
+        yield from check_work_health(health)
+        if health["connections"]:
+            workers = 0 if diagnosis["broker_away"] else len(client.workers())
+            yield check_connections(health["connections"], workers=workers)
 
 
 class _Leadership(TypedDict):
@@ -289,7 +301,7 @@ def _check_schema(store: Store) -> Iterator[Finding]:
 
 
 def _examine_broker(settings: Settings, store: Store) -> Iterator[Finding]:
-    from oah.services.monitoring import wait_reasons
+    from oah.services.monitoring import wait_reasons, work_health
 
     try:
         with direct_broker(settings) as broker:
@@ -301,6 +313,10 @@ def _examine_broker(settings: Settings, store: Store) -> Iterator[Finding]:
             # A report has the fields that the checks read, under the same names.
             workers = [cast("documents.Worker", asdict(worker)) for worker in broker.list_workers()]
             yield from check_workers(workers, needed=bool(store.stats.count_queued_runs()))
+            health = work_health.serialize_work_health(store.activity.get_work_health(None))
+            yield from check_work_health(health)
+            if health["connections"]:
+                yield check_connections(health["connections"], workers=len(workers))
             yield from check_poison(broker)
             yield from examine_stored_files(store)
             yield from check_consistency(store, broker, lease=settings.lease, pause=time.sleep).findings()

@@ -69,8 +69,10 @@ from oah.core.documents.messaging import (
     WakeResult,
 )
 from oah.core.documents.monitoring import (
+    ConnectionSlots,
     Diagnosis,
     LaneDepth,
+    PoolOutcomes,
     QueueHealth,
     QueueScan,
     QueueWait,
@@ -81,6 +83,7 @@ from oah.core.documents.monitoring import (
     SessionPlacement,
     StalledWork,
     UnservedLane,
+    WorkHealth,
 )
 from oah.core.documents.results import (
     Budget,
@@ -159,6 +162,7 @@ __all__ = [
     "Cap",
     "Choice",
     "Continuation",
+    "ConnectionSlots",
     "Controller",
     "Cordon",
     "CreatedMailbox",
@@ -213,6 +217,7 @@ __all__ = [
     "NewWebhook",
     "Pause",
     "Pool",
+    "PoolOutcomes",
     "PoolCommand",
     "PoolDetail",
     "PoolLoad",
@@ -268,6 +273,7 @@ __all__ = [
     "WakeState",
     "Webhook",
     "WebhookDelivery",
+    "WorkHealth",
     "Worker",
     "WorkerCommand",
     "WorkerCordon",

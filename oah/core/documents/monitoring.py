@@ -132,6 +132,31 @@ class UnservedLane(TypedDict):
     withdrawn: Annotated[dict[str, Any], "Why workers stopped serving the profile."]
 
 
+class PoolOutcomes(TypedDict):
+    """A pool's runs that finished in the last 15 minutes, among the deployment's latest 2,000."""
+
+    pool: Annotated[str, "Name of the pool."]
+    finished: Annotated[int, "Number of runs, without the cancelled ones."]
+    errors: Annotated[dict[str, int], "Number of failed and timed-out runs by error code."]
+    failing: Annotated[bool, "Whether many runs failed for a reason outside their tasks."]
+
+
+class ConnectionSlots(TypedDict):
+    """The connections of a PostgreSQL server."""
+
+    used: Annotated[int, "Open connections of all applications."]
+    allowed: Annotated[int, "`max_connections` without the reserved ones."]
+    pooler: Annotated[bool, "Whether OAH connects through a pooler."]
+
+
+class WorkHealth(TypedDict):
+    """Signs of trouble that the queue does not show."""
+
+    pools: Annotated[list[PoolOutcomes], "Recent outcomes by pool."]
+    rate_limited_runs: Annotated[int, "Runs that started over a minute ago and wait for a model provider."]
+    connections: Annotated[ConnectionSlots | None, "PostgreSQL's connections; admin keys only."]
+
+
 class Diagnosis(TypedDict):
     """A report of stalled work."""
 
@@ -147,6 +172,7 @@ class Diagnosis(TypedDict):
     unplaced: Annotated[list[str], "Sessions with work that are missing from Redis."]
     unserved_lanes: Annotated[list[UnservedLane], "Lanes without workers; admin keys only."]
     truncated: Annotated[list[str], "Names of the lists that reached the limit."]
+    health: NotRequired[Annotated[WorkHealth, "Recent failures and database connections."]]
 
 
 class ReasonCount(TypedDict):

@@ -1,4 +1,4 @@
-"""Port for unfinished run counts and recent throughput."""
+"""Port for unfinished run counts, recent throughput and recent failures."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from datetime import datetime, timedelta
 from typing import Protocol
 
 from oah.core.model.ids import WorkspaceId
+from oah.core.policy.failure_rates import PoolOutcomes
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,9 +30,34 @@ class Activity:
     buckets: list[ActivityBucket]
 
 
+@dataclass(frozen=True, slots=True)
+class ConnectionSlots:
+    """A PostgreSQL server's connections from all applications. `pooler` is whether OAH connects through one."""
+
+    used: int
+    allowed: int
+    pooler: bool
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class WorkHealth:
+    """Signs of trouble that the queue does not show. `rate_limited_runs` omits attempts in their first minute."""
+
+    pools: list[PoolOutcomes]
+    sleeping_runs: int
+    rate_limited_runs: int
+    watches: int
+    failing_watches: int
+    connections: ConnectionSlots | None
+
+
 class ActivityStore(Protocol):
     """Summarizes recent runs."""
 
     def get_activity(self, workspace_id: WorkspaceId | None, interval: timedelta, buckets: int) -> Activity:
         """Summarize the latest `buckets` intervals of one workspace or of all."""
+        ...
+
+    def get_work_health(self, workspace_id: WorkspaceId | None) -> WorkHealth:
+        """Examine one workspace, or all of them together with the database's connections."""
         ...

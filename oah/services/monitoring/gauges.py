@@ -18,6 +18,7 @@ from oah.services.monitoring.adaptive_cache import AdaptiveCache
 from oah.services.monitoring.pool_load import PoolLoadReader, PoolView
 from oah.services.monitoring.snapshots import QueueCounts, compute_class_waits, count_queue
 from oah.services.monitoring.wait_reasons import DispatchState, diagnose
+from oah.services.monitoring.work_health import WorkGauges
 
 _DIAGNOSIS_LIMIT = 100
 _LEADER_GAUGES = (
@@ -57,10 +58,12 @@ class QueueGauges:
     lease: timedelta
     clock: Clock
     _count: AdaptiveCache[QueueCounts] = field(init=False)
+    _work: WorkGauges = field(init=False)
     _lanes: frozenset[tuple[str, ReadyClass]] = field(default_factory=frozenset)
     _unserved: frozenset[str] = field(default_factory=frozenset)
 
     def __post_init__(self) -> None:
+        self._work = WorkGauges(self.telemetry)
         self._count = AdaptiveCache(
             self.clock, lambda: count_queue(self.store.stats, self.broker, lease=self.lease, ended=False)
         )
@@ -77,16 +80,18 @@ class QueueGauges:
         gauge("oah_running_runs_without_heartbeat", counts.stale_owners)
         for status in (RunStatus.RUNNING, RunStatus.WAITING_TOOL):
             gauge("oah_active_runs", counts.runs.get(status, 0), status=str(status))
+        health = self.store.activity.get_work_health(None)
+        self._work.export(health)
         stats = self.broker.queue_stats()
         self._export_queues(stats)
         workers = tuple(self.broker.list_workers())
         states = Counter(worker.state for worker in workers)
         for state in WorkerState:
             gauge("oah_workers_active", states[state], state=str(state))
-        self._export_stuck(stats, workers)
+        self._export_stuck(stats, workers, rate_limited=health.rate_limited_runs)
         self._export_webhooks()
 
-    def _export_stuck(self, stats: BrokerQueueStats, workers: tuple[WorkerReport, ...]) -> None:
+    def _export_stuck(self, stats: BrokerQueueStats, workers: tuple[WorkerReport, ...], *, rate_limited: int) -> None:
         """Update the gauges for stuck work and unserved lanes."""
         at = DispatchState(workers)
         diagnosis = diagnose(
@@ -104,6 +109,7 @@ class QueueGauges:
         gauge("oah_unkillable_sessions", len(diagnosis.found.unkillable))
         gauge("oah_sessions_without_place", len(diagnosis.unplaced))
         reasons = dict(diagnosis.reason_counts)
+        reasons[WaitCode.PROVIDER_RATE_LIMIT] = rate_limited
         for code in WaitCode:
             gauge("oah_long_waiting_runs", reasons.get(str(code), 0), reason=str(code))
         oldest = max((each.age.total_seconds() for each in diagnosis.found.waiting), default=0.0)
@@ -134,6 +140,7 @@ class QueueGauges:
 
     def clear(self) -> None:
         """Remove the gauges after losing leadership, so that no stale values are exported."""
+        self._work.clear()
         for name in _LEADER_GAUGES:
             self.telemetry.remove_gauge(name)
         self._lanes, self._unserved = frozenset(), frozenset()

@@ -22,7 +22,6 @@ def count_usage(telemetry: Telemetry, recorded: RecordedUsage) -> None:
     workspace, agent, model, usage = recorded
     tokens = {"input": usage.input_tokens, "output": usage.output_tokens, "cached": usage.cached_tokens}
     for kind, count in tokens.items():
-        if count is not None:
-            telemetry.count("oah_model_tokens_total", count, workspace=workspace, agent=agent, model=model, kind=kind)
+        telemetry.count("oah_model_tokens_total", count or 0, workspace=workspace, agent=agent, model=model, kind=kind)
     if usage.cost_usd is not None:
         telemetry.count("oah_model_cost_usd_total", usage.cost_usd, workspace=workspace, agent=agent, model=model)

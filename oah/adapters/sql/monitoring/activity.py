@@ -9,10 +9,11 @@ from sqlalchemy import BigInteger, ColumnElement, Connection, cast, extract, fun
 
 from oah.adapters.sql.columns import MICROSECOND, from_us, now, to_us
 from oah.adapters.sql.db.transaction import Repository
+from oah.adapters.sql.monitoring.work_health import read_work_health
 from oah.adapters.sql.runs.listing import UNFINISHED, in_workspace
 from oah.adapters.sql.schema.runs import ENDED, runs
 from oah.core.model.ids import WorkspaceId
-from oah.ports.store.activity import Activity, ActivityBucket
+from oah.ports.store.activity import Activity, ActivityBucket, WorkHealth
 
 
 class ActivityRepository(Repository):
@@ -29,6 +30,12 @@ class ActivityRepository(Repository):
             counts = Counter({row[0]: row[1] for row in connection.execute(unfinished)})
             finished = _read_buckets(connection, workspace_id, interval // MICROSECOND, buckets)
         return Activity(counts["queued"], counts["running"], counts["waiting_tool"], finished)
+
+    def get_work_health(self, workspace_id: WorkspaceId | None) -> WorkHealth:
+        """Examine one workspace, or all of them together with the database's connections."""
+        with self._database.read() as connection:
+            self._database.prefer_index_scans(connection)
+            return read_work_health(connection, workspace_id)
 
 
 def _read_buckets(

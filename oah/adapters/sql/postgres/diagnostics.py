@@ -38,10 +38,8 @@ WHERE transactions IS NOT NULL ORDER BY transactions DESC, wrote DESC, since LIM
 
 
 def read_server_facts(connection: Connection) -> dict[str, str]:
-    """Return the server's settings, its connection slots and, as `snapshot_*`, the holder of its oldest snapshot."""
+    """Return the server's settings and, as `snapshot_*`, the holder of its oldest snapshot."""
     facts = {name: str(connection.execute(text(f"SHOW {name}")).scalar()) for name in SETTINGS}
-    slots = connection.execute(text(CONNECTIONS)).one()
-    facts |= {"connections_used": str(slots.used), "connections_allowed": str(slots.allowed)}
     for oldest in connection.execute(OLDEST_SNAPSHOT).mappings():
         facts |= {f"snapshot_{name}": str(value) for name, value in oldest.items()}
     return facts

@@ -39,7 +39,7 @@ def test_usage_adds_up_once_and_unknown_values_stay_null(store_driver: StoreDriv
     complete_run(store_driver, RunReport(usage=Usage(input_tokens=2**33, cost_usd=0.25)))
     silent = complete_run(store_driver, RunReport())
 
-    total = Usage(input_tokens=2**33 + 10, output_tokens=5, cached_tokens=None, cost_usd=0.25)
+    total = Usage(input_tokens=2**33 + 10, output_tokens=5, cached_tokens=None, cost_usd=0.25, unpriced_tokens=15)
     assert store_driver.run(first.fence.run_id).report == report
     assert store_driver.run(silent.fence.run_id).report.usage == Usage()
     assert store_driver.store.sessions.get_session(S1, None).usage == total

@@ -1,0 +1,59 @@
+"""Report failing runs, problems of model providers, and a shortage of PostgreSQL connections."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING
+
+from oah.cli.doctor.findings import Finding, fail, ok, warn
+from oah.core.model.provider_error import ProviderError
+
+if TYPE_CHECKING:
+    from oah.core import documents
+
+_PROVIDER_PROBLEMS = {
+    ProviderError.AUTHENTICATION: ("refused their key", "replace the key with oah secret set"),
+    ProviderError.QUOTA: ("reported an exhausted quota or budget", "raise it at the provider or gateway"),
+    ProviderError.UNAVAILABLE: ("was unavailable", "check the provider's status and the workers' network"),
+}
+_CONNECTIONS_PER_WORKER = 3
+_OTHER_CONNECTIONS = 12
+"""Two for each of the chart's six other processes."""
+_CONNECTIONS_HINT = "raise max_connections, or put PgBouncer in front of PostgreSQL"
+
+
+def check_work_health(health: documents.WorkHealth) -> Iterator[Finding]:
+    """Name the causes of recent failures and waits."""
+    for pool in health["pools"]:
+        if pool["failing"]:
+            errors = pool["errors"]
+            causes = ", ".join(f"{count}x {code}" for code, count in errors.items())
+            message = (
+                f"{sum(errors.values())} of {pool['finished']} recent runs in pool {pool['pool']} failed: {causes}"
+            )
+            yield fail("failures", message, "oah run list --status failed, then oah run show RUN")
+    for code, (problem, hint) in _PROVIDER_PROBLEMS.items():
+        if count := sum(pool["errors"].get(code, 0) for pool in health["pools"]):
+            yield warn("provider", f"{count} recent run(s) failed because the model provider {problem} ({code})", hint)
+    if count := health["rate_limited_runs"]:
+        message = f"{count} run(s) are waiting for a model provider's rate limit"
+        yield warn("provider", message, "oah run show RUN prints the provider's message")
+
+
+def check_connections(slots: documents.ConnectionSlots, *, workers: int) -> Finding:
+    """Compare the connections in use, and the fewest that the fleet can work with, with PostgreSQL's limit."""
+    used = slots["used"]
+    allowed = slots["allowed"]
+    demand = _CONNECTIONS_PER_WORKER * workers + _OTHER_CONNECTIONS
+    message = f"{used} of the {allowed} connections that max_connections allows are in use"
+    if allowed - used < _CONNECTIONS_PER_WORKER:
+        return fail("connections", f"{message}, so a new worker cannot connect", _CONNECTIONS_HINT)
+    if used > 0.9 * allowed:
+        return warn("connections", message, _CONNECTIONS_HINT)
+    if demand > 0.75 * allowed and not slots["pooler"]:
+        return warn(
+            "connections",
+            f"{message}, and {workers} busy worker(s) raise that to about {demand} or more",
+            _CONNECTIONS_HINT,
+        )
+    return ok("connections", message)
