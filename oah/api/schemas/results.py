@@ -16,14 +16,9 @@ from oah.core.model.usage import Usage
 
 def usage_document(usage: Usage) -> documents.Usage:
     """Serialize usage. The cost is rounded to hide the error of floating-point sums."""
-    document: documents.Usage = {
-        "input_tokens": usage.input_tokens,
-        "output_tokens": usage.output_tokens,
-        "cached_tokens": usage.cached_tokens,
-        "cost_usd": None if usage.cost_usd is None else round(usage.cost_usd, 9),
-    }
-    if usage.unpriced_tokens:
-        document["unpriced_tokens"] = usage.unpriced_tokens
+    document = cast("documents.Usage", usage.to_document())
+    if usage.cost_usd is not None:
+        document["cost_usd"] = round(usage.cost_usd, 9)
     return document
 
 

@@ -7,11 +7,9 @@ import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
-from urllib.parse import urlsplit
 
-from oah.core.dialogue.config.options import LaunchTable, OptionsTable, ProxyTable
+from oah.core.dialogue.config.options import LaunchTable, OptionsTable
 from oah.core.options import McpServer, SessionOptions
-from oah.core.policy.proxy_routes import ORIGIN_VARIABLE
 from oah.errors import AgentError
 
 _PLACEHOLDER = re.compile(r"\{(value|toml|json)\}")
@@ -60,17 +58,6 @@ def plan_launch(table: OptionsTable, options: SessionOptions, env: Mapping[str, 
         launch.add(table.mcp_servers, mcp_file, data=toml)
         launch.env |= variables
     return launch
-
-
-def uses_gateway(table: ProxyTable, env: Mapping[str, str]) -> bool:
-    """Return whether a session has a key for another provider than the program's default or one of its regions."""
-    url = env.get(ORIGIN_VARIABLE) or env.get(table.endpoint)
-    if not (url and any(map(env.get, table.keys))):
-        return False
-    try:
-        return not f".{urlsplit(url).hostname}".endswith(f".{urlsplit(table.default_url).hostname}")
-    except ValueError:  # The program reports its malformed address.
-        return True
 
 
 def _require_expressible(servers: Mapping[str, McpServer], table: LaunchTable) -> None:

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from dataclasses import dataclass, fields, replace
-from typing import TypeVar
+from dataclasses import asdict, dataclass, fields, replace
+from typing import Any, TypeVar
 
 MAX_TOKENS = 10**12
 MAX_COST_USD = 10**6
@@ -72,6 +72,13 @@ class Usage:
     def with_unpriced(self, tokens: int) -> Usage:
         """Return a total that states its tokens without a price, if its cost is known but incomplete."""
         return replace(self, unpriced_tokens=tokens if tokens > 0 and self.cost_usd is not None else None)
+
+    def to_document(self) -> dict[str, Any]:
+        """Serialize for clients, who see `unpriced_tokens` only beside an incomplete cost."""
+        document = asdict(self)
+        if self.cost_usd is None or not self.unpriced_tokens:
+            del document["unpriced_tokens"]
+        return document
 
     def sanitized(self) -> Usage:
         """Replace negative, non-finite and implausibly large values with None. Agents are not trusted."""

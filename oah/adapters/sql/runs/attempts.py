@@ -416,7 +416,7 @@ def _build_settle_row(settlement: Settlement) -> SettleRow:
     report = None
     if outcome.report:
         if outcome.report.usage:
-            data["usage"] = asdict(outcome.report.usage)
+            data["usage"] = outcome.report.usage.to_document()
         if outcome.report.file_warnings:
             data["file_warnings"] = [asdict(each) for each in outcome.report.file_warnings]
         if not _must_merge_report(settlement):

@@ -154,7 +154,8 @@ def test_usage_of_checkpoints_counts_once_and_a_stale_attempt_is_fenced(
     report = RunReport(usage=Usage(input_tokens=7, cost_usd=0.5))
     store.attempts.settle([Settlement(fence_of(second), Outcome(RunStatus.COMPLETED, report=report))])
 
-    session, total = store.sessions.get_session(first.session.id, None), Usage(input_tokens=37, cost_usd=0.5)
+    session = store.sessions.get_session(first.session.id, None)
+    total = Usage(input_tokens=37, cost_usd=0.5, unpriced_tokens=30)
     assert (session.home, session.usage) == (HOME, total)
     assert store.runs.get_run(first.run.id, None).report == RunReport(usage=total)
     assert list(store.usage.usage_by_agent(session.workspace_id).values()) == [total]
