@@ -23,8 +23,8 @@ OTHER_VARIABLES |= {"OAH_TEST_POSTGRES", "OAH_TEST_RECORD", "OAH_TEST_VERSIONS"}
 # Example secrets.
 OTHER_VARIABLES |= {"OAH_SECRET_NAME", "OAH_SECRET_GITHUB_TOKEN", "OAH_SECRET_ANTHROPIC_API_KEY"}
 OTHER_VARIABLES |= {"OAH_SECRET_ANTHROPIC", "OAH_SECRET_GEMINI", "OAH_SECRET_OPENAI"}
-# A worker sets this for an agent that uses its proxy.
-OTHER_VARIABLES |= {"OAH_PROXY_URL"}
+# A worker sets these for an agent that uses its proxy.
+OTHER_VARIABLES |= {"OAH_PROXY_URL", "OAH_PROVIDER_ORIGIN"}
 
 
 def _known(section: type[BaseModel], prefix: str = "OAH_") -> set[str]:

@@ -114,7 +114,7 @@ class Exchange:
         self._ticket.record_outcome(refusal)
         if await self._hold_key(response, refusal):
             return timedelta(0)
-        # Programs retry a gateway's 429 for minutes. Gemini CLI needs Google's own error to choose another model.
+        # Programs retry a gateway's 429 for minutes. Google's error has details that let them change the model.
         if refusal.kind is ProviderError.QUOTA and self._ticket.is_model and b"RESOURCE_EXHAUSTED" not in body.start:
             await self._agent.refuse(Refuse(429, "insufficient_quota", refusal.message))
         else:

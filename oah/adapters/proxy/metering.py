@@ -21,7 +21,8 @@ MAX_DOCUMENT_BYTES = 256 * 1024
 _MODEL = re.compile(rb'"model(?:Version)?"\s*:\s*"([^"\\]{1,200})"')
 _USAGE = re.compile(r'"(usage|usageMetadata)"\s*:\s*(?=\{)')
 _SERVICE_TIER = re.compile(rb'"service_tier"\s*:\s*"(\w{1,40})"')
-_BEDROCK_MODEL = re.compile(r"([\w-]+\.)?(anthropic|amazon|meta|mistral|openai|deepseek|qwen)\.")
+_BEDROCK_MODEL = re.compile(r"[a-z-]+\.[a-z]")
+"""Bedrock's IDs begin with a region or a maker, as in `us.anthropic.MODEL`."""
 _PRICE_OPTIONS = ("service_tier", "speed", "inference_geo")
 _SEPARATE_ITERATIONS = ("compaction", "advisor_message")
 _PROVIDERS = {provider.id: provider for provider in providers}
@@ -122,7 +123,7 @@ class UsageReader:
         return None
 
     def _find_stated_cost(self) -> float | None:
-        cost = self._counts.get("cost", self._stated_cost)
+        cost: Any = self._counts.get("cost", self._stated_cost)
         with suppress(KeyError, TypeError, OverflowError):
             if self._counts.get("is_byok"):  # With the customer's own key, OpenRouter's cost is only its fee.
                 cost += self._counts["cost_details"]["upstream_inference_cost"]

@@ -124,6 +124,20 @@ def describe_provider(plan: RoutePlan, rules: ProviderRules, env: Mapping[str, s
     return {ORIGIN_VARIABLE: origins[0]} if origins and not env.get(ORIGIN_VARIABLE) else {}
 
 
+def uses_gateway(rules: ProviderRules, env: Mapping[str, str]) -> bool:
+    """Return whether a session has a key for another provider than the program's default or one of its regions."""
+    env = {**rules.env, **env}
+    url = env.get(ORIGIN_VARIABLE) or env.get(rules.endpoint)
+    if not (url and any(map(env.get, rules.keys))):
+        return False
+    try:
+        host = egress.parse_target_url(url).host
+        default = egress.parse_target_url(rules.default_url).host
+    except InvalidRequest:  # The program reports its malformed address.
+        return True
+    return host != default and not host.endswith(f".{default}")
+
+
 def exempt_loopback(env: Mapping[str, str]) -> dict[str, str]:
     """Return `NO_PROXY` variables that include 127.0.0.1, if the environment names an HTTP proxy.
 

@@ -39,7 +39,7 @@ _SETTLE_SECONDS = 2
 """Longest wait at the end of a turn for model requests that are still open, such as one that generates a title."""
 _SHOWN_SECONDS = 0.5
 """The end of a rate limit wait is written to SQL again only if it has moved by at least this many seconds."""
-_PRICED_BY_PROGRAM = re.compile("claude|opus|sonnet|haiku", re.IGNORECASE)
+_PRICED_BY_PROGRAM = re.compile("opus|sonnet|haiku", re.IGNORECASE)
 """The program that estimates costs applies the prices of these models to any model, even a free one."""
 _BYPASSED = "the worker's proxy saw none of the usage that the program reported, so no limit could stop the run"
 

@@ -14,9 +14,10 @@ from oah.adapters.agents.drivers.attachments import AttachedFile
 from oah.adapters.agents.drivers.base import DriverContext, PtyAgent
 from oah.adapters.agents.logs.reader import SignalReader, parse_background_wait
 from oah.adapters.agents.logs.tool_hook import TOOL_LOG, UNENFORCED_WARNING, ToolHook
-from oah.core.dialogue.config.profile import Profile
-from oah.core.dialogue.launch import plan_launch, uses_gateway
+from oah.core.dialogue.config.profile import Profile, collect_provider_rules
+from oah.core.dialogue.launch import plan_launch
 from oah.core.parsing.structured_output import format_instruction
+from oah.core.policy.proxy_routes import uses_gateway
 from oah.ports.agent import AgentSpec, TurnRequest, TurnResult, TurnStatus
 
 _MCP_FILE = "mcp.json"
@@ -33,8 +34,10 @@ class CodingAgent(PtyAgent):
         self.launch.add(profile.options.title, spec.conversation_title)
         if spec.proxy_url is not None:
             self.launch.add(profile.proxy, spec.proxy_url)
-        if profile.proxy is not None and uses_gateway(profile.proxy, {**profile.env, **spec.env}):
-            self.launch.add(profile.proxy.gateway)
+        if profile.proxy is not None:
+            [provider] = collect_provider_rules({profile.name: profile}).values()
+            if uses_gateway(provider, spec.env):
+                self.launch.add(profile.proxy.gateway)
         self._mount_points: list[Path] = []
         self.tool_hook = ToolHook(spec, self.scratch)
         if spec.deny_patterns or (self.signal_rules and f"{{scratch}}/{TOOL_LOG}" in self.signal_rules.extra_files):

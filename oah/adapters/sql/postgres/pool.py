@@ -99,8 +99,9 @@ class ShrinkingPool(Pool):
         entry = None
         try:
             entry = self._create_connection()
-            assert isinstance(entry.dbapi_connection, BoundedConnection)
-            if self._count > 1 and entry.dbapi_connection.is_server_nearly_full():
+            connection = entry.driver_connection
+            assert isinstance(connection, BoundedConnection)
+            if self._count > 1 and connection.is_server_nearly_full():
                 self._temporary.add(entry)
                 self._grow_at = time.monotonic() + GROWTH_PAUSE_SECONDS
         except BaseException:

@@ -2,10 +2,10 @@
 
 import pytest
 
-from oah.core.dialogue.config.options import ProxyTable
-from oah.core.dialogue.launch import uses_gateway
+from oah.core.model.provider_rules import ProviderRules
+from oah.core.policy.proxy_routes import uses_gateway
 
-TABLE = ProxyTable(keys=["KEY"], endpoint="BASE", default_url="https://api.maker.test/v1")
+RULES = ProviderRules(keys=("KEY",), endpoint="BASE", default_url="https://api.maker.test/v1")
 
 
 @pytest.mark.parametrize(
@@ -21,4 +21,4 @@ TABLE = ProxyTable(keys=["KEY"], endpoint="BASE", default_url="https://api.maker
     ],
 )
 def test_any_other_host_is_a_gateway(env, expected):
-    assert uses_gateway(TABLE, {"KEY": "a", **env}) is expected
+    assert uses_gateway(RULES, {"KEY": "a", **env}) is expected
