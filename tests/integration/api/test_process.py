@@ -4,6 +4,7 @@ import os
 import socket
 import stat
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from datetime import timedelta
 
 import httpx
@@ -82,6 +83,19 @@ def test_shutdown_enqueues_accepted_runs(sqlite_url, tmp_path):
         assert api.server.join(timedelta(seconds=10))
         assert not api.store.queues.pending_enqueue(EPOCH, older_than=timedelta(0), limit=10)
     broker.close()
+
+
+def test_readiness_can_leave_out_redis(sqlite_url, tmp_path):
+    def check_redis():
+        raise Unavailable("no Redis")
+
+    with (
+        closing(FakeServer().broker()) as broker,
+        deploy(sqlite_url, broker, tmp_path, ready={"redis": check_redis}) as api,
+        api.http(None) as http,
+    ):
+        queries = ("", "?exclude=redis", "?exclude=database")
+        assert [http.get(f"/readyz{query}").status_code for query in queries] == [503, 200, 422]
 
 
 def test_readiness_reports_failed_checks_and_draining(api):

@@ -331,7 +331,6 @@ def test_submit_succeeds_during_broker_outage(apis):
         assert submit(http, session).status_code == 202
         eventually(lambda: apis.state.enqueuer.dropped == 1)
         assert http.get("/readyz").status_code == 503
-        assert http.get("/readyz?exclude=redis").status_code == 200
         apis.broker.on()
         assert place(apis, session) is Placement.IDLE
         [unheard] = apis.store.queues.pending_enqueue(EPOCH, older_than=timedelta(0), limit=10)

@@ -29,8 +29,8 @@ from tests.support.chaos.users import ClientResults
 from tests.support.waiting import eventually
 
 Counts = dict[str, dict[str, float]]
-_WRONG_HERE = {"durability"}
-"""Doctor findings that are expected on test servers."""
+_WRONG_HERE = {"durability", "failures"}
+"""Doctor findings that are expected on test servers, and after injected faults."""
 OPEN = "('queued', 'running', 'waiting_tool')"
 TABLES = ("runs", "run_attempts", "run_events", "sessions", "session_owners")
 _KEPT = ("epoch", "seq", "lanes", "rings", "ws:", "poison", "wake:", "offers:", "offered:")
