@@ -13,6 +13,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 
+from oah.core.model.provider_error import ProviderError
 from oah.core.model.question import DialogKind
 from oah.core.policy.retention import RetentionKind
 from oah.core.policy.retry import ERROR_CODE_LABELS
@@ -494,11 +495,54 @@ _PROCESS = (
     histogram("oah_loop_pass_seconds", "Duration of one loop iteration", _LATENCY_BUCKETS, loop=None),
 )
 
+_AGENT_WORK = (
+    gauge(
+        "oah_recent_failed_runs",
+        "Runs that failed or timed out in the last 15 minutes, among the latest 2,000 finished runs (leader)",
+        pool=None,
+        code=None,
+    ),
+    gauge(
+        "oah_pool_failing",
+        "1 if 25% of a pool's recent runs, and at least five, failed for a reason outside their tasks (leader)",
+        pool=None,
+    ),
+    gauge("oah_sleeping_runs", "Runs that wait for an answer without an agent process (leader)"),
+    gauge("oah_watches", "Watched repositories, by the result of their last poll (leader)", state=of("ok", "failing")),
+    gauge(
+        "oah_sql_connections",
+        "Connections of all applications to PostgreSQL, and its limit for ordinary roles (leader)",
+        kind=of("used", "allowed"),
+    ),
+    counter(
+        "oah_model_tokens_total",
+        "Tokens recorded in SQL; cached tokens are also counted as input",
+        workspace=None,
+        agent=None,
+        model=None,
+        kind=of("input", "output", "cached"),
+    ),
+    counter("oah_model_cost_usd_total", "Cost in US dollars recorded in SQL", workspace=None, agent=None, model=None),
+    counter(
+        "oah_provider_responses_total",
+        "Responses of model providers to the worker's proxy, including errors inside streams and failures to connect",
+        origin=None,
+        outcome=of("ok", *ProviderError),
+    ),
+    histogram(
+        "oah_provider_latency_seconds",
+        "Time until a model provider's response headers reach the worker's proxy",
+        (0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30, 60, 300),
+        origin=None,
+    ),
+)
+
 METRICS: tuple[Metric, ...] = (
     *_RUNS,
     *_MAINTENANCE,
     *_DISPATCH,
     *_WORKERS,
+    *_AGENT_WORK,
     *POOLS,
     *SCALING,
     *_EXTERNAL_IO,

@@ -52,10 +52,11 @@ class UsageStore(Protocol):
         """Replace or remove the budget. Usage from earlier in the period counts towards it."""
         ...
 
-    def record_usage(self, fence: RunFence, total: Usage) -> None:
+    def record_usage(self, fence: RunFence, total: Usage, model: str = "") -> None:
         """Raise an attempt's usage to `total`, and add the difference to its run, session and workspace.
 
-        Idempotent. The attempt may have ended or been lost, because the provider bills it anyway.
+        Idempotent. The attempt may have ended or been lost, because the provider bills it anyway. Metrics attribute
+        the difference to `model`, or else to the session's model.
         """
         ...
 
@@ -75,8 +76,8 @@ class UsageStore(Protocol):
         """Return how much longer a key is held, which is zero if it is not."""
         ...
 
-    def mark_held(self, fence: RunFence, wait: timedelta) -> None:
-        """Record how much longer an attempt waits for a provider's rate limit."""
+    def mark_held(self, fence: RunFence, wait: timedelta, message: str = "") -> None:
+        """Record how much longer an attempt waits for a provider's rate limit, and the provider's message."""
         ...
 
 

@@ -389,6 +389,7 @@ def test_store_outage_returns_503_with_retry_after(api):
         ):
             problem(answer, 503, "unavailable")
             assert answer.headers["retry-after"] == "2"
+        assert http.get("/readyz?exclude=redis").status_code == 503
         ready = http.get("/readyz")
         assert ready.status_code == 503
         assert "store" in ready.json()["detail"]

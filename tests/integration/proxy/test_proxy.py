@@ -15,7 +15,8 @@ import httpx
 import pytest
 
 from oah.adapters.agents.profiles import load_profiles
-from oah.adapters.proxy import exchange, server
+from oah.adapters.prometheus.telemetry import PrometheusTelemetry
+from oah.adapters.proxy import exchange, response_body, server
 from oah.adapters.sql.store import open_store
 from oah.adapters.system.cipher import AesCipher
 from oah.adapters.system.ids import SystemIds
@@ -30,6 +31,7 @@ from oah.ports.agent import TurnResult, TurnStatus
 from oah.ports.store.protocol import Settlement
 from oah.services.access.secrets import WorkspaceSecrets
 from oah.services.monitoring.wait_reasons import get_wait_reasons
+from oah.worker.state.provider_requests import Route
 from tests.support import eventually
 from tests.support.provider import ProxyWorker, Reply, scripted_provider
 from tests.support.store_driver import StoreDriver
@@ -38,6 +40,8 @@ KEY = "sk-dummy-Zq81mVx07LbT4cRw"
 BOUND = {"KEY": {"secret": "bound"}}
 EVENTS = {"content-type": "text/event-stream"}
 START = b'data: {"message": {"model": "gpt-5", "usage": {"input_tokens": 7, "output_tokens": 1}}}\n\n'
+CREATED = b'data: {"type": "response.created", "response": {"error": null}}\n\n'
+LIMITED = b'data: {"response": {"error": {"code": "rate_limit_exceeded", "message": "Try again in %b."}}}\n\n'
 DONE = TurnResult(status=TurnStatus.COMPLETED)
 
 
@@ -51,7 +55,8 @@ def site(sqlite_url, tmp_path, monkeypatch):
         monkeypatch.delenv(name, raising=False)
         monkeypatch.delenv(name.lower(), raising=False)
     with ExitStack() as stack:
-        store = stack.enter_context(closing(open_store(sqlite_url)))
+        telemetry = PrometheusTelemetry(process="worker", version="0")
+        store = stack.enter_context(closing(open_store(sqlite_url, telemetry=telemetry)))
         provider, driver = stack.enter_context(scripted_provider()), StoreDriver(store, sqlite_url)
         secrets = WorkspaceSecrets(store.secrets, AesCipher("k" * 32, tmp_path), WorkerSecrets())
         secrets.put("default", "bound", KEY, by="test", origin=provider.url)
@@ -170,6 +175,15 @@ def test_session_cannot_redirect_the_key(site):
         lines = (f"GET {second.url}/", f"CONNECT {address}", f"GET //{address}/", f"GET /@{address}")
         assert [send_raw(attempt, f"{line} {rest}".encode()) for line in lines] == [400, 400, 200, 200]
         assert (second.requests, len(site.provider.requests)) == ([], 3)
+
+
+@pytest.mark.parametrize(
+    ("key", "status", "is_hidden"), [("placeholder", 200, False), ("placeholder", 401, True), (KEY, 200, True)]
+)
+def test_dummy_key_is_hidden_only_in_errors(site, key, status, is_hidden):
+    site.secrets.put("default", "bound", key, by="test")
+    site.provider.replies.append(Reply(status, [f"<input {key}>".encode()]))
+    assert site.begin().ask().text == f"<input {'*' * len(key) if is_hidden else key}>"
 
 
 def test_key_that_the_provider_repeats_is_masked(site):
@@ -295,6 +309,39 @@ def test_end_of_a_turn_waits_only_for_model_requests(site, monkeypatch):
             stack.enter_context(site.worker.http.stream("GET", attempt.env["OAH_PROXY_URL"], headers=headers))
             finish(attempt)
     assert ready == [True, False]
+
+
+def answer_as(model, **headers):
+    body = json.dumps({"model": model, "usage": {"input_tokens": 10, "output_tokens": 5}}).encode()
+    return Reply(body=[body], headers={"content-type": "application/json", **headers})
+
+
+@pytest.mark.parametrize(("model", "cost"), [("gpt-5", 0.0000625), ("house-model", None), ("team-opus", 0.5)])
+def test_programs_estimate_counts_only_for_an_unlisted_model_of_its_maker(site, model, cost):
+    site.provider.replies.append(answer_as(model))
+    attempt = site.begin()
+    attempt.ask()
+    estimate = Usage(input_tokens=10, output_tokens=5, cost_usd=0.5)
+    assert finish(attempt, replace(DONE, usage=estimate)).usage.cost_usd == cost
+
+
+def test_usage_is_counted_by_model_during_the_turn(site):
+    site.provider.replies.extend([answer_as("free"), *[answer_as("paid", **{"x-litellm-response-cost": "0.25"})] * 2])
+    attempt = site.begin()
+    for _ in range(3):
+        attempt.ask()
+    labels = {"workspace": "default", "agent": "noop"}
+    eventually(lambda: site.telemetry.value("oah_model_cost_usd_total", model="paid", **labels) == 0.5)
+    assert site.telemetry.value("oah_model_tokens_total", model="free", kind="input", **labels) == 10
+    assert (site.usage(attempt).cost_usd, site.usage(attempt).unpriced_tokens) == (0.5, 15)
+
+
+def test_cost_at_the_end_of_a_stream_makes_an_alias_fit_for_a_cost_limit(site):
+    events = [START.replace(b"gpt-5", b"alias"), b'data: {"usage": {"output_tokens": 3, "cost": 1}}\n\n']
+    site.provider.replies.extend([Reply(body=events, headers=EVENTS)] * 2)
+    attempt = site.begin(max_cost_usd=2)
+    assert [attempt.ask().status_code for _ in range(3)] == [200, 200, 429]
+    assert (finish(attempt).error_code, site.usage(attempt).unpriced_tokens) == ("usage_limit", None)
 
 
 def test_cost_that_the_program_reports_late_counts_once(site):
@@ -444,3 +491,56 @@ def test_exhausted_quota_reaches_the_agent(site):
     site.provider.replies.append(Reply(429, [b'{"error": {"code": "insufficient_quota"}}']))
     response = site.begin().ask()
     assert (response.status_code, response.json()["error"]["code"]) == (429, "insufficient_quota")
+
+
+def test_rate_limit_holds_only_its_model_and_shows_the_providers_message(site):
+    error = json.dumps({"error": {"message": f"{KEY}\0is too fast"}}).encode()
+    site.provider.replies.append(Reply(429, [error], {"retry-after": "600"}))
+    attempt = site.begin()
+    with connect(attempt) as held:
+        head = f"POST / HTTP/1.1\r\nhost: x\r\nx-api-key: {attempt.env['KEY']}\r\ncontent-length: 13\r\n\r\n"
+        held.sendall(head.encode() + b'{"model":"a"}')
+        eventually(lambda: site.wait_reason(attempt))
+        assert attempt.ask(json={"model": "b"}).status_code == 200
+        eventually(lambda: site.usage(attempt))
+        assert site.wait_reason(attempt).message.endswith(f"rate limit: {'*' * len(KEY)} is too fast")
+
+
+def test_refusal_at_the_start_of_a_stream_is_waited_out(site):
+    refusal = LIMITED % b"10ms"
+    site.provider.replies.extend([Reply(body=[CREATED, refusal[:30], refusal[30:]], headers=EVENTS)] * 2)
+    site.provider.replies.append(Reply(body=[CREATED, START], headers=EVENTS))
+    assert site.begin().ask().content == CREATED + START
+
+
+def test_refusal_after_output_reaches_the_agent_and_holds_its_retry(site):
+    stream = START + LIMITED % b"600s"
+    site.provider.replies.append(Reply(body=[stream], headers=EVENTS))
+    attempt = site.begin()
+    assert attempt.ask().content == stream
+    retry = attempt.assignment.requests.open({"": Route(site.provider.url, KEY)})
+    eventually(lambda: site.store.usage.find_key_hold(retry.digest) > timedelta(minutes=5))
+
+
+def test_opening_events_are_passed_on_while_the_model_thinks(site, monkeypatch):
+    monkeypatch.setattr(response_body, "PEEK_SECONDS", 0.05)
+    attempt, gate = site.begin(), threading.Event()
+    site.provider.replies.append(Reply(body=[CREATED, gate, START], headers=EVENTS))
+    with site.worker.http.stream(
+        "POST", attempt.assignment.proxy_url, headers={"x-api-key": attempt.env["KEY"]}
+    ) as got:
+        gate.set()
+        assert got.read() == CREATED + START
+
+
+@pytest.mark.parametrize(
+    ("status", "message"), [(429, "Exceeded budget for deployment"), (400, "Budget has been exceeded!"), (402, "Pay")]
+)
+def test_exhausted_budget_fails_the_turn_with_the_gateways_message(site, status, message):
+    site.provider.replies.extend([Reply(status, [json.dumps({"error": {"message": message}}).encode()])] * 2)
+    attempt = site.begin()
+    attempt.ask()
+    assert finish(attempt).error_code is None  # The program did without that request.
+    assert attempt.ask().headers["x-should-retry"] == "false"
+    result = finish(attempt, TurnResult(status=TurnStatus.FAILED, error_code="provider_rate_limit"))
+    assert (result.error_code, result.error_message) == ("provider_quota", message)

@@ -6,6 +6,13 @@ from sqlalchemy import Connection, text
 
 SETTINGS = ("server_version", "server_encoding", "fsync", "synchronous_commit", "max_connections", "statement_timeout")
 
+# Superusers can also use the reserved slots.
+CONNECTIONS = """
+SELECT (SELECT count(*) FROM pg_stat_activity WHERE datid IS NOT NULL AND usesysid IS NOT NULL) AS used,
+  current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int
+    - coalesce(current_setting('reserved_connections', true)::int, 0) AS allowed
+"""
+
 # Each of these keeps vacuum from removing dead rows. Other roles' start times are NULL without pg_read_all_stats.
 OLDEST_SNAPSHOT = text("""
 SELECT holder, remedy, transactions, coalesce(extract(epoch FROM clock_timestamp() - since)::bigint, 0) AS seconds
