@@ -3,7 +3,7 @@
 import json
 import ssl
 import threading
-from collections import deque
+from collections import defaultdict, deque
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -14,10 +14,10 @@ import httpx
 from oah.adapters.system.clock import SystemClock
 from oah.bootstrap.proxy import start_proxy
 from oah.core.model.provider_rules import ProviderRules
-from oah.core.model.run import ReadyClass
+from oah.core.parsing.secret_mask import RUN_KEY_MASK
+from oah.worker.context import ProfileRules
 from oah.worker.execution.provider_access import ProviderAccess
-from oah.worker.execution.secrets import AgentSecrets
-from oah.worker.state.assignments import Assignment
+from oah.worker.execution.secrets import resolve_variables
 from oah.worker.state.lease_table import LeaseTable
 from tests.support import worker_doubles
 from tests.support.store_driver import fence_of
@@ -85,12 +85,12 @@ class ProxyWorker:
     """Resolves secrets as a worker does. The profile `noop` has a model, and `pi` one that cannot be proxied."""
 
     def __init__(self, store, secrets, ids):
-        rules = {"noop": RULES, "pi": ProviderRules()}
-        parts = {"secrets": secrets, "ids": ids, "provider_rules": rules.get, "start_proxy": self._start_proxy}
+        rules = defaultdict(ProfileRules, noop=ProfileRules(provider=RULES), pi=ProfileRules(provider=ProviderRules()))
+        parts = {"secrets": secrets, "ids": ids, "profile": rules.__getitem__, "start_proxy": self._start_proxy}
         context = worker_doubles.context(store, None, clock=SystemClock(), **parts)
         self.table = LeaseTable(lease=context.rules.lease, margin=context.rules.margin)
         self.access = ProviderAccess(context, self.table)
-        self.secrets = AgentSecrets(secrets, lambda profile: False, self.access)
+        self.secrets = secrets
         self.proxies, self.profiles = [], ()
         self.http = httpx.Client(trust_env=False, verify=False, timeout=60)
 
@@ -98,12 +98,15 @@ class ProxyWorker:
         self.proxies.append(start_proxy(office, self.profiles))
         return self.proxies[-1]
 
-    def begin(self, started, env, warm=None, **fields):
+    def begin(self, started, env, warm=None, links_settings=False):
         """Return the attempt, the variables that its agent would get, and a function that sends a model request."""
         started = replace(started, session=replace(started.session, env=env))
-        assignment = Assignment(started, fence_of(started), ReadyClass.INTERACTIVE, **fields)
-        self.table.record_start(started, assignment.fence.token, begun_at=0)
-        given = self.secrets.resolve(assignment, warm, {})
+        fence = fence_of(started)
+        self.table.record_start(started, fence.token, begun_at=0)
+        variables = resolve_variables(started.session, self.secrets, {}, RUN_KEY_MASK)
+        grant = self.access.grant(started, fence, variables, had_agent=warm is not None, links_settings=links_settings)
+        assignment = SimpleNamespace(fence=fence, mask=grant.mask, proxy_url=grant.proxy_url, requests=grant.requests)
+        given = grant.env
 
         def ask(**options):
             headers = {"x-api-key": given["KEY"], **options.pop("headers", {})}

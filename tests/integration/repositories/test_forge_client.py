@@ -25,7 +25,6 @@ from oah.core.model.repository import GitRepository
 from oah.core.parsing.git_url import parse_git_url
 from oah.errors import AgentError
 from oah.ports.repositories import ExistingPullRequest, PullRequest, RetryLater
-from tests.support.published_session import PublishedSession
 
 GITHUB, GITLAB = "/api/v3/repos/team/shop", "/api/v4/projects/team%2Fshop"
 FOUND = (200, {}, {"default_branch": "main"})
@@ -101,14 +100,17 @@ def test_gitlab_below_a_path_is_asked_again_until_it_sees_the_branch():
     assert raised.value.patience >= 60
 
 
-def test_run_waits_as_told_and_gives_up_at_the_limit(tmp_path):
-    session = PublishedSession(tmp_path)
+def test_run_waits_as_told_and_gives_up_at_the_limit(published):
+    session = published()
+
+    requests = []
 
     def refuse(request):
-        raise RetryLater("not yet", code="pull_request_failed", seconds=7, patience=50)
+        requests.append(request)
+        raise RetryLater("not yet", code="pull_request_failed", seconds=0.007, patience=0.05)
 
     session.server.create = refuse
-    assert (session.run("echo a > a").code, session.paused) == ("pull_request_failed", [7] * 7)
+    assert (session.run("echo a > a").code, len(requests)) == ("pull_request_failed", 8)
 
 
 def test_redirect_is_followed_only_within_the_origin():
