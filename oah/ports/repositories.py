@@ -112,6 +112,9 @@ class Clone(Protocol):
     def ignoring_generated(self, *, setup: bool) -> AbstractContextManager[None]:
         """Leave the files that the block creates out of diffs and commits. `setup` includes files that it changes."""
 
+    def refresh_index(self) -> None:
+        """Update the index's file metadata after a restore. Otherwise, each staging reads every file again."""
+
     def finish_command(self) -> None:
         """Complete `ignoring_generated` for a block during which the worker was lost."""
 

@@ -113,6 +113,10 @@ class GitClone:
         finally:
             self._record_generated(untracked, changed, setup=setup)
 
+    def refresh_index(self) -> None:
+        """Update the index's file metadata after a restore. Otherwise, each staging reads every file again."""
+        self.shell("g update-index -q --unmerged --refresh >/dev/null || :")
+
     def finish_command(self) -> None:
         """Record the files of a setup or check during which the worker was lost."""
         if os.path.lexists(self.top / _COMMAND_NOTE):

@@ -89,6 +89,8 @@ class Repositories:
         repository, checkout = resolve_pull_request(repository, session.checkout, adapters.forge, tools)
         session = replace(session, checkout=checkout)
         clone, remote = adapters.checkouts.open(session, files.home, repository, tools.credential, tools, access.env)
+        if (files.home.restored or files.home.cwd_is_older) and clone.exists():
+            clone.refresh_index()
         cache = None
         if is_new and not clone.exists():
             networks = access.networks

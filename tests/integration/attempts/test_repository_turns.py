@@ -55,6 +55,14 @@ def test_new_definition_of_the_repository_applies_without_restarting_the_agent(s
     assert (site.run()["code"], len(site.agent.programs)) == ("check_failed", 1)
 
 
+def test_restored_clone_has_a_fresh_index(site):
+    site.open_session(repository=site.repository())
+    site.run()
+    site.session = site.client.fork_session(site.session)["id"]
+    site.agent.will("git diff-files --exit-code")
+    assert site.run()["status"] == "completed"
+
+
 def test_failed_turn_is_neither_checked_nor_published(site):
     site.open_session(repository=site.repository(check="true"))
     site.agent.will([EDIT, failure("agent_exited")])
