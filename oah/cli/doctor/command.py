@@ -118,7 +118,7 @@ def examine_api(connection: Connection) -> list[Finding]:
 
     def fleet() -> Iterator[Finding]:
         workers = client.workers()
-        is_idle = not workers and is_scaled_to_zero(client.scale_decisions(limit=100))
+        is_idle = not workers and (connection.is_private or is_scaled_to_zero(client.scale_decisions(limit=100)))
         yield from [ok("workers", "scaled to zero until a run arrives")] if is_idle else check_workers(workers)
         yield from check_cordons(client.cordons())
         yield from check_leader(client.controller())
