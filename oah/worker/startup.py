@@ -17,6 +17,8 @@ from oah.worker.context import WorkerContext
 from oah.worker.dispatch.settler import Settler
 
 log = logging.getLogger(__name__)
+_QUIET_SECONDS = 10
+"""A worker that starts together with its server routinely waits for it."""
 
 
 def prepare_worker(
@@ -54,6 +56,7 @@ def prepare_worker(
 def _retry(operation: Callable[[], object], stopping: threading.Event) -> None:
     """Repeat an operation after retryable errors until it succeeds or the worker stops."""
     wait = 0.1
+    waited = 0.0
     while not stopping.is_set():
         try:
             operation()
@@ -61,6 +64,8 @@ def _retry(operation: Callable[[], object], stopping: threading.Event) -> None:
         except OahError as error:
             if not error.retryable:
                 raise
-            log.warning("not ready yet; retrying in %.1f s: %s", wait, error)
+            level = logging.INFO if waited < _QUIET_SECONDS else logging.WARNING
+            log.log(level, "not ready yet; retrying in %.1f s: %s", wait, error)
             stopping.wait(wait)
+            waited += wait
             wait = STORE_BACKOFF.next_seconds(wait)
