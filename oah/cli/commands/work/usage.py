@@ -24,7 +24,7 @@ _COLUMNS = (
     ("INPUT", field("input_tokens")),
     ("CACHED", field("cached_tokens")),
     ("OUTPUT", field("output_tokens")),
-    ("COST", lambda row: None if row["cost_usd"] is None else f"${row['cost_usd']:,.4f}"),
+    ("COST", lambda row: None if row["cost_usd"] is None else f"${row['cost_usd']:,.4f}{_describe_gap(row)}"),
 )
 
 
@@ -105,6 +105,11 @@ def budget(
         click.echo(_describe_budget(result["budget"]) if result["budget"] else "no budget")
 
 
+def _describe_gap(totals: Mapping[str, object]) -> str:
+    unpriced = totals.get("unpriced_tokens")
+    return f" ({unpriced:,} tokens have no price)" if unpriced else ""
+
+
 def describe_usage(totals: documents.Usage) -> str:
     """Describe the known usage values in one line, which is empty if there are none."""
     counts = (
@@ -113,7 +118,7 @@ def describe_usage(totals: documents.Usage) -> str:
         (totals["cached_tokens"], "cached"),
     )
     tokens = ", ".join(f"{count:,} {kind}" for count, kind in counts if count is not None)
-    cost = "" if totals["cost_usd"] is None else f"cost: ${totals['cost_usd']:,.4f}"
+    cost = "" if totals["cost_usd"] is None else f"cost: ${totals['cost_usd']:,.4f}{_describe_gap(totals)}"
     return "; ".join(filter(None, (tokens and f"tokens: {tokens}", cost)))
 
 
