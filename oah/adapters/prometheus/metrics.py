@@ -149,11 +149,11 @@ _RUNS = (
     ),
     counter(
         "oah_tokens_total",
-        "Tokens reported by agents; cached tokens are also counted as input",
+        "Tokens used by agents; cached tokens are also counted as input",
         agent=None,
         kind=of("input", "output", "cached"),
     ),
-    counter("oah_cost_usd_total", "Cost in US dollars reported by agents", agent=None),
+    counter("oah_cost_usd_total", "Cost in US dollars of agents' model requests", agent=None),
     counter(
         "oah_agent_steps_total",
         "Finished tool and model calls of agents",

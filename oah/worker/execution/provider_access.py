@@ -18,6 +18,7 @@ from oah.core.parsing.secret_mask import SecretMask
 from oah.core.policy.proxy_routes import (
     PROXY_URL_VARIABLE,
     RoutePlan,
+    describe_provider,
     exempt_loopback,
     explain_unmetered,
     plan_routes,
@@ -103,7 +104,13 @@ class ProviderAccess:
         grant = self._build_grant(requests, plan, rules, env, bound, earlier)
         self._replace(session.id, grant)
         return ProxiedEnvironment(
-            env={**variables.env, **grant.placeholders, PROXY_URL_VARIABLE: url, **exempt_loopback(env)},
+            env={
+                **variables.env,
+                **grant.placeholders,
+                PROXY_URL_VARIABLE: url,
+                **describe_provider(plan, rules, env),
+                **exempt_loopback(env),
+            },
             mask=variables.mask.including(grant.routes),
             proxy_url=None if plan.model_path is None else url + plan.model_path,
             requests=requests,
@@ -190,6 +197,7 @@ class ProviderAccess:
             limited=limited,
             has_model=plan.model_path is not None,
             unreported_cost=0 if earlier is None else earlier.requests.unreported_cost,
+            telemetry=context.telemetry,
         )
 
     def _replace(self, session_id: SessionId, grant: _Grant | None) -> None:

@@ -10,7 +10,7 @@ from oah.core.model.report import DiffSummary
 from oah.core.model.resources import ResourceLimits
 from oah.core.model.run import Outcome, RunStatus, StartReason
 from oah.core.model.session import Session
-from oah.core.model.usage import UNKNOWN_USAGE, Usage
+from oah.core.model.usage import UNKNOWN_USAGE
 from oah.core.parsing.patch_scan import patch_contains_secret
 from oah.core.parsing.secret_mask import RUN_KEY_MASK, SecretMask
 from oah.errors import AgentError, OahError, RequestError
@@ -81,15 +81,6 @@ class AttemptReporter:
         elif result.output_cut:
             self.telemetry.count("oah_output_truncated_total", what="screen")
 
-    def count_usage(self, usage: Usage, agent: str) -> None:
-        """Count a turn's tokens and cost."""
-        tokens = {"input": usage.input_tokens, "output": usage.output_tokens, "cached": usage.cached_tokens}
-        for kind, count in tokens.items():
-            if count is not None:
-                self.telemetry.count("oah_tokens_total", count, agent=agent, kind=kind)
-        if usage.cost_usd is not None:
-            self.telemetry.count("oah_cost_usd_total", usage.cost_usd, agent=agent)
-
 
 class AttemptReport:
     """Collects the usage, warnings and diff of one attempt.
@@ -133,9 +124,7 @@ class AttemptReport:
             if logged and not usage:  # A checkpoint may already have counted it.
                 usage = logged
         if usage is not UNKNOWN_USAGE:
-            usage = usage.sanitized()
-            self.usage += usage
-            self._reporter.count_usage(usage, self._assignment.started.session.lane.profile)
+            self.usage += usage.sanitized().mark_unpriced()
 
     def finish(self, outcome: Outcome, access: Access, workflow: RepositoryWorkflow | None) -> Outcome:
         """Add everything that was collected to the attempt's outcome, whose files have been saved."""

@@ -27,7 +27,7 @@ from oah.ports.proxy import Forward, Hold, Refuse
 from oah.ports.secrets import Secrets
 from oah.ports.store.results import UsageStore
 from oah.ports.store.types import RunFence
-from oah.ports.telemetry import NullTelemetry, Telemetry
+from oah.ports.telemetry import Telemetry
 
 log = logging.getLogger(__name__)
 
@@ -77,12 +77,12 @@ class ProviderRequests:
         limited: bool,
         has_model: bool,
         unreported_cost: float,
-        telemetry: Telemetry | None = None,
+        telemetry: Telemetry,
     ) -> None:
         self.fence = fence
         self.has_model = has_model
         self._store, self._secrets, self._clock = store, secrets, clock
-        self._telemetry = telemetry or NullTelemetry()
+        self._telemetry = telemetry
         self._workspace_id = workspace_id
         self._limited, self._limits_cost = limited, False
         self._unreported_cost = unreported_cost

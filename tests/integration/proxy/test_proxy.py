@@ -60,7 +60,10 @@ def site(sqlite_url, tmp_path, monkeypatch):
         provider, driver = stack.enter_context(scripted_provider()), StoreDriver(store, sqlite_url)
         secrets = WorkspaceSecrets(store.secrets, AesCipher("k" * 32, tmp_path), WorkerSecrets())
         secrets.put("default", "bound", KEY, by="test", origin=provider.url)
-        worker, other = (stack.enter_context(closing(ProxyWorker(store, secrets, SystemIds()))) for _ in range(2))
+        worker, other = (
+            stack.enter_context(closing(ProxyWorker(store, secrets, SystemIds(), telemetry=telemetry)))
+            for _ in range(2)
+        )
         sessions = set()
 
         def begin(session="s1", env=BOUND, *, on=worker, agent="noop", warm=None, parent=None, **options):
@@ -333,6 +336,7 @@ def test_usage_is_counted_by_model_during_the_turn(site):
     labels = {"workspace": "default", "agent": "noop"}
     eventually(lambda: site.telemetry.value("oah_model_cost_usd_total", model="paid", **labels) == 0.5)
     assert site.telemetry.value("oah_model_tokens_total", model="free", kind="input", **labels) == 10
+    assert site.telemetry.value("oah_cost_usd_total", agent="noop") == 0.5
     assert (site.usage(attempt).cost_usd, site.usage(attempt).unpriced_tokens) == (0.5, 15)
 
 
@@ -511,6 +515,10 @@ def test_refusal_at_the_start_of_a_stream_is_waited_out(site):
     site.provider.replies.extend([Reply(body=[CREATED, refusal[:30], refusal[30:]], headers=EVENTS)] * 2)
     site.provider.replies.append(Reply(body=[CREATED, START], headers=EVENTS))
     assert site.begin().ask().content == CREATED + START
+    origin = site.provider.url
+    assert site.telemetry.value("oah_provider_responses_total", origin=origin, outcome="provider_rate_limit") == 2
+    assert site.telemetry.value("oah_provider_latency_seconds_count", origin=origin) == 3
+    eventually(lambda: site.telemetry.value("oah_provider_responses_total", origin=origin, outcome="ok") == 1)
 
 
 def test_refusal_after_output_reaches_the_agent_and_holds_its_retry(site):

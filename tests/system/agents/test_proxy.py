@@ -88,3 +88,16 @@ def test_bound_key_is_rotated_and_a_limit_stops_a_loop(stack, agent):
     eventually(lambda: client.session(session)["usage"]["input_tokens"] == TOKENS * len(model.requests))
     assert_keys_are_nowhere(stack.fleet, session, (stopped, continued), placeholder)
     client.close_session(session)
+
+
+@pytest.mark.parametrize("agent", [each for each in chosen_adapters() if each == "codex-acp"])
+def test_codex_does_not_ask_a_gateway_to_compact(stack, agent):
+    client, model = stack.fleet.client, stack.model
+    model.forget()
+    client.set_secret("gateway", FIRST, origin=model.url)
+    session = client.create_session(agent, env={"OPENAI_API_KEY": {"secret": "gateway"}})
+    for prompt in ("hello", "/compact"):
+        assert client.wait(client.submit(session, prompt, command=True), timeout=SECONDS)["status"] == "completed"
+    assert ["compaction_trigger" in str(each.body) for each in model.requests] == [False, False]
+    assert "web__run" in str(model.requests[0].tools)
+    client.close_session(session)

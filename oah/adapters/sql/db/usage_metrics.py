@@ -22,6 +22,8 @@ def count_usage(telemetry: Telemetry, recorded: RecordedUsage) -> None:
     workspace, agent, model, usage = recorded
     tokens = {"input": usage.input_tokens, "output": usage.output_tokens, "cached": usage.cached_tokens}
     for kind, count in tokens.items():
+        telemetry.count("oah_tokens_total", count or 0, agent=agent, kind=kind)
         telemetry.count("oah_model_tokens_total", count or 0, workspace=workspace, agent=agent, model=model, kind=kind)
     if usage.cost_usd is not None:
+        telemetry.count("oah_cost_usd_total", usage.cost_usd, agent=agent)
         telemetry.count("oah_model_cost_usd_total", usage.cost_usd, workspace=workspace, agent=agent, model=model)
