@@ -249,3 +249,49 @@ groups:
         annotations:
           summary: "Traces cannot be exported"
           runbook_url: docs/how-to/runbooks.md#oahtraceexportfailing
+      - alert: OahRunsFailing
+        expr: max by (namespace, oah_deployment, pool) (oah_pool_failing) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "Many runs in pool {{ $labels.pool }} are failing"
+          runbook_url: docs/how-to/runbooks.md#oahrunsfailing
+      - alert: OahProviderRefuses
+        expr: max by (namespace, oah_deployment, code) (oah_recent_failed_runs{code=~"provider_authentication|provider_quota"}) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "A model provider refuses a key ({{ $labels.code }})"
+          runbook_url: docs/how-to/runbooks.md#oahproviderrefuses
+      - alert: OahProviderUnavailable
+        expr: |
+          sum by (namespace, oah_deployment, origin) (rate(oah_provider_responses_total{outcome="provider_unavailable"}[5m]))
+            / sum by (namespace, oah_deployment, origin) (rate(oah_provider_responses_total[5m])) > 0.25
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "More than 25% of the requests to {{ $labels.origin }} fail"
+          runbook_url: docs/how-to/runbooks.md#oahproviderunavailable
+      - alert: OahProviderRateLimited
+        expr: max by (namespace, oah_deployment) (avg_over_time(oah_long_waiting_runs{reason="provider_rate_limit"}[5m])) > 0.5
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Runs keep waiting for a model provider's rate limit"
+          runbook_url: docs/how-to/runbooks.md#oahproviderratelimited
+      - alert: OahWatchFailing
+        expr: max by (namespace, oah_deployment) (oah_watches{state="failing"}) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "A watched repository cannot be polled"
+          runbook_url: docs/how-to/runbooks.md#oahwatchfailing
+      - alert: OahConnectionsScarce
+        expr: |
+          max by (namespace, oah_deployment) (oah_sql_connections{kind="used"})
+            / max by (namespace, oah_deployment) (oah_sql_connections{kind="allowed"}) > 0.9
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "More than 90% of PostgreSQL's connections are in use"
+          runbook_url: docs/how-to/runbooks.md#oahconnectionsscarce
