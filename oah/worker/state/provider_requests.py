@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import hashlib
 import logging
-import re
 import threading
 from collections.abc import Mapping
 from contextlib import suppress
@@ -39,8 +38,6 @@ _SETTLE_SECONDS = 2
 """Longest wait at the end of a turn for model requests that are still open, such as one that generates a title."""
 _SHOWN_SECONDS = 0.5
 """The end of a rate limit wait is written to SQL again only if it has moved by at least this many seconds."""
-_PRICED_BY_PROGRAM = re.compile("opus|sonnet|haiku", re.IGNORECASE)
-"""The program that estimates costs applies the prices of these models to any model, even a free one."""
 _BYPASSED = "the worker's proxy saw none of the usage that the program reported, so no limit could stop the run"
 
 
@@ -168,7 +165,7 @@ class ProviderRequests:
         """Return whether the program may have sent requests past the proxy, or may know a price that the list lacks."""
         if reported.total_tokens is None or reported.total_tokens > (metered.total_tokens or 0):
             return True
-        return bool(metered.unpriced_tokens and _PRICED_BY_PROGRAM.search(self._unpriced or ""))
+        return bool(metered.unpriced_tokens)
 
     def _list_gaps(self, metered: Usage, reported: Usage) -> list[str]:
         """Describe the usage that a limit could not see."""

@@ -319,8 +319,9 @@ def answer_as(model, **headers):
     return Reply(body=[body], headers={"content-type": "application/json", **headers})
 
 
-@pytest.mark.parametrize(("model", "cost"), [("gpt-5", 0.0000625), ("house-model", None), ("team-opus", 0.5)])
-def test_programs_estimate_counts_only_for_an_unlisted_model_of_its_maker(site, model, cost):
+@pytest.mark.parametrize(("model", "cost"), [("gpt-5", 0.0000625), ("team-default", 0.5)])
+def test_programs_estimate_counts_only_for_an_unlisted_model(site, model, cost):
+    """Without the estimate, a cost budget would never stop the runs of a gateway's alias."""
     site.provider.replies.append(answer_as(model))
     attempt = site.begin()
     attempt.ask()
