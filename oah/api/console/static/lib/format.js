@@ -9,7 +9,7 @@ export const number = (value) => value?.toLocaleString("en") ?? NONE;
 export const compact = (value) => value.toLocaleString("en", { notation: "compact" });
 export const count = (value, noun) => `${number(value)} ${noun}${value === 1 ? "" : "s"}`;
 export const dollars = (value) => (value == null ? NONE : `$${value.toFixed(value > 0 && value < 0.1 ? 4 : 2)}`);
-export const cost = ({ cost_usd: known, unpriced_tokens: unpriced }) =>
+export const cost = ({ cost_usd: known, unpriced_tokens: unpriced = 0 }) =>
   unpriced ? `${dollars(known)} (${compact(unpriced)} tokens have no price)` : dollars(known);
 export const mebibytes = (bytes) => (bytes == null ? NONE : `${number(Math.round(bytes / 2 ** 20))} MiB`);
 export const sum = (items, pick) => items.reduce((total, item) => total + (pick(item) ?? 0), 0);
