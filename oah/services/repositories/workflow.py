@@ -107,7 +107,9 @@ class RepositoryWorkflow:
             if finished is not None:
                 self.descriptions.recover()
             elif not mid_turn:
-                if self._has_run_start and self._state.run_start == self._identify_files():
+                if self._from_forge and self._has_unpublished_files():
+                    self._update(run_start=f"{self._run_id} unpublished")  # No files match, so every attempt publishes.
+                elif self._has_run_start and self._state.run_start == self._identify_files():
                     self._update(run_start=None)  # The run has changed nothing yet, and the pull must not count.
                 self._pull()
         if finished is None:
@@ -143,14 +145,12 @@ class RepositoryWorkflow:
     def finish_answer(self) -> bool:
         """End a run from a forge that has only answered, and return whether this is such a run.
 
-        It has changed no file or commit in any attempt, and its files are not those of a failed publication.
+        It has changed no file or commit in any attempt, and did not start with the files of a failed publication.
         """
         files = self._identify_files() if self._has_run_start else None
         if files is None or files != self._state.run_start:
             return False
         tree = files.split()[1]
-        if tree == self._state.unpublished_tree:
-            return False
         if tree != self._state.checked_tree:
             self._record.state = replace(self._state, check="not_run", checked_tree=None)
         self._update()
@@ -248,6 +248,12 @@ class RepositoryWorkflow:
         with contextlib.suppress(AgentError):
             return f"{self._run_id} {self._clone.tree()} {self._clone.head()}"
         return None
+
+    def _has_unpublished_files(self) -> bool:
+        """Return whether the files are those that an earlier publication has failed to publish."""
+        with contextlib.suppress(AgentError):
+            return self._state.unpublished_tree is not None and self._state.unpublished_tree == self._clone.tree()
+        return False
 
     @contextlib.contextmanager
     def _recording_unpublished(self) -> Iterator[None]:

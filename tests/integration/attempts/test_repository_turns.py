@@ -17,6 +17,7 @@ from tests.support.scripted_agent import ASK, failure, hold, reply
 EDIT = "echo > new"
 TEXTS = reply("<commit-message>Add a file</commit-message>", source=ResultSource.SCREEN, recording="description")
 WATCHED = {RUN_METADATA_KEY: {}}
+FORGE_RUN = {"metadata": WATCHED, "publish": {"title": "Mine"}}
 
 
 def test_change_is_set_up_checked_fixed_described_and_published(site):
@@ -185,3 +186,39 @@ def test_unchanged_turn_on_a_forge_publishes_the_work_of_an_earlier_attempt_or_a
     site.server.git("push", "-q", "origin", ":oah")
     assert (site.run(**fields)["code"], site.server.changes()) == (None, {"new"})
     assert site.run(**fields)["publication"] is None
+
+
+def fail_to_publish(site):
+    """Leave a forge's change unpublished, in a repository whose pre-push hook is the next command."""
+    hook = ".git/hooks/pre-push"
+    setup = f"mkdir -p .git/hooks; echo '#!/bin/sh' > {hook}; chmod +x {hook}"
+    site.open_session(repository=site.repository(setup=setup, hooks=True, fix_turns=1))
+    site.server.git("push", "-q", "origin", "main:oah")
+    site.agent.will(EDIT)
+    assert site.run(**FORGE_RUN)["code"] == "publish_rejected"
+    site.server.git("push", "-q", "origin", ":oah")
+
+
+def test_repeated_publication_survives_a_drain(site):
+    fail_to_publish(site)
+    site.commands.will(hold)
+    run = site.submit(**FORGE_RUN)
+    site.commands.await_hold()
+    site.worker.drain()
+    site.start_worker()
+    assert site.result(run)["publication"] is not None
+    assert site.server.changes() == {"new"}
+
+
+def test_repeated_publication_fails_if_the_agent_leaves_a_refusing_hook_unfixed(site):
+    fail_to_publish(site)
+    site.commands.default = failure("exit_nonzero")
+    assert site.run(**FORGE_RUN)["code"] == "hook_failed"
+    assert site.run("Why?", **FORGE_RUN)["status"] == "completed"
+
+
+def test_failed_publication_is_repeated_after_a_pull_has_changed_the_files(site):
+    fail_to_publish(site)
+    site.server.git("push", "-q", "origin", f"main:{BRANCH}")
+    site.server.on(BRANCH, "echo > theirs")
+    assert (site.run(**FORGE_RUN)["code"], site.server.changes()) == (None, {"new", "theirs"})
