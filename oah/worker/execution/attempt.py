@@ -367,6 +367,7 @@ class Attempt:
         files = self._files
         self._hand_over_lease()
         if assignment.is_stopped():
+            self._agent.process.close(timedelta(0))  # The exit's quit command could answer the question.
             raise Ended(asked)
         suspended = SuspendedTurn(
             agent=self._agent.process,

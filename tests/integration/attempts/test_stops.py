@@ -266,3 +266,12 @@ def test_run_that_fell_asleep_during_an_outage_is_saved_in_the_background(site):
     site.start_worker()
     site.result(run)
     assert (site.agent.turns[1].files, site.agent.turns[1].request.approval) == ({"app", "new"}, Approval(CALL, "1"))
+
+
+def test_agent_that_asks_just_as_a_drain_stops_it_gets_no_quit_command(site):
+    site.agent.will(lambda turn: hold(turn) and ASK)
+    run = site.submit()
+    agent = site.agent.await_hold().program
+    site.worker.drain()
+    assert site.status(run) == "queued"
+    assert agent.closes[1] == timedelta(0), "the first kill runs in the background, and may not have finished"
