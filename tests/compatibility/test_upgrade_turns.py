@@ -70,5 +70,6 @@ def test_watch_continues_its_session_and_repeats_no_request(request, archive):
         [pull_request] = server.call("GET", f"/repos/bot/{stored_watch.NAME}/pulls")
     assert "task-page" in replies[0]
     assert [run["status"] for run in runs] == ["completed", "completed"]
-    assert "Which pages exist?" not in newest["input"]
+    _, requests = newest["input"].split("Act on the following")  # The earlier discussion may precede them.
+    assert "Write task-page" in requests and "Which pages exist?" not in requests
     assert pull_request["head"]["ref"] == f"oah/{watch['session']}"
