@@ -119,7 +119,8 @@ class Checkout:
         published_commit: The last commit that is known to have reached the server.
         branch: The branch of the pull request that the session continues. `base_branch` is that pull request's target.
         draft: Whether a caller has asked for the current pull request to be a draft.
-        run_start: The files with which the latest run from a forge began, as `RUN TREE HEAD`.
+        run_start: The files with which the latest run from a forge began, as `RUN TREE HEAD`. It is
+            `RUN unpublished` if that run repeats a failed publication.
         unpublished_tree: The files of the latest publication, if it failed through no fault of theirs.
     """
 

@@ -19,13 +19,14 @@ commands poll the request. The attempt then leaves through `_exit`:
     save                has no effect                                 (none)
 
 A *drain* releases the run without penalty. There are two exceptions. A drain with the action `fail` fails a run whose
-work it interrupts. A run whose question may have been answered at the terminal goes to the recovery policy.
+work it interrupts, but not one that is before or between its turns. A run whose question may have been answered at the
+terminal goes to the recovery policy.
 
 A *sleep* happens only during an open question of a `Prompt` or `Continue` turn. It kills the agent and saves a
 checkpoint like a drain, but the question stays open. The answer starts the next attempt, with a `Continue` turn.
 
 A *lost lease* interrupts each phase like a drain, and overrides every other reason. Another worker may own the session,
-so nothing is saved or reported. If the lease is lost during the save, SQL rejects the outcome.
+so nothing is saved or reported. If the lease is lost during the exit, SQL rejects the outcome.
 
 A cancel or a timeout is not a stop request. The current turn or command ends with that status, and the run finishes.
 """
