@@ -315,7 +315,7 @@ _WORKERS = (
         "1 while a failed check stops this worker from accepting runs",
         check=of("spawn", "files", "blobs"),
     ),
-    counter("oah_session_archive_failures_total", "Runs after which the session's files exist only on this worker"),
+    counter("oah_session_archive_failures_total", "Failed snapshots and series of failed checkpoints"),
     gauge(
         "oah_worker_usage",
         "Fraction of memory or disk in use, or runnable threads per CPU",

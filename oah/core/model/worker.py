@@ -15,7 +15,7 @@ from oah.core.model.resources import SessionLoad
 
 
 class WorkerState(StrEnum):
-    """``starting`` → ``idle`` ⇄ ``busy`` → ``stopping``."""
+    """The state of a worker. After starting, it alternates between idle and busy until it stops."""
 
     STARTING = "starting"
     IDLE = "idle"

@@ -283,7 +283,7 @@ def _sync_with_run(transaction: Transaction, row: Any, done: _SweepTotals) -> No
 
 
 def _clear_ended_wake(transaction: Transaction, session_id: SessionId, rules: Rules, done: _SweepTotals) -> None:
-    """Clear a wake run that ended without its final poll.
+    """Remove a session's reference to its message-delivery run, if that run ended without removing it.
 
     Only failures and timeouts count toward the failure limit; cancellations do not.
     """
