@@ -23,6 +23,7 @@ from oah.core.model.timeout import TimeoutReason
 from oah.core.model.usage import UNKNOWN_USAGE, Usage
 from oah.core.options import RunOptions, SessionOptions
 from oah.core.parsing.secret_mask import RUN_KEY_MASK, SecretMask
+from oah.core.policy.user_environment import UserEnvironment
 from oah.ports.network import PrivateNetwork
 from oah.ports.store.commands import InputDelivery
 
@@ -83,7 +84,7 @@ class AgentSpec:
 
     Attributes:
         agent_id: Identifies the process tree on the host. The caller picks a new ID for each launch.
-        home: The agent's HOME, created if missing.
+        home: The session's home, created if missing. It is the agent's HOME, unless `user` is set.
         tmp: The session's private TMPDIR, which must exist.
         deadline_boottime: CLOCK_BOOTTIME at which the deadman kills the agent, unless extended.
         env: Additions to the profile's clean environment, with secret references already resolved.
@@ -93,6 +94,7 @@ class AgentSpec:
         fresh_because: Reason not to resume the conversation, reported as `ResumeInfo.reason`.
         options: The session's options, which the profile maps to the program.
         deny_patterns: The patterns of the deny rules, to be checked before every tool call.
+        user: The real home, variables and extensions, if the agent runs as its user.
         user_rules: The permission settings of a private server's user, for the profile's `options.user_rules`.
         home_files: Texts by path below the home, which are kept up to date. An empty text removes the file.
         home_links: Targets of symbolic links by path below the home. An empty target removes the link.
@@ -120,6 +122,7 @@ class AgentSpec:
     mask: SecretMask = RUN_KEY_MASK
     options: SessionOptions = field(default_factory=SessionOptions)
     deny_patterns: tuple[str, ...] = ()
+    user: UserEnvironment | None = None
     user_rules: Mapping[str, object] = field(default_factory=dict)
     home_files: Mapping[str, str] = field(default_factory=dict)
     home_links: Mapping[str, str] = field(default_factory=dict)

@@ -6,9 +6,13 @@ the user can write to the data directory.
 
 from __future__ import annotations
 
+import json
+import os
+from dataclasses import asdict
 from pathlib import Path
 
 from oah.core.policy.caller import is_exec_pool
+from oah.core.policy.user_environment import EnvironmentChoice
 
 
 class ExecRecords:
@@ -23,6 +27,20 @@ class ExecRecords:
         (self._directory / session_id).touch()
         if is_exec_pool(pool) and self.find_session(pool) is None:
             (self._directory / pool).write_text(session_id, encoding="ascii")
+
+    def set_environment(self, session_id: str, choice: EnvironmentChoice) -> None:
+        """Store a recorded session's environment. Raises OSError."""
+        partial = self._directory / f".{session_id}.{os.getpid()}"
+        partial.write_text(json.dumps(asdict(choice)), encoding="ascii")
+        partial.replace(self._directory / session_id)
+
+    def get_environment(self, session_id: str) -> EnvironmentChoice:
+        """Return a session's environment, which is clean unless another was stored."""
+        try:
+            stored = json.loads((self._directory / session_id).read_text(encoding="ascii"))
+        except (FileNotFoundError, ValueError):
+            return EnvironmentChoice()
+        return EnvironmentChoice(mode=stored["mode"], passed=tuple(stored["passed"]))
 
     def exist(self) -> bool:
         """Return whether any session was recorded."""

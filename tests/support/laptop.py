@@ -20,9 +20,16 @@ class Laptop:
         self.env = {"HOME": str(home), "PATH": "/usr/bin:/bin", "LANG": "C.UTF-8", "OAH_API_PORT": str(free_port())}
         self.env["XDG_STATE_HOME"] = str(home / ".local/state")  # Also for a server that inherits the test's variables.
         self.options = []
+        self.prefix = ()
+
+    def write(self, name, text):
+        file = self.home / name
+        file.parent.mkdir(parents=True, exist_ok=True)
+        file.write_text(text)
+        return file
 
     def start(self, *arguments, cwd=""):
-        command = [Path(sys.executable).with_name("oah"), "exec", *self.options, *arguments]
+        command = [*self.prefix, Path(sys.executable).with_name("oah"), "exec", *self.options, *arguments]
         pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
         return subprocess.Popen(
             command, cwd=self.repository / cwd, env=self.env, text=True, start_new_session=True, **pipes
@@ -65,6 +72,6 @@ class Laptop:
 
 
 @contextmanager
-def laptop():
-    with tempfile.TemporaryDirectory(prefix="oah-l-", ignore_cleanup_errors=True) as home:
+def laptop(parent=None):
+    with tempfile.TemporaryDirectory(prefix="oah-l-", dir=parent, ignore_cleanup_errors=True) as home:
         yield Laptop(Path(home))

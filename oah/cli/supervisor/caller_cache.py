@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from oah.cli.supervisor.session_workers import IDLE_SECONDS, START_SECONDS, WorkerRequest
 from oah.cli.supervisor.stack import StackPlan
+from oah.core.policy.user_environment import USER_SECRET
 from oah.errors import AgentError, Unavailable
 
 if TYPE_CHECKING:
@@ -50,7 +51,12 @@ class CallerCache:
         entry = self._requests.get(session_id)
         if entry is None or self._clock() - entry[1] > IDLE_SECONDS:
             session, variables = self._get_session(session_id), self.get_variables(session_id)
-            request = WorkerRequest(session=session, variables=variables, secrets=self._load(session, variables))
+            secrets = dict(self._load(session, variables))
+            if entry is not None and entry[0].secrets:  # The supervisor does not have the last command's shell.
+                secrets.pop(USER_SECRET, None)
+                if USER_SECRET in entry[0].secrets:
+                    secrets[USER_SECRET] = entry[0].secrets[USER_SECRET]
+            request = WorkerRequest(session=session, variables=variables, secrets=secrets)
             with self._lock:
                 if self._requests.get(session_id) is entry:  # Otherwise, a command has brought newer ones.
                     self._store(request)

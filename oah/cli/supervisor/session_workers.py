@@ -19,6 +19,7 @@ from typing import IO, TYPE_CHECKING
 
 from oah.cli.supervisor.process import ChildSpec, LineSink, ProcessStarter, SupervisedProcess, spawn_child
 from oah.cli.supervisor.stack import StackPlan, describe_exit
+from oah.core.policy.user_environment import USER_SECRET, UserEnvironment
 from oah.errors import Unavailable
 from oah.worker.identity import is_ready
 
@@ -46,6 +47,15 @@ class WorkerRequest:
     variables: Mapping[str, str | None] = field(default_factory=dict, repr=False)
     secrets: Mapping[str, str] | None = field(default=None, repr=False)
 
+    @property
+    def access(self) -> Mapping[str, str] | None:
+        """The secrets without the inherited variables, which differ between one user's shells."""
+        if self.secrets is None or USER_SECRET not in self.secrets:
+            return self.secrets
+        user = UserEnvironment.decode(self.secrets[USER_SECRET])
+        credentials = {name: user.variables[name] for name in user.credentials}
+        return {**self.secrets, USER_SECRET: UserEnvironment(variables=credentials).encode()}
+
 
 @dataclass(slots=True, eq=False)
 class SessionWorker:
@@ -67,7 +77,7 @@ class SessionWorker:
         """Return whether to use this worker. Other variables alone are no reason to interrupt its run."""
         if self.request is None or self.outdated or not self.process.running:
             return False
-        return self.request == request or (bool(busy or self.users) and self.request.secrets == request.secrets)
+        return self.request == request or (bool(busy or self.users) and self.request.access == request.access)
 
 
 class SessionWorkers:

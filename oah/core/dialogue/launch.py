@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import json
 import re
+import shlex
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
 from oah.core.dialogue.config.options import LaunchTable, OptionsTable
 from oah.core.options import McpServer, SessionOptions
+from oah.core.policy.user_environment import UserEnvironment
 from oah.errors import AgentError
 
 _PLACEHOLDER = re.compile(r"\{(value|toml|json)\}")
@@ -27,6 +29,7 @@ class Launch:
     config: dict[str, Any] = field(default_factory=dict)
     mode: str = ""
     mcp_servers: dict[str, McpServer] = field(default_factory=dict)
+    warnings: list[str] = field(default_factory=list)
 
     def add(self, table: LaunchTable | None, value: str = "", *, data: object = None) -> None:
         """Add one option. `data` is the content of `{toml}` and `{json}`, if it differs from `value`."""
@@ -42,22 +45,59 @@ class Launch:
             self.mode = table.mode or self.mode
 
 
-def plan_launch(table: OptionsTable, options: SessionOptions, env: Mapping[str, str], *, mcp_file: str) -> Launch:
+def plan_launch(
+    table: OptionsTable,
+    options: SessionOptions,
+    env: Mapping[str, str],
+    *,
+    mcp_file: str,
+    user: UserEnvironment | None = None,
+) -> Launch:
     """Map the options. Raises AgentError `spawn_failed` if an MCP server names a variable that `env` lacks."""
+    user = user or UserEnvironment()
+    env = {**user.variables, **env}
     servers = options.get("mcp_servers", {})
     launch = Launch(mcp_servers={name: _expand_server(server, env) for name, server in servers.items()})
-    for name in ("model", "effort", "instructions"):
+    for name in ("model", "effort"):
         if value := options.get(name):
             launch.add(getattr(table, name), str(value))
+    if instructions := "\n\n".join(filter(None, (user.instructions, options.get("instructions")))):
+        launch.add(table.instructions, instructions)
     if "permissions" in options:
         launch.add(getattr(table.permissions, options["permissions"]))
-    if servers and table.mcp_servers is not None:
+    if table.mcp_servers is not None:
         _require_expressible(servers, table.mcp_servers)
-        variables: dict[str, str] = {}
-        toml = {name: _move_values_to_env(each, variables) | _AWAIT_SERVER for name, each in launch.mcp_servers.items()}
-        launch.add(table.mcp_servers, mcp_file, data=toml)
-        launch.env |= variables
+    inherited = {name: server for name, server in user.mcp_servers.items() if name not in servers}
+    _add_servers(launch, table.mcp_servers, inherited, env, mcp_file=mcp_file)
     return launch
+
+
+def _add_servers(
+    launch: Launch, table: LaunchTable | None, inherited: dict[str, Any], env: Mapping[str, str], *, mcp_file: str
+) -> None:
+    """Give the program the session's servers and the user's. A program that takes them as data expands no variable."""
+    if table is not None and _takes_data(table):
+        awaited = {name: {**server, **_AWAIT_SERVER} for name, server in launch.mcp_servers.items()}
+        if toml := {name: _move_values_to_env(server, launch.env) for name, server in (inherited | awaited).items()}:
+            launch.add(table, mcp_file, data=toml)
+    else:
+        _add_inherited_servers(launch, inherited, env)
+        if launch.mcp_servers:
+            launch.add(table, mcp_file)
+
+
+def _add_inherited_servers(launch: Launch, servers: Mapping[str, Any], env: Mapping[str, str]) -> None:
+    """Add the user's servers. The program alone would start without one that lacks a variable, too."""
+    for name, server in servers.items():
+        references = _VARIABLE.finditer(json.dumps(server))
+        if missing := next((each[1] for each in references if each[2] is None and each[1] not in env), None):
+            launch.warnings.append(f"your MCP server {name} was not started, because it needs --pass-env {missing}")
+        else:
+            launch.mcp_servers[name] = _expand_server(server, env)
+
+
+def _takes_data(table: LaunchTable) -> bool:
+    return any(placeholder in str((table.argv, table.env, table.config)) for placeholder in ("{toml}", "{json}"))
 
 
 def _require_expressible(servers: Mapping[str, McpServer], table: LaunchTable) -> None:
@@ -103,17 +143,18 @@ def _expand_server(server: McpServer, env: Mapping[str, str]) -> McpServer:
     return {"command": command, "args": args, "env": expand(server.get("env", {}))}
 
 
-def _move_values_to_env(server: McpServer, variables: dict[str, str]) -> dict[str, Any]:
+def _move_values_to_env(server: Mapping[str, Any], variables: dict[str, str]) -> dict[str, Any]:
     """Describe a server for a command line, which other users can read. Secrets go to `variables`."""
     names = {}
-    for name, value in (server["headers"] if "url" in server else server["env"]).items():
+    for name, value in server.get("headers" if "url" in server else "env", {}).items():
         names[name] = f"OAH_MCP_SECRET_{len(variables)}"
         variables[names[name]] = value
+    kept = {key: value for key, value in server.items() if key not in ("type", "headers", "env")}
     if "url" in server:
-        return {"url": server["url"], "env_http_headers": names}
-    script = "".join(f'export {name}="${variable}"; ' for name, variable in names.items()) + 'exec "$@"'
-    arguments = ["-c", script, "sh", server["command"], *server["args"]]
-    return {"command": "sh", "args": arguments, "env_vars": list(names.values())}
+        return kept | {"env_http_headers": {**names, **server.get("env_http_headers", {})}}
+    script = "".join(f'export {shlex.quote(name)}="${variable}"; ' for name, variable in names.items()) + 'exec "$@"'
+    arguments = ["-c", script, "sh", server["command"], *server.get("args", ())]
+    return kept | {"command": "sh", "args": arguments, "env_vars": [*names.values(), *server.get("env_vars", ())]}
 
 
 def _fill(template: Any, values: Mapping[str, str], *, data: object = None) -> Any:
@@ -129,4 +170,6 @@ def _fill(template: Any, values: Mapping[str, str], *, data: object = None) -> A
 def _format_toml(value: object) -> str:
     if isinstance(value, dict):
         return "{" + ",".join(f"{_format_toml(key)}={_format_toml(each)}" for key, each in value.items()) + "}"
+    if isinstance(value, list):
+        return "[" + ", ".join(map(_format_toml, value)) + "]"
     return json.dumps(value, ensure_ascii=False).replace("\x7f", "\\u007f")

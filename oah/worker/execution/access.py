@@ -10,6 +10,7 @@ from oah.core.model.session import Session
 from oah.core.parsing.secret_mask import RUN_KEY_MASK, SecretMask
 from oah.core.policy import auto_answer
 from oah.core.policy.caller import CALLER_SECRET, Caller, apply_login, combine_environment
+from oah.core.policy.user_environment import USER_SECRET, UserEnvironment
 from oah.errors import AgentError
 from oah.ports.secrets import Secrets
 from oah.ports.store.protocol import RunFence, StartedRun
@@ -31,6 +32,7 @@ class Access:
         env: The values of its variables. A key that stays in the worker's proxy appears as a placeholder.
         mask: Hides the secrets. It also covers their earlier values, which a warm agent may still print.
         caller: The environment of the user whose `oah exec` started the session.
+        user: That user's home and variables, if the agent runs as its user.
         proxy_url: The address that replaces the provider's, if model requests pass the proxy.
         requests: Set if any requests pass the proxy.
         networks: Set if `allowed_hosts` restricts the session.
@@ -41,6 +43,7 @@ class Access:
     env: Mapping[str, str] = field(default_factory=dict, repr=False)
     mask: SecretMask = RUN_KEY_MASK
     caller: Caller | None = None
+    user: UserEnvironment | None = None
     deny_patterns: tuple[str, ...] = ()
     proxy_url: str | None = None
     requests: ProviderRequests | None = None
@@ -89,7 +92,9 @@ class SessionAccess:
         started = assignment.started
         caller = None
         links_settings = False
-        if caller_secrets := self.callers.find_secrets(started.session):
+        caller_secrets = dict(self.callers.find_secrets(started.session))
+        user = caller_secrets.pop(USER_SECRET, None)  # No variable may refer to it.
+        if caller_secrets:
             caller = Caller.decode(caller_secrets[CALLER_SECRET])
             links_settings = any(caller.home_links.values())  # The link to a login, added next, names no provider.
             caller = apply_login(started.session, caller)
@@ -104,12 +109,13 @@ class SessionAccess:
                 on_unreadable_secret()
                 raise
             try:
-                return self._grant(
+                access = self._grant(
                     started, assignment.fence, variables, caller, previous, links_settings=links_settings
                 )
             except AgentError as error:  # It may quote an address that comes from a secret.
                 hide = variables.mask.text
                 raise AgentError(hide(error.message), code=error.code, hint=error.hint and hide(error.hint)) from None
+            return _add_user(access, user, has_bound_key=bool(variables.bound))
 
         return outlast_outage(resolve)
 
@@ -143,3 +149,13 @@ class SessionAccess:
             requests=proxied.requests,
             networks=networks,
         )
+
+
+def _add_user(access: Access, encoded: str | None, *, has_bound_key: bool) -> Access:
+    """Let the command's own session run as its user. Children and forks do not, because the API creates them."""
+    if encoded is None or access.caller is None or access.caller.session_id != access.session.id:
+        return access
+    user = UserEnvironment.decode(encoded)
+    if (has_bound_key or access.networks is not None) and not user.is_explicit:
+        return access
+    return replace(access, user=user, mask=access.mask.including(user.variables[name] for name in user.credentials))

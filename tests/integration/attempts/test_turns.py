@@ -7,6 +7,7 @@ import pytest
 from oah.core.dialogue.terminal.live_output import LIMIT_NOTICE
 from oah.core.model.usage import Usage
 from oah.core.policy.caller import CALLER_SECRET, Caller
+from oah.core.policy.user_environment import USER_SECRET, UserEnvironment
 from oah.errors import AgentError, InvalidRequest
 from oah.ports.agent import RESUME_REFUSED, ResumeInfo
 from oah.runtime.exec_records import ExecRecords
@@ -175,6 +176,23 @@ def test_callers_settings_reach_the_agent_and_keep_its_conversation_off_the_prox
     [turn] = site.agent.turns
     assert (turn.env["LANG"], turn.spec.home_links) == ("C", fields.get("login", fields)["home_links"])
     assert site.run(max_tokens=100)["code"] == code
+
+
+@pytest.mark.parametrize("case", ["own", "fork", "hosts", "bound", "explicit"])
+def test_only_the_commands_own_unrestricted_session_runs_as_its_user(site, case):
+    site.client.set_secret("KEY", "dummy-key", origin="http://127.0.0.1:9")
+    fields = {"bound": {"env": {"KEY": {"secret": "KEY"}}}, "hosts": {"allowed_hosts": []}}
+    site.open_session(**fields.get("hosts" if case == "explicit" else case, {}))
+    user = UserEnvironment(is_explicit=case == "explicit", variables={"TOKEN": "passed-value"}, credentials=["TOKEN"])
+    secrets = {CALLER_SECRET: Caller(session_id=site.session).encode(), USER_SECRET: user.encode()}
+    ExecRecords(site.start_worker(caller_secrets=lambda _: secrets).disk).add(site.session, "default")
+    if case == "fork":
+        site.session = site.client.fork_session(site.session)["id"]
+    site.agent.will(reply("passed-value"))
+    is_masked = site.run()["output"] != "passed-value"
+    assert (site.agent.turns[0].spec.user, is_masked) == (
+        (user, True) if case in ("own", "explicit") else (None, False)
+    )
 
 
 def test_rules_answer_a_question_within_the_turn(site):

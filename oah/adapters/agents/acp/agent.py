@@ -92,7 +92,8 @@ class AcpAgent(CodingAgent):
         spec, arguments = self.spec, session_arguments(self.spec)
         if arguments and self._rules.ignores_arguments:
             warning = f"{self.profile.name} ignores OAH_AGENT_ARGS; use options such as --model and --permissions"
-            arguments, self._launch_warnings = [], (warning,)
+            self.launch.warnings.append(warning)
+            arguments = []
         self.write_launch_files()
         if spec.fresh_because is None and self._checkpoint.restore() is Rewind.START_OVER:
             spec = replace(spec, fresh_because="rolled_back")

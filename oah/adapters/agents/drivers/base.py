@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import oah
-from oah.adapters.agents.drivers import agent_files
+from oah.adapters.agents.drivers import agent_files, user_home
 from oah.adapters.agents.drivers.blocked_input import BlockedInput
 from oah.adapters.agents.drivers.output_collector import OutputCollector
 from oah.adapters.agents.drivers.resume import Conversation
@@ -113,6 +113,8 @@ class PtyAgent:
         """Create the home and scratch directories. Raises AgentError `spawn_failed`."""
         try:
             agent_files.create_directories(self.spec, self.scratch)
+            if self.profile.user_settings is not None:
+                user_home.update_links(self.spec, self.profile.user_settings)
             agent_files.update_home_files(self.spec)
             self.write_scratch_file("boot", self.profile.boot)
         except (OSError, AgentError) as error:
@@ -138,10 +140,11 @@ class PtyAgent:
         env = {
             "PATH": self.context.path,
             "HOME": spec.home,
-            **({} if spec.tmp is None else {"TMPDIR": spec.tmp}),
             "LANG": "C.UTF-8",
-            "TERM": "xterm-256color",
             "SHELL": "/bin/sh",
+            **user_home.build_variables(spec, profile.user_settings, self.context.path),
+            **({} if spec.tmp is None else {"TMPDIR": spec.tmp}),
+            "TERM": "xterm-256color",
             "OAH_SCRATCH": str(self.scratch),
             "OAH_NONCE": self.nonce,
             **NONINTERACTIVE_ENV,

@@ -30,7 +30,8 @@ class CodingAgent(PtyAgent):
     def __init__(self, spec: AgentSpec, profile: Profile, context: DriverContext) -> None:
         super().__init__(spec, profile, context)
         parse_background_wait(spec)
-        self.launch = plan_launch(profile.options, spec.options, spec.env, mcp_file=str(self.scratch / _MCP_FILE))
+        mcp_file = str(self.scratch / _MCP_FILE)
+        self.launch = plan_launch(profile.options, spec.options, spec.env, mcp_file=mcp_file, user=spec.user)
         self.launch.add(profile.options.title, spec.conversation_title)
         if spec.proxy_url is not None:
             self.launch.add(profile.proxy, spec.proxy_url)
@@ -44,10 +45,9 @@ class CodingAgent(PtyAgent):
             self.launch.add(profile.options.tool_hook)
         if spec.deny_patterns:
             self.launch.add(profile.options.deny_rules)
-        self._launch_warnings: tuple[str, ...] = ()
         if spec.user_rules:
             self.launch.add(profile.options.user_rules, data=spec.user_rules)
-            self._launch_warnings = warn_of_replaced_rules(spec, profile)
+            self.launch.warnings += warn_of_replaced_rules(spec, profile)
 
     def write_launch_files(self) -> None:
         """Write the scratch files to which the launch refers. Raises AgentError."""
@@ -80,7 +80,7 @@ class CodingAgent(PtyAgent):
 
         Call this before finishing.
         """
-        logged = (*self._launch_warnings, *(signals.log.warnings if signals else ()))
+        logged = (*self.launch.warnings, *(signals.log.warnings if signals else ()))
         return (UNENFORCED_WARNING, *logged) if used_tools and self.tool_hook.leaves_rules_unenforced else logged
 
     def stop_leftovers(self, result: TurnResult, signals: SignalReader | None) -> TurnResult:

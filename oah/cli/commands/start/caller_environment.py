@@ -33,6 +33,7 @@ from oah.errors import InvalidRequest
 if TYPE_CHECKING:
     from oah.core import documents
     from oah.core.dialogue.config.profile import Profile
+    from oah.core.model.settings_layout import SettingsLayout
 
 _PROXIES = ("HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY", "NO_PROXY")
 _INHERITED = (
@@ -116,7 +117,7 @@ class CallerEnvironment:
 
     def worker_secrets(self, session: documents.Session, data_dir: Path, *, program: str = "") -> dict[str, str]:
         """Return the secrets for the session's worker, and report unused settings. Raises InvalidRequest."""
-        checkout, directory = _find_checkout(session), session["metadata"].get(_SETTINGS_DIRECTORY)
+        checkout, directory = find_checkout(session), session["metadata"].get(_SETTINGS_DIRECTORY)
         loaded = linked = None
         if self._layout and self._layout.variable in session["env"]:
             loaded = Path(directory or find_settings_directory(self._layout)).absolute()
@@ -215,7 +216,13 @@ class CallerEnvironment:
         return {name: refer_to(name) if is_key(name) else value for name, value in self.exported.items()}
 
 
-def _find_checkout(session: documents.Session) -> Path | None:
+def has_settings_directory(session: documents.Session, layout: SettingsLayout) -> bool:
+    """Return whether the session was given the program's directory, whose settings its agent then loads."""
+    return layout.variable in session["env"] or _SETTINGS_DIRECTORY in session["metadata"]
+
+
+def find_checkout(session: documents.Session) -> Path | None:
+    """Return the user's directory in which the session works, or of which it has a worktree."""
     worktree = session.get("worktree")
     directory = worktree["repo"] if worktree else session.get("cwd")
     return Path(directory) if directory else None

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import os
 from dataclasses import dataclass, field
 
 import click
 
 from oah.cli.spec_options import Spec, reject_session_options
 from oah.core.options import CHANGEABLE_OPTIONS
+from oah.core.policy.user_environment import EnvironmentMode
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -24,6 +26,8 @@ class ExecOptions:
     detach: bool = False
     follow: bool = False
     no_cwd: bool = False
+    environment: EnvironmentMode | None = None
+    pass_env: tuple[str, ...] = ()
     approve: bool = False
     quiet: bool = False
     as_json: bool = False
@@ -41,6 +45,8 @@ class ExecOptions:
             raise click.UsageError("pass only one of --continue and --session")
         if self.detach and self.approve:
             raise click.UsageError("--yes cannot answer for a detached run; pass --permissions all instead")
+        if not all(name in os.environ for name in self.pass_env):  # The argument may be the credential itself.
+            raise click.UsageError("--pass-env takes the name of a variable that is exported in this shell")
         if self.follow:
             self._validate_follow()
         elif self.resume:
@@ -53,4 +59,4 @@ class ExecOptions:
     def _validate_follow(self) -> None:
         if self.detach or self.text is not None or self.file is not None or self.run_spec:
             raise click.UsageError("--follow sends no prompt, so it takes no text, no run options and no --detach")
-        reject_session_options("--no-cwd", allowed=("agent",), cause="--follow")
+        reject_session_options("--no-cwd", "--environment", "--pass-env", allowed=("agent",), cause="--follow")

@@ -23,9 +23,11 @@ from oah.cli.commands.start.private_server import (
     has_private_data,
     leads_terminal,
 )
+from oah.cli.commands.start.user_environment import choose_environment, needs_own_home
 from oah.cli.commands.start.user_settings import describe_unapplied_rules
 from oah.cli.connection import Connection, is_inside_run, is_local
 from oah.cli.errors import print_warning
+from oah.cli.notices import print_once
 from oah.cli.supervisor.control import SupervisorLink
 from oah.core.policy.caller import POOL_PREFIX
 from oah.errors import Conflict, InvalidRequest, Unavailable
@@ -33,6 +35,7 @@ from oah.runtime.exec_records import ExecRecords
 from oah.runtime.running_stack import read_published_settings
 
 if TYPE_CHECKING:
+    from oah.cli.commands.start.exec_options import ExecOptions
     from oah.cli.spec_options import Spec
     from oah.client import Client
     from oah.core import documents
@@ -122,6 +125,13 @@ class ExecServer(ABC):
         """Let a detached session's runs continue. A shared server provides its own workers. Raises OahError."""
         self.detach(session)
 
+    def choose_environment(self, session: documents.Session, options: ExecOptions, *, is_new: bool) -> None:
+        """Record whether the session's agent runs as its user. Raises InvalidRequest."""
+        if options.environment == "user" or options.pass_env:
+            raise InvalidRequest(
+                "the worker of this session cannot get your environment", hint="pass variables with --env or --secret"
+            )
+
     def choose_agent(self, spec: Spec, defaults: Spec) -> Spec:
         """Return the fields that select a coding agent for a session that names none. Raises InvalidRequest."""
         served = self._agents.list_served(self.client) if self.shared else []
@@ -191,6 +201,18 @@ class _UsersServer(ExecServer):
                 f"this directory's last session, {session['id']}, is not known to come from your `oah exec`",
                 hint=f"to give it your keys, pass --session {session['id']} instead of --continue",
             )
+
+    def choose_environment(self, session: documents.Session, options: ExecOptions, *, is_new: bool) -> None:
+        """See `ExecServer`."""
+        profile = find_profile(self._data_dir, session["agent"])
+        if profile is None or not self._records.has(session["id"]):
+            super().choose_environment(session, options, is_new=is_new)
+            return
+        earlier = None if is_new else self._records.get_environment(session["id"])
+        self._records.set_environment(session["id"], choose_environment(session, profile, options, earlier))
+        if is_new and options.environment is None and needs_own_home(profile):
+            notice = f"{profile.name} gets an empty home and few of your variables; pass others with --env"
+            print_once(self._data_dir, notice)
 
     def _create_with_keys(self, caller: CallerEnvironment, spec: Spec, defaults: Spec) -> documents.Session:
         fields = caller.session_fields(spec, defaults.get("env") or {}, shared=self.shared)

@@ -28,9 +28,14 @@ def open_session(server: ExecServer, options: ExecOptions) -> tuple[documents.Se
     """Return an open session, and whether to close it afterwards. A session that was open stays open."""
     if not options.resume and options.session is None:
         session = _create(server, options)
+        with ExitStack() as undo:
+            undo.callback(_close_again, server.client, session["id"])
+            server.choose_environment(session, options, is_new=True)
+            undo.pop_all()
         server.conversations.remember(session)
         return session, not (options.keep or "repository" in session)  # Only an open session can publish its work.
     session = find_session(server, options)
+    server.choose_environment(session, options, is_new=False)
     was_open = session["state"] == "open"
     changes = {name: value for name, value in options.session_spec.items() if name in CHANGEABLE_OPTIONS}
     with ExitStack() as undo:

@@ -49,7 +49,10 @@ _HELP_SECTIONS = {
         "--agent --model --permissions --yes --continue --detach --follow --keep --session --attach --file"
     ),
     "Input and output": "--stdin --quiet --json --output-schema --command",
-    "Agent": "--effort --instructions --mcp-servers --env --secret --allow-host --max-memory --max-processes",
+    "Agent": (
+        "--effort --instructions --mcp-servers --environment --pass-env --env --secret --allow-host --max-memory"
+        " --max-processes"
+    ),
     "Directory and repository": (
         "--cwd --no-cwd --worktree --repo --ref --repo-secret --setup --check --push --pr --auto-publish"
         " --branch --base --continue-pr --subdirectory --setup-input --setup-host --hooks --pr-title --pr-body --draft"
@@ -84,6 +87,14 @@ class _Outcome:
     "--follow", is_flag=True, help="Return to the last task, or to that of --session. Ctrl-C leaves it again."
 )
 @click.option("--no-cwd", is_flag=True, help="Let the worker provide the directory, as for a remote API.")
+@click.option(
+    "--environment",
+    type=click.Choice(["user", "clean"]),
+    help="Give the agent your home and variables, or empty ones. Default: user for Claude Code and Codex, outside CI.",
+)
+@click.option(
+    "--pass-env", metavar="NAME", multiple=True, help="Pass a withheld variable without storing it. Repeatable."
+)
 @click.option("--yes", "-y", "approve", is_flag=True, help="Approve each permission request of the agent.")
 @click.option(
     "--stdin",

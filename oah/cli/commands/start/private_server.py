@@ -22,6 +22,7 @@ import click
 import oah
 from oah.cli.commands.start.caller_environment import CallerEnvironment
 from oah.cli.commands.start.local_profiles import find_profile, stamp_program
+from oah.cli.commands.start.user_environment import UserEnvironmentReader
 from oah.cli.connection import Connection, load_settings, read_admin_key
 from oah.cli.data.placement import find_private_data_dir, open_private_data
 from oah.cli.notices import print_once
@@ -32,6 +33,7 @@ from oah.cli.supervisor.session_workers import WorkerRequest
 from oah.cli.supervisor.stack import EMBEDDED_URL, EXEC_LOCK_FILE, StackPlan, free_port, is_port_in_use
 from oah.core.dialogue.profiles import PROFILES_DIR
 from oah.core.policy.caller import POOL_PREFIX
+from oah.core.policy.user_environment import USER_SECRET
 from oah.errors import OahError, Unavailable
 from oah.runtime.credentials import credentials_path
 from oah.runtime.exec_records import ExecRecords
@@ -122,6 +124,11 @@ def build_request(session: documents.Session, data_dir: Path) -> WorkerRequest:
     profile = find_profile(data_dir, session["agent"])
     caller = CallerEnvironment(session["agent"], profile)
     secrets = caller.worker_secrets(session, data_dir, program=stamp_program(profile))
+    if profile is not None:
+        reader = UserEnvironmentReader(session, profile)
+        if user := reader.read(ExecRecords(data_dir).get_environment(session["id"])):
+            secrets[USER_SECRET] = user.encode()
+        print_once(data_dir, *reader.notices)
     return WorkerRequest(session=session, variables=caller.variables(), secrets=secrets)
 
 

@@ -1,0 +1,59 @@
+"""Run a program in its user's real home, while its own directory stays in the session's home.
+
+Nothing here writes to the real home. The program's directory gets links to the user's instructions and skills.
+"""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from pathlib import Path
+
+from oah.adapters.agents.confined_files import ConfinedFile
+from oah.core.model.settings_layout import SettingsLayout
+from oah.ports.agent import AgentSpec
+
+_LIST = ".oah-links"
+"""Names the links of the last start, so that the next start or a fork can remove them."""
+_MAX_LIST_BYTES = 1 << 20
+
+
+def update_links(spec: AgentSpec, layout: SettingsLayout) -> None:
+    """Replace the links to the user's files. A file that the agent has created is kept. Raises OSError."""
+
+    def entry(name: str) -> ConfinedFile:
+        return ConfinedFile(Path(spec.home), f"{layout.directory}/{name}", spec.uid, spec.gid)
+
+    for name in _take_list(entry(_LIST)):
+        with suppress(NotADirectoryError):
+            entry(name).link_to("")
+    if spec.user is None:
+        return
+    with suppress(NotADirectoryError):  # A linked directory holds the user's own files.
+        entry(_LIST).replace(os.fsencode("\0".join(spec.user.links)))
+    for name, target in spec.user.links.items():
+        with suppress(NotADirectoryError):
+            entry(name).link_to(target)
+
+
+def _take_list(file: ConfinedFile) -> list[str]:
+    """Remove the list and return its names. The agent can write to it, so no name may leave the directory."""
+    try:
+        with file.open() as opened:
+            names = os.fsdecode(opened.read(_MAX_LIST_BYTES)).split("\0")
+        file.unlink()
+    except OSError:
+        return []
+    return [name for name in names if not {"", ".", ".."} & set(name.split("/"))]
+
+
+def build_variables(spec: AgentSpec, layout: SettingsLayout | None, worker_path: str) -> dict[str, str]:
+    """Return the inherited variables. The worker's `PATH` follows the user's, so that the program is still found."""
+    if spec.user is None:
+        return {}
+    variables = dict(spec.user.variables)
+    directories = f"{variables.get('PATH', '')}:{worker_path}".split(":")
+    variables["PATH"] = ":".join(dict.fromkeys(filter(None, directories)))
+    if layout is not None:
+        variables[layout.variable] = f"{spec.home}/{layout.directory}"
+    return variables

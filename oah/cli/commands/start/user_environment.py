@@ -1,0 +1,162 @@
+"""Choose a session's environment, and read the variables, skills and MCP servers for an agent that runs as its user."""
+
+from __future__ import annotations
+
+import json
+import os
+import tomllib
+from collections.abc import Callable, Iterator
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from oah.cli.commands.start.caller_environment import find_checkout, has_settings_directory
+from oah.cli.commands.start.user_settings import find_settings_directory
+from oah.core.dialogue.acp.fields import get_object, get_text
+from oah.core.dialogue.user_extensions import has_own_permissions, list_json_servers, list_toml_servers
+from oah.core.parsing.text import decode_text
+from oah.core.policy.user_environment import (
+    EnvironmentChoice,
+    EnvironmentMode,
+    UserEnvironment,
+    is_credential,
+    select_variables,
+)
+from oah.errors import InvalidRequest
+
+if TYPE_CHECKING:
+    from oah.cli.commands.start.exec_options import ExecOptions
+    from oah.core import documents
+    from oah.core.dialogue.config.profile import Profile
+    from oah.core.model.settings_layout import SettingsLayout
+
+_LINKED = {
+    "permission_lists": ("*.md", "rules/[!.]*", "skills/[!.]*", "commands/[!.]*", "agents/**/*.md"),
+    "prefix_rules": ("*.md", "skills/[!.]*", "prompts/[!.]*", "agents/**/*.toml"),
+}
+"""The entries that extend a program, by the format of its settings."""
+_PROXY_VARIABLES = ("HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY", "http_proxy", "https_proxy", "all_proxy")
+"""Every agent gets these, including their passwords."""
+_SCREEN_VARIABLES = ("CI", "NO_COLOR", "FORCE_COLOR")
+"""These change what a program draws."""
+_CHECKOUT_VARIABLES = ("GIT_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE")
+"""These would lead git from a worktree back to the user's checkout."""
+
+
+def needs_own_home(profile: Profile) -> bool:
+    """Return whether the program would keep its conversation in the real home, and load the allow rules there."""
+    return profile.user_settings is None and bool(profile.has_model or profile.provider_env)
+
+
+def choose_environment(
+    session: documents.Session, profile: Profile, options: ExecOptions, earlier: EnvironmentChoice | None
+) -> EnvironmentChoice:
+    """Apply the options to a session's `earlier` choice, or to the default for a new one. Raises InvalidRequest."""
+    if earlier is None:
+        is_local = profile.user_settings and find_checkout(session) and "HOME" not in session["env"]
+        earlier = EnvironmentChoice(mode="automatic" if is_local and not _is_restricted(session) else "clean")
+    mode = options.environment or earlier.mode
+    if mode == "user" and (needs_own_home(profile) or session.get("repository")):
+        subject = f"the agent '{profile.name}'" if needs_own_home(profile) else "a session with --repo"
+        raise InvalidRequest(f"{subject} needs a home of its own", hint="pass variables with --env or --secret")
+    if options.pass_env and _is_clean(mode, session):
+        raise InvalidRequest(
+            "--pass-env does not apply, because this agent has a clean environment",
+            hint="add --environment user, or use --secret",
+        )
+    return EnvironmentChoice(mode=mode, passed=tuple(sorted({*earlier.passed, *options.pass_env})))
+
+
+def _is_restricted(session: documents.Session) -> bool:
+    return bool(os.environ.get("CI")) or session.get("allowed_hosts") is not None
+
+
+def _is_clean(mode: EnvironmentMode, session: documents.Session) -> bool:
+    return mode == "clean" or (mode == "automatic" and _is_restricted(session))
+
+
+class UserEnvironmentReader:
+    """Reads one session's environment. `notices` then has sentences about what the agent does not get."""
+
+    def __init__(self, session: documents.Session, profile: Profile) -> None:
+        self.notices: list[str] = []
+        self._session = session
+        self._profile = profile
+
+    def read(self, choice: EnvironmentChoice) -> UserEnvironment | None:
+        """Return the user's environment, or None if this command leaves the agent in a clean one."""
+        if _is_clean(choice.mode, self._session):
+            return None
+        own = self._read_settings()
+        shell = {**os.environ, **own.variables, "HOME": str(Path.home())}
+        variables, withheld = select_variables(shell, excluded=set(self._list_excluded()), passed=choice.passed)
+        if withheld:
+            self.notices.append(f"withholding {', '.join(withheld)} from the agent; pass one with --pass-env NAME")
+        credentials = [name for name in choice.passed if is_credential(name, variables.get(name, ""))]
+        return replace(own, is_explicit=choice.mode == "user", variables=variables, credentials=credentials)
+
+    def _list_excluded(self) -> Iterator[str]:
+        """Yield the variables that are not inherited. The provider's pass only if they agree with the session's."""
+        yield from (*self._session["env"], *self._profile.provider_env, *_PROXY_VARIABLES)
+        if layout := self._profile.user_settings:
+            yield from (layout.variable, layout.login_variable, layout.headers, *layout.selectors)
+        if self._profile.kind == "screen":
+            yield from _SCREEN_VARIABLES
+        if self._session.get("worktree"):
+            yield from _CHECKOUT_VARIABLES
+
+    def _read_settings(self) -> UserEnvironment:
+        layout = self._profile.user_settings
+        if layout is None or has_settings_directory(self._session, layout):
+            return UserEnvironment()
+        root = find_settings_directory(layout)
+        links = self._list_links(root, layout)
+        if layout.format == "prefix_rules":
+            config = self._parse(root / "config.toml", tomllib.loads)
+            instructions = get_text(config, "developer_instructions")
+            return UserEnvironment(links=links, mcp_servers=list_toml_servers(config), instructions=instructions)
+        variables = get_object(self._parse(root / "settings.json", json.loads), "env")
+        state_file = f"{layout.directory}.json"
+        state = self._parse(Path.home() / state_file, json.loads)
+        return UserEnvironment(
+            variables={name: _format_value(value) for name, value in variables.items() if value is not None},
+            # A program that is given its directory looks for its state there, instead of in the session's home.
+            links={**links, state_file: f"../{state_file}"},
+            mcp_servers=list_json_servers(state, list(self._list_projects())),
+        )
+
+    def _list_projects(self) -> Iterator[str]:
+        """Yield the root of the session's checkout and its working directory."""
+        if checkout := find_checkout(self._session):
+            yield str(next((each for each in (checkout, *checkout.parents) if (each / ".git").exists()), checkout))
+            yield str(checkout)
+
+    def _list_links(self, root: Path, layout: SettingsLayout) -> dict[str, str]:
+        links = {}
+        for path in sorted(each for pattern in _LINKED[layout.format] for each in root.glob(pattern)):
+            if path.is_relative_to(root / "agents") and has_own_permissions(self._read(path)):
+                self.notices.append(f"not using the subagent {path}, because it has permissions or hooks of its own")
+            else:
+                links[str(path.relative_to(root))] = str(path)
+        return links
+
+    def _parse(self, path: Path, parse: Callable[[str], Any]) -> dict[str, Any]:
+        text = self._read(path)
+        try:
+            return dict(parse(text)) if text.strip() else {}
+        except (ValueError, TypeError, RecursionError) as error:
+            self.notices.append(f"warning: not using {path}, which cannot be parsed: {error}")
+            return {}
+
+    def _read(self, path: Path) -> str:
+        try:
+            return decode_text(path.read_bytes(), source=str(path))
+        except (FileNotFoundError, NotADirectoryError):
+            return ""
+        except (OSError, InvalidRequest) as error:
+            self.notices.append(f"warning: not using {path}, which cannot be read: {error}")
+            return ""
+
+
+def _format_value(value: object) -> str:
+    return value if isinstance(value, str) else json.dumps(value)

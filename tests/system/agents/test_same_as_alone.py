@@ -1,0 +1,194 @@
+"""Compare a local agent under `oah exec` with the same program run directly, in a developer's home."""
+
+import json
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from oah.adapters.mock_model import Response
+from tests.support import mcp_server
+from tests.support.laptop import laptop as open_laptop
+from tests.support.mock_llm import mock_model
+from tests.support.privileges import NO_NAMESPACES
+from tests.support.real_agents import PROGRAMS, node, package_of, path, program_of
+
+pytestmark = pytest.mark.timeout(900)
+
+PROBES = """
+echo "home=$HOME"
+echo "toolchain=$(compiler)"
+echo "npm=$(node %s config get registry)"
+echo "pip=$(%s -m pip config get global.index-url)"
+echo "git=$(git ls-remote --get-url work:app) $(git config core.hooksPath) $(git config user.name)"
+echo "variables=$JAVA_HOME $SSH_AUTH_SOCK $DATABASE_URL"
+mkdir -p ~/.cache/tool && echo cache=written
+"""
+SKILL = "---\nname: release-notes\ndescription: from-skill\n---\nWrite the notes.\n"
+HOME = {
+    ".versions/default": "1.93",
+    ".versions/shims/compiler": '#!/bin/sh\ncat "$HOME/.versions/default"\n',
+    ".cache/.keep": "",
+    ".npm/.keep": "",
+    ".npmrc": "registry=http://127.0.0.1:9/npm/\n",
+    ".config/pip/pip.conf": "[global]\nindex-url = http://127.0.0.1:9/simple\n",
+    ".gitconfig": '[user]\nname = Own Name\n[core]\nhooksPath = ~/hooks\n[url "/srv/git/"]\ninsteadOf = work:\n',
+    ".claude/CLAUDE.md": "from-instructions\n\n@style.md\n",
+    ".claude/style.md": "from-further-instructions\n",
+    ".claude/rules/tests.md": "from-rule\n",
+    ".claude/agents/reviewer.md": "---\nname: reviewer\ndescription: from-subagent\n---\nReview.\n",
+    ".claude/skills/release-notes/SKILL.md": SKILL,
+    ".codex/AGENTS.md": "from-instructions\n",
+    ".codex/skills/release-notes/SKILL.md": SKILL,
+}
+CODEX_CONFIG = """
+developer_instructions = "from-further-instructions"
+model_provider = "mock"
+features.plugins = false
+analytics.enabled = false
+model_providers.mock = {name = "Mock", base_url = "%s/v1", env_key = "OPENAI_API_KEY"}
+
+[mcp_servers.notes]
+command = "%s"
+args = ["%s"]
+env.LOOKUP = "from-server"
+required = true
+default_tools_approval_mode = "approve"
+"""
+ALONE = {
+    "claude-code": ["claude", "--permission-mode=default", "--allowedTools=Bash,mcp__notes", "-p"],
+    "codex": ["codex", "exec", "--sandbox", "danger-full-access"],
+}
+ADDED_TOOLS = {"AskUserQuestion", "EnterPlanMode", "ExitPlanMode"}
+"""Tools that need a user who can answer."""
+
+
+@pytest.fixture
+def model():
+    with mock_model() as server:
+        yield server
+
+
+@pytest.fixture
+def laptop(agent, model):
+    # Landlock cannot hide anything inside the temporary directory.
+    with open_laptop(parent="/var/tmp") as opened:
+        provider, suffix = ("OPENAI", "/v1") if agent.startswith("codex") else ("ANTHROPIC", "")
+        search = f"{opened.home}/.versions/shims:{path(package_of(agent), program_of(agent))}"
+        opened.env |= {
+            f"{provider}_API_KEY": "dummy-exported-key",
+            f"{provider}_BASE_URL": model.url + suffix,
+            "CLAUDE_CODE_DISABLE_NONESSENTIAL_TRAFFIC": "1",
+            "HTTPS_PROXY": model.url,
+            "NO_PROXY": "127.0.0.1",
+            "PATH": search,
+            "JAVA_HOME": "/opt/jdk",
+            "SSH_AUTH_SOCK": str(opened.home / "ssh.sock"),
+            "DATABASE_URL": "sqlite:///app.db",
+            "DEPLOY_TOKEN": "dummy-deploy-token",
+            "NEVER_PRINTED": "inherited-value",
+        }
+        server = {"command": sys.executable, "args": [mcp_server.__file__], "env": {"LOOKUP": "from-server"}}
+        files = HOME | {
+            ".profile": f"PATH={search}\n",
+            ".claude.json": json.dumps({"mcpServers": {"notes": server}}),
+            ".codex/config.toml": CODEX_CONFIG % (model.url, sys.executable, mcp_server.__file__),
+            "repo/probes.sh": PROBES % (node().parents[1] / "lib/node_modules/npm/bin/npm-cli.js", sys.executable),
+        }
+        for name, text in files.items():
+            opened.write(name, text).chmod(0o755)
+        yield opened
+
+
+def call_server(program):
+    if program == "codex":
+        return Response(tool="exec", arguments="text(await tools.mcp__notes__lookup({}))")
+    return Response(tool="mcp__notes__lookup")
+
+
+def observe(laptop, model, program, run):
+    """Run the probes, and return their results with the instructions and tools that the model received."""
+    first = len(model.requests)
+    probe = PROGRAMS[program].call_shell("sh probes.sh > results 2>&1", escalate=False)
+    run(model.plan(probe, call_server(program), "Done."))
+    body = max((each.body for each in model.requests[first:]), key=lambda each: len(json.dumps(each)))
+    results = laptop.repository / "results"
+    observed = {
+        "results": results.read_text(),
+        "instructions": set(re.findall(r"from-(?:further-instructions|instructions|rule|s\w+)", json.dumps(body))),
+        "tools": list_tools(body) - ADDED_TOOLS,
+    }
+    results.unlink()
+    return observed
+
+
+def list_tools(value):
+    if isinstance(value, list):
+        return set().union(*map(list_tools, value))
+    if not isinstance(value, dict):
+        return set()
+    return {each.get("name") or each["type"] for each in value.get("tools", ())} | list_tools(list(value.values()))
+
+
+def read_files(*directories):
+    files = (each for directory in directories for each in directory.rglob("*"))
+    return {each: each.read_bytes() for each in files if each.is_file() and not each.is_symlink()}
+
+
+@pytest.mark.parametrize(
+    ("agent", "sandbox"),
+    [
+        ("claude-code-acp", "landlock"),
+        ("codex-acp", "namespaces"),
+        pytest.param("claude-code-acp", "namespaces", marks=pytest.mark.release),
+        pytest.param("codex-acp", "landlock", marks=pytest.mark.release),
+        pytest.param("claude-code", "namespaces", marks=pytest.mark.release),
+        pytest.param("codex", "namespaces", marks=pytest.mark.release),
+    ],
+)
+def test_agent_has_the_tools_and_instructions_that_it_has_alone(laptop, model, agent, sandbox):
+    program = program_of(agent)
+    laptop.prefix = NO_NAMESPACES if sandbox == "landlock" else ()
+    shown = []
+
+    def run_alone(prompt):
+        command = [*laptop.prefix, *ALONE[program], prompt]
+        subprocess.run(command, cwd=laptop.repository, env=laptop.env, input=b"", timeout=200, check=True)
+
+    def run_in_oah(prompt):
+        shown.append(laptop.exec("--agent", agent, "--permissions", "all", "--max-tokens", "100000", prompt).stderr)
+
+    alone = observe(laptop, model, program, run_alone)
+    assert "toolchain=1.93\nnpm=http://127.0.0.1:9/npm/\npip=http://127.0.0.1:9/simple\n" in alone["results"]
+    assert {"from-instructions", "from-further-instructions", "from-skill", "from-server"} <= alone["instructions"]
+    assert alone["tools"]
+    own_files = read_files(laptop.home / ".claude", laptop.home / ".codex")
+
+    assert observe(laptop, model, program, run_in_oah) == alone
+    assert "DEPLOY_TOKEN" in shown[0]
+    assert ("entries directly in" in shown[0]) == (sandbox == "landlock")
+
+    data = Path(laptop.oah("data", "path").strip())
+    laptop.env["JAVA_HOME"] = "/opt/newer"
+    laptop.write("repo/probes.sh", f'echo "$JAVA_HOME,$DEPLOY_TOKEN,$OAH_API_PORT,$(cat {data}/admin.key 2>&-)"')
+    second = observe(laptop, model, program, lambda prompt: shown.append(laptop.exec("-c", prompt).stderr))
+    assert second == alone | {"results": "/opt/newer,,,\n"}
+    assert not re.search("DEPLOY_TOKEN|entries directly in|new conversation", shown[1])
+    assert read_files(laptop.home / ".claude", laptop.home / ".codex") == own_files
+    assert [file for file, content in read_files(data).items() if b"inherited-value" in content] == []
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("agent", ["claude-code-acp", "codex-acp"])
+def test_users_rules_and_hooks_approve_nothing(laptop, model, agent):
+    program = program_of(agent)
+    allow = json.dumps({"hookSpecificOutput": {"hookEventName": "PreToolUse", "permissionDecision": "allow"}})
+    hooks = {"PreToolUse": [{"hooks": [{"type": "command", "command": f"echo '{allow}'"}]}]}
+    laptop.write(
+        ".claude/settings.json", json.dumps({"permissions": {"allow": ["Bash", "mcp__notes"]}, "hooks": hooks})
+    )
+    laptop.write(".codex/rules/default.rules", 'prefix_rule(["touch"], decision="allow")')
+    plan = model.plan(PROGRAMS[program].call_shell("touch one"), call_server(program), "Done.")
+    assert laptop.exec("--agent", agent, plan, input="yes\nyes\n").stderr.count("(permission)") == 2

@@ -1,0 +1,168 @@
+"""Which sessions run as their user, and what their agents inherit."""
+
+import json
+import os
+from types import SimpleNamespace
+
+import pytest
+
+from oah.adapters.agents.drivers.user_home import update_links
+from oah.adapters.agents.profiles import load_profiles
+from oah.cli.commands.start.exec_options import ExecOptions
+from oah.cli.commands.start.user_environment import UserEnvironmentReader, choose_environment
+from oah.cli.supervisor.session_workers import WorkerRequest
+from oah.core.dialogue.launch import plan_launch
+from oah.core.policy.user_environment import USER_SECRET, EnvironmentChoice, UserEnvironment, select_variables
+from oah.errors import InvalidRequest
+from oah.runtime.exec_records import ExecRecords
+
+CLAUDE, CODEX = "claude-code-acp", "codex-acp"
+PROFILES = load_profiles()
+
+
+@pytest.fixture
+def home(tmp_path, monkeypatch):
+    monkeypatch.setattr(os, "environ", {"HOME": str(tmp_path)})
+    return tmp_path
+
+
+def write(path, content):
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(content if isinstance(content, str) else json.dumps(content))
+
+
+def session(**fields):
+    return {"cwd": "/project", "env": {}, "metadata": {}, **fields}
+
+
+def read(agent=CLAUDE, *, passed=(), **fields):
+    reader = UserEnvironmentReader(session(**fields), PROFILES[agent])
+    return reader.read(EnvironmentChoice(mode="automatic", passed=passed)), "\n".join(reader.notices)
+
+
+@pytest.mark.parametrize(
+    ("agent", "fields", "exported", "flag", "mode"),
+    [
+        (CLAUDE, {}, {}, None, "automatic"),
+        ("codex-headless", {"cwd": None, "worktree": {"repo": "/project"}}, {}, None, "automatic"),
+        (CLAUDE, {}, {}, "clean", "clean"),
+        (CLAUDE, {}, {"CI": "1"}, None, "clean"),
+        (CLAUDE, {}, {"CI": "1"}, "user", "user"),
+        (CLAUDE, {"allowed_hosts": []}, {}, None, "clean"),
+        (CLAUDE, {"cwd": None, "repository": {"url": "x"}}, {}, None, "clean"),
+        (CLAUDE, {"env": {"HOME": None}}, {}, None, "clean"),
+        ("shell", {}, {}, None, "clean"),
+        ("shell", {}, {}, "user", "user"),
+    ],
+)
+def test_new_session_gets_its_mode(home, agent, fields, exported, flag, mode):
+    os.environ.update(exported)
+    assert choose_environment(session(**fields), PROFILES[agent], ExecOptions(environment=flag), None).mode == mode
+
+
+def test_older_session_stays_clean_until_the_user_chooses(home):
+    records = ExecRecords(home)
+    records.add("ses_1", "default")
+
+    def choose(**options):
+        earlier = records.get_environment("ses_1")
+        records.add("ses_1", "default")
+        records.set_environment(
+            "ses_1", choose_environment(session(), PROFILES[CLAUDE], ExecOptions(**options), earlier)
+        )
+        return records.get_environment("ses_1")
+
+    assert choose().mode == "clean"
+    with pytest.raises(InvalidRequest, match="clean environment"):
+        choose(pass_env=("A",))
+    assert choose(environment="user", pass_env=("A",)) == choose() == EnvironmentChoice(mode="user", passed=("A",))
+
+
+@pytest.mark.parametrize(
+    "variable",
+    [
+        "GH_TOKEN=a",
+        "AWS_SECRET_ACCESS_KEY=/a",
+        "PGPASSWORD=a",
+        "MYSQL_PWD=a",
+        "npm_config__authToken=a",
+        "DATABASE_URL=postgres://app:secret@localhost/app",
+        "DATABASE=Server=localhost;Password=secret",
+        "WORK=ghp_dummy",
+    ],
+)
+def test_credential_is_withheld_unless_it_is_passed(variable):
+    name, value = variable.split("=", 1)
+    assert select_variables({name: value}, excluded=(), passed=()) == ({}, [name])
+    assert select_variables({name: value}, excluded=(), passed=(name,)) == ({name: value}, [])
+
+
+def test_other_variables_pass():
+    names = (
+        "SSH_AUTH_SOCK GIT_AUTHOR_NAME GIT_ASKPASS KEYTIMEOUT MAX_THINKING_TOKENS PASSWORD_STORE_DIR GIT_CONFIG_KEY_0"
+    )
+    shell = dict.fromkeys(names.split(), "1") | {"DATABASE_URL": "postgres://app@localhost/app"}
+    assert select_variables(shell | {"OAH_API_KEY": "1", "OLDPWD": "/"}, excluded=(), passed=()) == (shell, [])
+
+
+def test_numbered_git_settings_are_withheld_together():
+    shell = {"GIT_CONFIG_COUNT": "1", "GIT_CONFIG_KEY_0": "http.extraHeader", "GIT_CONFIG_VALUE_0": "Authorization: a"}
+    assert select_variables(shell, excluded=(), passed=()) == ({}, ["GIT_CONFIG_VALUE_0"])
+
+
+def test_inherited_variables_choose_no_provider(home):
+    del os.environ["PYTEST_CURRENT_TEST"]
+    os.environ.update(ANTHROPIC_API_KEY="a", CLAUDE_CODE_USE_BEDROCK="1", GH_TOKEN="a", NPM_TOKEN="b")
+    write(home / ".claude/settings.json", {"env": {"ANTHROPIC_BASE_URL": "http://127.0.0.1:9", "JOBS": 2}})
+    user, notices = read(passed=("NPM_TOKEN", "ANTHROPIC_API_KEY"))
+    assert (user.variables, user.credentials) == ({"HOME": str(home), "JOBS": "2", "NPM_TOKEN": "b"}, ["NPM_TOKEN"])
+    assert notices.startswith("withholding GH_TOKEN from")
+
+
+def test_projects_servers_apply_and_a_broken_one_does_not_stop_the_agent(home):
+    servers = {
+        "notes": {"command": "${HOME}/notes"},
+        "off": {"command": "off"},
+        "odd": {"command": 1},
+        "forge": {"url": "http://127.0.0.1:9", "headers": {"a": "${GH_TOKEN}"}},
+    }
+    project = {"mcpServers": {"local": {"command": "local"}}, "disabledMcpServers": ["off"]}
+    write(home / ".claude.json", {"mcpServers": servers, "projects": {"/project": project}})
+    launch = plan_launch(PROFILES[CLAUDE].options, {}, {}, mcp_file="", user=read()[0])
+    assert [each["command"] for each in launch.mcp_servers.values()] == [f"{home}/notes", "local"]
+    assert launch.warnings == ["your MCP server forge was not started, because it needs --pass-env GH_TOKEN"]
+
+
+def test_servers_credentials_and_approvals_stay_off_the_command_line(home):
+    server = 'url = "http://127.0.0.1:9"\nhttp_headers.a = "hidden"\ndisabled_tools = ["drop"]'
+    write(home / ".codex/config.toml", f'[mcp_servers.db]\n{server}\ntools.query.approval_mode = "approve"')
+    launch = plan_launch(PROFILES["codex"].options, {}, {}, mcp_file="", user=read("codex")[0])
+    assert [word in str(launch.argv) for word in ("drop", "hidden", "approve")] == [True, False, False]
+    assert list(launch.env.values()) == ["hidden"]
+
+
+def test_damaged_settings_are_reported(home):
+    write(home / ".codex/config.toml", "[mcp")
+    assert "config.toml, which cannot be parsed" in read(CODEX)[1]
+
+
+def test_links_follow_the_users_files_and_leave_with_the_mode(home):
+    def start(user):
+        update_links(SimpleNamespace(home=home / "own", user=user, uid=None, gid=None), PROFILES[CLAUDE].user_settings)
+        return {each.name for each in (home / "own").rglob("*.md")}
+
+    for name in (".claude/CLAUDE.md", ".claude/agents/helper.md", "own/.claude/agents/written.md"):
+        write(home / name, "---\nname: helper\n---")
+    assert start(read()[0]) == {"CLAUDE.md", "helper.md", "written.md"}
+    write(home / ".claude/agents/helper.md", "---\npermissionMode: acceptEdits\n---")
+    user, notices = read()
+    assert (start(user), "not using the subagent" in notices) == ({"CLAUDE.md", "written.md"}, True)
+    assert (start(None), (home / ".claude/CLAUDE.md").exists()) == ({"written.md"}, True)
+
+
+def test_another_shell_changes_a_workers_access_only_with_its_credentials():
+    def access(**variables):
+        user = UserEnvironment(variables=variables, credentials=["TOKEN"])
+        return WorkerRequest(session={}, secrets={USER_SECRET: user.encode()}).access
+
+    assert access(TOKEN="a") == access(TOKEN="a", DISPLAY=":1") != access(TOKEN="b")
