@@ -152,10 +152,10 @@ class Program:
         for directory in (spec.home, spec.cwd):
             Path(directory).mkdir(parents=True, exist_ok=True)
 
-    def shell(self, script, env=None):
+    def shell(self, script, env=None, flags="-ec"):
         env = {"PATH": os.environ["PATH"], "HOME": self.spec.home, "GIT_EDITOR": "true", **(env or self.spec.env)}
         options = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
-        return subprocess.run(["sh", "-ec", script], cwd=self.spec.cwd, env=env, **options)
+        return subprocess.run(["sh", flags, script], cwd=self.spec.cwd, env=env, **options)
 
     def receive(self, request, control, answer=None):
         return Turn(self, request, control, set(os.listdir(self.spec.cwd)) - {".git"}, answer)
@@ -173,7 +173,7 @@ class Command(Program):
         return self.script.perform(turn) or self.execute(turn)
 
     def execute(self, turn):
-        done = self.shell(turn.text, turn.env)
+        done = self.shell(turn.text, turn.env, "-c")
         return failure("exit_nonzero", output=done.stdout) if done.returncode else reply(done.stdout)
 
 

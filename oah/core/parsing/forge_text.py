@@ -8,6 +8,7 @@ from oah.core.parsing.markdown.outgoing import CUT_NOTE, defuse, defuse_title
 from oah.core.parsing.markdown.writer import fence, quote, span
 
 __all__ = [
+    "CUT_NOTE",
     "defuse",
     "defuse_title",
     "fence",

@@ -22,7 +22,7 @@ _INSTRUCTIONS = (
     "You work in a git clone on the branch {branch}. You have no credentials for its server, so do not fetch, pull or"
     " push. OAH updates the origin/* branches before each request, and commits and pushes your work when the user asks"
     " it to. To rebase or merge, use origin/* as it is. End your turn on {branch}, with no merge or rebase unfinished."
-    f" If your pull request has review comments, they are in {REVIEW_FILE} at the top of the clone."
+    f" If {REVIEW_FILE} exists at the top of the clone, it has the review comments on your pull request."
 )
 
 
@@ -139,6 +139,11 @@ def status_line(command: str | None, status: CheckStatus, commit: str, omitted: 
 def reports_failure(description: str) -> bool:
     """Return whether a description's status line says that the check failed."""
     return any("**failed**" in line for line in _STATUS_LINE.findall(description))
+
+
+def keep_both_ends(output: str, limit: int) -> str:
+    """Shorten a command's output. Some tools print their error first, and a long help text after it."""
+    return output if len(output) <= limit else f"{output[: limit // 3]}\n[...]\n{output[-2 * limit // 3 :]}"
 
 
 def quote_reply(reply: str) -> str:

@@ -25,6 +25,12 @@ class AttemptTools(SetupTools, Protocol):
     def run_command(self, command: str, timeout: timedelta, *, setup: bool = False) -> tuple[bool, str]:
         """Run a shell command in the session's sandbox. Return whether it succeeded, and its output."""
 
+    def has_refused_hosts(self) -> bool:
+        """Return whether the session's host list has refused a connection during this attempt."""
+
+    def is_out_of_time(self) -> bool:
+        """Return whether the run has passed a time limit, without being cancelled."""
+
     def pause(self, seconds: float) -> None:
         """Wait, unless the run is stopped."""
 

@@ -19,7 +19,7 @@ from typing import Any, TypeVar
 from oah.core.model.branches import PLACEHOLDER_COMMIT, Branches, PullRequestState
 from oah.core.model.repository import Checkout, CheckReport, FinishedTurn, GitRepository, Publication
 from oah.core.model.session import Session
-from oah.core.parsing.forge_text import defuse, defuse_title, visible_text
+from oah.core.parsing.forge_text import CUT_NOTE, defuse, defuse_title, visible_text
 from oah.core.policy import repositories as policy
 from oah.core.policy.branches import Proceed, find_rejected, list_repeated, protect
 from oah.core.policy.change_texts import Text, enclose
@@ -117,7 +117,7 @@ class RepositoryWorkflow:
         return finished
 
     def set_up(self, cache: SetupCache | None, *, lost_directories: bool) -> None:
-        """Run the setup. If changed inputs break it, only the agent can repair them, so its turn goes ahead.
+        """Run the setup. If changed inputs or a watched branch break it, the turn goes ahead to repair them.
 
         `cache` is given only for a new clone, in which no agent has run.
         """
@@ -125,7 +125,7 @@ class RepositoryWorkflow:
         try:
             self._set_up_if_needed(force=lost_directories, cache=cache)
         except AgentError as error:
-            if error.code != "setup_failed" or not is_repeated:
+            if error.code != "setup_failed" or not (is_repeated or (self._from_forge and self._remote.has_branch())):
                 raise
             self._record.warn(f"the run started although {error.message}")
         records_start = self._from_forge and not (self._has_run_start or self._has_begun_turn)
@@ -200,7 +200,7 @@ class RepositoryWorkflow:
         self._update(check="not_run", checked_tree=None)
         if self._saved_head is None:
             self._save_files(self._clone.head())
-        if self.repository.setup_inputs:
+        if self.repository.setup_inputs or self._from_forge:
             self._set_up_if_needed()
         passed, output = self._run_command("check", command, self.start_directory())
         self._update(check="passed" if passed else "failed", checked_tree=self._clone.tree())
@@ -260,12 +260,17 @@ class RepositoryWorkflow:
         """Remember files that the block fails to publish, so that a turn that leaves them unchanged tries again."""
         if self._state.unpublished_tree is not None:
             self._update(unpublished_tree=None)
+        tree = self._clone.tree() if self._from_forge else None  # Git cannot run once the time is up.
         try:
             yield
         except AgentError as error:
             if error.code not in _FAULTS_OF_THE_TURN:
                 with contextlib.suppress(AgentError):
                     self._update(unpublished_tree=self._clone.tree())
+            raise
+        except Exception:
+            if tree is not None and self._tools.is_out_of_time():
+                self._update(unpublished_tree=tree)
             raise
 
     def _count_fix_turns(self, count: int) -> None:
@@ -385,7 +390,9 @@ class RepositoryWorkflow:
         self._clone.mark_set_up(None)
         passed, output = self._run_command("setup", command, self.start_directory(), cache)
         if not passed:
-            raise AgentError(f"the setup `{command}` failed: {output[-_MAX_ERROR_CHARACTERS:]}", code="setup_failed")
+            excerpt = policy.keep_both_ends(output, _MAX_ERROR_CHARACTERS)
+            hint = "allow the hosts that it needs with --setup-host" if self._tools.has_refused_hosts() else None
+            raise AgentError(f"the setup `{command}` failed: {excerpt}", code="setup_failed", hint=hint)
         self._clone.mark_set_up(build_key())  # The setup may have rewritten its own inputs.
 
     def _run_command(
@@ -400,7 +407,7 @@ class RepositoryWorkflow:
         with self._tools.step(name, command) as data, self._clone.ignoring_generated(setup=name == "setup"):
             passed, output = run()
             data["output" if passed else "error"] = output[-_MAX_ERROR_CHARACTERS:]
-        return passed, output[-_MAX_OUTPUT_CHARACTERS:].strip()
+        return passed, (output if name == "setup" else output[-_MAX_OUTPUT_CHARACTERS:]).strip()
 
     def _check_failure(self) -> AgentError:
         output = self.check.output[-_MAX_ERROR_CHARACTERS:] if self.check else ""
@@ -548,7 +555,12 @@ class RepositoryWorkflow:
         if self._from_forge:
             texts = replace(texts, title=defuse_title(texts.title or ""), body=defuse(visible_text(texts.body or "")))
             topic, prompt, reply = defuse_title(request.topic), defuse_title(request.prompt), request.reply
-            request = replace(request, topic=topic, prompt=prompt, reply=defuse_title(defuse(reply)))
+            request = replace(
+                request,
+                topic=topic,
+                prompt=prompt,
+                reply=defuse(reply, escaped_limit=policy.MAX_DESCRIPTION_CHARACTERS - len(CUT_NOTE)),
+            )
         title = Text(request.title, by_caller=True) if request.title else Text(texts.title) if texts.title else None
         body = (
             Text(request.body, by_caller=True) if request.body is not None else Text(texts.body) if texts.body else None

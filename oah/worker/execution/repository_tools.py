@@ -118,6 +118,13 @@ class RepositoryTools:
             raise AgentError(f"the processes of `{command}` could not be killed", code="agent_unkillable")
         return result
 
+    def has_refused_hosts(self) -> bool:
+        network = self.access.setup_network
+        return network is not None and bool(network.refusals)
+
+    def is_out_of_time(self) -> bool:
+        return not self.control.is_cancelled() and bool(self.control.budget.find_exceeded() or self.control.overdue())
+
     def save(self, checkout: Checkout) -> None:
         if not self.control.outlast_outage(lambda: self.store.record_checkout(self.access.fence, checkout)):
             raise LeaseError("the attempt no longer owns its session")

@@ -222,3 +222,63 @@ def test_failed_publication_is_repeated_after_a_pull_has_changed_the_files(site)
     site.server.git("push", "-q", "origin", f"main:{BRANCH}")
     site.server.on(BRANCH, "echo > theirs")
     assert (site.run(**FORGE_RUN)["code"], site.server.changes()) == (None, {"new", "theirs"})
+
+
+def test_agent_can_repair_the_setup_of_a_continued_branch(site):
+    site.server.git("push", "-q", "origin", "main:theirs")
+    site.server.on("theirs", "echo > broken")
+    site.open_session(repository=site.repository(branch="theirs", setup="test ! -e broken", check="true"))
+    site.agent.will([], "mv broken mended")
+    [warning] = site.run(**FORGE_RUN)["warnings"]
+    assert warning.startswith("the run started although the setup")
+    assert site.run(**FORGE_RUN)["code"] is None
+    assert [text.split("\n")[-1] for text in site.commands.texts[-2:]] == ["test ! -e broken", "true"]
+
+
+def test_failed_setup_shows_its_first_error_and_the_option_for_a_refused_host(site):
+    site.open_session(repository=site.repository(setup="echo stale lock file; seq 4000; false"), allowed_hosts=[])
+    site.commands.will(lambda turn: turn.spec.network.record_refusal("registry.test", 443, "not listed"))
+    message = site.run()["error"]["message"]
+    assert [each in message for each in ("failed: stale lock file", "3999", "--setup-host")] == [True] * 3
+
+
+def test_publication_that_ran_out_of_time_is_repeated(site):
+    fail_to_publish(site)
+    site.commands.will(lambda _: site.worker.skip(600))
+    assert site.run(timeout=500, **FORGE_RUN)["status"] == "timed_out"
+    assert (site.run(**FORGE_RUN)["code"], site.server.changes()) == (None, {"new"})
+
+
+def test_reply_that_becomes_a_description_keeps_its_code(site):
+    site.open_session(repository=site.repository())
+    site.agent.will([EDIT, reply("Ask @all about `@Override`.")], failure("agent_exited"))
+    site.run(metadata=WATCHED, publish={"pull_request": True})
+    description = site.server.pull_requests[0].description
+    assert ("`@Override`" in description, "@all" in description) == (True, False)
+
+
+def test_check_fails_at_its_first_failing_line(site):
+    site.open_session(repository=site.repository(check="false\ntrue", fix_turns=0))
+    site.agent.will(EDIT)
+    assert site.run()["code"] == "check_failed"
+
+
+def test_secret_in_a_prompt_is_not_published(site):
+    site.client.set_secret("DB", "a-password")
+    site.open_session("shell", repository=site.repository(), env={"DB": {"secret": "DB"}})
+    site.agent.will(EDIT)
+    assert site.run("Use a-password", publish={})["code"] is None
+    message = site.agent.programs[0].shell("git log -1").stdout
+    assert ("Use" in message, "a-password" in message) == (True, False)
+
+
+def test_fix_turn_resumes_the_conversation_that_replaced_a_lost_one(site):
+    site.open_session(repository=site.repository(check="cat fixed"))
+    site.run()
+    site.worker.stop()
+    for key in list(site.resources.blobs.keys()):
+        site.resources.blobs.delete(key)
+    site.start_worker(settings={"on_missing_files": "continue"})
+    site.agent.will([EDIT, reply(tree_empty=True)], "echo > fixed")
+    site.run()
+    assert [turn.spec.fresh_because for turn in site.agent.turns[1:]] == ["home_lost", None]

@@ -37,7 +37,7 @@ def gitea():
 
 
 @pytest.fixture
-def client(gitea, postgres_server):
+def fleet(gitea, postgres_server):
     env = {
         "PATH": real_agents.path(real_agents.package_of(AGENT)),
         "OAH_WORKER__REPOSITORIES": gitea.url,
@@ -45,7 +45,7 @@ def client(gitea, postgres_server):
     }
     with fleet_with_separate_disks(postgres_server, env) as fleet:
         fleet.client.set_secret("GIT", gitea.token)
-        yield fleet.client
+        yield fleet
 
 
 def turn(command, reply):
@@ -68,8 +68,8 @@ def test_filters_agree_with_giteas_rendering(gitea):
 class Scene:
     """A person's actions on the repository, whose issue is number 1 and whose pull request is number 2."""
 
-    def __init__(self, gitea, client, model):
-        self.gitea, self.client, self.model = gitea, client, model
+    def __init__(self, gitea, fleet, model):
+        self.gitea, self.fleet, self.client, self.model = gitea, fleet, fleet.client, model
         self.repo = gitea.create({"price": b"1\n"})
         self.path = f"/repos/bot/{self.repo.name}"
 
@@ -142,13 +142,29 @@ class Scene:
         self.read(2, "Merged.")
 
 
+class SceneWithKills(Scene):
+    """Kills the leader as soon as a comment has had its first effect."""
+
+    def say(self, number, text):
+        def list_runs():
+            return [(each["id"], each["status"], each["cancel_requested_at"]) for each in self.client.runs()]
+
+        before = list_runs()
+        super().say(number, text)
+        eventually(lambda: list_runs() != before, within=200, every=0.01)
+        self.fleet.kill("controller")
+        self.fleet.restart("controller")
+
+
 def wait_for(condition, description):
     return eventually(condition, within=200, every=0.5, description=description)
 
 
-def test_issue_reaches_a_merged_pull_request(gitea, client, tmp_path):
+@pytest.mark.parametrize("kind", [Scene, pytest.param(SceneWithKills, marks=pytest.mark.release)])
+def test_issue_reaches_a_merged_pull_request(gitea, fleet, tmp_path, kind):
+    client = fleet.client
     with mock_model() as model:
-        scene = Scene(gitea, client, model)
+        scene = kind(gitea, fleet, model)
         client.set_repository("shop", scene.repo.url, secret="GIT", setup="false")
         env = real_agents.environment(AGENT, model.url, tmp_path)
         client.watch_repository("shop", session={"agent": AGENT, "permissions": "all", "env": env})
@@ -166,3 +182,4 @@ def test_issue_reaches_a_merged_pull_request(gitea, client, tmp_path):
     assert (scene.repo.git("show", "origin/main:price"), client.session(session)["state"]) == ("5", "closed")
     assert [len(scene.comments(2, marker)) for marker in ("oah:status", "oah:reply")] == [1, 4]
     assert [each["error"] for each in client.watches()] == [None]
+    assert len(client.runs()) == 7

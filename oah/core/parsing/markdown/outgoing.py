@@ -25,12 +25,12 @@ _BLOCK_START = re.compile(rf"^(?={_QUICK_ACTION}|~~~|>|:\s|[-|:][-|: \t]*$)", re
 _ADDRESS = re.compile(r"://|www\.", re.IGNORECASE)
 
 
-def defuse(markdown: str, limit: int = MAX_CHARACTERS) -> str:
+def defuse(markdown: str, limit: int = MAX_CHARACTERS, *, escaped_limit: int = _MAX_ESCAPED_CHARACTERS) -> str:
     """Return Markdown that shows the same text and has no other effect. Text beyond `limit` is cut."""
     document = Node(_build_parser().parse(printable(markdown[:limit])))
     text = _InertWriter().write_document(document)
-    if len(text) > _MAX_ESCAPED_CHARACTERS:
-        return defuse(markdown, min(limit, len(markdown)) // 2)
+    if len(text) > escaped_limit:
+        return defuse(markdown, min(limit, len(markdown)) // 2, escaped_limit=escaped_limit)
     return text + (CUT_NOTE if len(markdown) > limit else "")
 
 
