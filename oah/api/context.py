@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import Any
 
+from oah.core.dialogue.terminal.screen import Screen
 from oah.core.model.ids import EpochId, WorkerId
 from oah.core.policy.admission import Rules
 from oah.ports.attach import NullWorkerConnector, WorkerConnector
@@ -42,6 +43,7 @@ class ApiContext:
         keep_alive: Interval between comments on idle streams.
         lines: Opens connections to terminals on workers.
         written: Converts a recording to plain text.
+        last_screen: Returns the screen with which a recording ends.
     """
 
     store: Store
@@ -73,6 +75,7 @@ class ApiContext:
     keep_alive: timedelta = timedelta(seconds=15)
     lines: WorkerConnector = field(default_factory=NullWorkerConnector)
     written: Callable[[Iterable[bytes]], Iterator[bytes]] = iter
+    last_screen: Callable[[Iterable[bytes]], Screen] | None = None
     answer_rules: Callable[[Sequence[Mapping[str, Any]]], object] = lambda tables: None
     """Validates auto-answer rules, raising `InvalidRequest` if a worker could not parse them."""
     stuck: Callable[[], Sequence[str]] = list

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from oah import __version__
 from oah.adapters.agents.profiles import load_profiles
-from oah.adapters.agents.terminal.transcript import render_transcript
+from oah.adapters.agents.terminal.transcript import render_last_screen, render_transcript
 from oah.adapters.cron.times import CronSimTimes
 from oah.adapters.system.cipher import create_key_file
 from oah.adapters.websocket.client import WebSocketWorkerClient
@@ -152,6 +152,7 @@ def _build_api_context(
         webhooks=build_webhook_limits(settings),
         lines=WebSocketWorkerClient(),
         written=render_transcript,
+        last_screen=render_last_screen,
         answer_rules=compile_workspace_rules,
         profile_weight=resources.slot_weights(),
         children=_build_child_rules(settings.children),

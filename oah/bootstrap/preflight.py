@@ -3,18 +3,29 @@
 from __future__ import annotations
 
 import tempfile
+from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
 
 from oah.adapters.agents.host_client.client import PtyHostClient
 from oah.adapters.system.clock import SystemClock
 from oah.bootstrap.blobs import open_blobs
+from oah.bootstrap.resources import ProcessResources
 from oah.ports.blobs import Blobs
 from oah.ports.store.protocol import Store
 from oah.ports.telemetry import NullTelemetry, Telemetry
 from oah.ports.terminal import AgentHost
 from oah.settings import Settings
+from oah.worker.key_check import KeyCheck
 from oah.worker.preflight import Preflight, check_blobs
+
+
+def build_worker_preflight(resources: ProcessResources, host: AgentHost, worker_id: str) -> Preflight:
+    """Build a worker's checks, including the comparison of its keys with those of other workers."""
+    keys = KeyCheck(resources.store.secrets, resources.secrets.key_ids, resources.broker.list_workers)
+    return replace(
+        build_preflight(resources.settings, host, worker_id, resources.blobs, resources.telemetry), keys=keys
+    )
 
 
 def build_preflight(

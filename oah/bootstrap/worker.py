@@ -32,7 +32,7 @@ from oah.bootstrap.blobs import retry_uploads
 from oah.bootstrap.endpoint import PrivateEndpoint
 from oah.bootstrap.hardening import harden_worker
 from oah.bootstrap.homes import build_disk_eviction, build_home_directories, build_local_home_cleanup
-from oah.bootstrap.preflight import build_preflight
+from oah.bootstrap.preflight import build_worker_preflight
 from oah.bootstrap.program_gate import ProgramGate
 from oah.bootstrap.proxy import start_proxy
 from oah.bootstrap.resources import (
@@ -121,7 +121,7 @@ def build_worker(
         token=None if endpoint is None else endpoint.token,
         api_url=api_url or (lambda: settings.api_url),
         has_viewer=lambda session: endpoint is not None and endpoint.component.has_viewer(session),
-        preflight=build_preflight(settings, host, worker_id, resources.blobs, resources.telemetry),
+        preflight=build_worker_preflight(resources, host, worker_id),
         on_drain=on_drain or _keep_running,
         embedded=on_drain is None,
     )
@@ -207,6 +207,7 @@ def build_worker_context(
         cleanup=build_local_home_cleanup(resources),
         free_disk_space=build_disk_eviction(resources, homes, lambda name: profile_rules(name).home),
         secrets=resources.secrets,
+        key_ids=resources.secrets.key_ids,
         start_proxy=partial(start_proxy, profiles=catalogue.values()),
         has_private_networks=(sandbox := build_sandbox(settings)) is not None and sandbox.has_namespaces,
         resources=programs.monitor,

@@ -162,3 +162,9 @@ class OneLineErrors(click.Command):
             print_error(str(error))
             return Exit.FAILED
         return result if isinstance(result, int) else Exit.DONE
+
+
+def print_start_files(files: str | None) -> None:
+    """Say which files a requeued run starts from. `files` is the API's description, if it gave one."""
+    usual = "its session's current files, which may include part of its earlier attempt"
+    click.echo(f"the run starts from {files}" if files else f"each run starts from {usual}", err=True)

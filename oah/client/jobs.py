@@ -19,21 +19,25 @@ POLL_SECONDS = 0.3
 class JobCalls(ClientBase):
     """Client methods for requeues, maintenance jobs and the audit log."""
 
-    def requeue(self, run_id: Ref, *, reason: str | None = None) -> documents.RunReceipt:
+    def requeue(self, run_id: Ref, *, reason: str | None = None, start: str | None = None) -> documents.RequeueReceipt:
         """Requeue a finished run.
 
         Args:
             run_id: ID of the run.
             reason: Reason to record in the audit log.
+            start: `repeat` (the default) sends the input again, and `continue` continues the interrupted turn. Both
+                use the session's current files. `original` submits a new run to a fork with the run's original files.
 
         Returns:
-            The run's `id`, `session_id`, `status` and new `position`.
+            The run's `id`, `session_id`, `status` and new `position`, and a description of its `files`.
 
         Raises:
             Conflict: `run_requeue_invalid_status` if the run's status does not allow a requeue.
         """
-        body = {"reason": reason} if reason is not None else None
-        return self._fetch(documents.RunReceipt, "POST", f"/v1/runs/{quote_id(run_id)}/requeue", body=body, once=True)
+        body = {name: value for name, value in {"reason": reason, "start": start}.items() if value is not None} or None
+        return self._fetch(
+            documents.RequeueReceipt, "POST", f"/v1/runs/{quote_id(run_id)}/requeue", body=body, once=True
+        )
 
     def dismiss(self, run_id: Ref) -> documents.Run:
         """Take a run out of quarantine without running it again, and purge its dead letter.

@@ -190,6 +190,7 @@ class WorkerContext:
     resources: ResourceMonitor = field(default_factory=NullResourceMonitor)
     read_blob: Callable[[str], bytes | None] = lambda key: None
     secrets: Secrets = field(default_factory=NullSecrets)
+    key_ids: Callable[[], frozenset[str]] = frozenset
     caller_secrets: Callable[[str], Mapping[str, str]] = lambda session_id: {}
     """Returns the keys and rules of the user whose `oah exec` started a session, if this worker can get them."""
     start_proxy: Callable[[TicketOffice], Proxy] | None = None

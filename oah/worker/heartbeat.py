@@ -81,6 +81,7 @@ def send_heartbeat(
         limits=room.find_limits(),
         expected_memory=room.memory.estimates,
         reserved=context.claim_rules.subagent_reserve,
+        key_ids=tuple(sorted(context.key_ids())),
         suspects=suspects,
     )
     # Sessions whose files are on this host keep waiting during a drain, since the worker is usually about to restart.

@@ -21,6 +21,7 @@ from oah.ports.blobs import Blobs
 from oah.ports.clock import Clock
 from oah.ports.telemetry import NullTelemetry, Telemetry
 from oah.ports.terminal import AgentHost, SpawnSpec
+from oah.worker.key_check import KeyCheck
 
 log = logging.getLogger(__name__)
 
@@ -48,6 +49,7 @@ class Preflight:
     interval: timedelta
     writable: tuple[Path, ...] = ()
     blobs: Blobs | None = None
+    keys: KeyCheck | None = None
     telemetry: Telemetry = field(default_factory=NullTelemetry)
     failures: Mapping[WorkerCheck, Unavailable] = field(default_factory=dict, init=False)
     _checked_at: float = field(default=0.0, init=False)
@@ -75,6 +77,8 @@ class Preflight:
         """Run the checks and return those that fail."""
         checks = {WorkerCheck.SPAWN: self._check_spawn} if spawn else {}
         checks |= {WorkerCheck.FILES: self._check_files, WorkerCheck.BLOBS: self._check_blobs}
+        if self.keys is not None:
+            checks[WorkerCheck.SECRETS] = self.keys
         requested_at = self.clock.monotonic()
         with self._lock:
             # Reuse a failure found while this thread waited for the lock, so that each slot does not repeat a timeout.

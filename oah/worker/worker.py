@@ -41,6 +41,7 @@ from oah.worker.dispatch.notifier import Notifier
 from oah.worker.dispatch.settler import Settler
 from oah.worker.dispatch.warm_agent_evictor import WarmAgentEvictor
 from oah.worker.dispatch_loop import DispatchLoop
+from oah.worker.execution.checkpoints import export_checkpoint_age
 from oah.worker.execution.executor import AttemptExecutor
 from oah.worker.execution.hooks import HookRunner
 from oah.worker.execution.provider_access import ProviderAccess
@@ -414,7 +415,12 @@ class Worker(ThreadComponent):
 
         Each step runs even if an earlier one fails.
         """
+        export_checkpoint_age(
+            [*self._slots.working, *self._waiting.all()], self._context.clock, self._context.telemetry
+        )
         with contextlib.ExitStack() as steps:
+            if not self._draining:
+                steps.callback(self._hooks.take_owed)
             for step in reversed((self._record_shutdown, self.report, self._commands, self._cordons, self._rollout)):
                 steps.callback(step)
 

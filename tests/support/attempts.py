@@ -3,18 +3,22 @@
 A test acts as a user or an operator would, and then asserts what the agent and the repository's commands received.
 """
 
+import io
 import itertools
 import os
 import threading
 from contextlib import ExitStack
 from dataclasses import replace
 from datetime import timedelta
+from types import SimpleNamespace
 
 from oah.adapters.agents.profiles import read_catalogue
 from oah.adapters.system.clock import SystemClock
 from oah.adapters.system.ids import SystemIds
+from oah.adapters.system.secrets import WorkerSecrets
 from oah.bootstrap.api import build_api_service
-from oah.bootstrap.resources import open_adapters
+from oah.bootstrap.preflight import build_worker_preflight
+from oah.bootstrap.resources import build_cipher, open_adapters
 from oah.bootstrap.worker import Programs, build_worker_context
 from oah.client import Client
 from oah.core.policy.pressure import Usage
@@ -22,6 +26,7 @@ from oah.errors import LeaseError
 from oah.ports.resources import NullResourceMonitor
 from oah.ports.terminal import SweepReport
 from oah.services.access import api_keys
+from oah.services.access.secrets import WorkspaceSecrets
 from oah.services.runs.wake import WakeRuns
 from oah.settings import Settings
 from oah.worker.identity import reserve_name
@@ -69,7 +74,7 @@ class _WrappedStore:
 class SiteWorker:
     """A worker with its own disk, clock and connections. `rules` and `ports` replace parts of its context."""
 
-    def __init__(self, site, disk, *, rules=None, settings=None, wrap_store=None, **ports):
+    def __init__(self, site, disk, *, rules=None, settings=None, wrap_store=None, checks=False, **ports):
         self._site = site
         self.disk = site.root / disk
         self.clock = SkippingClock()
@@ -86,6 +91,9 @@ class SiteWorker:
             broker=self.broker,
             renewal_broker=self.broker,
         )
+        if settings and "secrets_key" in settings:
+            secrets = WorkspaceSecrets(site.store.secrets, build_cipher(resources.settings), WorkerSecrets())
+            resources = replace(resources, secrets=secrets)
         self._identity = reserve_name(self.disk, disk, exact=False)
         self.id = self._identity.worker_id(resources.ids.nonce())
         idle = {name: [None] for name in ("start", "stop", "extend", "confirm_mark")}
@@ -97,6 +105,9 @@ class SiteWorker:
             commands=site.commands,
         )
         context = build_worker_context(resources, self._identity, self.id, programs)
+        if checks:
+            host = Scripted(spawn=[SimpleNamespace(terminal=io.BytesIO())], kill=[True], live_agent_ids=[()])
+            context = replace(context, preflight=build_worker_preflight(resources, host, self.id))
         ready = threading.Event()
         self.context = replace(
             context,
@@ -194,9 +205,8 @@ class Site(ExitStack):
             stale_run_recovery_strategy="requeue_running",
             api_host="127.0.0.1",
             api_port=0,
-            secrets_key="dummy-key-" * 4,
             worker=worker,
-            **fields,
+            **{"secrets_key": "dummy-key-" * 4} | fields,
         )
 
     def _start_api(self):
@@ -268,7 +278,14 @@ class Site(ExitStack):
 
     def answer(self, run, text):
         self.client.send_input(self.await_question(run), text)
-        WakeRuns(self.store, self.resources.broker)(EPOCH)  # This is the leader's part.
+        self.wake_runs()
+
+    def wake_runs(self):
+        """Queue or end the sleeping runs that are due, as the leader does."""
+        WakeRuns(self.store, self.resources.broker)(EPOCH)
+
+    def await_steps(self, run):
+        eventually(lambda: any(step.kind == "tool" for step in self.store.runs.list_steps(run)))
 
     def live_output(self, run):
         return "".join(event.data["text"] for event in self.client.stream(run) if event.type == "run.output")

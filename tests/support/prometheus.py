@@ -48,13 +48,13 @@ class Prometheus:
 
 
 @contextmanager
-def run_prometheus(directory: Path, ports: Sequence[int]) -> Iterator[Prometheus]:
+def run_prometheus(directory: Path, ports: Sequence[int], rules: Path = RULES) -> Iterator[Prometheus]:
     """Scrape local ports every second with the example configuration's static job and rules."""
     job = yaml.safe_load(RULES.with_name("prometheus.yml").read_text())["scrape_configs"][0]
     job["static_configs"][0]["targets"] = [f"127.0.0.1:{port}" for port in ports]
     intervals = {"scrape_interval": "1s", "evaluation_interval": "1s"}
     config = directory / "prometheus.yml"
-    config.write_text(yaml.safe_dump({"global": intervals, "rule_files": [str(RULES)], "scrape_configs": [job]}))
+    config.write_text(yaml.safe_dump({"global": intervals, "rule_files": [str(rules)], "scrape_configs": [job]}))
     address = f"127.0.0.1:{free_port()}"
     options = [f"--config.file={config}", f"--storage.tsdb.path={directory}/tsdb", f"--web.listen-address={address}"]
     with (

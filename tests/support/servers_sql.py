@@ -48,11 +48,11 @@ class PostgresServer:
     directory: Path
     _names: Iterator[int] = field(default_factory=count)
 
-    def initialize(self) -> None:
+    def initialize(self, settings: str = "") -> None:
         """Create the data directory, start the server and migrate the template."""
         self.handle.ensure_pgdata_inited()
         with (self.directory / "d" / "postgresql.conf").open("a") as configuration:
-            configuration.write(CONFIGURATION)
+            configuration.write(f"{CONFIGURATION}{settings}\n")
         self.start()
         with self.connect("postgres") as connection:
             major = str(connection.info.server_version // 10000)
@@ -113,13 +113,13 @@ def create_handle(directory: Path) -> Any:
 
 
 @contextmanager
-def running_postgres() -> Iterator[PostgresServer]:
+def running_postgres(settings: str = "") -> Iterator[PostgresServer]:
     """Run a temporary server."""
     directory = Path(tempfile.mkdtemp(prefix="oah-pg-"))
     directory.chmod(0o755)
     server = PostgresServer(create_handle(directory), directory)
     try:
-        server.initialize()
+        server.initialize(settings)
         yield server
     finally:
         server.handle.cleanup()

@@ -38,6 +38,7 @@ FAULTS = {
     "OahPressure": {"oah_worker_pressure": 1},
     "OahWorkerCheckFailed": {"oah_worker_check_failed": 1},
     "OahSessionsNotArchived": {"oah_session_archive_failures_total": "0+1"},
+    "OahWorkUnsaved": {"oah_unsaved_sessions": 1},
     "OahOutcomesUnsettled": {"oah_outcomes_unsettled": 1},
     "OahRolloutFailed": {'oah_rollouts_total{state="failed"}': "0+1"},
     "OahRolloutStuck": {"oah_rollouts_open": 1},
@@ -53,6 +54,7 @@ FAULTS = {
     "OahProviderRefuses": {'oah_recent_failed_runs{code="provider_authentication"}': 1},
     "OahProviderUnavailable": {'oah_provider_responses_total{outcome="provider_unavailable"}': "0+5"},
     "OahProviderRateLimited": {'oah_long_waiting_runs{reason="provider_rate_limit"}': 1},
+    "OahProviderFailsRuns": {'oah_recent_failed_runs{code="provider_unavailable"}': 1},
     "OahWatchFailing": {'oah_watches{state="failing"}': 1},
     "OahConnectionsScarce": {'oah_sql_connections{kind="used"}': 95, 'oah_sql_connections{kind="allowed"}': 97},
 }

@@ -313,7 +313,7 @@ _WORKERS = (
     gauge(
         "oah_worker_check_failed",
         "1 while a failed check stops this worker from accepting runs",
-        check=of("spawn", "files", "blobs"),
+        check=of("spawn", "files", "blobs", "secrets"),
     ),
     counter("oah_session_archive_failures_total", "Failed snapshots and series of failed checkpoints"),
     gauge(
@@ -506,6 +506,14 @@ _AGENT_WORK = (
         "oah_pool_failing",
         "1 if 25% of a pool's recent runs, and at least five, failed for a reason outside their tasks (leader)",
         pool=None,
+    ),
+    gauge("oah_unsaved_sessions", "Open sessions whose last snapshot or checkpoint has failed (leader)"),
+    gauge("oah_checkpoint_age_seconds", "Longest time for which a running turn on this worker has had no checkpoint"),
+    histogram(
+        "oah_attempt_phase_seconds",
+        "Time that an attempt spends in each phase, without waits for an answer",
+        (0.1, 0.5, 1, 2.5, 5, 15, 60, 300, 1800),
+        phase=of("access", "files", "checkout", "setup", "agent", "turn", "check", "describe", "publish", "save"),
     ),
     gauge("oah_sleeping_runs", "Runs that wait for an answer without an agent process (leader)"),
     gauge("oah_watches", "Watched repositories, by the result of their last poll (leader)", state=of("ok", "failing")),

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any
+from typing import Annotated, Any, Literal
 
 from fastapi import APIRouter
 from pydantic import AwareDatetime, Field
@@ -11,6 +11,7 @@ from starlette.responses import Response
 from oah.api.auth import Caller, Principal, needs_scope
 from oah.api.openapi.responses import returns
 from oah.api.routes.jobs import job_document
+from oah.api.routes.sessions import build_fork
 from oah.api.schemas.requests import PathId
 from oah.api.schemas.responses import json_response, receipt_document, run_document
 from oah.api.state import ApiState, ApiStateDep
@@ -19,6 +20,7 @@ from oah.core.model.ids import RunId, SessionId
 from oah.core.model.run import RecoveryState, RunStatus
 from oah.core.model.workspace import Scope
 from oah.core.policy import admission
+from oah.core.policy.requeue import describe_current_files
 from oah.core.specs.base import Body
 from oah.errors import InvalidRequest
 from oah.ports.store.jobs import Job
@@ -26,13 +28,19 @@ from oah.ports.store.requeue import RequeueFilter, RequeueOutcome, RequeueResult
 from oah.ports.store.short_ids import IdKind
 from oah.services.access import workspaces
 from oah.services.maintenance import requeue
+from oah.services.runs.restart import RestartRun
+from oah.services.runs.sessions import require_pool
 
 router = APIRouter(prefix="/v1", tags=["runs"])
 
 
 class ReasonBody(Body):
-    """An optional reason for a requeue."""
+    """The options of one run's requeue."""
 
+    start: Literal["repeat", "continue", "original"] = Field(
+        default="repeat",
+        description="Send the input again, continue the turn, or submit a new run to a fork with the original files.",
+    )
     reason: str | None = Field(default=None, description="Reason to record.")
 
 
@@ -63,15 +71,32 @@ class RequeueBody(Body):
     reason: str | None = Field(default=None, description="Reason to record.")
 
 
-@router.post("/runs/{run_id}/requeue", **returns(documents.RunReceipt, 202), **needs_scope(Scope.OPERATE))
+@router.post("/runs/{run_id}/requeue", **returns(documents.RequeueReceipt, 202), **needs_scope(Scope.OPERATE))
 def requeue_run(run_id: PathId, state: ApiStateDep, caller: Caller, body: ReasonBody | None = None) -> Response:
     """Requeue a finished run at a new queue position, with its retry and recovery counters reset."""
     context = state.context
-    reason = _validate_reason(state, None if body is None else body.reason)
-    accepted = requeue.requeue(
-        context.store, context.broker, state.epoch(), RunId(run_id), caller.workspace_id, by=caller.actor, reason=reason
-    )
-    return json_response(receipt_document(accepted), 202)
+    body = body or ReasonBody()
+    reason = _validate_reason(state, body.reason)
+    run = context.store.runs.get_run(RunId(run_id), caller.workspace_id)
+    session = context.store.sessions.get_session(run.session_id, run.workspace_id)
+    if body.start == "original":
+        require_pool(context.store.access, session.lane.pool, session.workspace_id)
+        restart = RestartRun(runs=context.store.runs, fork=build_fork(state), ids=context.ids)
+        repeated, files = restart(run, session, by=caller.actor)
+        accepted = state.submitter.submit(repeated)
+    else:
+        files = describe_current_files(run, session)
+        accepted = requeue.requeue(
+            context.store,
+            context.broker,
+            state.epoch(),
+            run.id,
+            caller.workspace_id,
+            by=caller.actor,
+            reason=reason,
+            continues=body.start == "continue",
+        )
+    return json_response({**receipt_document(accepted), "files": files}, 202)
 
 
 @router.post("/runs/{run_id}/dismiss", **returns(documents.Run), **needs_scope(Scope.OPERATE))
@@ -115,6 +140,8 @@ def requeue_runs(body: RequeueBody, state: ApiStateDep, caller: Caller) -> Respo
     if isinstance(result, list):
         total = sum(each.outcome is RequeueOutcome.REQUEUED for each in result)
         items = [requeued_document(each) for each in result]
+        if body.dry_run and len(result) == 1 and (run := result[0].run) is not None:
+            items[0]["files"] = describe_current_files(run, context.store.sessions.get_session(run.session_id, None))
         return json_response({"dry_run": body.dry_run, "total": total, "items": items, "job": None})
     sample = [run_document(run, excerpt=True) for run in result.sample]
     return json_response({"dry_run": True, "total": result.total, "items": [], "sample": sample, "job": None})

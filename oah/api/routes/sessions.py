@@ -70,18 +70,24 @@ def fork_session(
     Returns 409 if the session has its own `cwd`, or if the run has no snapshot.
     """
     context = api_state.context
-    fork = ForkSession(
+    fork = build_fork(api_state)
+    run_id = None if body is None or body.run_id is None else RunId(body.run_id)
+    source = get_visible_session(api_state, caller, session_id)
+    sessions.require_pool(context.store.access, source.lane.pool, source.workspace_id)
+    session, replayed = fork(source, run_id, key)
+    return _created_response(api_state, session, replayed=replayed)
+
+
+def build_fork(api_state: ApiState) -> ForkSession:
+    """Build the service that forks sessions."""
+    context = api_state.context
+    return ForkSession(
         sessions=context.store.sessions,
         runs=context.store.runs,
         snapshots=context.files.snapshots,
         uploads=context.files.uploads,
         ids=context.ids,
     )
-    run_id = None if body is None or body.run_id is None else RunId(body.run_id)
-    source = get_visible_session(api_state, caller, session_id)
-    sessions.require_pool(context.store.access, source.lane.pool, source.workspace_id)
-    session, replayed = fork(source, run_id, key)
-    return _created_response(api_state, session, replayed=replayed)
 
 
 def _created_response(api_state: ApiState, session: Session, *, replayed: bool) -> Response:

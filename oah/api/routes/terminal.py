@@ -20,6 +20,7 @@ from oah.api.schemas.responses import json_response
 from oah.api.state import ApiState, ApiStateDep
 from oah.core import documents
 from oah.core.dialogue.frames import SUBPROTOCOL
+from oah.core.model.artifact import recording_key
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.run import Run
 from oah.core.model.workspace import Scope
@@ -38,7 +39,7 @@ async def get_run_screen(run_id: PathId, state: ApiStateDep, caller: Caller) -> 
     """Get a run's current screen. Returns 404 `no_terminal` if it has no terminal, or 409 if it has finished."""
     run = await run_in_threadpool(get_attachable_run, state.context.store.runs, RunId(run_id), caller.workspace_id)
     if run.is_asleep:
-        raise asleep_error(run)
+        return json_response(await run_in_threadpool(_read_last_screen, state, run))
     screen = await _fetch_screen(state, run.session_id, f"run {run.id}")
     if screen["run_id"] != run.id or screen["attempt"] != run.attempt:
         raise no_terminal_error(f"run {run.id}")
@@ -50,7 +51,32 @@ async def get_session_screen(session_id: PathId, state: ApiStateDep, caller: Cal
     """Get a session's current screen, even between runs. Returns 404 `no_terminal` if it has no terminal."""
     store = state.context.store
     session = await run_in_threadpool(store.sessions.get_session, SessionId(session_id), caller.workspace_id)
+    for run in await run_in_threadpool(store.runs.list_session_queue, session.id, limit=1):
+        if run.is_asleep:
+            return json_response(await run_in_threadpool(_read_last_screen, state, run))
     return json_response(await _fetch_screen(state, session.id, f"session {session.id}"))
+
+
+def _read_last_screen(state: ApiState, run: Run) -> documents.Screen:
+    """Return a sleeping run's screen from its recording, which the API can read only in a common blob store."""
+    context = state.context
+    key = recording_key(run.id, run.attempt)
+    if context.last_screen is None or context.blobs.size(key) is None:
+        raise asleep_error(run)
+    screen = context.last_screen(context.blobs.chunks(key))
+    return {
+        "session_id": run.session_id,
+        "worker_id": context.store.runs.list_attempts(run.id)[-1].worker_id,
+        "run_id": run.id,
+        "attempt": run.attempt,
+        "lines": list(screen.lines),
+        "rows": len(screen.lines),
+        "cols": screen.columns,
+        "cursor": {"row": screen.row, "column": screen.column},
+        "alternate": screen.alternate,
+        "damaged": screen.damaged,
+        "alive": False,
+    }
 
 
 async def _fetch_screen(state: ApiState, session_id: SessionId, subject: str) -> dict[str, object]:

@@ -58,6 +58,7 @@ class RequeueEntry(TypedDict):
     session_id: Annotated[str | None, "ID of the session, if the run exists."]
     status: Annotated[RunStatus | None, "Status after the request."]
     position: Annotated[int | None, "New position in the session."]
+    files: NotRequired[Annotated[str, "Description of the files from which the run starts, in a preview of one run."]]
 
 
 class RequeueResult(TypedDict):

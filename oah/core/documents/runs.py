@@ -63,6 +63,7 @@ class RunRecovery(TypedDict):
     last_recovered_by: NotRequired[Annotated[str, "Process that last recovered the run."]]
     manual_requeue_count: NotRequired[Annotated[int, "Number of manual requeues."]]
     last_manual_requeue_by: NotRequired[Annotated[str, "Actor of the latest manual requeue."]]
+    continued_turn: NotRequired[Annotated[str, "Identifies the turn that the latest manual requeue continues."]]
     history: NotRequired[Annotated[list[dict[str, Any]], "Recent recoveries, oldest first."]]
 
 
@@ -73,6 +74,12 @@ class RunReceipt(TypedDict):
     session_id: Annotated[str, "ID of the session."]
     status: Annotated[RunStatus, "Current status."]
     position: Annotated[int, "Order within the session; lower values run first."]
+
+
+class RequeueReceipt(RunReceipt):
+    """The result of a requeue."""
+
+    files: NotRequired[Annotated[str, "Description of the files from which the run starts."]]
 
 
 class SubmitReceipt(RunReceipt):

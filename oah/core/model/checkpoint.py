@@ -11,6 +11,8 @@ CONTINUED_STEP = "run.continued"
 """Name of the system step that records a `Continuation`."""
 ASLEEP_KEY = "asleep"
 """Key in a question step's data once its run has fallen asleep. The value is the call's digest, or empty if unknown."""
+HOOKS_KEY = "has_hooks"
+"""Key beside `ASLEEP_KEY` that says whether the run has hooks. Release 0.4.0 did not record it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -6,7 +6,9 @@ from dataclasses import dataclass
 from datetime import timedelta
 from enum import StrEnum
 
-from oah.core.model.run import RunStatus
+from oah.core.model.ids import RunId, SessionId, WorkspaceId
+from oah.core.model.lane import Lane
+from oah.core.model.run import RunError, RunStatus
 
 
 class HookTrigger(StrEnum):
@@ -38,3 +40,25 @@ class Hook:
     command: tuple[str, ...] = ()
     url: str | None = None
     timeout: timedelta = timedelta(seconds=10)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class HookSubject:
+    """The attempt for which a hook is called."""
+
+    run_id: RunId
+    attempt: int
+    session_id: SessionId
+    workspace_id: WorkspaceId
+    lane: Lane
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class OwedHooks:
+    """The end of a sleeping run, which had no worker to call its hooks. A deadline gives no `stop_reason`."""
+
+    subject: HookSubject
+    status: RunStatus
+    error: RunError | None
+    stopped_by: str
+    stop_reason: str | None

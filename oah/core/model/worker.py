@@ -24,11 +24,12 @@ class WorkerState(StrEnum):
 
 
 class WorkerCheck(StrEnum):
-    """Checks that a worker must pass to accept runs: it can start a process, write session files and store blobs."""
+    """Checks that a worker must pass: it can start a process, store files and blobs, and read secrets."""
 
     SPAWN = "spawn"
     FILES = "files"
     BLOBS = "blobs"
+    SECRETS = "secrets"
 
 
 def describe_pressure(names: Iterable[str]) -> str:
@@ -100,6 +101,8 @@ class WorkerReport:
     """The room of each profile that cannot fill the idle slots."""
     expected_memory: Mapping[str, int] = field(default_factory=dict)
     """The bytes that the worker expects a new agent to need, by profile. New workers start from these estimates."""
+    key_ids: tuple[str, ...] = ()
+    """The IDs of the keys with which the worker can decrypt stored secrets."""
     reserved: int = 0
     """Idle slots that only subagents and resuming runs may use."""
     suspects: int = 0

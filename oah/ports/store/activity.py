@@ -58,6 +58,10 @@ class ActivityStore(Protocol):
         """Summarize the latest `buckets` intervals of one workspace or of all."""
         ...
 
+    def count_unsaved_sessions(self) -> int:
+        """Count the open sessions whose last snapshot or checkpoint has failed. This reads every session."""
+        ...
+
     def get_work_health(self, workspace_id: WorkspaceId | None) -> WorkHealth:
         """Examine one workspace, or all of them together with the database's connections."""
         ...

@@ -6,12 +6,14 @@ targets one attempt. Its result is stored with the command and reported as a run
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any, Protocol
 
+from oah.core.model.hook import OwedHooks
 from oah.core.model.ids import RunId, SessionId, WorkerId
+from oah.core.model.lane import Lane
 
 
 class CommandKind(StrEnum):
@@ -102,6 +104,10 @@ class CommandStore(Protocol):
 
     def take_commands(self, worker_id: WorkerId) -> list[WorkerCommand]:
         """Take the worker's pending commands, oldest first. Each is returned only once."""
+        ...
+
+    def take_owed_hooks(self, lanes: Sequence[Lane], *, limit: int) -> list[OwedHooks]:
+        """Take the hooks of the lanes' runs that have ended in their sleep. Each is returned only once."""
         ...
 
     def complete_command(self, command_id: int, delivery: InputDelivery) -> int:

@@ -85,7 +85,7 @@ class QuestionStore(Protocol):
         """
         ...
 
-    def record_sleep(self, fence: RunFence, number: int, call: str) -> RunTransitionResult:
+    def record_sleep(self, fence: RunFence, number: int, call: str, *, has_hooks: bool = False) -> RunTransitionResult:
         """End the attempt of a run whose processes are gone, and leave its question open. `call` is a digest.
 
         A run that has resumed meanwhile is released instead. A repeated call is not applied.

@@ -62,7 +62,13 @@ class RequeueStore(Protocol):
     """Requeues finished runs, writing a step, an event and an audit entry for each."""
 
     def requeue(
-        self, run_id: RunId, workspace_id: WorkspaceId | None, *, by: str, reason: str | None = None
+        self,
+        run_id: RunId,
+        workspace_id: WorkspaceId | None,
+        *,
+        by: str,
+        reason: str | None = None,
+        continues: bool = False,
     ) -> AcceptedRun:
         """Make a finished run eligible at a new queue position and reset its counters.
 

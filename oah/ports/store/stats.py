@@ -34,6 +34,8 @@ class LaneRunCounts:
     """Runs waiting for an answer. They hold no slot."""
     hostless: int = 0
     """Those of them that sleep and can wake on any host, so that they need no worker."""
+    owes_hooks: bool = False
+    """Whether a run has ended in its sleep, and needs a worker for its hooks."""
 
 
 class RunStatsStore(Protocol):

@@ -40,12 +40,13 @@ def requeue(
     *,
     by: str,
     reason: str | None = None,
+    continues: bool = False,
 ) -> AcceptedRun:
-    """Requeue one run.
+    """Requeue one run, which `continues` its earlier turn or gets its input again.
 
     Raises `NotFound`, `Conflict` (`run_requeue_invalid_status`), or `Unavailable` for SQL failures.
     """
-    accepted = store.requeues.requeue(run_id, workspace_id, by=by, reason=reason)
+    accepted = store.requeues.requeue(run_id, workspace_id, by=by, reason=reason, continues=continues)
     _enqueue(broker, store, epoch, [accepted])
     return accepted
 

@@ -23,6 +23,7 @@ from oah.services.monitoring.work_health import WorkGauges
 _DIAGNOSIS_LIMIT = 100
 _LEADER_GAUGES = (
     "oah_queued_runs",
+    "oah_unsaved_sessions",
     "oah_deferred_runs",
     "oah_ready_runs",
     "oah_locked_ready_sessions",
@@ -58,12 +59,14 @@ class QueueGauges:
     lease: timedelta
     clock: Clock
     _count: AdaptiveCache[QueueCounts] = field(init=False)
+    _count_unsaved: AdaptiveCache[int] = field(init=False)
     _work: WorkGauges = field(init=False)
     _lanes: frozenset[tuple[str, ReadyClass]] = field(default_factory=frozenset)
     _unserved: frozenset[str] = field(default_factory=frozenset)
 
     def __post_init__(self) -> None:
         self._work = WorkGauges(self.telemetry)
+        self._count_unsaved = AdaptiveCache(self.clock, self.store.activity.count_unsaved_sessions)
         self._count = AdaptiveCache(
             self.clock, lambda: count_queue(self.store.stats, self.broker, lease=self.lease, ended=False)
         )
@@ -82,6 +85,7 @@ class QueueGauges:
             gauge("oah_active_runs", counts.runs.get(status, 0), status=str(status))
         health = self.store.activity.get_work_health(None)
         self._work.export(health)
+        gauge("oah_unsaved_sessions", self._count_unsaved())
         stats = self.broker.queue_stats()
         self._export_queues(stats)
         workers = tuple(self.broker.list_workers())

@@ -245,7 +245,7 @@ def build_pool_view(
         stalled=capacity.stalled,
         subagent_ready=waiting[ReadyClass.SUBAGENT],
         running=running,
-        waiting=sum(each.waiting - each.hostless for each in runs.values()),
+        waiting=sum(each.waiting - each.hostless + each.owes_hooks for each in runs.values()),
         slots=capacity.usable,
         idle_slots=capacity.free,
         oldest_wait=max((depth.oldest for depth in scalable if depth.oldest is not None), default=timedelta(0)),

@@ -49,7 +49,8 @@ class SleepTimer:
             for owner in self.context.store.owners.get_owners(list(due)):
                 if not self.context.recover.fails_lost_runs(owner):  # `fail` allows no second attempt.
                     assignment, call = due[owner.session_id]
-                    self.waiting.end(assignment, sleep=Sleep(call))
+                    hooks = self.context.profile(assignment.started.session.lane.profile).hooks
+                    self.waiting.end(assignment, sleep=Sleep(call, has_hooks=bool(hooks)))
 
     def _is_due(self, turn: SuspendedTurn) -> bool:
         view = sleep.View(

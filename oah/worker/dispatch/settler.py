@@ -340,7 +340,9 @@ class Settler:
         # A write that is repeated after a lost reply is not applied again, so the session is not freed here. The leader
         # frees it once its lease has expired.
         for item in items:
-            after = self._context.store.questions.record_sleep(item.fence, item.number, item.call)
+            after = self._context.store.questions.record_sleep(
+                item.fence, item.number, item.call, has_hooks=item.has_hooks
+            )
             self._queue_placement(item.fence.session_id, item.fence.token, after)
 
     def _route_released(self, after: RunTransitionResult) -> RunTransitionResult:

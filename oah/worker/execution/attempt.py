@@ -41,11 +41,13 @@ from typing import TypeVar
 from oah.core.model.ids import SessionId
 from oah.core.model.run import Outcome, RunStatus
 from oah.core.model.session import HoldReason
-from oah.core.model.turn import Continue, Fix, Prompt, Turn
+from oah.core.model.turn import Continue, Describe, Fix, Prompt, Turn
 from oah.core.policy.attempt import Done, Phase, Plan, Refused, first_step, next_step
+from oah.core.policy.continuation import is_asked_to_continue
 from oah.ports.agent import TurnResult, TurnStatus
 from oah.ports.clock import Clock, Ids
 from oah.ports.store.protocol import Settlement
+from oah.ports.telemetry import Telemetry
 from oah.worker.context import ProfileRules
 from oah.worker.execution.access import Access, SessionAccess
 from oah.worker.execution.agent_launcher import AgentLauncher, AttemptAgent
@@ -54,6 +56,7 @@ from oah.worker.execution.continuation import Continuations
 from oah.worker.execution.endings import Ended, Ending, Endings, Unkillable, find_passed_limit
 from oah.worker.execution.hooks import HookRunner
 from oah.worker.execution.message_delivery import Inbox, MessageDeliverer, NextAction
+from oah.worker.execution.phase_timer import PhaseTimer
 from oah.worker.execution.reporter import AttemptReport, AttemptReporter
 from oah.worker.execution.repository_steps import AttemptRepository, Repositories
 from oah.worker.execution.retries import RetryPlanner
@@ -95,6 +98,7 @@ class AttemptServices:
     leases: LeaseTable
     clock: Clock
     ids: Ids
+    telemetry: Telemetry
     checkpoint_interval: timedelta
     keeps_warm_agents: bool
     is_draining: Callable[[], bool]
@@ -112,6 +116,7 @@ class Attempt:
         self._report = AttemptReport(services.reporter, control.assignment)
         self._inbox = Inbox(services.messages, control.assignment, takes_messages=profile.takes_messages)
         self._agent = AttemptAgent(services.launcher, control.assignment, profile, warn=self._report.warn)
+        self._timer = PhaseTimer(services.clock, services.telemetry)
         # The exit needs the results of the phases that were reached.
         self._files: AttemptFiles | None = None
         self._repository: AttemptRepository | None = None
@@ -126,6 +131,8 @@ class Attempt:
             try:
                 return next(self._phases)
             except StopIteration as end:
+                if self._profile.home is not None:  # A profile without a program has no phases to measure.
+                    self._timer.export()
                 result: ExecutionResult | None = end.value
                 return result
 
@@ -148,11 +155,11 @@ class Attempt:
                     case Prompt() | Continue() | Fix():
                         event = yield from self._work(step)
                     case Phase.CHECK:
-                        event = self._checkout.check(self._result)
+                        event = self._check()
                     case Phase.DESCRIBE:
                         event = yield from self._describe()
                     case Phase.PUBLISH:
-                        event = self._checkout.publish(self._result)
+                        event = self._publish()
                 step = next_step(plan, event)
             ending: Ending = self._result
         except Exception as error:  # noqa: BLE001 - an error fails the run, not the slot
@@ -173,9 +180,12 @@ class Attempt:
             raise self._release()
         if self._inbox.skip_wake(warm=self._agent.is_warm):
             raise Ended(_NO_REPLY)
+        if self._profile.has_model and is_asked_to_continue(self._assignment.started.run):
+            self._agent.retire()  # Only a program that resumes its conversation reports the open turn.
 
     def _open_access(self) -> Access:
         """Resolve the session's variables, secrets, proxy and network. Close an agent that cannot take them."""
+        self._timer.enter("access")
         access = self._services.access.open(
             self._assignment,
             previous=self._agent.access,
@@ -189,6 +199,7 @@ class Attempt:
         """Bring the session's directories to this host, unless a warm agent has them or the profile needs none."""
         if self._profile.home is None:
             return None
+        self._timer.enter("files")
         return self._services.homes.restore(
             self._assignment,
             self._access.session,
@@ -202,6 +213,7 @@ class Attempt:
         """Connect to the session's repository, if it has one. Resource limits start here, to cover the setup."""
         if self._files is None:
             return None
+        self._timer.enter("checkout")
         self._assignment.meter = self._services.reporter.start_measuring(self._access.session)
         return self._services.repositories.open(self._files, self._agent, self._profile, self._control, self._report)
 
@@ -211,6 +223,7 @@ class Attempt:
 
     def _set_up(self) -> None:
         """Run the repository's setup and write the uploads. The run's diff starts after them."""
+        self._timer.enter("setup")
         if self._repository is not None:
             self._repository.set_up()
         if (files := self._files) is not None:
@@ -235,14 +248,19 @@ class Attempt:
         )
 
     def _choose_input(self) -> Prompt | Continue:
-        open_turn = self._agent.open_turn
-        if self._files is None or open_turn is None:
+        if self._files is None:
             return Prompt(self._assignment.started.run.input)
         return self._services.continuations.choose_input(
-            self._assignment, open_turn, self._files, outlast_outage=self._control.outlast_outage
+            self._assignment,
+            self._agent.open_turn,
+            self._files,
+            has_model=self._profile.has_model,
+            warn=self._report.warn,
+            outlast_outage=self._control.outlast_outage,
         )
 
     def _launch(self, *, records_terminal: bool = True) -> None:
+        self._timer.enter("agent")
         home = None if self._files is None else self._files.home
         workflow = None if self._repository is None else self._repository.workflow
         self._agent.start(self._access, home, workflow, records_terminal=records_terminal)
@@ -275,8 +293,17 @@ class Attempt:
         self._result = join_replies(self._result, result, self._assignment.started.run.options)
         return Done.TURN
 
+    def _check(self) -> Done | Refused:
+        self._timer.enter("check")
+        return self._checkout.check(self._result)
+
+    def _publish(self) -> Done | Refused:
+        self._timer.enter("publish")
+        return self._checkout.publish(self._result)
+
     def _describe(self) -> MayWait[Done]:
         """Ask the agent for the texts that the publication lacks. If it gives none, the run still publishes."""
+        self._timer.enter("describe")
         turn = self._checkout.ask_for_texts(self._result)
         if turn is None:
             return Done.DESCRIPTION
@@ -313,6 +340,7 @@ class Attempt:
 
     def _take_turn(self, turn: Turn) -> MayWait[TurnResult]:
         """Run one turn to its end, through all of its questions. Checkpoints are taken meanwhile."""
+        self._timer.enter("describe" if isinstance(turn, Describe) else "turn")
         self._assignment.turn = turn
         checkpoints = self._start_checkpoints()
         try:
@@ -380,7 +408,9 @@ class Attempt:
         )
         assignment.agent = None  # A stop request must not send it a quit command, whose keys could answer the question.
         assignment.suspended = suspended
+        phase = self._timer.enter("")
         yield SuspendedAttempt(assignment, suspended)
+        self._timer.enter(phase)
         assignment.suspended = None
         if self._services.leases.get_by_fence(assignment.fence) is None:
             assignment.stop(LeaseLost())
@@ -399,6 +429,7 @@ class Attempt:
         assignment = self._assignment
         fence = assignment.fence
         endings = self._services.endings
+        self._timer.enter("save")
         self._hand_over_lease()
         ending = endings.apply_stop(assignment, ending, self._agent.kind)
         stays_warm = False

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import logging
 import threading
+from collections.abc import Iterable
 from datetime import timedelta
 from typing import Self
 
@@ -12,6 +13,7 @@ from oah.core.parsing.secret_mask import SecretMask
 from oah.errors import OahError
 from oah.ports.agent import Agent
 from oah.ports.clock import Clock
+from oah.ports.telemetry import Telemetry
 from oah.worker.execution.session_files import AttemptFiles
 from oah.worker.state.assignments import Assignment, SuspendedTurn
 
@@ -21,6 +23,12 @@ _FIRST_DELAY_SHARE = 3
 
 It comes early because no other host can restore a new session until it has one.
 """
+
+
+def export_checkpoint_age(assignments: Iterable[Assignment], clock: Clock, telemetry: Telemetry) -> None:
+    """Report the most work, in seconds, that one of the running turns would lose with its worker."""
+    times = [saved_at for each in assignments if (saved_at := each.saved_at) is not None]
+    telemetry.gauge("oah_checkpoint_age_seconds", clock.monotonic() - min(times) if times else 0)
 
 
 class TurnCheckpoints:
@@ -47,6 +55,7 @@ class TurnCheckpoints:
 
     def start(self) -> Self:
         """Take checkpoints until `stop` is called or the agent ends. An open question gets only one."""
+        self._assignment.saved_at = self._clock.monotonic()
         self._thread.start()
         return self
 
@@ -54,6 +63,7 @@ class TurnCheckpoints:
         """Wait for a checkpoint in progress, on which the next save builds. Return the latest failure, if any."""
         self._stopped.set()
         self._thread.join()
+        self._assignment.saved_at = None
         return self._failure
 
     def _repeat(self) -> None:
@@ -63,8 +73,9 @@ class TurnCheckpoints:
         while not self._stopped.wait(delay) and self._agent.is_alive() and not self._assignment.is_stopped():
             due = self._clock.monotonic() + self._interval_seconds
             waiting = self._assignment.suspended
-            if (waiting is None or waiting is not saved_wait) and self._take():
+            if (waiting is not None and waiting is saved_wait) or self._take():
                 saved_wait = waiting
+                self._assignment.saved_at = due - self._interval_seconds
             delay = max(due - self._clock.monotonic(), pause)  # Pause even if it took longer than the interval.
 
     def _take(self) -> bool:

@@ -30,16 +30,22 @@ class Continuations:
     def choose_input(
         self,
         assignment: Assignment,
-        open_turn: OpenTurn,
+        open_turn: OpenTurn | None,
         files: AttemptFiles,
         *,
+        has_model: bool,
+        warn: Callable[[str], None],
         outlast_outage: Callable[[Callable[[], Sequence[Step]]], Sequence[Step]],
     ) -> Prompt | Continue:
         """Return a notice if the open turn is this run's and the files match it, or else the run's prompt."""
         run = assignment.started.run
         home = files.home
         restored = files.restored_position
-        if not policy.may_continue(run, assignment.started.reason, open_turn, home.warnings):
+        if open_turn is None or not policy.may_continue(run, assignment.started.reason, open_turn, home.warnings):
+            if policy.is_asked_to_continue(run):
+                warn("the agent could not continue the earlier turn, so it got the run's input again")
+            if has_model and policy.follows_manual_requeue(run) and not run.allows_command:
+                return Prompt(policy.add_repeat_notice(run.input, outlast_outage(lambda: self._read_steps(assignment))))
             return Prompt(run.input)
         steps = outlast_outage(lambda: self._read_steps(assignment))
         continuation = policy.plan_continuation(open_turn, restored, steps)

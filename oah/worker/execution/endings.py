@@ -20,6 +20,7 @@ from oah.ports.agent import TurnResult, TurnStatus
 from oah.ports.homes import FILES_MISSING
 from oah.ports.store.questions import QuestionStore
 from oah.ports.telemetry import Telemetry
+from oah.worker.key_check import KEY_ERRORS
 from oah.worker.preflight import Preflight
 from oah.worker.state.assignments import (
     Assignment,
@@ -132,7 +133,7 @@ class Endings:
         is_unanswered = was_untouched and suspended.is_untouched()
         stop = assignment.stop_request
         if isinstance(stop, Sleep):
-            return SleepingAttempt(assignment.fence, suspended.number, stop.call)
+            return SleepingAttempt(assignment.fence, suspended.number, stop.call, stop.has_hooks)
         if not isinstance(stop, Drain):
             return LeaseLost()
         if suspended.answer is not None:
@@ -157,6 +158,8 @@ class Endings:
     def _explain_failed_start(self, error: OahError, assignment: Assignment, kind: str) -> Ending:
         if error.code in NOT_STARTED or (error.code in _POSSIBLE_WORKER_FAULTS and self._fails_checks()):
             return ReleasedAttempt(assignment.fence, assignment.ready_class)
+        if error.code in KEY_ERRORS and self._lacks_key(assignment):
+            return ReleasedAttempt(assignment.fence, assignment.ready_class)
         if isinstance(error, Unavailable):
             return OrphanedAttempt(assignment.fence, "host_lost")
         return _fail(RunError(error.code, describe_error(error)), kind)
@@ -173,6 +176,13 @@ class Endings:
         A failed check stops claiming, so this worker does not take a released run straight back.
         """
         return self.preflight is not None and bool(self.preflight.check())
+
+    def _lacks_key(self, assignment: Assignment) -> bool:
+        """Return whether another worker has a key that this one lacks. That check also stops claiming."""
+        if self.preflight is None or self.preflight.keys is None:
+            return False
+        self.preflight.keys.note_unreadable(assignment.started.session)
+        return self._fails_checks()
 
     def _count_kill(self, reason: str) -> None:
         self.telemetry.count("oah_agents_killed_total", reason=reason)

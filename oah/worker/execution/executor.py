@@ -110,6 +110,7 @@ class AttemptExecutor:
             leases=leases,
             clock=context.clock,
             ids=context.ids,
+            telemetry=context.telemetry,
             checkpoint_interval=rules.checkpoint,
             keeps_warm_agents=rules.parked > 0,
             is_draining=draining,

@@ -13,7 +13,7 @@ from collections.abc import Callable, Mapping, Sequence
 from datetime import timedelta
 from typing import Any
 
-from oah.core.model.hook import Hook, HookTrigger
+from oah.core.model.hook import Hook, HookSubject, HookTrigger
 from oah.core.model.ids import SessionId
 from oah.core.model.run import Outcome, RunStatus
 from oah.errors import OahError, Unavailable
@@ -46,27 +46,34 @@ class HookRunner:
 
     def before_run(self, assignment: Assignment, *, stop: Callable[[], bool]) -> None:
         """Run the `before_run` hooks sequentially in the slot thread."""
-        for hook in self._select_hooks(assignment, HookTrigger.BEFORE_RUN):
+        subject = _identify(assignment)
+        for hook in self._select_hooks(subject, HookTrigger.BEFORE_RUN):
             if stop():
                 return
-            facts = self._build_variables(assignment, HookTrigger.BEFORE_RUN, hook)
-            self._record_result(assignment, HookTrigger.BEFORE_RUN, hook, self._call(hook, facts, stop))
+            facts = self._build_variables(subject, HookTrigger.BEFORE_RUN, hook)
+            self._record_result(subject, HookTrigger.BEFORE_RUN, hook, self._call(hook, facts, stop))
 
     def on_cancel(self, assignment: Assignment, *, by: str, reason: str) -> None:
         """Queue the `on_cancel` hooks for a run that was asked to stop."""
-        self._queue_hooks(assignment, HookTrigger.ON_CANCEL, {"stopped_by": by, "stop_reason": reason})
+        self._queue_cancel(_identify(assignment), by=by, reason=reason)
 
     def after_run(self, item: FinishedAttempt, after: RunTransitionResult) -> None:
         """Queue the `after_run` hooks, and the final-status hooks unless the run will be retried."""
-        assignment, outcome = item.assignment, item.settlement.outcome
-        if assignment is None or not self._context.profile(assignment.started.session.lane.profile).hooks:
-            return
-        will_retry = after.status is RunStatus.QUEUED
-        facts = {**_outcome_variables(outcome), "final": "0" if will_retry else "1"}
-        self._queue_hooks(assignment, HookTrigger.AFTER_RUN, facts)
-        ended = None if will_retry else HookTrigger.for_status(outcome.status)
-        if ended is not None:
-            self._queue_hooks(assignment, ended, facts)
+        assignment = item.assignment
+        if assignment is not None and self._context.profile(assignment.started.session.lane.profile).hooks:
+            self._queue_end(_identify(assignment), item.settlement.outcome, will_retry=after.status is RunStatus.QUEUED)
+
+    def take_owed(self) -> None:
+        """Queue the hooks of runs that ended in their sleep, while the queue has room. Raises Unavailable."""
+        commands = self._context.store.commands
+        while self._queue.qsize() < MAX_QUEUED_CALLS // 4:
+            batch = commands.take_owed_hooks(self._context.lanes, limit=THREADS)
+            if not batch:
+                return
+            for owed in batch:
+                if owed.stop_reason is not None:
+                    self._queue_cancel(owed.subject, by=owed.stopped_by, reason=owed.stop_reason)
+                self._queue_end(owed.subject, Outcome(owed.status, error=owed.error), will_retry=False)
 
     @property
     def idle(self) -> bool:
@@ -75,16 +82,26 @@ class HookRunner:
 
     # --- calls ---
 
-    def _select_hooks(self, assignment: Assignment, when: HookTrigger) -> list[Hook]:
-        hooks = self._context.profile(assignment.started.session.lane.profile).hooks
+    def _queue_cancel(self, subject: HookSubject, *, by: str, reason: str) -> None:
+        self._queue_hooks(subject, HookTrigger.ON_CANCEL, {"stopped_by": by, "stop_reason": reason})
+
+    def _queue_end(self, subject: HookSubject, outcome: Outcome, *, will_retry: bool) -> None:
+        facts = {**_outcome_variables(outcome), "final": "0" if will_retry else "1"}
+        self._queue_hooks(subject, HookTrigger.AFTER_RUN, facts)
+        ended = None if will_retry else HookTrigger.for_status(outcome.status)
+        if ended is not None:
+            self._queue_hooks(subject, ended, facts)
+
+    def _select_hooks(self, subject: HookSubject, when: HookTrigger) -> list[Hook]:
+        hooks = self._context.profile(subject.lane.profile).hooks
         return [hook for hook in hooks if when in hook.when]
 
-    def _queue_hooks(self, assignment: Assignment, when: HookTrigger, more: Mapping[str, str]) -> None:
-        for hook in self._select_hooks(assignment, when):
-            facts = {**self._build_variables(assignment, when, hook), **more}
+    def _queue_hooks(self, subject: HookSubject, when: HookTrigger, more: Mapping[str, str]) -> None:
+        for hook in self._select_hooks(subject, when):
+            facts = {**self._build_variables(subject, when, hook), **more}
 
             def act(hook: Hook = hook, facts: Mapping[str, str] = facts) -> None:
-                self._record_result(assignment, when, hook, self._call(hook, facts, lambda: False))
+                self._record_result(subject, when, hook, self._call(hook, facts, lambda: False))
 
             if not self._submit(act):
                 log.warning("dropping hook %s for %s: the hook queue is full", hook.name, when)
@@ -97,7 +114,7 @@ class HookRunner:
             log.exception("hook %s", hook.name)
             return HookResult("not_started", repr(error), timedelta(0))
 
-    def _record_result(self, assignment: Assignment, when: HookTrigger, hook: Hook, answer: HookResult) -> None:
+    def _record_result(self, subject: HookSubject, when: HookTrigger, hook: Hook, answer: HookResult) -> None:
         outcome = "ok" if answer.reason is None else "timeout" if answer.reason == "timeout" else "failed"
         self._context.telemetry.count("oah_hooks_total", when=when.value, outcome=outcome)
         if answer.reason is None or answer.reason == "interrupted":
@@ -111,15 +128,14 @@ class HookRunner:
             "seconds": round(answer.duration.total_seconds(), 3),
             "output": answer.output,
         }
-        if not self._submit(lambda: self._write_notice(assignment, data)):
+        if not self._submit(lambda: self._write_notice(subject, data)):
             log.warning("dropping the hook's event: the queue is full")
 
-    def _write_notice(self, assignment: Assignment, data: Mapping[str, Any]) -> None:
-        fence = assignment.fence
+    def _write_notice(self, subject: HookSubject, data: Mapping[str, Any]) -> None:
         for _ in range(MAX_NOTICE_ATTEMPTS):
             try:
                 number = self._context.store.steps.record_hook_notice(
-                    fence.session_id, fence.run_id, fence.attempt, data
+                    subject.session_id, subject.run_id, subject.attempt, data
                 )
             except Unavailable:
                 threading.Event().wait(1.0)
@@ -128,20 +144,19 @@ class HookRunner:
                 log.warning("cannot record a hook event: %s", error)
                 return
             if number:
-                self.on_events([(fence.session_id, number)])
+                self.on_events([(subject.session_id, number)])
             return
 
-    def _build_variables(self, assignment: Assignment, when: HookTrigger, hook: Hook) -> dict[str, str]:
-        session, fence = assignment.started.session, assignment.fence
+    def _build_variables(self, subject: HookSubject, when: HookTrigger, hook: Hook) -> dict[str, str]:
         return {
             "hook": hook.name,
             "hook_when": when.value,
-            "run_id": fence.run_id,
-            "session_id": fence.session_id,
-            "workspace_id": session.workspace_id,
-            "attempt": str(fence.attempt),
-            "agent": session.lane.profile,
-            "pool": session.lane.pool,
+            "run_id": subject.run_id,
+            "session_id": subject.session_id,
+            "workspace_id": subject.workspace_id,
+            "attempt": str(subject.attempt),
+            "agent": subject.lane.profile,
+            "pool": subject.lane.pool,
             "worker_id": self._context.worker_id,
         }
 
@@ -168,6 +183,18 @@ class HookRunner:
                 log.exception("a hook's thread")
             finally:
                 self._queue.task_done()
+
+
+def _identify(assignment: Assignment) -> HookSubject:
+    session = assignment.started.session
+    fence = assignment.fence
+    return HookSubject(
+        run_id=fence.run_id,
+        attempt=fence.attempt,
+        session_id=fence.session_id,
+        workspace_id=session.workspace_id,
+        lane=session.lane,
+    )
 
 
 def _outcome_variables(outcome: Outcome) -> dict[str, str]:

@@ -31,6 +31,7 @@ class Sleep:
     """The run waits for an approval without a process. `call` is the digest of the call to approve."""
 
     call: str
+    has_hooks: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,6 +83,8 @@ class Assignment:
     """The latest turn."""
     suspended: SuspendedTurn | None = None
     meter: AttemptMeter | None = None
+    saved_at: float | None = None
+    """When the running turn began or had its last checkpoint, in monotonic seconds. None if it takes no checkpoints."""
     _stop_request: Stop | None = None
     _stop_lock: threading.Lock = field(default_factory=threading.Lock)
 
@@ -151,6 +154,7 @@ class SleepingAttempt:
     fence: RunFence
     number: int
     call: str
+    has_hooks: bool
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,8 +4,10 @@ from datetime import timedelta
 
 import pytest
 
+from oah.core.model.artifact import recording_key
 from oah.errors import NotFound
 from oah.ports.store.questions import NewQuestion
+from tests.support.scripted_agent import ASK
 
 
 def test_viewer_of_a_sleeping_run_learns_why_and_waits_for_the_run(apis, monkeypatch):
@@ -24,3 +26,12 @@ def test_viewer_of_a_sleeping_run_learns_why_and_waits_for_the_run(apis, monkeyp
     with client.attach(run_id=run) as terminal:
         note = terminal.receive(timeout=60)
     assert (note.type, note.data) == ("waiting", {"status": "waiting_tool", "attempt": 1, "asleep": True})
+
+
+def test_sleeping_run_shows_the_last_screen_of_its_recording(site):
+    site.agent.will(ASK)
+    run = site.await_sleep(site.submit())
+    site.resources.blobs.put(recording_key(run, 1), b'{"width": 20, "height": 2}\n[0, "o", "a\\r\\nb\\r\\nAllow?"]\n')
+    screen = site.client.screen(run_id=run)
+    assert (screen["lines"], screen["cols"], screen["alive"]) == (["b", "Allow?"], 20, False)
+    assert (screen["worker_id"], site.client.screen(session_id=site.session)) == (site.worker.id, screen)

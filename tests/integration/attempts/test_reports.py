@@ -1,10 +1,13 @@
 """Test what an attempt checks before it starts, and what it records about its agent."""
 
+import re
 from dataclasses import replace
 from datetime import timedelta
 
 import pytest
+from sqlalchemy import update
 
+from oah.adapters.sql.schema.runs import runs
 from oah.core.model.checkpoint import TurnProgress
 from oah.core.model.resources import ResourceLimits
 from oah.core.model.run import RunError
@@ -128,3 +131,59 @@ def test_check_that_cannot_be_killed_holds_the_session(site):
     site.commands.will(lambda turn: setattr(turn.program, "is_killable", False))
     assert site.run()["code"] == "agent_unkillable"
     assert site.client.run(site.submit())["wait_reason"]["code"] == "session_held"
+
+
+@pytest.mark.parametrize("has_hooks", [True, False])
+def test_sleeping_run_that_ends_in_an_empty_pool_gets_a_worker_for_its_hooks(site, has_hooks):
+    calls = []
+
+    def call(hook, facts, *, stop):
+        calls.append((facts["hook_when"], facts["run_id"], facts.get("status")))
+        return HookResult(None, "", timedelta(0))
+
+    def load():
+        return sum(each["load"] for each in site.client.pools())
+
+    hook = {"name": "log", "when": ["on_cancel", "after_run", "on_cancelled"], "command": ["true"]}
+    options = {"settings": {"hooks": [hook] * has_hooks}, "hook_caller": Scripted(call=[call])}
+    site.start_worker(**options)
+    site.agent.will(ASK)
+    run = site.await_sleep(site.submit())
+    site.worker.stop()
+    site.client.cancel(run)
+    site.wake_runs()
+    assert (site.status(run), load()) == ("cancelled", has_hooks)
+    if has_hooks:
+        workers = [site.start_worker(**options) for _ in range(2)]
+        eventually(lambda: len(calls) >= 3 and not load())
+        for worker in workers:
+            worker.stop()
+        assert sorted(calls) == [
+            ("after_run", run, "cancelled"),
+            ("on_cancel", run, None),
+            ("on_cancelled", run, "cancelled"),
+        ]
+
+
+def test_each_phase_reports_its_time(site):
+    site.open_session(repository=site.repository(setup="true", check="true"))
+    site.commands.will(lambda _: site.worker.skip(100), lambda _: site.worker.skip(200))
+    site.agent.will(["echo > new", ASK])
+    site.start_worker(rules={"sleep": timedelta(0)})
+    run = site.await_question(site.submit())
+    site.worker.skip(300)
+    site.answer(run, "1")
+    site.result(run)
+    found = re.findall(r'oah_attempt_phase_seconds_sum\{phase="(\w+)"\} (\S+)', site.client.metrics())
+    hundreds = {phase: float(seconds) // 100 for phase, seconds in found}
+    assert [hundreds[phase] for phase in ("checkout", "setup", "turn", "check", "save")] == [0, 1, 0, 2, 0]
+
+
+def test_start_timeout_does_not_apply_to_a_later_attempt(site):
+    def pass_start_timeout(_):
+        with site.store._database.write() as connection:
+            connection.execute(update(runs).values(start_by=runs.c.created_at))
+        return failure("host_away")
+
+    site.agent.will(pass_start_timeout)
+    assert site.run(start_timeout=500)["status"] == "completed"

@@ -1,5 +1,6 @@
 """Test what a cancel, a drain, a sleep and a lost lease do in each phase, and what the next attempt gets."""
 
+import re
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -41,6 +42,7 @@ def test_drained_run_is_finished_elsewhere_without_repeating_its_prompt(site, ph
     site.start_worker()
     assert (site.result(run)["output"], site.server.changes(), site.agent.texts.count("Work.")) == ("Done.", {"new"}, 1)
     assert [each["reason"] for each in site.client.attempts(run)] == ["first", "released"]
+    assert b"b/new" in site.client.diff(run)
     notices = [turn for turn in site.agent.turns if turn.request.continues]
     assert [turn.text.startswith(NOTICE_START) for turn in notices] == [True] * (phase == "turn")
 
@@ -275,3 +277,41 @@ def test_agent_that_asks_just_as_a_drain_stops_it_gets_no_quit_command(site):
     site.worker.drain()
     assert site.status(run) == "queued"
     assert agent.closes[1] == timedelta(0), "the first kill runs in the background, and may not have finished"
+
+
+def test_work_for_a_message_is_saved_when_the_run_is_released(site):
+    def leave(_):
+        site.worker.broker.broken |= {"claim", "wait"}
+        return failure("agent_exited")
+
+    site.open_session(wake="lazy")
+    for text in ("first", "second"):
+        site.client.send_to_session(site.session, text)
+    site.agent.will(EDIT, leave)
+    run = site.submit()
+    eventually(lambda: len(site.agent.turns) == 2)
+    site.await_status(run, "queued")
+    site.worker.stop()
+    site.start_worker()
+    site.result(run)
+    assert site.agent.turns[-1].files == {"new"}
+
+
+def test_failed_checkpoint_shows_its_age_but_no_secret(site):
+    def age():
+        return float(re.search(r"^oah_checkpoint_age_seconds (\S+)", site.client.metrics(), re.MULTILINE)[1])
+
+    site.client.set_secret("DB", "larger than")
+    site.open_session(env={"DB": {"secret": "DB"}})
+    worker = site.start_worker(rules=OFTEN, settings={"limits": {"home_bytes": 1_000_000}})
+    site.agent.will(["seq 400000 > ~/sdk", hold])
+    run = site.submit()
+    turn = site.agent.await_hold()
+    await_checkpoints(worker)
+    worker.skip(500)
+    eventually(lambda: age() >= 500)
+    assert site.store.activity.count_unsaved_sessions() == 1
+    [warning] = site.client.run(run)["file_warnings"]
+    assert "***" in warning["message"]
+    Path(turn.spec.home, "sdk").unlink()
+    eventually(lambda: age() < 500 and not site.store.activity.count_unsaved_sessions())

@@ -1,10 +1,12 @@
 """Test the text, variables, network and limits that an agent gets for each turn."""
 
+import threading
 from datetime import UTC, datetime, timedelta
 
 import pytest
 
 from oah.core.dialogue.terminal.live_output import LIMIT_NOTICE
+from oah.core.model.step import StepKind, StepReport
 from oah.core.model.usage import Usage
 from oah.core.policy.caller import CALLER_SECRET, Caller
 from oah.core.policy.user_environment import USER_SECRET, UserEnvironment
@@ -115,6 +117,20 @@ def test_answer_resumes_the_turn_and_the_wait_costs_no_time(site):
     assert site.result(run)["structured_output"] == {"a": 1}
     assert [turn.answer for turn in site.agent.turns] == [None, "2", "1"]
     assert 200 < site.agent.turns[-1].request.timeout.seconds <= 400
+
+
+def test_wait_for_an_answer_does_not_count_towards_the_step_timeout(site):
+    def begin_call_long_ago(turn):
+        slot, real = threading.current_thread(), site.worker.clock.boottime
+        site.worker.clock.boottime = lambda: real() - 600 * (threading.current_thread() is slot)
+        turn.control.on_step(StepReport("1", StepKind.TOOL, "Bash"))
+        del site.worker.clock.boottime
+
+    site.start_worker()
+    site.agent.will([begin_call_long_ago, ASK], lambda turn: reply(str(turn.control.overdue())))
+    run = site.submit(step_timeout=500)
+    site.answer(run, "1")
+    assert site.result(run)["output"] == "None"
 
 
 @pytest.mark.parametrize("exits", [False, True])

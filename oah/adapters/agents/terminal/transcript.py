@@ -15,9 +15,11 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from oah.adapters.agents.terminal.emulator import ScreenEmulator
+    from oah.core.dialogue.terminal.screen import Screen
 
 MAX_REPLAY_BYTES = 2 * 1024 * 1024
 """Maximum amount of output to replay, taken from the end of the recording."""
+_SCREEN_REPLAY_BYTES = 64 * 1024
 _CHUNK_CHARACTERS = 4_096
 """Characters fed between captures. Must be less than the emulator's number of scrollback lines."""
 _DEFAULT_SIZE = (40, 100)
@@ -26,6 +28,21 @@ _MAX_DIMENSION = 1_000
 
 def render_transcript(recording: Iterable[bytes]) -> Iterator[bytes]:
     """Yield an asciicast recording as UTF-8 text. Invalid events are skipped, since a recording may be truncated."""
+    events, model, left_out = _load(recording, limit=MAX_REPLAY_BYTES)
+    if left_out:
+        yield f"[{left_out} characters of output before this are left out; the recording has them]\n".encode()
+    yield from _replay(events, model)
+
+
+def render_last_screen(recording: Iterable[bytes]) -> Screen:
+    """Return the screen with which a recording ends."""
+    events, model, _ = _load(recording, limit=_SCREEN_REPLAY_BYTES)
+    deque(_replay(events, model), maxlen=0)
+    return model.capture()
+
+
+def _load(recording: Iterable[bytes], *, limit: int) -> tuple[Iterator[tuple[str, str]], ScreenEmulator, int]:
+    """Return the last events, an empty screen for them, and the number of earlier characters."""
     from oah.adapters.agents.terminal.emulator import ScreenEmulator  # noqa: PLC0415 - the API rarely needs it
 
     rows, columns = _DEFAULT_SIZE
@@ -40,15 +57,13 @@ def render_transcript(recording: Iterable[bytes]) -> Iterator[bytes]:
             continue
         events.append(event)
         size += len(event[1])
-        while size > MAX_REPLAY_BYTES and len(events) > 1:
+        while size > limit and len(events) > 1:
             kind, dropped = events.popleft()
             size -= len(dropped)
             left_out += len(dropped) if kind == "o" else 0
             if kind == "r":
                 rows, columns = _parse_resize(dropped) or (rows, columns)
-    if left_out:
-        yield f"[{left_out} characters of output before this are left out; the recording has them]\n".encode()
-    yield from _replay(_merge_output(events), ScreenEmulator(rows=rows, columns=columns))
+    return _merge_output(events), ScreenEmulator(rows=rows, columns=columns), left_out
 
 
 def _merge_output(events: Iterable[tuple[str, str]]) -> Iterator[tuple[str, str]]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from sqlalchemy import Connection, Select, insert, select, update
@@ -13,9 +13,12 @@ from oah.adapters.sql.db.decoding import decode_readable, row_decoder
 from oah.adapters.sql.db.text import encode_json, require_storable
 from oah.adapters.sql.db.transaction import Repository
 from oah.adapters.sql.messaging.agent_enqueue import record_steer_result
+from oah.adapters.sql.runs import owed_hooks
 from oah.adapters.sql.schema.runs import runs, session_owners, worker_commands
 from oah.core.model.event import EventType
+from oah.core.model.hook import OwedHooks
 from oah.core.model.ids import RunId, SessionId, WorkerId
+from oah.core.model.lane import Lane
 from oah.errors import NotFound
 from oah.ports.store.commands import CommandKind, InputDelivery, RunCommandStatus, WorkerCommand
 
@@ -101,6 +104,15 @@ class CommandRepository(Repository):
         return decode_readable(
             lambda row: _command_from_row(row, worker_id), (row for row in rows if row.kind in _KNOWN_KINDS)
         )
+
+    def take_owed_hooks(self, lanes: Sequence[Lane], *, limit: int) -> list[OwedHooks]:
+        """See ports.store.commands.CommandStore."""
+        with self._database.read() as connection:
+            ids = connection.execute(owed_hooks.select_waiting(lanes).limit(limit)).scalars().all()
+        if not ids:
+            return []
+        with self._database.write() as connection:
+            return owed_hooks.take(connection, ids)
 
     def complete_command(self, command_id: int, delivery: InputDelivery) -> int:
         """Record a steer command's result and return the event number, or 0 if it was already recorded."""

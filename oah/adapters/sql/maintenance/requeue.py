@@ -29,6 +29,7 @@ from oah.core.model.event import EventType
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.run import ReadyClass, RecoveryState, Run, RunStatus, StartReason
 from oah.core.model.session import HoldReason, SessionState
+from oah.core.policy.continuation import CONTINUED_TURN, turn_key
 from oah.errors import Conflict, NotFound
 from oah.ports.store.jobs import JobFence
 from oah.ports.store.protocol import AcceptedRun
@@ -37,11 +38,12 @@ from oah.ports.store.requeue import RequeueCount, RequeueFilter, RequeueOutcome,
 
 @dataclass(frozen=True, slots=True)
 class RequeueOrigin:
-    """The actor, reason and job behind a manual requeue."""
+    """The actor, reason and job behind a manual requeue, and whether it `continues` the run's earlier turn."""
 
     by: str
     reason: str | None = None
     job_id: str | None = None
+    continues: bool = False
 
     @property
     def data(self) -> dict[str, Any]:
@@ -69,7 +71,9 @@ def check_requeue(run_id: RunId, run: Run | None, states: Mapping[SessionId, Ses
     return RequeueResult(run_id, RequeueOutcome.REQUEUED, run=run)
 
 
-def requeue_locked_run(transaction: Transaction, run: Run, *, by: str, reason: str | None = None) -> AcceptedRun:
+def requeue_locked_run(
+    transaction: Transaction, run: Run, *, by: str, reason: str | None = None, continues: bool = False
+) -> AcceptedRun:
     """Requeue one run that was read under its session's lock, or raise `Conflict`."""
     states = get_session_states(transaction)
     match check_requeue(run.id, run, states).outcome:
@@ -79,7 +83,7 @@ def requeue_locked_run(transaction: Transaction, run: Run, *, by: str, reason: s
             raise Conflict(f"session {run.session_id} is {states[run.session_id]}", code="session_closed")
         case _:
             pass
-    [accepted] = requeue_locked_runs(transaction, [run], RequeueOrigin(by, reason))
+    [accepted] = requeue_locked_runs(transaction, [run], RequeueOrigin(by, reason, continues=continues))
     row = transaction.connection.execute(select(*pick_columns(runs, RUN_COLUMNS)).where(runs.c.id == run.id)).one()
     return replace(accepted, run=run_from_row(row))
 
@@ -105,7 +109,7 @@ def requeue_locked_runs(transaction: Transaction, found: Sequence[Run], origin: 
         transitions.Change(
             run,
             {**origin.data, "position": position, "previous_status": run.status.value},
-            {"position": position, "recovery": _build_recovery_record(run, origin.by)},
+            {"position": position, "recovery": _build_recovery_record(run, origin)},
         )
         for run, position in zip(found, transaction.allocate_positions([run.session_id for run in found]), strict=True)
     ]
@@ -165,8 +169,11 @@ def _audit_requeues(
     write_audit_entries(connection, rows)
 
 
-def _build_recovery_record(run: Run, by: str) -> dict[str, Any]:
+def _build_recovery_record(run: Run, origin: RequeueOrigin) -> dict[str, Any]:
     recovery = dict(run.recovery or {})
+    recovery.pop(CONTINUED_TURN, None)
+    if origin.continues:
+        recovery[CONTINUED_TURN] = turn_key(run)
     total = recovery.get("total") or {}
     recovery.update(
         state=RecoveryState.REQUEUED.value,
@@ -176,7 +183,7 @@ def _build_recovery_record(run: Run, by: str) -> dict[str, Any]:
         suspect=False,
         reason="manual_requeue",
         manual_requeue_count=recovery.get("manual_requeue_count", 0) + 1,
-        last_manual_requeue_by=by,
+        last_manual_requeue_by=origin.by,
         total={
             "recovery_attempts": total.get("recovery_attempts", 0) + run.recovery_attempts,
             "failed_attempts": total.get("failed_attempts", 0) + run.failed_attempts,
@@ -206,7 +213,13 @@ class RequeueRepository(Repository):
     """Repository for manual requeues."""
 
     def requeue(
-        self, run_id: RunId, workspace_id: WorkspaceId | None, *, by: str, reason: str | None = None
+        self,
+        run_id: RunId,
+        workspace_id: WorkspaceId | None,
+        *,
+        by: str,
+        reason: str | None = None,
+        continues: bool = False,
     ) -> AcceptedRun:
         """Requeue a finished run.
 
@@ -223,7 +236,7 @@ class RequeueRepository(Repository):
             run = _load_runs(transaction.connection, [run_id], workspace_id).get(run_id)
             if run is None:
                 raise NotFound(f"run {run_id} not found")
-            return requeue_locked_run(transaction, run, by=by, reason=reason)
+            return requeue_locked_run(transaction, run, by=by, reason=reason, continues=continues)
 
     def requeue_runs(
         self,

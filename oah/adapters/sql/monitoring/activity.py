@@ -9,7 +9,7 @@ from sqlalchemy import BigInteger, ColumnElement, Connection, cast, extract, fun
 
 from oah.adapters.sql.columns import MICROSECOND, from_us, now, to_us
 from oah.adapters.sql.db.transaction import Repository
-from oah.adapters.sql.monitoring.work_health import read_work_health
+from oah.adapters.sql.monitoring.work_health import count_unsaved_sessions, read_work_health
 from oah.adapters.sql.runs.listing import UNFINISHED, in_workspace
 from oah.adapters.sql.schema.runs import ENDED, runs
 from oah.core.model.ids import WorkspaceId
@@ -30,6 +30,11 @@ class ActivityRepository(Repository):
             counts = Counter({row[0]: row[1] for row in connection.execute(unfinished)})
             finished = _read_buckets(connection, workspace_id, interval // MICROSECOND, buckets)
         return Activity(counts["queued"], counts["running"], counts["waiting_tool"], finished)
+
+    def count_unsaved_sessions(self) -> int:
+        """See ports.store.activity.ActivityStore."""
+        with self._database.read() as connection:
+            return count_unsaved_sessions(connection)
 
     def get_work_health(self, workspace_id: WorkspaceId | None) -> WorkHealth:
         """Examine one workspace, or all of them together with the database's connections."""

@@ -14,6 +14,7 @@ from oah.adapters.sql.db.decoding import decode_or
 from oah.adapters.sql.db.rows import to_datetime
 from oah.adapters.sql.db.transaction import Repository
 from oah.adapters.sql.recovery.owners import ACTIVE
+from oah.adapters.sql.runs import owed_hooks
 from oah.adapters.sql.runs.listing import in_workspace, select_queued_count
 from oah.adapters.sql.schema.runs import (
     CLASS_RANKS,
@@ -101,8 +102,15 @@ class StatsRepository(Repository):
             self._database.prefer_index_scans(connection)
             for pool, agent, status, count, with_worker in connection.execute(LANE_RUNS):
                 found.setdefault(Lane(pool, agent), Counter()).update({status: count, "hostless": count - with_worker})
+            for lane in owed_hooks.list_lanes(connection):
+                found.setdefault(lane, Counter())["hooks"] = 1
         return {
-            lane: LaneRunCounts(counts[RunStatus.RUNNING], counts[RunStatus.WAITING_TOOL], counts["hostless"])
+            lane: LaneRunCounts(
+                counts[RunStatus.RUNNING],
+                counts[RunStatus.WAITING_TOOL],
+                counts["hostless"],
+                owes_hooks=bool(counts["hooks"]),
+            )
             for lane, counts in found.items()
         }
 

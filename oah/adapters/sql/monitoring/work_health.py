@@ -5,15 +5,17 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from datetime import datetime, timedelta
 
-from sqlalchemy import Connection, case, exists, func, select, text
+from sqlalchemy import Connection, Text, case, cast, exists, func, select, text
 
 from oah.adapters.sql.columns import now
 from oah.adapters.sql.postgres.diagnostics import CONNECTIONS
 from oah.adapters.sql.runs.listing import in_workspace
 from oah.adapters.sql.schema.runs import ACTIVE, ENDED, run_attempts, runs, sessions
 from oah.adapters.sql.schema.watches import watches
+from oah.core.model.home import FileWarningCode
 from oah.core.model.ids import WorkspaceId
 from oah.core.model.run import RunStatus
+from oah.core.model.session import SessionState
 from oah.core.policy.failure_rates import MAX_RUNS, WINDOW, PoolOutcomes
 from oah.ports.store.activity import ConnectionSlots, WorkHealth
 
@@ -43,6 +45,14 @@ def read_work_health(connection: Connection, workspace_id: WorkspaceId | None) -
         failing_watches=failing_watches,
         connections=_read_slots(connection) if has_slots else None,
     )
+
+
+def count_unsaved_sessions(connection: Connection) -> int:
+    """See ports.store.activity.ActivityStore."""
+    is_unsaved = cast(sessions.c.home, Text).contains(f'"{FileWarningCode.NOT_SAVED}"')
+    return connection.execute(
+        select(func.count()).where(sessions.c.state == SessionState.OPEN, is_unsaved)
+    ).scalar_one()
 
 
 def _read_slots(connection: Connection) -> ConnectionSlots:

@@ -14,13 +14,15 @@ from sqlalchemy import Select, delete, exists, or_, select, text, update
 from oah.adapters.sql.columns import age_us, now
 from oah.adapters.sql.db.rows import session_from_row
 from oah.adapters.sql.db.transaction import Transaction
-from oah.adapters.sql.runs import transitions
+from oah.adapters.sql.runs import owed_hooks, transitions
 from oah.adapters.sql.runs.runs import load_runs
 from oah.adapters.sql.runs.steps import append_run_event, find_open_question, update_step
 from oah.adapters.sql.schema.runs import ACTIVE, run_attempts, run_steps, runs, session_owners
+from oah.core.model.checkpoint import HOOKS_KEY
 from oah.core.model.event import EventType
+from oah.core.model.hook import HookSubject, OwedHooks
 from oah.core.model.ids import RunId
-from oah.core.model.run import Run, RunStatus, StartReason, Step
+from oah.core.model.run import Run, RunError, RunStatus, StartReason, Step
 from oah.core.model.session import HoldReason
 from oah.core.model.step import StepKind, StepOutcome
 from oah.core.model.timeout import TimeoutReason
@@ -68,10 +70,12 @@ def wake(transaction: Transaction, run_id: RunId, *, everyone: bool) -> int:
     transitions.clear_backoff(transaction, run.session_id)
     timeout = TimeoutReason.from_stop_reason(run.stop_reason)
     if run.cancel_requested_at is not None and timeout is None:
+        _owe_hooks(transaction, run, RunStatus.CANCELLED, None)
         request = {"by": run.cancel_requested_by, "reason": run.stop_reason}
         return transitions.end(transaction, [transitions.Change(run, request)], RunStatus.CANCELLED)[0]
     if timeout is not None or connection.execute(select(_IS_LATE).where(runs.c.id == run_id)).scalar():
         error = (timeout or TimeoutReason.DEADLINE).error
+        _owe_hooks(transaction, run, RunStatus.TIMED_OUT, error)
         change = transitions.Change(run, {"error": {"code": error.code, "message": error.message}})
         columns = {"error_code": error.code, "error_message": error.message, "failed_attempts": run.failed_attempts + 1}
         return transitions.end(transaction, [change], RunStatus.TIMED_OUT, **columns)[0]
@@ -79,6 +83,22 @@ def wake(transaction: Transaction, run_id: RunId, *, everyone: bool) -> int:
         _close_question(transaction, run, step)
     change = transitions.Change(run, {"reason": "woken"})
     return transitions.requeue(transaction, [change], StartReason.RELEASED, dispatched_epoch="", queued_at=now())[0]
+
+
+def _owe_hooks(transaction: Transaction, run: Run, status: RunStatus, error: RunError | None) -> None:
+    """Leave the run's final hooks to a worker. A run without hooks must not start one in an empty pool."""
+    waits = select(run_steps.c.data[HOOKS_KEY].as_boolean()).where(
+        run_steps.c.run_id == run.id, run_steps.c.attempt == run.attempt, run_steps.c.kind == StepKind.WAIT.value
+    )
+    if False in transaction.connection.execute(waits).scalars().all():
+        return
+    lane = session_from_row(transaction.sessions[run.session_id]).lane
+    subject = HookSubject(
+        run_id=run.id, attempt=run.attempt, session_id=run.session_id, workspace_id=run.workspace_id, lane=lane
+    )
+    by = run.cancel_requested_by or ""
+    owed = OwedHooks(subject=subject, status=status, error=error, stopped_by=by, stop_reason=run.stop_reason)
+    owed_hooks.add(transaction.connection, owed)
 
 
 def _close_question(transaction: Transaction, run: Run, step: Step) -> None:

@@ -12,7 +12,7 @@ from oah.cli.commands.failures.jobs import follow_job, job_progress_bar, report_
 from oah.cli.confirmation import confirm
 from oah.cli.connection import Connection, get_cli_actor, pass_connection
 from oah.cli.direct import direct_option, direct_store
-from oah.cli.errors import Exit, get_error_code, print_error
+from oah.cli.errors import Exit, get_error_code, print_error, print_start_files
 from oah.cli.output import Column, emit_json, field, format_age, format_cell, json_option, print_table, to_jsonable
 from oah.errors import Unavailable
 
@@ -51,6 +51,11 @@ _SAMPLE_COLUMNS: Sequence[Column[documents.Run]] = (
     "--since", type=PAST_TIME, help="Only runs that ended since this date or duration, such as 2026-01-31 or 2h."
 )
 @workspace_option
+@click.option(
+    "--start",
+    type=click.Choice(["repeat", "continue", "original"]),
+    help="For one run: send its input again (default), continue its turn, or start from its original files in a fork.",
+)
 @click.option("--dry-run", is_flag=True, help="Show the matching runs without requeuing them.")
 @click.option("--yes", is_flag=True, help="Skip the confirmation prompt.")
 @click.option("--reason", help="Reason to record in the audit log.")
@@ -65,6 +70,7 @@ def requeue(
     /,
     run_ids: tuple[str, ...],
     *,
+    start: str | None,
     dry_run: bool,
     yes: bool,
     reason: str | None,
@@ -82,13 +88,16 @@ def requeue(
     completes.
     """
     filters = _collect_filters(**options)
-    if bool(run_ids) == bool(filters):
-        raise click.UsageError("pass either run IDs or filters such as --status and --error-code")
-    if not (direct or dry_run) and _requeue_without_server(connection, run_ids, reason=reason, as_json=as_json):
+    _validate_selection(run_ids, filters, start=start, can_choose=not (dry_run or (direct and start == "original")))
+    if not (direct or dry_run) and _requeue_without_server(
+        connection, run_ids, reason=reason, start=start, as_json=as_json
+    ):
         return
     backend = _DirectBackend(connection.settings) if direct else _ApiBackend(connection)
     if run_ids:
-        ctx.exit(_requeue_by_id(backend, run_ids, dry_run=dry_run, reason=reason, wait=wait, as_json=as_json))
+        ctx.exit(
+            _requeue_by_id(backend, run_ids, dry_run=dry_run, reason=reason, start=start, wait=wait, as_json=as_json)
+        )
     found = backend.preview(filters)
     if dry_run or found["total"] == 0:
         if as_json:
@@ -104,8 +113,17 @@ def requeue(
     ctx.exit(backend.requeue_matching(filters, reason=reason, wait=wait, as_json=as_json))
 
 
+def _validate_selection(
+    run_ids: Sequence[str], filters: dict[str, Any], *, start: str | None, can_choose: bool
+) -> None:
+    if bool(run_ids) == bool(filters):
+        raise click.UsageError("pass either run IDs or filters such as --status and --error-code")
+    if start is not None and not (can_choose and len(run_ids) == 1):
+        raise click.UsageError("--start needs one run ID and no --dry-run, and --start original needs the API")
+
+
 def _requeue_without_server(
-    connection: Connection, run_ids: Sequence[str], *, reason: str | None, as_json: bool
+    connection: Connection, run_ids: Sequence[str], *, reason: str | None, start: str | None, as_json: bool
 ) -> bool:
     """Execute the run on a private server if the user has no other, and return whether that was the case."""
     if connection.has_server:
@@ -118,7 +136,7 @@ def _requeue_without_server(
     if len(run_ids) != 1:
         hint = "pass one run ID from `oah run list`, or start `oah up`"
         raise Unavailable("several runs or a filter can be requeued only on a running server", hint=hint)
-    requeue_and_follow(connection, run_ids[0], reason=reason, as_json=as_json)
+    requeue_and_follow(connection, run_ids[0], reason=reason, start=start, as_json=as_json)
     return True
 
 
@@ -132,15 +150,17 @@ def _requeue_by_id(
     *,
     dry_run: bool,
     reason: str | None,
+    start: str | None,
     wait: bool,
     as_json: bool,
 ) -> Exit:
     if len(run_ids) == 1 and not dry_run:
-        one = backend.requeue_one(run_ids[0], reason=reason)
+        one = backend.requeue_one(run_ids[0], reason=reason, start=start)
         if as_json:
             emit_json(one)
         else:
             click.echo(f"{one['id']} {one['status']}")
+            print_start_files(one.get("files"))
         return Exit.DONE
     response = backend.requeue_ids(run_ids, dry_run=dry_run, reason=reason)
     if isinstance(backend, _ApiBackend) and response["job"] is not None:
@@ -152,6 +172,7 @@ def _requeue_by_id(
             at = f" at {item['position']}" if item["position"] is not None else ""
             status_note = f" ({item['status']})" if item["outcome"] == "invalid_status" else ""
             click.echo(format_cell(f"{item['id']} {item['outcome']}{status_note}{at}"))
+        print_start_files(None)
     return Exit.DONE if response["total"] == len(response["items"]) else Exit.FAILED
 
 
@@ -162,6 +183,7 @@ def _print_preview(found: documents.RequeueResult) -> None:
 
 def _confirm(found: documents.RequeueResult) -> bool:
     """Ask for confirmation on stderr, leaving stdout for the result."""
+    print_start_files(None)
     for item in found["sample"][:5]:
         error = get_error_code(item)
         click.echo(format_cell(f"  {item['id']} {item['status']} {error or ''}"), err=True)
@@ -179,9 +201,9 @@ class _ApiBackend:
         self._connection = connection
         self._client = connection.client
 
-    def requeue_one(self, run_id: str, *, reason: str | None) -> documents.RunReceipt:
+    def requeue_one(self, run_id: str, *, reason: str | None, start: str | None) -> documents.RequeueReceipt:
         """Requeue one run. Raises `NotFound` or `Conflict`."""
-        return self._client.requeue(run_id, reason=reason)
+        return self._client.requeue(run_id, reason=reason, start=start)
 
     def requeue_ids(self, run_ids: Sequence[str], *, dry_run: bool, reason: str | None) -> documents.RequeueResult:
         """Requeue runs by ID and return individual results or a job."""
@@ -219,12 +241,14 @@ class _DirectBackend:
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
 
-    def requeue_one(self, run_id: str, *, reason: str | None) -> documents.RunReceipt:
+    def requeue_one(self, run_id: str, *, reason: str | None, start: str | None) -> documents.RequeueReceipt:
         """Requeue one run. Raises `NotFound` or `Conflict`."""
         from oah.core.model.ids import RunId
 
         with direct_store(self._settings) as store:
-            run = store.requeues.requeue(RunId(run_id), None, by=get_cli_actor(), reason=reason).run
+            run = store.requeues.requeue(
+                RunId(run_id), None, by=get_cli_actor(), reason=reason, continues=start == "continue"
+            ).run
         return {"id": run.id, "session_id": run.session_id, "status": run.status.value, "position": run.position}
 
     def requeue_ids(self, run_ids: Sequence[str], *, dry_run: bool, reason: str | None) -> documents.RequeueResult:

@@ -23,7 +23,7 @@ from oah.cli.commands.start.standard_input import StandardInput
 from oah.cli.commands.work.changes import describe_diff, print_preview, print_repository_results
 from oah.cli.commands.work.usage import describe_usage
 from oah.cli.connection import Connection, pass_connection
-from oah.cli.errors import Exit, print_error, print_file_warnings, print_run_warnings, print_warning
+from oah.cli.errors import Exit, print_error, print_file_warnings, print_run_warnings, print_start_files, print_warning
 from oah.cli.grouped_help import GroupedCommand
 from oah.cli.output import emit_json, json_option, write_text
 from oah.cli.spec_options import Spec, run_options, session_options, to_submit_arguments
@@ -193,7 +193,9 @@ def _return_to_task(connection: Connection, options: ExecOptions) -> None:
             _exit_unless_completed(outcome, lambda: None)
 
 
-def requeue_and_follow(connection: Connection, run_id: str, *, reason: str | None, as_json: bool) -> None:
+def requeue_and_follow(
+    connection: Connection, run_id: str, *, reason: str | None, start: str | None, as_json: bool
+) -> None:
     """Requeue a run on a private server, and follow it as `oah exec` does. That server works only for a command."""
     options = ExecOptions(as_json=as_json)
     with _terminate_as_interrupt(), contextlib.ExitStack() as cleanup:
@@ -202,8 +204,10 @@ def requeue_and_follow(connection: Connection, run_id: str, *, reason: str | Non
         session = server.client.session(ended["session_id"])
         server.admit(session, named=True)
         service = server.serve(session)
-        server.client.requeue(ended["id"], reason=reason)
-        outcome = _converse(server, ended["id"], StandardInput(None), options, after=session["event_seq"])
+        run = server.client.requeue(ended["id"], reason=reason, start=start)
+        print_start_files(run.get("files"))
+        after = session["event_seq"] if run["id"] == ended["id"] else None
+        outcome = _converse(server, run["id"], StandardInput(None), options, after=after)
         _print_result(outcome.run, outcome.shown, options)
     _exit_unless_completed(outcome, partial(server.explain_key, session, service))
 

@@ -24,7 +24,15 @@ from oah.cli.commands.work.run_batch import batch
 from oah.cli.commands.work.run_control import cancel, steer
 from oah.cli.commands.work.run_steps import format_question, give_input, steps, wait_children
 from oah.cli.connection import Connection, pass_connection
-from oah.cli.errors import Exit, get_error_code, print_error, print_file_warnings, print_run_warnings, print_warning
+from oah.cli.errors import (
+    Exit,
+    get_error_code,
+    print_error,
+    print_file_warnings,
+    print_run_warnings,
+    print_start_files,
+    print_warning,
+)
 from oah.cli.near_misses import AdvisingGroup
 from oah.cli.output import (
     Column,
@@ -337,7 +345,10 @@ def requeue(connection: Connection, /, run_id: str, *, as_json: bool) -> None:
 
     Its retry and recovery counters are reset.
     """
-    _report(connection.client.requeue(run_id), as_json=as_json)
+    receipt = connection.client.requeue(run_id)
+    _report(receipt, as_json=as_json)
+    if not as_json:
+        print_start_files(receipt.get("files"))
 
 
 def _report(answer: documents.RunReceipt, *, as_json: bool) -> None:

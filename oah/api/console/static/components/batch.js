@@ -39,10 +39,14 @@ export const REQUEUE = {
   verb: "Requeue",
   noun: "run",
   success: "requeued",
-  note: "Each run starts again at the end of its session's queue, and may repeat work that it already did.",
+  note: "Each run starts again at the end of its session's queue, on files that may include part of its earlier work.",
   asksReason: true,
   preview: (runs) => post("runs/requeue", { run_ids: idsOf(runs), dry_run: true }),
-  apply: (runs, reason) => post("runs/requeue", { run_ids: idsOf(runs), reason }),
+  async apply(runs, reason, start) {
+    if (!start || start === "repeat") return post("runs/requeue", { run_ids: idsOf(runs), reason });
+    const run = await post(`runs/${runs[0].id}/requeue`, { reason, start });
+    return { items: [{ ...run, outcome: "requeued" }] };
+  },
 };
 
 export const requeueMatching = (filter) => ({
@@ -92,11 +96,20 @@ function JobProgress({ id }) {
   <//>`;
 }
 
+function StartChoice({ files }) {
+  return html`<p class="muted">Unless you choose the original files, the run starts from ${files}.</p>
+    <label class="field">Start<select name="start">
+      <option value="repeat">Send the prompt again</option>
+      <option value="continue">Continue the interrupted turn</option>
+      <option value="original">Start from the original files, in a fork of the session</option>
+    </select></label>`;
+}
+
 function BatchDialog({ operation, rows, onDone }) {
   const { verb, noun, success } = operation;
   const preview = useResource("preview", () => operation.preview(rows), 0);
-  const action = useAction(async ({ reason }) => {
-    const result = await operation.apply(rows, reason || null);
+  const action = useAction(async ({ reason, start }) => {
+    const result = await operation.apply(rows, reason || null, start);
     onDone?.();
     return result;
   });
@@ -104,13 +117,15 @@ function BatchDialog({ operation, rows, onDone }) {
     const { job, items } = action.result;
     return html`<${Dialog} title="${verb} results">
       ${job ? html`<${JobProgress} id=${job.id} />` : html`<${Outcomes} items=${items} rows=${rows} />`}
+      ${items?.[0]?.files &&
+      html`<p><a href="#/runs/${items[0].id}">The run</a> starts from ${items[0].files}.</p>`}
     <//>`;
   }
   const items = preview.data?.items ?? [];
   const total = preview.data?.total ?? items.filter((item) => item.outcome === success).length;
   return html`<${Dialog} title="${verb} ${noun}s" confirm="${verb} ${count(total, noun)}" action=${action}
     disabled=${!total}>
-    <p class="muted">${operation.note}</p>
+    ${items[0]?.files ? html`<${StartChoice} files=${items[0].files} />` : html`<p class="muted">${operation.note}</p>`}
     <${Loaded} resource=${preview}>${() => html`<${Outcomes} items=${items} rows=${rows} planned=${success} />`}<//>
     ${total > items.length && html`<p class="muted">And ${number(total - items.length)} more.</p>`}
     ${operation.asksReason &&

@@ -1,0 +1,89 @@
+"""Keep the hooks of a run that ended in its sleep, until a worker of its lane takes them.
+
+Each is a row of `worker_commands` that is addressed to a lane instead of a worker, so earlier releases ignore it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import timedelta
+from typing import Any
+
+from sqlalchemy import Connection, Select, insert, select, update
+
+from oah.adapters.sql.columns import age_us, now
+from oah.adapters.sql.db.decoding import decode_readable, row_decoder
+from oah.adapters.sql.schema.runs import worker_commands
+from oah.core.model.hook import HookSubject, OwedHooks
+from oah.core.model.ids import RunId, SessionId, WorkspaceId
+from oah.core.model.lane import Lane
+from oah.core.model.run import RunError, RunStatus
+
+_KIND = "hooks"
+_PREFIX = "lane:"
+_SCALING_WINDOW = timedelta(hours=1)
+"""For how long owed hooks keep a worker in their pool. No worker may serve their profile any more."""
+_rows = worker_commands.c
+
+
+def add(connection: Connection, owed: OwedHooks) -> None:
+    """Store the hooks in the transaction that ends their run."""
+    subject = owed.subject
+    data = {
+        "session_id": subject.session_id,
+        "workspace_id": subject.workspace_id,
+        "status": owed.status.value,
+        "error": owed.error and [owed.error.code, owed.error.message],
+        "stop_reason": owed.stop_reason,
+    }
+    target = {"worker_id": _address(subject.lane), "run_id": subject.run_id, "attempt": subject.attempt}
+    connection.execute(
+        insert(worker_commands).values(kind=_KIND, given_by=owed.stopped_by, data=data, at=now(), **target)
+    )
+
+
+def select_waiting(lanes: Sequence[Lane]) -> Select[Any]:
+    """Select the IDs of the lanes' rows that no worker has taken."""
+    return select(_rows.id).where(_rows.worker_id.in_([_address(lane) for lane in lanes]), _rows.taken_at.is_(None))
+
+
+def take(connection: Connection, ids: Sequence[int]) -> list[OwedHooks]:
+    """Take the rows that no other worker has taken meanwhile."""
+    statement = update(worker_commands).where(_rows.id.in_(ids), _rows.taken_at.is_(None)).values(taken_at=now())
+    columns = (_rows.id, _rows.worker_id, _rows.given_by, _rows.run_id, _rows.attempt, _rows.data)
+    return decode_readable(_decode, connection.execute(statement.returning(*columns)).all())
+
+
+def list_lanes(connection: Connection) -> list[Lane]:
+    """Return the lanes that need a worker for their hooks."""
+    is_recent = age_us(_rows.at) < _SCALING_WINDOW // timedelta(microseconds=1)
+    statement = select(_rows.worker_id).where(_rows.taken_at.is_(None), _rows.kind == _KIND, is_recent).distinct()
+    return list(map(_parse_address, connection.execute(statement).scalars()))
+
+
+def _address(lane: Lane) -> str:
+    return f"{_PREFIX}{lane.pool}/{lane.profile}"
+
+
+def _parse_address(address: str) -> Lane:
+    pool, _, profile = address.removeprefix(_PREFIX).partition("/")
+    return Lane(pool, profile)
+
+
+@row_decoder
+def _decode(row: Any) -> OwedHooks:
+    data = row.data
+    subject = HookSubject(
+        run_id=RunId(row.run_id),
+        attempt=row.attempt,
+        session_id=SessionId(data["session_id"]),
+        workspace_id=WorkspaceId(data["workspace_id"]),
+        lane=_parse_address(row.worker_id),
+    )
+    return OwedHooks(
+        subject=subject,
+        status=RunStatus(data["status"]),
+        error=RunError(*data["error"]) if data["error"] else None,
+        stopped_by=row.given_by,
+        stop_reason=data["stop_reason"],
+    )

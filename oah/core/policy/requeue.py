@@ -1,0 +1,54 @@
+"""Decide which files a manually requeued run starts from, and describe them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from datetime import datetime
+
+from oah.core.model.ids import RunId
+from oah.core.model.run import Run
+from oah.core.model.session import Session
+from oah.errors import Conflict
+
+
+def describe_current_files(run: Run, session: Session) -> str:
+    """Say which files a run gets if it is requeued in its own session."""
+    place = f"the files in {session.cwd}" if session.cwd else "the session's current files"
+    if not run.attempt:
+        return place
+    return f"{place}, which may include part of its earlier attempt and the work of later runs"
+
+
+def find_predecessor(run: Run, started_at: datetime, session: Session, others: Iterable[Run]) -> RunId | None:
+    """Return the run that left the files with which `run` first started, or None if the session had none.
+
+    Raises Conflict `snapshot_unavailable` if those files are not known.
+    """
+    earlier = []
+    is_known = True
+    for other in others:
+        if other.id != run.id and other.attempt and other.created_at <= started_at:
+            if other.ended_at is not None and other.ended_at <= started_at:
+                earlier.append((other.ended_at, other.id))
+            elif _count_requeues(other):  # It no longer names the snapshot of its first execution.
+                is_known = False
+    is_fork = session.home is not None and session.home.forked_from is not None
+    is_first = run.position == 1 + _count_requeues(run) and not is_fork
+    if is_known and (earlier or is_first):
+        return max(earlier)[1] if earlier else None
+    raise Conflict(
+        f"the files from before run {run.id} are no longer known",
+        code="snapshot_unavailable",
+        hint="requeue it on the current files, or choose a run with `oah session fork`",
+    )
+
+
+def describe_original_files(predecessor: RunId | None) -> str:
+    """Say which files a run gets if it is repeated in a fork."""
+    if predecessor is None:
+        return "a new working directory in a fork of the session, without any uploads"
+    return f"the files that run {predecessor} left, in a fork of the session and without any later uploads"
+
+
+def _count_requeues(run: Run) -> int:
+    return int((run.recovery or {}).get("manual_requeue_count", 0))

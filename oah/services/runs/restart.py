@@ -1,0 +1,70 @@
+"""Repeat a finished run from its original files.
+
+The new run belongs to a fork, so the session keeps the earlier attempt's work and that of later runs.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+
+from oah.core.model.ids import RunId
+from oah.core.model.run import Run, RunKind
+from oah.core.model.session import Session
+from oah.core.model.watch import RUN_METADATA_KEY
+from oah.core.policy.requeue import describe_original_files, find_predecessor
+from oah.errors import Conflict
+from oah.ports.clock import Ids
+from oah.ports.store.protocol import RunStore
+from oah.ports.store.types import NewRun, RunFilter
+from oah.services.runs.fork import ForkSession
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RestartRun:
+    """Creates the fork. The caller submits the run, so that the usual limits apply."""
+
+    runs: RunStore
+    fork: ForkSession
+    ids: Ids
+
+    def __call__(self, run: Run, session: Session, *, by: str) -> tuple[NewRun, str]:
+        """Return the run to submit, and a description of its files. Raises Conflict."""
+        attempts = self.runs.list_attempts(run.id)
+        if not (run.status.terminal and attempts):
+            raise Conflict(f"run {run.id} has not started and finished", code="run_requeue_invalid_status")
+        if run.kind is not RunKind.PROMPT or RUN_METADATA_KEY in run.metadata:
+            message = f"run {run.id} came from a message or a watched repository, so it needs its own session"
+            raise Conflict(message, code="fork_unsupported")
+        predecessor = find_predecessor(run, attempts[0].started_at, session, self._list_runs(session))
+        source = session if predecessor else replace(session, home=None, session_ref=None, has_uploads=False)
+        fork, _ = self.fork(source, predecessor, None)
+        repeated = NewRun(
+            id=RunId(self.ids.new("run")),
+            workspace_id=run.workspace_id,
+            session_id=fork.id,
+            input=run.input,
+            run_class=run.run_class,
+            timeout=run.timeout,
+            max_retries=run.max_retries,
+            metadata=run.metadata,
+            order_mode=run.order_mode,
+            priority=run.priority,
+            idle_timeout=run.idle_timeout,
+            step_timeout=run.step_timeout,
+            retry=run.retry,
+            recovery_strategy=run.recovery_strategy,
+            recovery_max_attempts=run.recovery_max_attempts,
+            by=by,
+            options=run.options,
+        )
+        return repeated, describe_original_files(predecessor)
+
+    def _list_runs(self, session: Session) -> Iterator[Run]:
+        where = RunFilter(workspace_id=session.workspace_id, session_id=session.id)
+        while True:
+            page = self.runs.list_runs(where)
+            yield from page.items
+            if page.next_cursor is None:
+                return
+            where = replace(where, cursor=page.next_cursor)
