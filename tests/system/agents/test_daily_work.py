@@ -213,10 +213,15 @@ def verify_cancel_command(stack, agent):
 
 def verify_failed_command(stack, agent):
     session = stack.session(agent)
-    run = session.complete(stack.model.plan(shell(session, "cat missing.txt"), "Not there."))
+    run = session.complete(
+        stack.model.plan(
+            shell(session, "rmdir missing.txt" if agent == "codex-acp" else "cat missing.txt"), "Not there."
+        )
+    )
     [step] = [each for each in session.client.steps(run["id"]) if each["kind"] == "tool"]
     assert step["outcome"] == "failed"
     assert "missing.txt" in str(step["data"]["input"])
+    assert not agent.endswith("acp") or "No such file" in str(step["data"].get("output"))
 
 
 def verify_broken_stream(stack, agent):

@@ -26,7 +26,7 @@ echo "git=$(git ls-remote --get-url work:app) $(git config core.hooksPath) $(git
 echo "variables=$JAVA_HOME $SSH_AUTH_SOCK $DATABASE_URL"
 mkdir -p ~/.cache/tool && echo cache=written
 """
-SKILL = "---\nname: release-notes\ndescription: from-skill\n---\nWrite the notes.\n"
+SKILL = "---\nname: from-skill\ndescription: Release notes\n---\nWrite the notes.\n"
 HOME = {
     ".versions/default": "1.93",
     ".versions/shims/compiler": '#!/bin/sh\ncat "$HOME/.versions/default"\n',
@@ -39,9 +39,10 @@ HOME = {
     ".claude/style.md": "from-further-instructions\n",
     ".claude/rules/tests.md": "from-rule\n",
     ".claude/agents/reviewer.md": "---\nname: reviewer\ndescription: from-subagent\n---\nReview.\n",
-    ".claude/skills/release-notes/SKILL.md": SKILL,
+    ".claude/skills/from-skill/SKILL.md": SKILL,
     ".codex/AGENTS.md": "from-instructions\n",
-    ".codex/skills/release-notes/SKILL.md": SKILL,
+    ".codex/skills/from-second/SKILL.md": SKILL.replace("from-skill", "from-second"),
+    ".agents/skills/from-skill/SKILL.md": SKILL,
 }
 CODEX_CONFIG = """
 developer_instructions = "from-further-instructions"
@@ -84,6 +85,7 @@ def laptop(agent, model):
             "HTTPS_PROXY": model.url,
             "NO_PROXY": "127.0.0.1",
             "PATH": search,
+            "TMPDIR": "/tmp",  # SQLite prefers /var/tmp, which Landlock closes because this home is in it.
             "JAVA_HOME": "/opt/jdk",
             "SSH_AUTH_SOCK": str(opened.home / "ssh.sock"),
             "DATABASE_URL": "sqlite:///app.db",

@@ -13,6 +13,8 @@ from oah.core.model.step import StepKind, StepOutcome, StepReport
 
 _OUTCOMES = {"completed": StepOutcome.COMPLETED, "failed": StepOutcome.FAILED}
 _KINDS_WITH_INPUT = ("read", "edit", "search", "execute", "fetch")
+_MAX_STREAMED_CHARACTERS = 100_000
+"""Far more than a step keeps, so that a secret near its end is still whole when it is masked."""
 
 
 class StepLog:
@@ -21,6 +23,7 @@ class StepLog:
     def __init__(self) -> None:
         self._reports: list[StepReport] = []
         self._open_tools: dict[str, dict[str, Any]] = {}
+        self._outputs: dict[str, str] = {}
         self._started_tools: set[str] = set()
         self._ended_tools: set[str] = set()
         self._model_call: str | None = None
@@ -50,10 +53,14 @@ class StepLog:
         is_new = call_id not in self._open_tools
         call = self._open_tools.setdefault(call_id, {})
         call.update((key, value) for key, value in update.items() if value is not None)
+        if chunk := get_text(update, "_meta", "terminal_output_delta", "data") or get_text(
+            update, "_meta", "terminal_output", "data"
+        ):
+            self._outputs[call_id] = (self._outputs.get(call_id, "") + chunk)[:_MAX_STREAMED_CHARACTERS]
         if call_id not in self._started_tools and not (is_new and _awaits_input(call)):
             self._start_tool(call_id, call)
         if outcome := _OUTCOMES.get(get_text(update, "status")):
-            self._end_tool(call_id, outcome, _describe_output(call))
+            self._end_tool(call_id, outcome, _describe_output(call, self._outputs.pop(call_id, "")))
         return call
 
     def deny_tool(self, call_id: str) -> None:
@@ -101,7 +108,7 @@ def _describe_input(call: Json) -> Json:
     return {"input": call.get("rawInput") or get_text(call, "title"), **({"edits": list(edits)} if edits else {})}
 
 
-def _describe_output(call: Json) -> Json:
+def _describe_output(call: Json, streamed: str) -> Json:
     texts = (get_text(each, "content", "text") for each in get_list(call, "content"))
-    output = call.get("rawOutput") or "\n".join(filter(None, texts))
+    output = call.get("rawOutput") or "\n".join(filter(None, texts)) or streamed
     return {"output": output} if output else {}
