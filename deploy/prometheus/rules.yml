@@ -294,7 +294,7 @@ groups:
           summary: "Runs keep waiting for a model provider's rate limit"
           runbook_url: docs/how-to/runbooks.md#oahproviderratelimited
       - alert: OahWatchFailing
-        expr: max by (namespace, oah_deployment) (oah_watches{state="failing"}) > 0
+        expr: max by (namespace, oah_deployment) (oah_watched_repositories{state="failing"}) > 0
         for: 10m
         labels: {severity: warning}
         annotations:

@@ -55,7 +55,7 @@ FAULTS = {
     "OahProviderUnavailable": {'oah_provider_responses_total{outcome="provider_unavailable"}': "0+5"},
     "OahProviderRateLimited": {'oah_long_waiting_runs{reason="provider_rate_limit"}': 1},
     "OahProviderFailsRuns": {'oah_recent_failed_runs{code="provider_unavailable"}': 1},
-    "OahWatchFailing": {'oah_watches{state="failing"}': 1},
+    "OahWatchFailing": {'oah_watched_repositories{state="failing"}': 1},
     "OahConnectionsScarce": {'oah_sql_connections{kind="used"}': 95, 'oah_sql_connections{kind="allowed"}': 97},
 }
 HARMLESS = {

@@ -391,6 +391,7 @@ _EXTERNAL_IO = (
         "Watched repositories, by the result of their last poll (leader)",
         state=of("ok", "failing"),
     ),
+    counter("oah_watch_attachments_failed_total", "Attachments that a watched run did not get (leader)"),
     counter("oah_watch_polls_total", "Polls of watched repositories (leader)", outcome=of("ok", "failed")),
     counter(
         "oah_watch_runs_total",
@@ -516,7 +517,6 @@ _AGENT_WORK = (
         phase=of("access", "files", "checkout", "setup", "agent", "turn", "check", "describe", "publish", "save"),
     ),
     gauge("oah_sleeping_runs", "Runs that wait for an answer without an agent process (leader)"),
-    gauge("oah_watches", "Watched repositories, by the result of their last poll (leader)", state=of("ok", "failing")),
     gauge(
         "oah_sql_connections",
         "Connections of all applications to PostgreSQL, and its limit for ordinary roles (leader)",

@@ -46,8 +46,6 @@ class WorkHealth:
     pools: list[PoolOutcomes]
     sleeping_runs: int
     rate_limited_runs: int
-    watches: int
-    failing_watches: int
     connections: ConnectionSlots | None
 
 

@@ -6,11 +6,11 @@ from oah.core import documents
 from oah.ports.store.activity import WorkHealth
 from oah.ports.telemetry import Telemetry
 
-_GAUGES = ("oah_recent_failed_runs", "oah_pool_failing", "oah_sleeping_runs", "oah_watches", "oah_sql_connections")
+_GAUGES = ("oah_recent_failed_runs", "oah_pool_failing", "oah_sleeping_runs", "oah_sql_connections")
 
 
 class WorkGauges:
-    """Exports the leader's gauges for failures, sleeping runs, watches and database connections."""
+    """Exports the leader's gauges for failures, sleeping runs and database connections."""
 
     def __init__(self, telemetry: Telemetry) -> None:
         self._telemetry = telemetry
@@ -21,8 +21,6 @@ class WorkGauges:
         """Update the gauges, and remove the series of runs that are no longer recent."""
         gauge = self._telemetry.gauge
         gauge("oah_sleeping_runs", health.sleeping_runs)
-        gauge("oah_watches", health.watches - health.failing_watches, state="ok")
-        gauge("oah_watches", health.failing_watches, state="failing")
         if health.connections is not None:
             gauge("oah_sql_connections", health.connections.used, kind="used")
             gauge("oah_sql_connections", health.connections.allowed, kind="allowed")

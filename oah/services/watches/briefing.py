@@ -39,6 +39,7 @@ class Briefing:
     prompt: str
     files: Sequence[Upload]
     sent: Mapping[str, str]
+    failed_downloads: int
 
 
 class BriefingBuilder:
@@ -70,7 +71,13 @@ class BriefingBuilder:
         )
         sent = {each.name: watch_prompts.fingerprint(each) for each in passages}
         sent |= {_name(attachment): path for attachment, path in paths.items()}
-        return Briefing(action=action, prompt="\n\n".join(filter(None, parts)), files=self._files, sent=sent)
+        return Briefing(
+            action=action,
+            prompt="\n\n".join(filter(None, parts)),
+            files=self._files,
+            sent=sent,
+            failed_downloads=len(self._failed_downloads),
+        )
 
     def _is_news(self, passage: Passage) -> bool:
         return watch_prompts.is_news(passage, self._received)

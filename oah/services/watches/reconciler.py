@@ -102,6 +102,7 @@ class ThreadReconciler:
             return self.threads.save_thread(watch, policy.refuse(view.thread, action, error.message).thread)
         if saved is not None:
             self.telemetry.count("oah_watch_runs_total", cause="request" if action.requests else "automatic")
+            self.telemetry.count("oah_watch_attachments_failed_total", briefing.failed_downloads)
             for omission in saved.omissions:
                 log.info("%s of %s: %s", saved.ref, watch.name, omission)
         return saved

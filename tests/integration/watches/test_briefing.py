@@ -141,6 +141,7 @@ def test_attachments_become_files_and_a_missing_one_is_reported(world, repo):
     world.finish(world.start(session))
     world.say(repo, issue, "/oah more")
     assert "could not fetch" in comments(issue, "reply")[0]
+    assert b"oah_watch_attachments_failed_total 1.0" in world.telemetry.exposition()[0]
     assert list(files(world)) == [THREAD_FILE] and paths[PNG] in everything(world)
 
 

@@ -1,4 +1,4 @@
-"""Count recent failures, sleeping and rate-limited runs, watches and database connections."""
+"""Count recent failures, sleeping and rate-limited runs, and database connections."""
 
 from __future__ import annotations
 
@@ -11,7 +11,6 @@ from oah.adapters.sql.columns import now
 from oah.adapters.sql.postgres.diagnostics import CONNECTIONS
 from oah.adapters.sql.runs.listing import in_workspace
 from oah.adapters.sql.schema.runs import ACTIVE, ENDED, run_attempts, runs, sessions
-from oah.adapters.sql.schema.watches import watches
 from oah.core.model.home import FileWarningCode
 from oah.core.model.ids import WorkspaceId
 from oah.core.model.run import RunStatus
@@ -32,17 +31,11 @@ def read_work_health(connection: Connection, workspace_id: WorkspaceId | None) -
         run_attempts.c.held_until > timestamp,
     )
     active = select(func.count()).select_from(runs).where(text(ACTIVE), in_workspace(workspace_id))
-    watched = select(func.count(), func.count(watches.c.error))
-    if workspace_id is not None:
-        watched = watched.where(watches.c.workspace_id == workspace_id)
-    watch_count, failing_watches = connection.execute(watched).one()
     has_slots = workspace_id is None and connection.dialect.name == "postgresql"
     return WorkHealth(
         pools=_read_outcomes(connection, workspace_id, timestamp - WINDOW),
         sleeping_runs=connection.execute(active.where(runs.c.claim_token.is_(None))).scalar_one(),
         rate_limited_runs=connection.execute(active.where(is_held)).scalar_one(),
-        watches=watch_count,
-        failing_watches=failing_watches,
         connections=_read_slots(connection) if has_slots else None,
     )
 
