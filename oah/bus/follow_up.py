@@ -112,7 +112,8 @@ class FollowUp:
         if frames := self._messages.load_batch(candidates):
             entry = b"\n".join(self.link(list(frames), list(frames.values()), repeated=True))
             self._last_entry = (state.generation, transport.publish(REQUEST_STREAM, state.generation, entry))
-        del self._round[: candidates.index(max(frames or candidates)) + 1]
+        last_handled = max(frames or candidates)  # A full batch may leave later candidates for the next call.
+        del self._round[: candidates.index(last_handled) + 1]
         return True
 
 

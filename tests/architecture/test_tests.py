@@ -12,6 +12,10 @@ ALLOWED_SLEEPS = {
 }
 
 
+CHECKING_METHODS = ("assert", "await_", "check", "expect", "verify", "wait_")
+"""A helper's method counts as a check only if its name says so, because its class is not known here."""
+
+
 def _test_files() -> list[Path]:
     return python(ROOT / "tests")
 
@@ -59,16 +63,9 @@ def test_no_test_module_is_imported() -> None:
     assert not [name(path) for path, node in imports if ".test_" in (node.module or "")]
 
 
-Functions = dict[str, list[ast.FunctionDef | ast.AsyncFunctionDef]]
-
-
-def _functions() -> Functions:
-    found: Functions = {}
-    for path in [*_test_files(), *python(ROOT / "oah" / "testing")]:
-        for node in ast.walk(tree(path)):
-            if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
-                found.setdefault(node.name, []).append(node)
-    return found
+def _functions(*paths):
+    nodes = (node for path in paths for node in ast.walk(tree(path)))
+    return [node for node in nodes if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)]
 
 
 def _called(node: ast.AST) -> set[str]:
@@ -78,17 +75,33 @@ def _called(node: ast.AST) -> set[str]:
 
 def _checks(node: ast.AST) -> bool:
     asserts = any(isinstance(one, ast.Assert) for one in ast.walk(node))
-    return asserts or bool(_called(node) & {"raises", "fail", "AssertionError", "run_state_machine_as_test"})
+    return asserts or bool(_called(node) & {"raises", "fail", "expect", "AssertionError", "run_state_machine_as_test"})
+
+
+def _find_checking(functions, known):
+    """Return the names of the functions that assert, or call one that does."""
+    called = [(each.name, _called(each)) for each in functions]
+    checking = known | {each.name for each in functions if _checks(each)}
+    while more := {caller for caller, names in called if names & checking} - checking:
+        checking |= more
+    return checking
 
 
 def test_every_test_checks_something() -> None:
-    """The assertion can be in the test or in a function that it calls."""
-    functions = _functions()
-    checking = {name for name, nodes in functions.items() if any(map(_checks, nodes))}
-    while more := {
-        name
-        for name, nodes in functions.items()
-        if name not in checking and any(_called(one) & checking for one in nodes)
-    }:
-        checking |= more
-    assert not {name for name in functions if name.startswith("test_")} - checking
+    """The assertion can be in the test, in a function of its file, or in a helper that its file imports by name."""
+    files = [*_test_files(), *python(ROOT / "oah" / "testing")]
+    helpers = _find_checking(_functions(*(path for path in files if not path.name.startswith("test_"))), set())
+    hollow = []
+    for path in (path for path in files if path.name.startswith("test_")):
+        imported = {
+            each.name for node in ast.walk(tree(path)) if isinstance(node, ast.ImportFrom) for each in node.names
+        }
+        methods = {each for each in helpers if each.startswith(CHECKING_METHODS)}
+        functions = _functions(path)
+        checking = _find_checking(functions, (helpers & imported) | methods)
+        hollow += [
+            f"{name(path)}::{each.name}"
+            for each in functions
+            if each.name.startswith("test_") and each.name not in checking
+        ]
+    assert not hollow, "\n".join(hollow)

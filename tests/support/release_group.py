@@ -47,6 +47,17 @@ MOVED = (
     "system/test_worker_capabilities.py::*[compose]",
     # A single run that loses its worker stays.
     "system/test_repositories.py::test_batch_*",
+    # Variants of git's rules, which tests/integration/repositories proves with local git. Gitea keeps a journey for
+    # publishing, merges, a person's commits, credentials, submodules with LFS, forks, schedules and the bus.
+    "system/test_repositories.py::test_each_pull_request_*",
+    "system/test_repositories.py::test_rebase_*",
+    "system/test_repositories.py::test_requeue_*",
+    "system/test_repositories.py::test_commits_that_*",
+    "system/test_repositories.py::test_conflict_*",
+    "system/test_repositories.py::test_work_on_a_new_branch_*",
+    "system/test_repositories.py::test_the_agents_own_commit_*",
+    "system/test_repositories.py::test_agent_can_resolve_*",
+    "system/test_repositories.py::test_cancel_*",
     # The leak test with busy threads stays.
     "process/terminals/test_terminal_leaks.py::test_thousands_*",
     "process/terminals/test_terminal_leaks.py::test_programs_*",

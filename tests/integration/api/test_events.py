@@ -138,10 +138,8 @@ def test_an_idle_stream_is_kept_alive(api):
     client = api.client()
     session, _ = session_of(client)
     with api.http() as http, http.stream("GET", f"/v1/sessions/{session}/events?keep_alive=1") as response:
-        lines = response.iter_lines()
-        comments = 0
-        while comments < 2:
-            comments += next(lines) == ": keep-alive"
+        comments = (line for line in response.iter_lines() if line == ": keep-alive")
+        assert next(comments, None) and next(comments, None)
 
 
 def test_events_arrive_without_hints_too(api):

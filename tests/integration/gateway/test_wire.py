@@ -88,7 +88,8 @@ def test_incomplete_command_is_ignored(gateway: Gateway) -> None:
     listener.settle()
     line.say(b"PUB half.open 100\r\nonly a part")
     line.close()
-    listener.settle()
+    listener.say(b"PING\r\n")
+    assert listener.line() == b"PONG"
 
 
 # Ordinary subjects

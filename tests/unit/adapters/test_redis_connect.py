@@ -52,8 +52,11 @@ def test_invalid_urls_are_rejected(url: str) -> None:
         "redis://localhost/0?socket_timeout=9&max_connections=3",
     ],
 )
-def test_valid_urls_connect_lazily(url: str) -> None:
+def test_valid_urls_connect_lazily(url: str, monkeypatch) -> None:
+    addresses = []
+    monkeypatch.setattr("socket.socket.connect", lambda _, address: addresses.append(address))
     open_broker(url).close()
+    assert addresses == []
 
 
 def test_secrets_are_masked() -> None:

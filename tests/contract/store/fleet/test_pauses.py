@@ -112,4 +112,4 @@ def test_unrelated_pause_does_not_block_start(store_driver: StoreDriver) -> None
     store_driver.store.pauses.pause_group(group_for_pool("gpu"), by="key:1")
     store_driver.store.pauses.pause_group(group_for_profile("python"), by="key:1")
     store_driver.submit("s1", "a")
-    store_driver.start("s1")
+    assert store_driver.start("s1").run.id == "a"
