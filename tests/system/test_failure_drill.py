@@ -107,10 +107,11 @@ class Drill:
 
     def use_the_wrong_key(self):
         def has_met_a_run():
-            sessions = [self.client.create_session("exec", env={"GIT": {"secret": "GIT"}}) for _ in range(8)]
+            sessions = [self.client.create_session("exec", env={"DB": {"secret": "DB"}}) for _ in range(8)]
             assert {self.error_of(run) for run in [self.client.submit(each, "true") for each in sessions]} == {None}
             return any("secrets" in each["pressure"] for each in self.client.workers())
 
+        self.client.set_secret("DB", "a-password")
         self.restart_worker(OAH_SECRETS_KEY="wrong-" * 8)
         assert any(has_met_a_run() for _ in range(20))
         self.expect("OahWorkerCheckFailed", "secrets check failed")
