@@ -72,6 +72,9 @@ class Ticket(Protocol):
     def report(self, usage: Usage, model: str) -> None:
         """Replace the usage of the response so far. Does not block."""
 
+    def report_uncounted(self) -> None:
+        """Record that a complete response has stated no usage. Does not block."""
+
     def save(self) -> bool:
         """Store the reported usage. Return False to be called again later."""
 

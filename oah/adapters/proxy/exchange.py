@@ -13,13 +13,16 @@ from contextlib import aclosing
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from tempfile import SpooledTemporaryFile
+from urllib.parse import unquote
 
 import h11
 import httpx
 
 from oah.adapters.proxy.connection import CHUNK_BYTES, AgentConnection
+from oah.adapters.proxy.event_stream import create_decoder
 from oah.adapters.proxy.headers import KeyFilter, build_request_headers, parse_cost, parse_retry_after
 from oah.adapters.proxy.metering import UsageReader, find_model, find_service_tier
+from oah.adapters.proxy.price_list import PriceList
 from oah.adapters.proxy.response_body import ResponseBody
 from oah.core.model.provider_error import ProviderError, ProviderFailure
 from oah.core.model.usage import Usage
@@ -32,6 +35,7 @@ _SPOOL_BYTES = 256 * 1024
 """A longer request waits on disk, because it may have to be sent again."""
 _MAX_MESSAGE_LENGTH = 500
 _MODEL_IN_PATH = re.compile(rb"/(?:models?|deployments)/([\w.@-]{1,200})[:/%]")
+_BEDROCK_PATH = re.compile(rb"/model/([\w.:%/-]{1,300})/(?:invoke|converse)")
 _JITTER_SECONDS = 0.25
 _TIMEOUTS = {"timeout": httpx.Timeout(900, connect=30).as_dict()}
 
@@ -43,6 +47,7 @@ class Upstream:
     client: httpx.AsyncClient
     threads: Executor
     save_soon: Callable[[Ticket], None]
+    prices: PriceList
 
 
 class Exchange:
@@ -138,6 +143,8 @@ class Exchange:
             await asyncio.shield(self._hold_key(response, failure))
 
     def _find_model(self) -> str:
+        if bedrock := _BEDROCK_PATH.search(self._head.target):  # A model in the body would be a tool's argument.
+            return unquote(bedrock[1].decode())
         in_path = _MODEL_IN_PATH.search(self._head.target)
         return self._search_request(find_model) or (in_path[1].decode() if in_path else "")
 
@@ -181,11 +188,14 @@ class Exchange:
     async def _relay(self, response: httpx.Response, body: ResponseBody, keys: KeyFilter) -> None:
         """Pass the response on. Usage is reported before the agent gets bytes that could prompt its next request."""
         reader = self._create_reader(response)
+        decode = create_decoder(response)
         await self._agent.start_response(response.status_code, keys.filter_headers(response.headers.raw))
         try:
             async for chunk in body:
-                if reader is not None and reader.feed(chunk):
+                if reader is not None and reader.feed(decode(chunk)):
                     self._report(reader.measure(), reader.model)
+                if reader is not None and reader.is_uncounted:
+                    self._ticket.report_uncounted()
                 await self._agent.write(keys.feed(chunk))
         finally:
             if reader is not None:
@@ -200,7 +210,9 @@ class Exchange:
         events = "json" not in response.headers.get("content-type", "")
         cost = None if events else parse_cost(response.headers)
         tier = self._search_request(find_service_tier)
-        return UsageReader(events=events, requested_model=self._model, requested_tier=tier, stated_cost=cost)
+        return UsageReader(
+            self._upstream.prices, events=events, requested_model=self._model, requested_tier=tier, stated_cost=cost
+        )
 
     def _report(self, usage: Usage, model: str) -> None:
         if usage:

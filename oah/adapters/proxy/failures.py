@@ -15,7 +15,8 @@ _OPENING_EVENTS = ("ping", "keepalive", "response.created", "response.queued", "
 def read_failure(body: bytes, status: int) -> ProviderFailure:
     """Describe a response with an error status."""
     text = body.decode(errors="replace")
-    error = _find_error(_parse_object(body)) or {}
+    document = _parse_object(body)
+    error = _find_error(document) or document
     return ProviderFailure(classify_provider_error(text, status=status), str(error.get("message") or text))
 
 

@@ -1,7 +1,4 @@
-"""Read token counts from a provider's response as it passes, and price them.
-
-Prices come from the data that is bundled with `genai-prices`. Its updater, which uses the network, is never started.
-"""
+"""Read token counts from a provider's response as it passes, and price them."""
 
 from __future__ import annotations
 
@@ -11,9 +8,10 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
-import genai_prices
 from genai_prices.data import providers
 
+from oah.adapters.proxy.price_list import PriceList
+from oah.core.model.prices import PRICE_OPTIONS
 from oah.core.model.usage import MAX_COST_USD, UNKNOWN_USAGE, Usage, sum_usage
 
 MAX_DOCUMENT_BYTES = 256 * 1024
@@ -21,9 +19,7 @@ MAX_DOCUMENT_BYTES = 256 * 1024
 _MODEL = re.compile(rb'"model(?:Version)?"\s*:\s*"([^"\\]{1,200})"')
 _USAGE = re.compile(r'"(usage|usageMetadata)"\s*:\s*(?=\{)')
 _SERVICE_TIER = re.compile(rb'"service_tier"\s*:\s*"(\w{1,40})"')
-_BEDROCK_MODEL = re.compile(r"[a-z-]+\.[a-z]")
-"""Bedrock's IDs begin with a region or a maker, as in `us.anthropic.MODEL`."""
-_PRICE_OPTIONS = ("service_tier", "speed", "inference_geo")
+_LAST_EVENT = re.compile(rb'data: ?(\[DONE\]|\{\s*"type":\s*"(message_stop|response\.completed)")')
 _SEPARATE_ITERATIONS = ("compaction", "advisor_message")
 _PROVIDERS = {provider.id: provider for provider in providers}
 
@@ -44,8 +40,16 @@ class UsageReader:
     """Follows one response, which is JSON or a stream of server-sent events. Later counts replace earlier ones."""
 
     def __init__(
-        self, *, events: bool, requested_model: str, requested_tier: str = "", stated_cost: float | None = None
+        self,
+        prices: PriceList,
+        *,
+        events: bool,
+        requested_model: str,
+        requested_tier: str = "",
+        stated_cost: float | None = None,
     ) -> None:
+        self._prices = prices
+        self._has_ended = False
         self._price_context = {"service_tier": requested_tier} if requested_tier else {}
         self._stated_cost = stated_cost
         self._events = events
@@ -61,6 +65,11 @@ class UsageReader:
         """The model that answered."""
         return self._served_model or self._requested_model
 
+    @property
+    def is_uncounted(self) -> bool:
+        """Whether a stream has ended properly without stating its tokens."""
+        return self._has_ended and not self._counts
+
     def feed(self, chunk: bytes) -> bool:
         """Read the next bytes, and return whether the counts changed."""
         *lines, rest = chunk.split(b"\n") if self._events else (chunk,)
@@ -74,6 +83,7 @@ class UsageReader:
     def finish(self) -> bool:
         """Read the pending event or body, and return whether the counts changed."""
         data, cut, self._pending, self._cut = bytes(self._pending), self._cut, bytearray(), False
+        self._has_ended |= _LAST_EVENT.match(data) is not None
         if b'"usage' not in data:
             return False
         before = dict(self._counts)
@@ -88,7 +98,8 @@ class UsageReader:
             usage = sum_usage([self._measure_part(counts) for counts in self._list_parts()])
         except (ValueError, TypeError, ArithmeticError):
             return UNKNOWN_USAGE
-        stated = self._find_stated_cost()
+        is_fixed = self._prices.has_fixed_price((self._requested_model, self._served_model))
+        stated = None if is_fixed else self._find_stated_cost()
         # A gateway that lacks a price may state 0, which must not turn off the cost limits for a listed model.
         if stated or (stated == 0 and usage.cost_usd is None):
             usage = replace(usage, cost_usd=stated, unpriced_tokens=None)
@@ -105,22 +116,13 @@ class UsageReader:
         counts = {"completion_tokens": 0, "output_tokens": 0, **counts}  # Embeddings have no output.
         _, usage = _PROVIDERS[provider].extract_usage({self._field: counts}, api_flavor=flavor)
         # A gateway may answer with its own name for the model.
-        models = (str(counts["model"]),) if counts.get("model") else (self._served_model, self._requested_model)
+        models = (str(counts["model"]),) if counts.get("model") else (self._requested_model, self._served_model)
         return Usage(
             input_tokens=int(usage.input_tokens),
             output_tokens=int(usage.output_tokens),
             cached_tokens=int(usage.cache_read_tokens),
-            cost_usd=self._find_list_price(usage, models),
+            cost_usd=self._prices.find_cost(usage, models, self._price_context),
         )
-
-    def _find_list_price(self, usage: genai_prices.Usage, models: tuple[str, ...]) -> float | None:
-        for model in filter(None, models):
-            name = model.rpartition("/")[2]  # A gateway may put the provider's name in front.
-            provider = "aws" if _BEDROCK_MODEL.match(name) else None
-            with suppress(LookupError, ValueError):
-                price = genai_prices.calc_price(usage, name, provider_id=provider, price_context=self._price_context)
-                return float(price.total_price) or None
-        return None
 
     def _find_stated_cost(self) -> float | None:
         cost: Any = self._counts.get("cost", self._stated_cost)
@@ -134,6 +136,8 @@ class UsageReader:
     def _identify_format(self) -> tuple[str, str]:
         if self._field == "usageMetadata":
             return "google", "default"
+        if "inputTokens" in self._counts:
+            return "aws", "default"
         if "prompt_tokens" in self._counts:
             return "openai", "chat"
         return ("openai", "responses") if "input_tokens_details" in self._counts else ("anthropic", "default")
@@ -156,7 +160,7 @@ class UsageReader:
             if isinstance(counts := holder.get(name), dict):
                 self._field = name
                 self._counts |= {key: value for key, value in counts.items() if value is not None}
-                options = {option: counts.get(option) or holder.get(option) for option in _PRICE_OPTIONS}
+                options = {option: counts.get(option) or holder.get(option) for option in PRICE_OPTIONS}
                 self._price_context |= {option: value for option, value in options.items() if isinstance(value, str)}
                 model = holder.get("model") or holder.get("modelVersion")
                 self._served_model = (

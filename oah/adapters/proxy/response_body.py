@@ -10,6 +10,7 @@ from contextlib import suppress
 import httpx
 
 from oah.adapters.proxy.connection import CHUNK_BYTES
+from oah.adapters.proxy.event_stream import create_decoder, has_events
 from oah.adapters.proxy.failures import MAX_EVENT_BYTES, EventScanner, read_failure
 from oah.core.model.provider_error import ProviderFailure
 
@@ -26,8 +27,8 @@ class ResponseBody:
         self._response = response
         self._chunks = _read_decoded(response)
         self._next: asyncio.Task[bytes | None] | None = None
-        has_events = response.is_success and "event-stream" in response.headers.get("content-type", "")
-        self._events = EventScanner() if is_model and has_events else None
+        self._events = EventScanner() if is_model and response.is_success and has_events(response) else None
+        self._decode = create_decoder(response)
 
     async def peek(self) -> ProviderFailure | None:
         """Read `start`, and return the error if the provider refused the request without any output."""
@@ -69,7 +70,7 @@ class ResponseBody:
     async def _read_chunk(self) -> bytes | None:
         chunk = await anext(self._chunks, None)
         if chunk and self._events is not None:
-            self._events.feed(chunk)
+            self._events.feed(self._decode(chunk))
             self.failure = self._events.failure
         return chunk
 

@@ -29,7 +29,9 @@ import httpx
 from oah.adapters.proxy.connection import CHUNK_BYTES, AgentConnection
 from oah.adapters.proxy.exchange import Exchange, Upstream
 from oah.adapters.proxy.headers import find_placeholders
+from oah.adapters.proxy.price_list import PriceList
 from oah.adapters.proxy.tunnel import Tunnels
+from oah.core.model.prices import ModelPrices
 from oah.errors import AgentError
 from oah.ports.network import Gate
 from oah.ports.proxy import Refuse, Ticket, TicketOffice
@@ -61,7 +63,9 @@ class ProxyServer:
     `ca_variables` are further variables of the worker that may name a file of trusted certificates.
     """
 
-    def __init__(self, office: TicketOffice, ca_variables: Iterable[str] = ()) -> None:
+    def __init__(
+        self, office: TicketOffice, ca_variables: Iterable[str] = (), prices: ModelPrices | None = None
+    ) -> None:
         ca_variables = ("NODE_EXTRA_CA_CERTS", *sorted(ca_variables))
         try:
             tls = _create_tls_context(ca_variables)
@@ -75,7 +79,9 @@ class ProxyServer:
             ) from error
         self.url = f"http://127.0.0.1:{self._socket.getsockname()[1]}"
         self._office = office
-        self._upstream = Upstream(client, ThreadPoolExecutor(_THREADS, "proxy-store"), self._save_soon)
+        self._upstream = Upstream(
+            client, ThreadPoolExecutor(_THREADS, "proxy-store"), self._save_soon, PriceList(prices)
+        )
         self._max_requests = min(MAX_REQUESTS, resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 4)
         self._requests: Counter[str] = Counter()
         self._tunnels, self._open_tunnels = Tunnels(getproxies(), tls), Counter[str]()

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 
+from oah.core.dialogue.acp.fields import get_text
 from oah.core.dialogue.config.signals import Signal
 from oah.core.dialogue.tool_calls import MAX_ERROR_CHARACTERS, ToolCalls
+from oah.core.model.prices import PRICE_OPTIONS, ModelCall
 from oah.core.model.provider_error import ProviderError, classify_provider_error
 from oah.core.model.step import StepKind, StepOutcome, StepReport
 from oah.core.model.usage import UNKNOWN_USAGE, Usage
@@ -13,6 +15,7 @@ from oah.core.model.usage import UNKNOWN_USAGE, Usage
 REFUSAL_WARNING = "the agent stopped at a refused call, so its work may be unfinished"
 _ERROR_LINES = 6
 _MAX_WARNINGS = 10
+_MAX_MODEL_LENGTH = 300
 
 
 def find_provider_error(output: str) -> tuple[str, str] | None:
@@ -54,7 +57,7 @@ class TurnLog:
         self._earlier_replies: list[str] = []
         self._reply: list[str] = []
         self._commentary = ""
-        self._usage: dict[str | int, Usage] = {}
+        self._calls: dict[str | int, ModelCall] = {}
         self._model_calls = 0
         self._model_running = False
         self._steps: list[StepReport] = []
@@ -96,7 +99,12 @@ class TurnLog:
     @property
     def usage(self) -> Usage:
         """The total of all model calls."""
-        return sum(self._usage.values(), UNKNOWN_USAGE)
+        return sum((call.usage for call in self._calls.values()), UNKNOWN_USAGE)
+
+    @property
+    def calls(self) -> list[ModelCall]:
+        """The model calls that have token counts."""
+        return [call for call in self._calls.values() if call.usage.total_tokens]
 
     @property
     def used_tools(self) -> bool:
@@ -210,13 +218,23 @@ class TurnLog:
 
     def _on_usage(self, signal: Signal) -> None:
         cost, self._provisional = signal.values.get("cost"), False
-        self._usage[signal.text("id") or len(self._usage)] = Usage(
+        usage = Usage(
             input_tokens=signal.count("input"),
             output_tokens=signal.count("output"),
             cached_tokens=signal.count("cached"),
             # Programs log a cost of 0 for models whose price they do not know.
             cost_usd=cost if cost and isinstance(cost, int | float) else None,
         ).sanitized()
+        options = {name: get_text(signal.values.get("options"), name) for name in PRICE_OPTIONS}
+        self._calls[signal.text("id") or len(self._calls)] = ModelCall(
+            usage=usage,
+            requested_model=signal.text("requested_model")[:_MAX_MODEL_LENGTH],
+            served_model=signal.text("model")[:_MAX_MODEL_LENGTH],
+            cache_write_tokens=signal.count("cache_write") or 0,
+            cache_write_1h_tokens=signal.count("cache_write_1h") or 0,
+            price_options={name: value for name, value in options.items() if value},
+            is_foreign=bool(signal.values.get("foreign")),
+        )
 
     def _on_tool_start(self, signal: Signal) -> None:
         if not self.tools.is_new(signal):

@@ -56,11 +56,13 @@ _PHRASES = {
         r"authenticat|unauthori[sz]ed|forbidden|not logged in|(invalid|incorrect|missing) (x )?api key"
         r"|api key (is )?(not valid|invalid|missing|expired)"
     ),
-    ProviderError.RATE_LIMIT: re.compile(r"rate ?limit|too many requests|resource exhausted|quota|cooling down"),
+    ProviderError.RATE_LIMIT: re.compile(
+        r"rate ?limit|too many requests|resource exhausted|quota|cooling down|throttling"
+    ),
     ProviderError.UNAVAILABLE: re.compile(
         r"overloaded|unavailable|server ?error|bad gateway|high demand|timed out|fetch failed|stream disconnected"
         r"|connection ?(error|refused|reset|failed)|(unable to|cannot|could not|failed to) connect"
-        r"|at capacity|connection lost|econnrefused|econnreset|enotfound"
+        r"|at capacity|connection lost|econnrefused|econnreset|enotfound|serverexception"
     ),
 }
 

@@ -23,7 +23,7 @@ def find_reached_limit(limits: Iterable[UsageLimit], run_id: RunId, *, unpriced:
         if unpriced is not None and limit.max_tokens is None:
             message = (
                 f"the cost limit of {owner} cannot be enforced, because the model '{unpriced}' has no known price; "
-                "add a token limit, choose another model, or upgrade the package genai-prices"
+                "add a token limit, give the model a price in OAH_PRICES, or upgrade the package genai-prices"
             )
             return RunError("limit_unenforceable", message)
     return None

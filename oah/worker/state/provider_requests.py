@@ -39,6 +39,7 @@ _SETTLE_SECONDS = 2
 _SHOWN_SECONDS = 0.5
 """The end of a rate limit wait is written to SQL again only if it has moved by at least this many seconds."""
 _BYPASSED = "the worker's proxy saw none of the usage that the program reported, so no limit could stop the run"
+_UNCOUNTED = "the provider did not state a response's tokens, so the limit cannot be enforced"
 
 
 @dataclass(slots=True)
@@ -90,6 +91,7 @@ class ProviderRequests:
         """Like `_closed`, this has the usage by model."""
         self._counted = UNKNOWN_USAGE
         self._unpriced: str | None = None
+        self._has_uncounted = False
         self._stop: tuple[RunError, float] | None = None
         self._held_until = self._shown_until = 0.0
         self._waits: dict[Request, tuple[float, str]] = {}
@@ -169,6 +171,8 @@ class ProviderRequests:
 
     def _list_gaps(self, metered: Usage, reported: Usage) -> list[str]:
         """Describe the usage that a limit could not see."""
+        if self._limited and self._has_uncounted and self._stop is None:
+            return [_UNCOUNTED]
         if self._limited and self.has_model and reported.total_tokens and not metered:
             return [_BYPASSED]
         if self._limits_cost and self._unpriced is not None and self._stop is None:
@@ -191,6 +195,10 @@ class ProviderRequests:
             self._open[request] = (first_model if earlier else model, usage)
             if usage.unpriced_tokens:
                 self._unpriced = model
+
+    def report_uncounted(self, request: Request) -> None:
+        """Record that a response has stated no usage. A limited run stops at its next request."""
+        self._has_uncounted |= request.is_model
 
     def record_latency(self, request: Request, seconds: float) -> None:
         """Measure the time until a model's response began."""
@@ -292,6 +300,8 @@ class ProviderRequests:
             self.save()
         limits = self._store.list_limits(self.fence.run_id, self._workspace_id)
         self._limited, self._limits_cost = bool(limits), any(limit.max_cost_usd for limit in limits)
+        if limits and self._has_uncounted:
+            return RunError("limit_unenforceable", _UNCOUNTED)
         return find_reached_limit(limits, self.fence.run_id, unpriced=self._unpriced)
 
     def _refresh_key(self, route: Route) -> None:
@@ -349,6 +359,10 @@ class Request:
     def report(self, usage: Usage, model: str) -> None:
         """See ports.proxy.Ticket."""
         self._requests.report(self, usage, model)
+
+    def report_uncounted(self) -> None:
+        """See ports.proxy.Ticket."""
+        self._requests.report_uncounted(self)
 
     def save(self) -> bool:
         """See ports.proxy.Ticket."""

@@ -33,6 +33,7 @@ from oah.services.access.secrets import WorkspaceSecrets
 from oah.services.monitoring.wait_reasons import get_wait_reasons
 from oah.worker.state.provider_requests import Route
 from tests.support import eventually
+from tests.support.cloud import EVENT_STREAM, encode_chunk, encode_frame
 from tests.support.provider import ProxyWorker, Reply, scripted_provider
 from tests.support.store_driver import StoreDriver
 
@@ -553,3 +554,56 @@ def test_exhausted_budget_fails_the_turn_with_the_gateways_message(site, status,
     assert attempt.ask().headers["x-should-retry"] == "false"
     result = finish(attempt, TurnResult(status=TurnStatus.FAILED, error_code="provider_rate_limit"))
     assert (result.error_code, result.error_message) == ("provider_quota", message)
+
+
+def invoke_bedrock(site, attempt, *streams):
+    """Send one request. The provider answers each try with the next stream, in small parts."""
+    for stream in streams:
+        parts = [stream[start : start + 50] for start in range(0, len(stream), 50)]
+        site.provider.replies.append(Reply(body=parts, headers={"content-type": EVENT_STREAM}))
+    path = "/model/eu.anthropic.claude-sonnet-4-5-20250929-v1%3A0/invoke-with-response-stream"
+    headers = {"authorization": f"Bearer {attempt.env['KEY']}"}
+    return site.worker.http.post(attempt.assignment.proxy_url + path, headers=headers, json={"tool": {"model": "a"}})
+
+
+@pytest.mark.parametrize(
+    "stream",
+    [
+        encode_chunk({"message": {"model": "claude-sonnet-4-5", "usage": {"input_tokens": 1000, "output_tokens": 1}}})
+        + encode_chunk({"usage": {"output_tokens": 100}}),
+        encode_frame({":event-type": "metadata"}, {"usage": {"inputTokens": 1000, "outputTokens": 100}}),
+    ],
+    ids=["invoke", "converse"],
+)
+def test_bedrock_stream_is_held_passed_on_unchanged_and_priced_by_region(site, stream):
+    attempt = site.begin(max_tokens=1000)
+    throttled = encode_frame({":exception-type": "throttlingException"}, {"message": "Try again in 10ms."})
+    assert invoke_bedrock(site, attempt, throttled, stream).content == stream
+    assert invoke_bedrock(site, attempt).status_code == 429
+    usage = finish(attempt).usage
+    assert (usage.total_tokens, usage.cost_usd) == (1100, pytest.approx(1.1 * (0.003 + 0.0015)))
+
+
+def test_damaged_bedrock_stream_is_not_passed_on_unmetered(site):
+    assert invoke_bedrock(site, site.begin(), b"not an event stream").status_code == 502
+
+
+@pytest.mark.parametrize(
+    ("end", "limit", "code"),
+    [
+        (b"data: [DONE]\n\n", {"max_tokens": 99}, "limit_unenforceable"),
+        (b'data: {"type": "response.completed", "response": {}}\n\n', {"max_tokens": 99}, "limit_unenforceable"),
+        (b"\n", {"max_tokens": 99}, None),
+        (b"data: [DONE]\n\n", {}, None),
+    ],
+)
+def test_limit_is_refused_after_a_complete_stream_without_usage(site, end, limit, code):
+    attempt = site.begin(**limit)
+    site.provider.replies.append(Reply(body=[CREATED, end], headers=EVENTS))
+    assert [attempt.ask().status_code for _ in range(2)] == [200, 429 if code else 200]
+    assert finish(attempt).error_code == code
+
+
+def test_limit_is_refused_if_own_settings_may_name_another_address(site):
+    with pytest.raises(AgentError, match="the settings in CONFIG"):
+        site.begin(env={"KEY": "k", "CONFIG": "/c"}, max_tokens=99)

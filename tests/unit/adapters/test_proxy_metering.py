@@ -14,6 +14,8 @@ import pytest
 from oah.adapters.proxy import server
 from oah.adapters.proxy.headers import KeyFilter, parse_retry_after
 from oah.adapters.proxy.metering import MAX_DOCUMENT_BYTES, UsageReader
+from oah.adapters.proxy.price_list import PriceList
+from oah.core.model.prices import TokenPrices
 from oah.core.model.usage import UNKNOWN_USAGE, Usage
 
 USAGE = Usage(input_tokens=100, output_tokens=20, cached_tokens=60)
@@ -36,8 +38,8 @@ STREAMS = {
 }
 
 
-def measure(text, *, events=False, step=7, requested="", **options):
-    reader, data = UsageReader(events=events, requested_model=requested, **options), text.encode()
+def measure(text, *, events=False, step=7, requested="", prices=None, **options):
+    reader, data = UsageReader(PriceList(prices), events=events, requested_model=requested, **options), text.encode()
     for start in range(0, len(data), step):
         reader.feed(data[start : start + step])
         assert len(reader._pending) <= MAX_DOCUMENT_BYTES
@@ -147,3 +149,19 @@ def test_certificates_are_verified_without_the_strict_profile(monkeypatch):
     monkeypatch.setattr(server.httpx, "create_ssl_context", lambda: strict)
     context = server._create_tls_context(())
     assert (context.verify_mode, context.verify_flags & ssl.VERIFY_X509_STRICT) == (ssl.CERT_REQUIRED, 0)
+
+
+@pytest.mark.parametrize(
+    ("entry", "stated", "cost"),
+    [
+        ("gpt-5", None, (40 * 1.25 + 60 * 0.125 + 20 * 10) / 10**6),
+        ("gpt-5", 3, 3),
+        (TokenPrices(input=0, output=0), 3, 0),
+        (TokenPrices(input=2, output=5), None, 300 / 10**6),
+        (TokenPrices(input=2, output=5, cache_read=1), 3, 240 / 10**6),
+    ],
+)
+def test_administrators_price_replaces_the_list_price(entry, stated, cost):
+    response = json.dumps({"model": "claude-sonnet-4-5", "usage": RESPONSES})
+    usage = measure(response, requested="team", prices={"team": entry}, stated_cost=stated)
+    assert (usage.cost_usd, usage.count_unpriced()) == (pytest.approx(cost), 0)

@@ -26,6 +26,7 @@ class TranscriptSource:
         self._initial_sizes = files.find((*rules.files, *rules.extra_files, *rules.subagent_files))
         self._tails: dict[ConfinedFile, FileTail] = {}
         self._unclaimed: defaultdict[ConfinedFile, list[Signal]] = defaultdict(list)
+        self._usage_defaults: defaultdict[ConfinedFile, dict[str, object]] = defaultdict(dict)
         self._subagents: list[str] = []
         self._transcript: ConfinedFile | None = None
 
@@ -93,7 +94,16 @@ class TranscriptSource:
 
     def _read(self, file: ConfinedFile) -> list[Signal]:
         tail = self._tails.setdefault(file, FileTail(file, self._initial_sizes.get(file, 0)))
-        return [signal for record in tail.read() for signal in self._rules.extract(record)]
+        return [self._with_defaults(signal, file) for record in tail.read() for signal in self._rules.extract(record)]
+
+    def _with_defaults(self, signal: Signal, file: ConfinedFile) -> Signal:
+        """Give a model call its model and service tier, which a program may log before the prompt."""
+        if signal.event == "usage_defaults":
+            self._usage_defaults[file].update(signal.values)
+        if signal.event != "usage":
+            return signal
+        stated = {name: value for name, value in signal.values.items() if value is not None}
+        return Signal("usage", self._usage_defaults[file] | stated)
 
     def _find_prompt(self) -> list[Signal]:
         for file, size in self._files.find(self._rules.files).items():

@@ -34,7 +34,11 @@ EVENTS = {
     "warning": ("text", "Added to the run's `warnings`."),
     "line": ("text", "One line of model text."),
     "result": ("text", "The reply, in place of all messages."),
-    "usage": ("id input output cached cost total_cost", "One model call. `input` includes cached tokens."),
+    "usage_defaults": ("model options", "Values for later `usage` events. `options` has `service_tier` or `speed`."),
+    "usage": (
+        "id input output cached cost total_cost model requested_model cache_write cache_write_1h options foreign",
+        "One model call. `input` includes cached tokens. The program only guesses the cost of a `foreign` model.",
+    ),
     "saved_cost": ("total_cost", "US dollars spent before the turn, which are subtracted from `usage.total_cost`."),
     "request": ("name input", "A call that needs permission, if its `tool_start` may be logged only later."),
     "tool_start": ("id name input script nested", "A tool call. A `script` or subagent makes `nested` calls."),

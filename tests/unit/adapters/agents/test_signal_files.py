@@ -81,6 +81,21 @@ usage = { when = "tokens", input = "tokens" }
     assert (reply(reader), reader.log.usage.input_tokens) == ("done", 7)
 
 
+def test_call_has_the_model_and_tier_that_were_logged_before_the_prompt(spec: AgentSpec) -> None:
+    usage = """
+usage_defaults = { when = "chosen", model = "chosen", options = "@" }
+usage = { when = "tokens", input = "tokens", model = "model" }
+"""
+    rules = compile_signal_rules(parse_profile(TEXT + usage, source="tool.toml"))
+    reader = SignalReader(rules, spec, Path(spec.home), "go", ref=REF)
+    append(spec, chosen="big", service_tier="priority")
+    append(spec, user="go", tokens=7)
+    append(spec, tokens=7, model="small")
+    reply(reader)
+    assert [call.served_model for call in reader.log.calls] == ["big", "small"]
+    assert reader.log.calls[0].price_options == {"service_tier": "priority"}
+
+
 def test_only_complete_lines_after_the_prompt_count(spec: AgentSpec) -> None:
     append(spec, user="go", reply="old")
     reader = follow(spec)

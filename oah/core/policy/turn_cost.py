@@ -1,0 +1,35 @@
+"""Choose between a program's own estimate of a turn's cost and the prices of its logged calls."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import dataclass, replace
+
+from oah.core.model.prices import ModelCall
+from oah.core.model.usage import Usage
+
+
+@dataclass(frozen=True, slots=True)
+class TurnPricer:
+    """`find_cost` returns a call's cost, if it is known. `configured` names the models that an administrator priced."""
+
+    find_cost: Callable[[ModelCall], float | None]
+    configured: Collection[str] = ()
+
+    def complete(self, reported: Usage, calls: Sequence[ModelCall]) -> Usage:
+        """Return a turn's usage with the best cost, and with the number of tokens that have no price.
+
+        A program's estimate for its maker's models stands, because it includes calls that the log leaves out.
+        """
+        is_configured = any(
+            name in self.configured for call in calls for name in (call.requested_model, call.served_model)
+        )
+        has_estimate = reported.cost_usd is not None
+        if has_estimate and not (is_configured or any(call.is_foreign for call in calls)):
+            return reported
+        named = (call for call in calls if call.requested_model or call.served_model)
+        priced = [(call, cost) for call in named if (cost := self.find_cost(call)) is not None]
+        unpriced = (reported.total_tokens or 0) - sum(call.usage.total_tokens or 0 for call, _ in priced)
+        if not priced or (has_estimate and len(priced) < len(calls) and not is_configured):
+            return reported.with_unpriced(unpriced)  # A guess lets a budget count.
+        return replace(reported, cost_usd=sum(cost for _, cost in priced)).with_unpriced(unpriced).sanitized()
