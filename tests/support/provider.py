@@ -22,7 +22,13 @@ from oah.worker.state.lease_table import LeaseTable
 from tests.support import worker_doubles
 from tests.support.store_driver import fence_of
 
-RULES = ProviderRules(keys=("KEY",), endpoint="BASE", default_url="https://provider.invalid/v1", pins_provider=True)
+RULES = ProviderRules(
+    settings_variable="CONFIG",
+    keys=("KEY",),
+    endpoint="BASE",
+    default_url="https://provider.invalid/v1",
+    pins_provider=True,
+)
 ANSWER = {"model": "gpt-5", "usage": {"input_tokens": 10, "output_tokens": 5}}
 
 

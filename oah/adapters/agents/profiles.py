@@ -6,12 +6,13 @@ import functools
 import logging
 import re
 import tomllib
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from importlib import resources
 from pathlib import Path
 from typing import Any
 
 from oah.adapters.agents.logs.expressions import compile_signal_rules
+from oah.adapters.agents.profile_inheritance import inherit_tables
 from oah.adapters.agents.terminal.matching import compile_re2
 from oah.core.dialogue import profiles as builtin
 from oah.core.dialogue.config.profile import Profile, derive_headless_profile, parse_profile, profile_from_table
@@ -67,7 +68,7 @@ def read_catalogue(*directories: Path) -> ProfileCatalogue:
 def _read_builtin_profiles() -> tuple[Profile, ...]:
     files = sorted(resources.files(builtin).iterdir(), key=lambda file: file.name)
     return tuple(
-        _inherit_signals(parse_profile(file.read_text(encoding="utf-8"), source=file.name))
+        inherit_tables(parse_profile(file.read_text(encoding="utf-8"), source=file.name))
         for file in files
         if file.name.endswith(".toml")
     )
@@ -82,7 +83,7 @@ def read_profile(path: Path) -> Profile:
     source = str(path)
     try:
         table = _normalize(tomllib.loads(decode_text(path.read_bytes(), source="the file")))
-        profile = _inherit_signals(profile_from_table({"name": path.stem.lower(), **table}, source=source))
+        profile = inherit_tables(profile_from_table({"name": path.stem.lower(), **table}, source=source))
         derive_headless_profile(profile)
         # A worker compiles the rules of all profiles when it starts, and an error at that point would stop it.
         parse_answer_rules(profile.answers, compile_re2, source=profile.name)
@@ -101,19 +102,6 @@ def describe_name_clash(profile: Profile, others: dict[str, Profile]) -> str | N
     return (
         f"{profile.source} replaces the agent '{profile.name}'; to add a new agent, set name = \"{stem}\" in the file"
     )
-
-
-def _inherit_signals(profile: Profile) -> Profile:
-    """Resolve `signals.like`. Raises ValueError."""
-    own = profile.tables.get("signals", {})
-    if "like" not in own:
-        return profile
-    files = {entry.name: entry for entry in resources.files(builtin).iterdir()}
-    if (file := files.get(f"{own['like']}.toml")) is None:
-        raise ValueError(f"signals.like: {own['like']!r} is not a built-in profile")
-    base = tomllib.loads(file.read_text(encoding="utf-8"))
-    signals = {"root": base.get("resume", {}).get("root", ""), **base.get("signals", {}), **own}
-    return replace(profile, tables={**profile.tables, "signals": signals})
 
 
 def _add_file(catalogue: ProfileCatalogue, path: Path) -> None:

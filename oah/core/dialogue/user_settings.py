@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from typing import Any, Literal
 
 from oah.core.dialogue.acp.fields import get_object, get_text
+from oah.core.policy.provider_resolution import MODEL_VARIABLE
 from oah.errors import InvalidRequest
 
 _PATH_RULE = re.compile(r"(Read|Edit|Write|MultiEdit|NotebookEdit|Glob|Grep)\((~?/(?!/))(.*)\)", re.DOTALL)
@@ -22,7 +23,7 @@ _HINT = "correct the file, because its deny rules would not apply"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class JsonSettings:
-    """One `settings.json`. `other` names the settings that restrict nothing."""
+    """One `settings.json`. `env` includes its model, and `other` names the settings that restrict nothing."""
 
     deny: list[str] = field(default_factory=list)
     ask: list[str] = field(default_factory=list)
@@ -53,13 +54,14 @@ def parse_json_settings(text: str, *, source: str, home: str, root: str, endpoin
             raise InvalidRequest(f"{source}: permissions.{kind} must be a list of strings", hint=_HINT)
         rules[kind] = [each for rule in listed for each in _anchor(rule.strip(), home=home, root=root)]
     other = [f"permissions.{key}" for key in permissions if key not in ("deny", "ask")]
+    model = {MODEL_VARIABLE: name} if (name := get_text(document, "model")) else {}
     return JsonSettings(
         deny=rules["deny"],
         ask=rules["ask"],
         allow=rules["allow"],
         default_mode=get_text(permissions, "defaultMode"),
         endpoint=get_text(document, "env", endpoint),
-        env={name: str(value) for name, value in get_object(document, "env").items() if value is not None},
+        env=model | {name: str(value) for name, value in get_object(document, "env").items() if value is not None},
         other=other + [key for key in document if key not in ("permissions", "$schema")],
     )
 
@@ -148,8 +150,8 @@ class _AllowRemover(ast.NodeTransformer):
         return node
 
 
-def parse_toml_endpoint(text: str, *, key: str | None) -> str:
-    """Return the address to which a `config.toml` sends the variable `key`, or for None the login, if it names one."""
+def parse_toml_endpoint(text: str) -> str:
+    """Return the address to which a `config.toml` sends the login, if it names one."""
     try:
         config: dict[str, Any] = tomllib.loads(text)
     except tomllib.TOMLDecodeError:  # The program may accept newer TOML, so assume that any address is in use.
@@ -157,8 +159,7 @@ def parse_toml_endpoint(text: str, *, key: str | None) -> str:
     provider = get_object(config, "model_providers", get_text(config, "model_provider"))
     if not provider:
         return get_text(config, "openai_base_url")
-    is_sent = provider.get("env_key") == key if key else provider.get("requires_openai_auth")
-    return get_text(provider, "base_url") if is_sent else ""
+    return get_text(provider, "base_url") if provider.get("requires_openai_auth") else ""
 
 
 def format_login_provider(url: str) -> str:

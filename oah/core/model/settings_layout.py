@@ -20,4 +20,3 @@ class SettingsLayout:
     login_variable: str = ""
     links: Sequence[str] = ()
     headers: str = ""
-    selectors: Sequence[str] = ()

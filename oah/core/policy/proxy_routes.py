@@ -6,17 +6,16 @@ secret is one that may be sent only to one origin.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
 from ipaddress import ip_address
+from urllib.parse import urlsplit
 
-from oah.core.model.provider_rules import ProviderRules
 from oah.core.policy import egress
+from oah.core.policy.provider_resolution import ORIGIN_VARIABLE, Provider
 from oah.errors import AgentError, InvalidRequest
 
 PROXY_URL_VARIABLE = "OAH_PROXY_URL"
-ORIGIN_VARIABLE = "OAH_PROVIDER_ORIGIN"
-"""The origin that answers the model requests. A session may set it for a gateway that passes them on unchanged."""
 _PROXY_VARIABLES = frozenset({"HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY"})
 _NEVER_AN_ORIGIN = (egress.AddressRange.LINK_LOCAL, egress.AddressRange.UNSPECIFIED, egress.AddressRange.MULTICAST)
 
@@ -57,85 +56,89 @@ def is_header_value(key: str) -> bool:
     return bool(key) and key.isascii() and key.isprintable()
 
 
-def explain_unmetered(agent: str, rules: ProviderRules | None, variables: Collection[str]) -> str | None:
-    """Return why the proxy cannot see the model requests of a session with these variables, or None if it can."""
-    if rules is None or not rules.keys:
+def find_origin(url: str) -> str | None:
+    """Return an address without its path and query, or None if it is invalid or contains a login."""
+    try:
+        return _format_origin(egress.parse_target_url(url))
+    except InvalidRequest:
+        return None
+
+
+def explain_unmetered(agent: str, provider: Provider, *, expects_key: bool = False) -> str | None:
+    """Return why the proxy cannot see a session's model requests, or None if it can.
+
+    `expects_key` means that the user's `oah exec` may bring a key that the session does not name.
+    """
+    names = " or ".join(provider.kind.keys)
+    if provider.keys or (names and expects_key):
+        return None
+    if not provider.is_default_kind:
+        return (
+            f"{provider.kind.selector} selects {provider.kind.name}, whose cloud credentials bypass the proxy; "
+            f"{f'set {names}, or ' if names else ''}use a gateway that holds them"
+        )
+    if not names:
         return f"the profile of the agent '{agent}' has no [proxy] table"
-    if not any(name in variables or name in rules.env for name in rules.keys):
-        return f"the session does not set {' or '.join(rules.keys)}, and a program's own login bypasses the proxy"
-    return None
+    return f"the session does not set {names}, and a program's own login bypasses the proxy"
 
 
-def plan_routes(
-    rules: ProviderRules, env: Mapping[str, str], bound: Mapping[str, str], *, metered: bool, linked: bool = False
-) -> RoutePlan:
+def plan_routes(provider: Provider, bound: Mapping[str, str], *, metered: bool, own_settings: str = "") -> RoutePlan:
     """Plan a session's routes.
 
     Args:
-        rules: The profile's rules.
-        env: The variables of the profile and the session, without the bound ones.
+        provider: The session's provider.
         bound: The origin of each variable that refers to a bound secret.
         metered: Whether the model must be proxied even if its key is not bound.
-        linked: Whether the user's own settings are linked into the agent's home.
+        own_settings: The variable for the user's own settings, if the program loads them.
 
     Raises:
         AgentError: `origin_mismatch` or `limit_unenforceable`.
     """
-    origins = [bound[name] for name in rules.keys if name in bound]
+    origins = [bound[name] for name in provider.keys if name in bound]
     if not (origins or metered):
         return RoutePlan(bound)
-    target = _find_endpoint(rules, env, origins, linked=linked)
+    if not provider.keys:
+        raise AgentError(f"the session's {' or '.join(provider.kind.keys)} is empty", code="limit_unenforceable")
+    target = _find_endpoint(provider, origins, own_settings)
     origin = _format_origin(target)
-    for name in rules.keys:
+    for name in provider.keys:
         if bound.get(name, origin) != origin:
             raise AgentError(
                 f"the secret in {name} is bound to {bound[name]}, but the session's provider is {origin}",
                 code="origin_mismatch",
-                hint=f"remove {rules.endpoint} from the session, or use a secret for that origin",
+                hint=f"set {provider.kind.endpoint} to an address on {bound[name]}, or use a secret for {origin}",
             )
-    unbound = {name: origin for name in rules.keys if env.get(name)}
-    if not (origins or unbound):
-        raise AgentError(f"the session's {' or '.join(rules.keys)} is empty", code="limit_unenforceable")
-    return RoutePlan({**unbound, **bound}, target.path.rstrip("/"))
+    return RoutePlan({**dict.fromkeys(provider.keys, origin), **bound}, target.path.rstrip("/"))
 
 
-def _find_endpoint(rules: ProviderRules, env: Mapping[str, str], origins: list[str], *, linked: bool) -> egress.Target:
-    url = env.get(rules.endpoint)
+def _find_endpoint(provider: Provider, origins: list[str], own_settings: str) -> egress.Target:
+    kind = provider.kind
+    url = provider.url
     if not url and origins:
-        url = origins[0] + egress.parse_target_url(rules.default_url).path
-    if not url and (linked or env.get(rules.settings_variable)):
+        url = origins[0] + urlsplit(kind.default_url).path
+    if not (url or provider.default_url):
+        alternative = f", or the variable in {kind.default_url}" if kind.default_url else ""
+        message = f"the proxy does not know the address of {kind.name}; set {kind.endpoint}{alternative}"
+        raise AgentError(message, code="limit_unenforceable")
+    if not url and own_settings:
         raise AgentError(
-            f"the settings in {rules.settings_variable} may send the key to another provider than {rules.default_url}; "
-            f"start a session with {rules.endpoint} set to the address that the key is for",
+            f"the settings in {own_settings} may send the key to another provider than {provider.default_url}; "
+            f"start a session with {kind.endpoint} set to the address that the key is for",
             code="limit_unenforceable",
         )
     try:
-        return egress.parse_target_url(url or rules.default_url)
+        return egress.parse_target_url(url or provider.default_url)
     except InvalidRequest as error:
-        message = f"the proxy cannot use {rules.endpoint}: {error.message}"
+        message = f"the proxy cannot use {kind.endpoint}: {error.message}"
         if origins:
             raise AgentError(message, code="origin_mismatch") from None
         raise AgentError(message, code="limit_unenforceable") from None
 
 
-def describe_provider(plan: RoutePlan, rules: ProviderRules, env: Mapping[str, str]) -> dict[str, str]:
+def describe_provider(plan: RoutePlan, provider: Provider, env: Mapping[str, str]) -> dict[str, str]:
     """Return the variable that names the provider behind the proxy, unless the session has set it."""
-    origins = [plan.origins[name] for name in rules.keys if name in plan.origins]
+    origins = [plan.origins[name] for name in provider.keys if name in plan.origins]
     return {ORIGIN_VARIABLE: origins[0]} if origins and not env.get(ORIGIN_VARIABLE) else {}
-
-
-def uses_gateway(rules: ProviderRules, env: Mapping[str, str]) -> bool:
-    """Return whether a session has a key for another provider than the program's default or one of its regions."""
-    env = {**rules.env, **env}
-    url = env.get(ORIGIN_VARIABLE) or env.get(rules.endpoint)
-    if not (url and any(map(env.get, rules.keys))):
-        return False
-    try:
-        host = egress.parse_target_url(url).host
-        default = egress.parse_target_url(rules.default_url).host
-    except InvalidRequest:  # The program reports its malformed address.
-        return True
-    return host != default and not host.endswith(f".{default}")
 
 
 def exempt_loopback(env: Mapping[str, str]) -> dict[str, str]:

@@ -11,12 +11,14 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from oah.core.model.ids import EpochId, RunId, SessionId, WorkspaceId
+from oah.core.model.provider_rules import ProviderRules
 from oah.core.model.retry_schema import parse_retry_options
 from oah.core.model.run import COMMAND_METADATA_KEY, OnBusy
 from oah.core.model.session import Session
 from oah.core.policy import admission
 from oah.core.policy.agent_options import requested_options, require_support
 from oah.core.policy.caller import POOL_PREFIX
+from oah.core.policy.provider_resolution import resolve_provider
 from oah.core.policy.proxy_routes import explain_unmetered
 from oah.core.specs.run import RecoveryBody, RunSpec
 from oah.errors import EpochMismatch, InvalidRequest, RequestError
@@ -123,9 +125,10 @@ def _require_enforceable_limit(spec: RunSpec, rules: admission.Rules, session: S
     """Refuse a limit that the worker would refuse. Only workers may know a profile, or a private server's keys."""
     if spec.on_busy is OnBusy.STEER:
         raise InvalidRequest("max_tokens and max_cost_usd cannot be combined with on_busy=steer")
-    agent, provider = session.lane.profile, rules.providers.get(session.lane.profile)
-    variables = {*session.env, *(provider.keys if provider and session.lane.pool.startswith(POOL_PREFIX) else ())}
-    if agent in rules.agent_options and (reason := explain_unmetered(agent, provider, variables)):
+    agent = session.lane.profile
+    provider = resolve_provider(rules.providers.get(agent, ProviderRules()), session.env)
+    is_private = session.lane.pool.startswith(POOL_PREFIX)
+    if agent in rules.agent_options and (reason := explain_unmetered(agent, provider, expects_key=is_private)):
         raise InvalidRequest(f"a limit on tokens or cost cannot be enforced: {reason}", code="limit_unenforceable")
 
 

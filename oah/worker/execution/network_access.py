@@ -15,6 +15,7 @@ from oah.core.options import INHERITED_HOSTS
 from oah.core.parsing.hosts import format_host
 from oah.core.policy import hosts
 from oah.core.policy.hosts import Endpoint, HostLimits, Hosts
+from oah.core.policy.provider_resolution import resolve_provider
 from oah.errors import AgentError, NotFound
 from oah.ports.proxy import Proxy
 from oah.ports.store.protocol import StartedRun
@@ -106,14 +107,19 @@ class NetworkAccess:
         provider must therefore be the profile's default or be on the list. Raises AgentError `hosts_forbidden`.
         """
         rules = self._context.profile(session.lane.profile).provider
-        env = proxied.env
         if rules is None or proxied.has_bound_provider:
             return None
-        default = hosts.find_endpoint(rules.env.get(rules.endpoint) or rules.default_url)
-        provider = hosts.find_endpoint(env[rules.endpoint]) if env.get(rules.endpoint) else default
+        own = resolve_provider(rules, {})
+        chosen = resolve_provider(rules, proxied.env)
+        url = chosen.url or chosen.default_url
+        if not url:  # Only the program knows the address, so the list must name it.
+            return None
+        default = hosts.find_endpoint(own.url or own.default_url)
+        provider = hosts.find_endpoint(url)
         if not (is_chosen_freely or provider == default or (provider and hosts.allows(listed, *provider))):
+            name = chosen.kind.selector or rules.endpoint
             raise AgentError(
-                f"{rules.endpoint} names {format_host(*provider) if provider else 'no valid host'}, "
+                f"{name} names {format_host(*provider) if provider else 'no valid host'}, "
                 "which is not in the allowed_hosts of the workspace or the parent session",
                 code="hosts_forbidden",
                 hint="add it there, or use a secret that is bound to it",

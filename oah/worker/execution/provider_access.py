@@ -14,7 +14,9 @@ from dataclasses import dataclass, field
 from oah.core.model.ids import SessionId
 from oah.core.model.provider_rules import ProviderRules
 from oah.core.model.record import record
+from oah.core.model.session import Session
 from oah.core.parsing.secret_mask import SecretMask
+from oah.core.policy.provider_resolution import Provider, resolve_provider
 from oah.core.policy.proxy_routes import (
     PROXY_URL_VARIABLE,
     RoutePlan,
@@ -87,35 +89,43 @@ class ProviderAccess:
         rules = self._context.profile(session.lane.profile).provider
         if rules is None and not bound and not _has_own_limit(started):
             return ProxiedEnvironment(variables.env, variables.mask)
-        limited = self._check_limits(started, rules, {*variables.env, *bound})
-        earlier = self._grants.get(session.id) if had_agent else None
+        needs_limits = rules is not None or _has_own_limit(started)
         rules = rules or ProviderRules()
+        provider = resolve_provider(rules, {**session.env, **variables.env})
+        # An agent without a model uses no tokens, so its ancestors' limits and the workspace's budget do not apply.
+        limited = needs_limits and self._check_limits(started, provider)
+        earlier = self._grants.get(session.id) if had_agent else None
         env = {**rules.env, **variables.env}
         has_own_settings = links_settings or bool(env.get(rules.settings_variable))
-        has_key = any(map(env.get, rules.keys))
+        has_key = any(map(env.get, provider.keys))
         stays = has_key and self._must_stay(started, rules, earlier, has_own_settings=has_own_settings)
         origins = {name: secret.origin for name, secret in bound.items() if secret.origin}
-        plan = plan_routes(rules, env, origins, metered=limited or stays, linked=links_settings)
+        own_settings = rules.settings_variable if has_own_settings else ""
+        plan = plan_routes(provider, origins, metered=limited or stays, own_settings=own_settings)
         if not plan.origins:
             self._replace(session.id, None)
             return ProxiedEnvironment(variables.env, variables.mask)
         url = self.start_proxy().url
         requests = self._open_requests(started, fence, plan, earlier, limited=limited)
-        grant = self._build_grant(requests, plan, rules, env, bound, earlier)
+        grant = self._build_grant(requests, plan, provider, env, bound, earlier)
         self._replace(session.id, grant)
         return ProxiedEnvironment(
             env={
                 **variables.env,
                 **grant.placeholders,
                 PROXY_URL_VARIABLE: url,
-                **describe_provider(plan, rules, env),
+                **describe_provider(plan, provider, env),
                 **exempt_loopback(env),
             },
             mask=variables.mask.including(grant.routes),
             proxy_url=None if plan.model_path is None else url + plan.model_path,
             requests=requests,
-            has_bound_provider=any(name in origins for name in rules.keys),
+            has_bound_provider=any(name in origins for name in provider.keys),
         )
+
+    def get_rules(self, session: Session) -> ProviderRules:
+        """Return the ways in which the session's program can reach a model."""
+        return self._context.profile(session.lane.profile).provider or ProviderRules()
 
     def stop(self) -> None:
         """Stop the proxy, if it was started."""
@@ -144,18 +154,13 @@ class ProviderAccess:
             raise AgentError(message, code="limit_unenforceable", hint="set the limit from a new session's first run")
         return False
 
-    def _check_limits(self, started: StartedRun, rules: ProviderRules | None, variables: Set[str]) -> bool:
-        """Return whether a limit on tokens or cost applies. Raises AgentError if it is reached or cannot be enforced.
-
-        An agent without a model uses no tokens, so its ancestors' limits and the workspace's budget do not apply to it.
-        """
+    def _check_limits(self, started: StartedRun, provider: Provider) -> bool:
+        """Return whether a limit on tokens or cost applies. Raises AgentError if it is reached or unenforceable."""
         run, session = started.run, started.session
-        if rules is None and not _has_own_limit(started):
-            return False
         limits = self._context.store.usage.list_limits(run.id, session.workspace_id)
         if not limits:
             return False
-        if reason := explain_unmetered(session.lane.profile, rules, variables):
+        if reason := explain_unmetered(session.lane.profile, provider):
             raise AgentError(f"a limit on tokens or cost cannot be enforced: {reason}", code="limit_unenforceable")
         only_publishes = run.options.get("publish", {}).get("skip_agent", False)  # It can do without the model.
         if not only_publishes and (error := find_reached_limit(limits, run.id)):
@@ -166,7 +171,7 @@ class ProviderAccess:
         self,
         requests: ProviderRequests,
         plan: RoutePlan,
-        rules: ProviderRules,
+        provider: Provider,
         env: Mapping[str, str],
         bound: Mapping[str, ResolvedSecret],
         earlier: _Grant | None,
@@ -174,7 +179,9 @@ class ProviderAccess:
         kept = {} if earlier is None else earlier.placeholders
         placeholders = {name: kept.get(name) or format_placeholder(self._context.ids.nonce()) for name in plan.origins}
         routes = {
-            placeholders[name]: Route(origin, bound[name].value.strip(), bound[name].name, is_model=name in rules.keys)
+            placeholders[name]: Route(
+                origin, bound[name].value.strip(), bound[name].name, is_model=name in provider.keys
+            )
             if name in bound
             else Route(origin, env[name].strip(), is_model=True)
             for name, origin in plan.origins.items()

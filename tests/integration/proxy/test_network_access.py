@@ -11,6 +11,7 @@ from oah.adapters.sql.schema.runs import sessions
 from oah.adapters.sql.store import open_store
 from oah.api.schemas.options import session_option_fields
 from oah.core.model.home import HomeRules
+from oah.core.model.provider_rules import ProviderKind
 from oah.core.parsing.secret_mask import RUN_KEY_MASK
 from oah.core.policy.admission import Rules
 from oah.core.specs.session import SessionSpec
@@ -73,6 +74,17 @@ def test_workspace_list_narrows_older_sessions_and_their_provider(site):
     with pytest.raises(AgentError) as refused:
         site.begin("other", {"BASE": "https://c.test"})
     assert refused.value.code == "hosts_forbidden"
+
+
+def test_cloud_resource_is_reachable_but_does_not_widen_a_workspaces_list(site):
+    cloud = ProviderKind(name="cloud", selector="USE", endpoint="URL", default_url="https://{RESOURCE}.cloud.test")
+    rules = ProfileRules(home=HomeRules(), provider=replace(RULES, kinds=(cloud,)))
+    context = replace(site.context, profile=lambda _: rules)
+    env = {"USE": "1", "RESOURCE": "own"}
+    assert reach(site.begin("own", env, context=context, allowed_hosts=[]).network) == {API, "own.cloud.test:443"}
+    site.store.access.update_workspace("default", {"allowed_hosts": []}, by="test")
+    with pytest.raises(AgentError, match="not in the allowed_hosts"):
+        site.begin("listed", env, context=context)
 
 
 def test_database_outage_after_the_start_stops_only_a_run_under_a_list(site, monkeypatch):

@@ -82,3 +82,19 @@ def test_session_cannot_ask_for_more_hosts_than_its_workspace(api):
     for value, stored in (("none", []), ("any", None)):
         assert command(api, f"workspace update default --allow-host {value}").exit_code == 0
         assert client.workspace("default")["allowed_hosts"] == stored
+
+
+def test_session_shows_its_provider_without_a_path_or_a_login(api):
+    client = api.client()
+    client.set_secret("KEY", "dummy", origin=ORIGIN)
+    bedrock = {"CLAUDE_CODE_USE_BEDROCK": "1", "AWS_REGION": "eu-west-1"}
+    for env, kind, origin in (
+        ({}, "anthropic", "https://api.anthropic.com"),
+        ({"ANTHROPIC_API_KEY": {"secret": "KEY"}}, "gateway", ORIGIN),
+        ({"ANTHROPIC_BASE_URL": f"{ORIGIN}/token"}, "gateway", ORIGIN),
+        ({"ANTHROPIC_BASE_URL": "https://me:password@provider.test"}, "gateway", None),
+        (bedrock, "bedrock", "https://bedrock-runtime.eu-west-1.amazonaws.com"),
+    ):
+        assert client.create_session("claude-code", env=env)["provider"] == {"kind": kind, "origin": origin}
+    assert client.create_session("claude-code", env={"ANTHROPIC_BASE_URL": {"secret": "URL"}})["provider"] is None
+    assert client.create_session("shell")["provider"] is None

@@ -13,6 +13,7 @@ from importlib import resources
 from pathlib import Path
 
 from oah.core.dialogue import profiles
+from oah.core.dialogue.provider_settings import parse_toml_provider
 from oah.core.dialogue.user_settings import (
     format_login_provider,
     parse_json_settings,
@@ -41,6 +42,8 @@ class UserSettings:
         endpoints: The provider addresses in settings that the agent does not load, by variable.
         variables: The variables that the user's and the checkout's settings would give the program without OAH.
         loaded_variables: The names of those that the session's agent loads itself.
+        provider_sources: See `ConfiguredProvider.sources`.
+        provider_fault: See `ConfiguredProvider.fault`.
         notices: Sentences about the settings that are not used as they are.
     """
 
@@ -53,6 +56,8 @@ class UserSettings:
     endpoints: Mapping[str, str] = field(default_factory=dict)
     variables: Mapping[str, str] = field(default_factory=dict, repr=False)
     loaded_variables: frozenset[str] = frozenset()
+    provider_sources: tuple[str, ...] = ()
+    provider_fault: str = ""
     notices: tuple[str, ...] = ()
 
 
@@ -105,7 +110,7 @@ def _add_login(settings: UserSettings, layout: SettingsLayout, root: Path) -> Us
             os.environ.get(name, "").rstrip("/") != url.rstrip("/") for name, url in settings.endpoints.items()
         )
         return replace(settings, login=login if found and not is_for_gateway else {})
-    url = parse_toml_endpoint(_read(root / "config.toml"), key=None) or os.environ.get(layout.endpoint)
+    url = parse_toml_endpoint(_read(root / "config.toml")) or os.environ.get(layout.endpoint)
     login = {
         "home_links": {link: str(root / layout.login)},
         "home_files": {config: format_login_provider(url) if url else ""},
@@ -175,13 +180,17 @@ def _read_prefix_rules(layout: SettingsLayout, root: Path, *, loaded: bool, link
         return UserSettings(source=str(root / "rules"), notices=(notice,) if allows else ())
     path = root / "config.toml"
     config = "" if linked else _read(path)
-    endpoint = parse_toml_endpoint(config, key=layout.key)
-    unused = [str(path)] * bool(config.strip()) + [f"the allow rules in {root}/rules"] * allows
+    provider = parse_toml_provider(config, layout, os.environ)
+    unused = [f"{path} (apart from its provider)" if provider.variables else str(path)] * bool(config.strip()) + [
+        f"the allow rules in {root}/rules"
+    ] * allows
     return UserSettings(
         source=str(root / "rules"),
         restricts=bool(restricting),
         home_files={f"{layout.directory}/rules/user.rules": restricting},
-        endpoints={layout.endpoint: endpoint} if endpoint else {},
+        variables=provider.variables,
+        provider_sources=provider.sources,
+        provider_fault=provider.fault,
         notices=(f"not using {' or '.join(unused)}",) if unused else (),
     )
 

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any
+from collections.abc import Mapping, Sequence
+from typing import Any, Self
 
-from pydantic import Field
+from pydantic import Field, model_validator
 
 from oah.core.dialogue.config.fields import Strings
 from oah.core.parsing.validation import Schema
@@ -24,19 +24,69 @@ class LaunchTable(Schema):
     """ACP: the session mode."""
 
 
+class ProviderKindTable(Schema):
+    """Another [kind of provider](../how-to/providers.md). The first one whose `selector` is on applies."""
+
+    name: str = Field(min_length=1)
+    """The name that a session shows."""
+    selector: str = Field(min_length=1)
+    """Variable that selects it, with `1`, `true`, `yes` or `on`."""
+    gateway_selector: str = ""
+    """Variable that makes the program send one of `proxy.keys` instead of the cloud's credentials."""
+    keys: Strings = ()
+    """Variables with a key that the proxy can hold."""
+    credentials: Strings = ()
+    """Variables with other credentials, such as signing keys. `oah exec` passes them without storing them."""
+    endpoint: str = ""
+    """Variable with the address. Without it, a session must select this kind itself, and cannot use the proxy."""
+    default_url: str = Field(
+        default="",
+        pattern=r"^(https?://([\w.-]|\{[A-Za-z_]\w*\})+(:\d+)?(/[\w./-]*)?)?$",
+        description="an HTTP or HTTPS URL",
+    )
+    """The address without that variable. `{NAME}` in its host is a variable, such as a region."""
+    destination: Strings = ()
+    """Further variables that decide where requests go. A credential is sent only while they stay the same."""
+    replaced_by_endpoint: Strings = ()
+    """Variables that the program refuses beside `endpoint`. They are emptied for the proxy."""
+    variables: Strings = ()
+    """Further variables that `oah exec` stores in the session. `*` matches any text."""
+
+    @model_validator(mode="after")
+    def _require_endpoint_for_keys(self) -> Self:
+        if (self.keys or self.gateway_selector) and not self.endpoint:
+            raise ValueError("keys and gateway_selector need an endpoint")
+        return self
+
+
 class ProxyTable(LaunchTable):
     """Points the program at the [worker's proxy](../how-to/protect-keys.md), whose address is `{value}`."""
 
+    name: str = "default"
+    """The name that a session shows for the provider at `default_url`."""
     keys: Strings = Field(min_length=1)
     """Variables that may hold the provider's key. The program must send it in an authentication header."""
     endpoint: str = Field(min_length=1)
     """Variable with the provider's address. It is set to the proxy's."""
     default_url: str = Field(pattern=r"^https?://[\w.-]+(:\d+)?(/[\w./-]*)?$", description="an HTTP or HTTPS URL")
     """The address that the program uses without that variable."""
+    variables: Strings = ()
+    """Further variables that `oah exec` stores if its user has chosen an address or a kind. `*` matches any text."""
+    model: str = ""
+    """Variable for the model in that user's settings."""
     ca_variables: Strings = ()
     """The program's own variables for a file of CA certificates. The proxy trusts them if the worker sets them."""
     gateway: LaunchTable | None = None
     """Applies, with or without the proxy, if the session's key is for another host than that of `default_url`."""
+    pin: LaunchTable | None = None
+    """Gives the proxy's variables, `{json}`, priority over a repository's settings. Extends an `--option={JSON}`."""
+    query: LaunchTable | None = None
+    """Passes the parameters in the session's `OAH_PROVIDER_QUERY` as a table, with or without the proxy."""
+    headers: LaunchTable | None = None
+    """Passes the session's `OAH_PROVIDER_HEADERS` as a table that names a variable for each header."""
+    kinds: Sequence[ProviderKindTable] = ()
+    kinds_like: str = ""
+    """A built-in profile whose `kinds` follow this one's."""
 
 
 class PermissionsTable(Schema):

@@ -20,7 +20,7 @@ from oah.core.dialogue.config.hooks import parse_hooks
 from oah.core.dialogue.config.options import OptionsTable, ProxyTable
 from oah.core.dialogue.config.program import UserSettingsTable
 from oah.core.model.hook import Hook
-from oah.core.model.provider_rules import ProviderRules
+from oah.core.model.provider_rules import ProviderKind, ProviderRules
 from oah.core.model.retry import NO_RETRY_OVERRIDES, RetryOptions
 from oah.core.model.retry_schema import RetryTable
 from oah.core.model.run import RecoveryStrategy
@@ -302,20 +302,35 @@ def choose_fallback_permissions(preferred: Profile, fallback: Profile, arguments
 
 def collect_provider_rules(profiles: Mapping[str, Profile]) -> dict[str, ProviderRules]:
     """Return the rules of each profile that has a model. Those without a `[proxy]` table have no keys."""
-    rules = {}
-    for name, profile in profiles.items():
-        if (proxy := profile.proxy) is not None:
-            rules[name] = ProviderRules(
-                keys=tuple(proxy.keys),
-                endpoint=proxy.endpoint,
-                default_url=proxy.default_url,
-                settings_variable=profile.user_settings.variable if profile.user_settings else "",
-                pins_provider=bool(proxy.config or proxy.argv),
-                env=profile.env,
-            )
-        elif profile.kind in (Kind.SCREEN, Kind.HEADLESS, Kind.ACP):
-            rules[name] = ProviderRules()
-    return rules
+    return {
+        name: build_provider_rules(profile)
+        for name, profile in profiles.items()
+        if profile.proxy is not None or profile.kind in (Kind.SCREEN, Kind.HEADLESS, Kind.ACP)
+    }
+
+
+def build_provider_rules(profile: Profile) -> ProviderRules:
+    """Collect a profile's statements about its provider."""
+    layout = profile.user_settings
+    rules = ProviderRules(
+        settings_variable=layout.variable if layout else "",
+        headers=layout.headers if layout else "",
+        caller_variables=profile.provider_env,
+    )
+    if (proxy := profile.proxy) is None:
+        return rules
+    return replace(
+        rules,
+        name=proxy.name,
+        keys=tuple(proxy.keys),
+        endpoint=proxy.endpoint,
+        default_url=proxy.default_url,
+        pins_provider=bool(proxy.config or proxy.argv),
+        env=profile.env,
+        variables=tuple(proxy.variables),
+        model=proxy.model,
+        kinds=tuple(ProviderKind(**kind.model_dump()) for kind in proxy.kinds),
+    )
 
 
 def _to_duration(seconds: float | None) -> timedelta | None:

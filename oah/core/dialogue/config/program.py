@@ -49,8 +49,6 @@ class UserSettingsTable(Schema):
     """Entries to link into the agent's home instead of passing `variable`."""
     headers: str = ""
     """Variable with further headers for the provider. Like a key, it is passed but not stored."""
-    selectors: Strings = ()
-    """Variables that select another provider. `oah exec` refuses a session that lacks one that its user has set."""
 
 
 class VersionTable(Schema):

@@ -3,7 +3,7 @@
 import pytest
 
 from oah.core.model.provider_rules import ProviderRules
-from oah.core.policy.proxy_routes import uses_gateway
+from oah.core.policy.provider_resolution import uses_gateway
 
 RULES = ProviderRules(keys=("KEY",), endpoint="BASE", default_url="https://api.maker.test/v1")
 

@@ -6,12 +6,17 @@ import pytest
 
 from oah.core.model.provider_error import ProviderFailure, classify_provider_error
 from oah.core.model.provider_rules import ProviderRules
+from oah.core.policy.provider_resolution import resolve_provider
 from oah.core.policy.provider_waits import choose_wait
 from oah.core.policy.proxy_routes import RoutePlan, exempt_loopback, parse_origin, plan_routes
 from oah.errors import AgentError, InvalidRequest
 
 PUBLIC, GATEWAY = "https://provider.test", "http://gateway.test:8080"
-RULES = ProviderRules(keys=("KEY", "TOKEN"), endpoint="BASE", default_url=f"{PUBLIC}/v1", settings_variable="CONFIG")
+RULES = ProviderRules(keys=("KEY", "TOKEN"), endpoint="BASE", default_url=f"{PUBLIC}/v1")
+
+
+def route(env, bound, **options):
+    return plan_routes(resolve_provider(RULES, env | bound), bound, **options)
 
 
 def test_origin_is_normalized():
@@ -36,11 +41,11 @@ def test_invalid_origin_is_refused(text):
         ({"KEY": "k"}, {}, True, RoutePlan({"KEY": PUBLIC}, "/v1")),
         ({"TOKEN": "t"}, {"KEY": GATEWAY}, False, RoutePlan({"KEY": GATEWAY, "TOKEN": GATEWAY}, "/v1")),
         ({"BASE": f"{GATEWAY}/team/"}, {"KEY": GATEWAY}, False, RoutePlan({"KEY": GATEWAY}, "/team")),
-        ({"KEY": "k", "BASE": GATEWAY, "CONFIG": "/c"}, {}, True, RoutePlan({"KEY": GATEWAY}, "")),
+        ({"KEY": "k", "BASE": GATEWAY}, {}, True, RoutePlan({"KEY": GATEWAY}, "")),
     ],
 )
 def test_routes(env, bound, metered, plan):
-    assert plan_routes(RULES, env, bound, metered=metered) == plan
+    assert route(env, bound, metered=metered) == plan
 
 
 @pytest.mark.parametrize(
@@ -49,20 +54,19 @@ def test_routes(env, bound, metered, plan):
         ({"BASE": "http://provider.test"}, {"KEY": PUBLIC}, "origin_mismatch"),
         ({"BASE": f"{PUBLIC}@other.test"}, {"KEY": PUBLIC}, "origin_mismatch"),
         ({}, {"KEY": PUBLIC, "TOKEN": GATEWAY}, "origin_mismatch"),
-        ({"KEY": "k", "CONFIG": "/c"}, {}, "limit_unenforceable"),
         ({"KEY": ""}, {}, "limit_unenforceable"),
     ],
 )
 def test_unsafe_route_is_refused(env, bound, code):
     with pytest.raises(AgentError) as refused:
-        plan_routes(RULES, env, bound, metered=True)
+        route(env, bound, metered=True)
     assert refused.value.code == code
 
 
-def test_linked_settings_need_an_explicit_endpoint():
+def test_own_settings_need_an_explicit_endpoint():
     with pytest.raises(AgentError, match="another provider"):
-        plan_routes(RULES, {"KEY": "k"}, {}, metered=True, linked=True)
-    assert plan_routes(RULES, {"KEY": "k", "BASE": GATEWAY}, {}, metered=True, linked=True).origins == {"KEY": GATEWAY}
+        route({"KEY": "k"}, {}, metered=True, own_settings="CONFIG")
+    assert route({"KEY": "k", "BASE": GATEWAY}, {}, metered=True, own_settings="CONFIG").origins == {"KEY": GATEWAY}
 
 
 def test_loopback_joins_the_sessions_exemptions():

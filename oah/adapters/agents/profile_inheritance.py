@@ -1,0 +1,46 @@
+"""Complete a profile with the tables that it takes from a built-in one."""
+
+from __future__ import annotations
+
+import tomllib
+from dataclasses import replace
+from importlib import resources
+from typing import Any
+
+from oah.core.dialogue import profiles as builtin
+from oah.core.dialogue.config.options import ProviderKindTable
+from oah.core.dialogue.config.profile import Profile
+
+
+def inherit_tables(profile: Profile) -> Profile:
+    """Resolve all references to built-in profiles. Raises ValueError."""
+    return _inherit_provider_kinds(_inherit_signals(profile))
+
+
+def _read_builtin_table(name: str, *, key: str) -> dict[str, Any]:
+    files = {entry.name: entry for entry in resources.files(builtin).iterdir()}
+    if (file := files.get(f"{name}.toml")) is None:
+        raise ValueError(f"{key}: {name!r} is not a built-in profile")
+    return tomllib.loads(file.read_text(encoding="utf-8"))
+
+
+def _inherit_provider_kinds(profile: Profile) -> Profile:
+    """Resolve `proxy.kinds_like`. Raises ValueError."""
+    proxy = profile.proxy
+    if proxy is None or not proxy.kinds_like:
+        return profile
+    tables = _read_builtin_table(proxy.kinds_like, key="proxy.kinds_like").get("proxy", {}).get("kinds")
+    if not tables:
+        raise ValueError(f"proxy.kinds_like: {proxy.kinds_like!r} declares no kinds of its own")
+    kinds = (*proxy.kinds, *map(ProviderKindTable.model_validate, tables))
+    return replace(profile, proxy=proxy.model_copy(update={"kinds": kinds}))
+
+
+def _inherit_signals(profile: Profile) -> Profile:
+    """Resolve `signals.like`. Raises ValueError."""
+    own = profile.tables.get("signals", {})
+    if "like" not in own:
+        return profile
+    base = _read_builtin_table(own["like"], key="signals.like")
+    signals = {"root": base.get("resume", {}).get("root", ""), **base.get("signals", {}), **own}
+    return replace(profile, tables={**profile.tables, "signals": signals})
