@@ -93,7 +93,8 @@ ACP_ADAPTERS: Mapping[str, Program] = {
     "codex-acp": Program(package="@agentclientprotocol/codex-acp@2.13.0", binary="codex-acp"),
 }
 """Separate packages for programs without an ACP mode. Each brings its own copy of the program."""
-PACKAGES = {**PROGRAMS, **ACP_ADAPTERS}
+GATEWAYS = {"litellm": Program(package="litellm[proxy]==1.108.22", binary="litellm", pip=True)}
+PACKAGES = {**PROGRAMS, **ACP_ADAPTERS, **GATEWAYS}
 
 QUICK = ("claude-code", "codex", "gemini")
 """Programs tested by default."""
