@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 
-from oah.core.dialogue.acp.fields import get_text
 from oah.core.dialogue.config.signals import Signal
 from oah.core.dialogue.tool_calls import MAX_ERROR_CHARACTERS, ToolCalls
 from oah.core.model.prices import PRICE_OPTIONS, ModelCall
@@ -225,14 +224,14 @@ class TurnLog:
             # Programs log a cost of 0 for models whose price they do not know.
             cost_usd=cost if cost and isinstance(cost, int | float) else None,
         ).sanitized()
-        options = {name: get_text(signal.values.get("options"), name) for name in PRICE_OPTIONS}
+        options = signal.table("options")
         self._calls[signal.text("id") or len(self._calls)] = ModelCall(
             usage=usage,
             requested_model=signal.text("requested_model")[:_MAX_MODEL_LENGTH],
             served_model=signal.text("model")[:_MAX_MODEL_LENGTH],
             cache_write_tokens=signal.count("cache_write") or 0,
             cache_write_1h_tokens=signal.count("cache_write_1h") or 0,
-            price_options={name: value for name, value in options.items() if value},
+            price_options={name: value for name, value in options.items() if name in PRICE_OPTIONS},
             is_foreign=bool(signal.values.get("foreign")),
         )
 

@@ -5,6 +5,11 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
+QUERY_VARIABLE = "OAH_PROVIDER_QUERY"
+HEADERS_VARIABLE = "OAH_PROVIDER_HEADERS"
+MODEL_VARIABLE = "OAH_PROVIDER_MODEL"
+"""These three serve a program that has no variable of its own for a query string, headers or a default model."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ProviderKind:

@@ -10,10 +10,10 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from fnmatch import fnmatchcase
 
-from oah.core.model.provider_rules import ProviderRules
+from oah.core.model.provider_rules import MODEL_VARIABLE, ProviderRules
 from oah.core.model.session import EnvValue
 from oah.core.policy.caller import refer_to
-from oah.core.policy.provider_resolution import MODEL_VARIABLE, Provider, resolve_provider
+from oah.core.policy.provider_resolution import Provider, resolve_provider
 from oah.errors import InvalidRequest
 
 

@@ -17,10 +17,6 @@ from oah.errors import InvalidRequest
 GATEWAY = "gateway"
 ORIGIN_VARIABLE = "OAH_PROVIDER_ORIGIN"
 """The origin that answers the model requests. A session may set it for a gateway that passes them on unchanged."""
-QUERY_VARIABLE = "OAH_PROVIDER_QUERY"
-HEADERS_VARIABLE = "OAH_PROVIDER_HEADERS"
-MODEL_VARIABLE = "OAH_PROVIDER_MODEL"
-"""These three serve a program that has no variable of its own for a query string, headers or a default model."""
 
 _ON = ("1", "true", "yes", "on")
 _URL_VARIABLE = re.compile(r"\{(\w+)\}")

@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 from ipaddress import ip_address
-from urllib.parse import urlsplit
 
 from oah.core.policy import egress
 from oah.core.policy.provider_resolution import ORIGIN_VARIABLE, Provider
@@ -115,7 +114,8 @@ def _find_endpoint(provider: Provider, origins: list[str], own_settings: str) ->
     kind = provider.kind
     url = provider.url
     if not url and origins:
-        url = origins[0] + urlsplit(kind.default_url).path
+        _, _, path = kind.default_url.partition("://")[2].partition("/")
+        url = f"{origins[0]}/{path}"
     if not (url or provider.default_url):
         alternative = f", or the variable in {kind.default_url}" if kind.default_url else ""
         message = f"the proxy does not know the address of {kind.name}; set {kind.endpoint}{alternative}"

@@ -12,8 +12,8 @@ from functools import partial
 from importlib import resources
 from pathlib import Path
 
+from oah.cli.commands.start.provider_settings import parse_toml_provider
 from oah.core.dialogue import profiles
-from oah.core.dialogue.provider_settings import parse_toml_provider
 from oah.core.dialogue.user_settings import (
     format_login_provider,
     parse_json_settings,

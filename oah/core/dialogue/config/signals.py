@@ -108,6 +108,12 @@ class Signal:
         parts = value if isinstance(value, list) else [value]
         return "".join(part for part in parts if isinstance(part, str)).encode(errors="replace").decode()
 
+    def table(self, field: str) -> dict[str, str]:
+        """Return the entries of an object that hold text."""
+        value = self.values.get(field)
+        entries = value.items() if isinstance(value, dict) else ()
+        return {name: each for name, each in entries if each and isinstance(each, str)}
+
     def count(self, field: str) -> int | None:
         """Return a field as an integer, summing a list."""
         value = self.values.get(field)

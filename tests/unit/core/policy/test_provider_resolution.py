@@ -4,11 +4,11 @@ import json
 
 import pytest
 
+from oah.adapters.agents.drivers.provider_launch import add_provider, build_proxy_variables
 from oah.adapters.agents.profiles import load_profiles
 from oah.cli.commands.start.local_profiles import find_profile
 from oah.core.dialogue.config.profile import build_provider_rules
 from oah.core.dialogue.launch import Launch
-from oah.core.dialogue.provider_launch import add_provider, build_proxy_variables
 from oah.core.policy.provider_resolution import resolve_provider
 from oah.core.policy.proxy_routes import RoutePlan, explain_unmetered, plan_routes
 from oah.errors import AgentError

@@ -8,8 +8,8 @@ from dataclasses import dataclass, field
 from urllib.parse import urlencode
 
 from oah.core.dialogue.acp.fields import Json, get_object, get_text
+from oah.core.model.provider_rules import HEADERS_VARIABLE, MODEL_VARIABLE, QUERY_VARIABLE
 from oah.core.model.settings_layout import SettingsLayout
-from oah.core.policy.provider_resolution import HEADERS_VARIABLE, MODEL_VARIABLE, QUERY_VARIABLE
 
 _DEFAULT_PROVIDERS = ("", "openai")
 _NO_KEY = "no-key-required"
