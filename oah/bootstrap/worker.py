@@ -33,6 +33,7 @@ from oah.bootstrap.endpoint import PrivateEndpoint
 from oah.bootstrap.hardening import harden_worker
 from oah.bootstrap.homes import build_disk_eviction, build_home_directories, build_local_home_cleanup
 from oah.bootstrap.preflight import build_worker_preflight
+from oah.bootstrap.prices import build_turn_pricer, read_model_prices
 from oah.bootstrap.program_gate import ProgramGate
 from oah.bootstrap.proxy import start_proxy
 from oah.bootstrap.resources import (
@@ -208,7 +209,7 @@ def build_worker_context(
         free_disk_space=build_disk_eviction(resources, homes, lambda name: profile_rules(name).home),
         secrets=resources.secrets,
         key_ids=resources.secrets.key_ids,
-        start_proxy=partial(start_proxy, profiles=catalogue.values()),
+        start_proxy=partial(start_proxy, profiles=catalogue.values(), prices=read_model_prices(settings)),
         has_private_networks=(sandbox := build_sandbox(settings)) is not None and sandbox.has_namespaces,
         resources=programs.monitor,
         read_blob=blobs.get,
@@ -345,6 +346,7 @@ def _build_agent_factories(
         tail_bytes=limits.recording_tail_bytes,
         live_views=live_views,
         sandbox=build_sandbox(resources.settings),
+        pricer=build_turn_pricer(resources.settings),
     )
     pty = PtyAgentFactory(catalogue, driver_context)
     pty.prepare()

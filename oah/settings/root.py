@@ -31,6 +31,7 @@ from oah.settings.policies import (
     WatchSettings,
     WebhookSettings,
 )
+from oah.settings.prices import PriceSettings
 from oah.settings.processes import ControllerSettings, GatewaySettings, JobsSettings, WorkerSettings
 from oah.settings.section import AbsolutePath, Section
 from oah.settings.sources import read_sources
@@ -134,6 +135,8 @@ class Settings(BaseSettings, Section):
     """Recoveries of one run before it is quarantined. Use 0 to never requeue."""
     embedded_workers: int = Field(default=1, ge=0)
     """Number of workers inside `oah-api`. Ignored with `--api-only`."""
+    prices: dict[str, PriceSettings] = Field(default_factory=dict)
+    """Prices or aliases of model names for the workers, as a JSON object or a `[prices]` table."""
     worker: WorkerSettings = WorkerSettings()
     controller: ControllerSettings = ControllerSettings()
     kubernetes: KubernetesSettings = KubernetesSettings()

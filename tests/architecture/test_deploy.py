@@ -25,6 +25,8 @@ OTHER_VARIABLES |= {"OAH_SECRET_NAME", "OAH_SECRET_GITHUB_TOKEN", "OAH_SECRET_AN
 OTHER_VARIABLES |= {"OAH_SECRET_ANTHROPIC", "OAH_SECRET_GEMINI", "OAH_SECRET_OPENAI"}
 # A worker sets these for an agent that uses its proxy.
 OTHER_VARIABLES |= {"OAH_PROXY_URL", "OAH_PROVIDER_ORIGIN"}
+# A session sets these for its provider.
+OTHER_VARIABLES |= {"OAH_PROVIDER_HEADERS", "OAH_PROVIDER_MODEL", "OAH_PROVIDER_QUERY"}
 
 
 def _known(section: type[BaseModel], prefix: str = "OAH_") -> set[str]:

@@ -28,6 +28,9 @@ MOVED = (
     # test_continuation.py, test_sleep.py and test_watched_repository.py are the short forms.
     "system/agents/test_long_work.py::*",
     "system/test_watch_faults.py::*",
+    # A bound key for Bedrock stays, and test_proxy.py has a gateway's compaction.
+    "system/agents/test_providers.py::*",
+    "system/agents/test_litellm.py::*",
     # Kubernetes keeps the guide.
     "system/test_cluster.py::*",
     # The bus keeps its faults on NATS, and the contract of both transports.
@@ -78,6 +81,7 @@ KEPT = (
     "system/agents/test_conformance.py::*[codex-headless:exact_reply]",
     "system/agents/test_daily_work.py::*[claude-code-acp:*",
     "system/agents/test_daily_work.py::*[codex-acp:mcp_server]",
+    "system/agents/test_providers.py::test_bound_key_*[bedrock]",
     "system/test_cluster.py::test_guide_*",
 )
 """Exceptions to `MOVED`."""

@@ -25,6 +25,7 @@ from oah.services.access import workspaces
 from oah.services.monitoring import wait_reasons
 from oah.services.runs import sessions
 from oah.services.runs.fork import ForkSession
+from oah.services.runs.session_providers import SessionProviders
 
 router = APIRouter(prefix="/v1/sessions", tags=["sessions"])
 
@@ -240,4 +241,6 @@ def _describe_all(api_state: ApiState, found: Sequence[Session]) -> Iterator[doc
     """Serialize sessions with their activity. A session without events has had no run, and needs no query."""
     used = [session.id for session in found if session.event_seq]
     overviews = api_state.context.store.sessions.get_overviews(used) if used else {}
-    return (session_document(session, overviews.get(session.id, SessionOverview())) for session in found)
+    providers = SessionProviders(api_state.context.rules.providers, api_state.context.store.secrets)
+    for session in found:
+        yield session_document(session, overviews.get(session.id, SessionOverview()), providers.describe(session))

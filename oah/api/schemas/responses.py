@@ -104,7 +104,9 @@ def _activity(session: Session, overview: SessionOverview) -> Literal["working",
     return "working" if overview.active_status == "running" else "waiting"
 
 
-def session_document(session: Session, overview: SessionOverview) -> documents.Session:
+def session_document(
+    session: Session, overview: SessionOverview, provider: documents.SessionProvider | None
+) -> documents.Session:
     """Serialize a session. Environment values are omitted because they may be secrets."""
     return {
         **session_option_fields(session.options),
@@ -123,6 +125,7 @@ def session_document(session: Session, overview: SessionOverview) -> documents.S
         "usage": usage_document(session.usage),
         "worktree": _worktree_document(session.worktree),
         "env": dict.fromkeys(session.env),
+        "provider": provider,
         "queued_count": session.queued_count,
         "event_seq": session.event_seq,
         "holds": [{"reason": reason, "until": format_timestamp(until)} for reason, until in session.holds.items()],

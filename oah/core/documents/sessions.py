@@ -46,6 +46,13 @@ class LastRun(TypedDict):
     error_code: Annotated[str | None, "Code of the run's error."]
 
 
+class SessionProvider(TypedDict):
+    """The provider that a session's variables and bound keys select."""
+
+    kind: Annotated[str, "The profile's name for it, such as `anthropic`, `bedrock` or `foundry`, or else `gateway`."]
+    origin: Annotated[str | None, "Its scheme, host and port, if they are known."]
+
+
 class Session(SessionOptions):
     """A conversation with one agent. Its runs execute one at a time."""
 
@@ -64,6 +71,7 @@ class Session(SessionOptions):
     cwd: Annotated[str | None, "Working directory, if one was requested."]
     worktree: Annotated[Worktree | None, "Git worktree that the agent works in."]
     env: Annotated[dict[str, None], "Names of environment variables; values are never returned."]
+    provider: Annotated[SessionProvider | None, "The model provider, if the session's variables determine it."]
     queued_count: Annotated[int, "Number of queued runs."]
     event_seq: Annotated[int, "Number of the latest event."]
     holds: Annotated[list[Hold], "Reasons why no run starts."]

@@ -8,6 +8,7 @@ from collections.abc import Collection, Mapping
 
 from oah.core.model.session import Session
 from oah.core.policy.admission import Rules
+from oah.core.policy.provider_resolution import resolve_provider
 from oah.errors import InvalidRequest
 
 
@@ -33,7 +34,8 @@ def list_risks(session: Session, rules: Rules, *, bound_secrets: Collection[str]
     """
     agent, risks = session.lane.profile, []
     provider, options = rules.providers.get(agent), rules.agent_options.get(agent, ())
-    keys = [session.env[name] for name in (provider.keys if provider else ()) if name in session.env]
+    names = (*provider.keys, *resolve_provider(provider, session.env).credential_names) if provider else ()
+    keys = [session.env[name] for name in names if name in session.env]
     if not keys or not all(not isinstance(each, str) and each["secret"] in bound_secrets for each in keys):
         risks.append(
             "the provider's key is not bound to its origin, so an issue could make the agent reveal it;"

@@ -97,8 +97,9 @@ class SessionAccess:
         if caller_secrets:
             caller = Caller.decode(caller_secrets[CALLER_SECRET])
             links_settings = any(caller.home_links.values())  # The link to a login, added next, names no provider.
-            caller = apply_login(started.session, caller)
-            env = combine_environment(started.session, caller)
+            rules = self.providers.get_rules(started.session)
+            caller = apply_login(started.session, caller, rules)
+            env = combine_environment(started.session, caller, rules)
             started = replace(started, session=replace(started.session, env=env))
 
         def resolve() -> Access:

@@ -2,6 +2,7 @@
 
 import json
 import os
+from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
@@ -11,7 +12,9 @@ from oah.adapters.agents.drivers.coding_agent import warn_of_replaced_rules
 from oah.adapters.agents.profiles import load_profiles
 from oah.cli.commands.start.caller_environment import CallerEnvironment
 from oah.cli.commands.start.user_settings import describe_unapplied_rules
+from oah.core.dialogue.config.profile import build_provider_rules
 from oah.core.dialogue.launch import Launch
+from oah.core.model.provider_rules import ProviderRules
 from oah.core.policy.caller import CALLER_SECRET, Caller, apply_login, combine_environment
 from oah.errors import AgentError, InvalidRequest
 
@@ -54,7 +57,9 @@ class User:
 
     def launch(self, session, exported):
         """Update the agent's home as a worker does, and return it."""
-        caller, home = apply_login(SimpleNamespace(**session), self.serve(session, exported)[0]), self.home / "agent"
+        rules = build_provider_rules(self.profiles[session["agent"]])
+        caller = apply_login(SimpleNamespace(**session), self.serve(session, exported)[0], rules)
+        home = self.home / "agent"
         home.mkdir(exist_ok=True)
         files = {"home_files": caller.home_files, "home_links": caller.home_links}
         update_home_files(SimpleNamespace(home=home, uid=None, gid=None, **files))
@@ -62,8 +67,9 @@ class User:
 
     def agent_env(self, session, exported):
         caller, secrets = self.serve(session, exported)
-        caller = apply_login(SimpleNamespace(**session), caller)
-        values, env = secrets | {"STORED": "stored"}, combine_environment(SimpleNamespace(**session), caller)
+        rules = build_provider_rules(self.profiles[session["agent"]])
+        caller = apply_login(SimpleNamespace(**session), caller, rules)
+        values, env = secrets | {"STORED": "stored"}, combine_environment(SimpleNamespace(**session), caller, rules)
         return {name: value if isinstance(value, str) else values[value["secret"]] for name, value in env.items()}
 
 
@@ -181,7 +187,8 @@ def test_default_key_is_not_sent_to_an_exported_endpoint(user):
 
 def test_child_session_gets_the_proxy_but_no_key(user):
     caller, _ = user.serve(user.create({KEY: "a"}), {KEY: "a", "https_proxy": A})
-    assert combine_environment(SimpleNamespace(id="ses_2", env={URL: B}), caller) == {"https_proxy": A, URL: B}
+    child = SimpleNamespace(id="ses_2", env={URL: B})
+    assert combine_environment(child, caller, ProviderRules()) == {"https_proxy": A, URL: B}
 
 
 @pytest.mark.parametrize(
@@ -197,11 +204,12 @@ def test_child_session_gets_the_proxy_but_no_key(user):
         ),
     ],
 )
-def test_gateway_in_unused_settings_must_be_exported(user, agent, variable, name, content):
+def test_gateway_in_settings_is_followed_unless_another_is_given(user, agent, variable, name, content):
     user.write(name, content)
-    with pytest.raises(InvalidRequest, match=f"send the key to {A}"):
-        user.create({KEY: "a", "OPENAI_API_KEY": "a"}, agent=agent)
-    assert user.create({variable: A}, agent=agent)["env"] == {variable: A}
+    keys = {KEY: "a", "OPENAI_API_KEY": "a"}
+    for exported, own, expected in (({}, {}, A), ({variable: B}, {}, B), ({}, {variable: B}, B)):
+        env = user.agent_env(user.create(keys | exported, agent=agent, env=own), keys | exported)
+        assert env == {variable: expected, variable.replace("BASE_URL", "API_KEY"): "a"}
 
 
 def test_proxy_and_certificates_are_current_and_not_stored(user):
@@ -304,11 +312,11 @@ def test_arguments_that_replace_the_rules_cause_a_warning(profiles, arguments, w
 def test_session_that_would_ignore_the_selected_provider_is_refused(user, agent, name, keys):
     user.write(".claude/.credentials.json", {})
     session = user.create(keys, agent=agent)
-    with pytest.raises(InvalidRequest, match=f"environment selects a provider with {name}"):
-        user.serve(session, {**keys, name: "1"})
+    with pytest.raises(AgentError, match="but the session uses anthropic"):
+        user.agent_env(session, {**keys, name: "1"})
     user.write(SETTINGS, {"env": {name: True}})
-    with pytest.raises(InvalidRequest, match=f"settings select a provider with {name}"):
-        user.serve(session, keys)
+    with pytest.raises(AgentError, match="but the session uses anthropic"):
+        user.agent_env(session, keys)
 
 
 @pytest.mark.parametrize(
@@ -318,16 +326,110 @@ def test_session_may_choose_its_provider(user, value, own):
     assert user.agent_env(user.create({BEDROCK: value}, env=own), {BEDROCK: value}) == own
 
 
-def test_login_does_not_replace_an_exported_key_after_another_provider_was_selected(user):
+AWS = {BEDROCK: "1", "AWS_REGION": "eu-west-1", "AWS_BEARER_TOKEN_BEDROCK": "hidden"}
+AZURE = f'model = "own"\nmodel_provider = "azure"\n[model_providers.azure]\nbase_url = "{A}"\n'
+
+
+@pytest.mark.parametrize("file", [None, SETTINGS, "repo/.claude/settings.local.json"])
+@pytest.mark.parametrize(
+    "variables",
+    [
+        AWS | {"ANTHROPIC_DEFAULT_OPUS_MODEL": "own", HEADERS: "X-Key: hidden"},
+        {BEDROCK: "true", "AWS_ACCESS_KEY_ID": "hidden-id", "AWS_SECRET_ACCESS_KEY": "hidden"},
+        {"CLAUDE_CODE_USE_FOUNDRY": "1", "ANTHROPIC_FOUNDRY_RESOURCE": "own", "ANTHROPIC_FOUNDRY_API_KEY": "hidden"},
+        {"CLAUDE_CODE_USE_VERTEX": "1", "CLOUD_ML_REGION": "global", "VERTEX_REGION_CLAUDE_4_5_HAIKU": "us-east5"},
+        {URL: A, KEY: "hidden"},
+    ],
+)
+def test_selected_provider_gets_its_variables_and_no_personal_credential(user, variables, file):
     user.write(".claude/.credentials.json", {})
-    assert user.agent_env(user.create({KEY: "a"}), {BEDROCK: "1"}) == {}
+    exported = {KEY: "personal"} | ({} if file else variables)
+    if file:
+        user.write(file, {"env": variables})
+    session = user.create(exported, worktree={"repo": str(user.home / "repo")})
+    assert "hidden" not in json.dumps(session)
+    assert user.agent_env(session, exported) == variables
+    remembered = {name: value for name, value in user.export(exported).variables(session).items() if value}
+    assert user.agent_env(session, remembered) == variables
 
 
-def test_checkouts_provider_is_followed_there_but_refused_in_a_worktree(user):
-    user.write("repo/.claude/settings.local.json", {"env": {BEDROCK: "1"}})
-    assert user.agent_env(user.create({}, cwd=str(user.home / "repo")), {}) == {}
-    with pytest.raises(InvalidRequest, match=BEDROCK):
-        user.serve(user.create({}, worktree={"repo": str(user.home / "repo")}), {})
+@pytest.mark.parametrize(("exported", "model"), [(AWS, "own"), (AWS | {"ANTHROPIC_MODEL": "a"}, "a"), ({}, None)])
+def test_model_in_the_settings_goes_with_a_chosen_provider(user, exported, model):
+    user.write(SETTINGS, {"model": "own"})
+    assert user.create(exported)["env"].get("ANTHROPIC_MODEL") == model
+
+
+def test_cloud_credentials_stay_with_a_user_who_has_not_selected_that_cloud(user):
+    exported = AWS | {BEDROCK: "0", KEY: "a"}
+    assert user.agent_env(user.create(exported), exported) == {KEY: "a"}
+
+
+@pytest.mark.parametrize(
+    "change", [{"AWS_REGION": "us-east-1"}, {"AWS_REGION": ""}, {"ANTHROPIC_BEDROCK_BASE_URL": B}, {BEDROCK: ""}]
+)
+@pytest.mark.parametrize("is_declared", [True, False])
+def test_new_key_is_not_sent_to_the_sessions_old_destination(user, change, is_declared):
+    exported = {BEDROCK: "1", "AWS_REGION": "eu-west-1", "AWS_SECRET_ACCESS_KEY": "a"}
+    if not is_declared:
+        names = (*exported, "ANTHROPIC_BEDROCK_BASE_URL", "ANTHROPIC_MODEL")
+        user.profiles = {"claude-code-acp": replace(user.profiles["claude-code-acp"], proxy=None, provider_env=names)}
+    session = user.create(exported)
+    exported["AWS_SECRET_ACCESS_KEY"] = "b"
+    assert user.agent_env(session, exported | {"ANTHROPIC_MODEL": "other"}) == exported
+    with pytest.raises(AgentError, match="was not sent"):
+        user.agent_env(session, exported | change)
+
+
+def test_workspaces_cloud_key_keeps_its_region(user):
+    defaults = AWS | {"AWS_BEARER_TOKEN_BEDROCK": STORED}
+    exported = {BEDROCK: "1", "AWS_REGION": "us-east-1", "AWS_SECRET_ACCESS_KEY": "a", KEY: "a"}
+    env = user.agent_env(user.create(exported, defaults=defaults), exported)
+    assert env == AWS | {"AWS_BEARER_TOKEN_BEDROCK": "stored"}
+
+
+def test_stored_key_is_not_sent_to_a_gateway_in_the_settings(user):
+    user.write(SETTINGS, {"env": {URL: A}})
+    assert user.agent_env(user.create({}, env={KEY: STORED}), {}) == {KEY: "stored"}
+
+
+def test_earlier_session_continues_if_its_agent_loads_the_selection_itself(user):
+    session = user.create({}, cwd=str(user.home / "repo"))
+    user.write("repo/.claude/settings.local.json", {"env": AWS})
+    assert user.agent_env(session, {}) == {}
+
+
+def test_kind_with_unknown_variables_must_be_selected_in_the_session(user):
+    exported = {"CLAUDE_CODE_USE_MANTLE": "1"}
+    with pytest.raises(AgentError, match="selected mantle"):
+        user.agent_env(user.create(exported), exported)
+    assert user.agent_env(user.create(exported, env=exported), exported) == exported
+
+
+@pytest.mark.parametrize(("line", "key"), [('env_key = "OWN"', "company"), ("", "no-key-required")])
+def test_codex_provider_gets_its_own_key_and_model(user, line, key):
+    user.write(".codex/config.toml", AZURE + line)
+    exported = {"OPENAI_API_KEY": "personal", "OWN": "company"}
+    session = user.create(exported, agent="codex")
+    remembered = {name: value for name, value in user.export(exported, "codex").variables(session).items() if value}
+    expected = {"OPENAI_BASE_URL": A, "OPENAI_API_KEY": key, "OAH_PROVIDER_MODEL": "own"}
+    assert user.agent_env(session, remembered) == expected
+
+
+@pytest.mark.parametrize(
+    "config", ['model_provider = "ollama"', AZURE + 'env_key = "UNSET"', AZURE + 'auth.command = "a"', AZURE + "="]
+)
+def test_codex_provider_that_cannot_be_followed_is_refused(user, config):
+    exported = {"OPENAI_API_KEY": "personal"}
+    user.write(".codex/config.toml", config)
+    with pytest.raises(InvalidRequest, match="the prompt was not sent"):
+        user.create(exported, agent="codex")
+
+
+@pytest.mark.parametrize("defaults", [{}, {"OPENAI_API_KEY": STORED}])
+def test_codex_provider_is_not_needed_by_a_session_with_its_own_key(user, defaults):
+    user.write(".codex/config.toml", 'model_provider = "ollama"')
+    session = user.create({}, agent="codex", defaults=defaults, env={} if defaults else {"OPENAI_API_KEY": STORED})
+    assert user.agent_env(session, {}) == {"OPENAI_API_KEY": "stored"}
 
 
 def test_headers_reach_only_the_users_endpoint_and_are_not_stored(user):

@@ -289,7 +289,7 @@ class AcpAgent(CodingAgent):
             keep_warm=result.keep_warm and self.is_alive(),
             dropped_bytes=0,  # only standard error goes through the terminal's buffer
             session_ref=self.resume_info.session_ref,
-            usage=self._meter.take(get_object(response), log.usage if log else UNKNOWN_USAGE),
+            usage=self.price_usage(self._meter.take(get_object(response), log.usage if log else UNKNOWN_USAGE), log),
             source=ResultSource.ACP,
         )
 

@@ -17,6 +17,7 @@ import oah
 from oah.adapters.agents.drivers import agent_files, user_home
 from oah.adapters.agents.drivers.blocked_input import BlockedInput
 from oah.adapters.agents.drivers.output_collector import OutputCollector
+from oah.adapters.agents.drivers.provider_launch import build_proxy_variables
 from oah.adapters.agents.drivers.resume import Conversation
 from oah.adapters.agents.drivers.steering_queue import SteeringQueue
 from oah.adapters.agents.drivers.turn_monitor import TurnMonitor
@@ -36,6 +37,7 @@ from oah.core.dialogue.outcome import TurnFacts, determine_outcome
 from oah.core.dialogue.turn_timeouts import TurnTimeouts
 from oah.core.model.artifact import output_key, recording_key
 from oah.core.model.ids import SessionId
+from oah.core.policy.turn_cost import TurnPricer
 from oah.errors import AgentError, Broken, Conflict, Unavailable
 from oah.ports.agent import AgentSpec, ResumeInfo, TurnControl, TurnRequest, TurnResult, TurnStatus
 from oah.ports.blobs import Blobs
@@ -67,6 +69,7 @@ class DriverContext:
     idle_pump: IdlePump = field(default_factory=IdlePump)
     live_views: LiveViewRegistry = field(default_factory=LiveViewRegistry)
     sandbox: Sandbox | None = None
+    pricer: TurnPricer | None = None
 
 
 class PtyAgent:
@@ -151,7 +154,7 @@ class PtyAgent:
             **{name: _expand_placeholders(value, values) for name, value in profile.env.items()},
             **spec.env,
             **(own or {}),
-            **({profile.proxy.endpoint: spec.proxy_url} if profile.proxy and spec.proxy_url else {}),
+            **build_proxy_variables(profile, spec.env, spec.proxy_url),
             **({} if spec.network is None else spec.network.env),
         }
         process = self.context.host.spawn(

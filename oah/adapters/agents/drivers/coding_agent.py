@@ -12,12 +12,14 @@ from pathlib import Path
 from oah.adapters.agents.drivers.agent_files import session_arguments
 from oah.adapters.agents.drivers.attachments import AttachedFile
 from oah.adapters.agents.drivers.base import DriverContext, PtyAgent
+from oah.adapters.agents.drivers.provider_launch import add_provider
 from oah.adapters.agents.logs.reader import SignalReader, parse_background_wait
 from oah.adapters.agents.logs.tool_hook import TOOL_LOG, UNENFORCED_WARNING, ToolHook
-from oah.core.dialogue.config.profile import Profile, collect_provider_rules
+from oah.core.dialogue.config.profile import Profile
 from oah.core.dialogue.launch import plan_launch
+from oah.core.dialogue.turn_log import TurnLog
+from oah.core.model.usage import Usage
 from oah.core.parsing.structured_output import format_instruction
-from oah.core.policy.proxy_routes import uses_gateway
 from oah.ports.agent import AgentSpec, TurnRequest, TurnResult, TurnStatus
 
 _MCP_FILE = "mcp.json"
@@ -33,12 +35,6 @@ class CodingAgent(PtyAgent):
         mcp_file = str(self.scratch / _MCP_FILE)
         self.launch = plan_launch(profile.options, spec.options, spec.env, mcp_file=mcp_file, user=spec.user)
         self.launch.add(profile.options.title, spec.conversation_title)
-        if spec.proxy_url is not None:
-            self.launch.add(profile.proxy, spec.proxy_url)
-        if profile.proxy is not None:
-            [provider] = collect_provider_rules({profile.name: profile}).values()
-            if uses_gateway(provider, spec.env):
-                self.launch.add(profile.proxy.gateway)
         self._mount_points: list[Path] = []
         self.tool_hook = ToolHook(spec, self.scratch)
         if spec.deny_patterns or (self.signal_rules and f"{{scratch}}/{TOOL_LOG}" in self.signal_rules.extra_files):
@@ -48,6 +44,7 @@ class CodingAgent(PtyAgent):
         if spec.user_rules:
             self.launch.add(profile.options.user_rules, data=spec.user_rules)
             self.launch.warnings += warn_of_replaced_rules(spec, profile)
+        add_provider(self.launch, profile, spec.options, spec.env, spec.proxy_url)
 
     def write_launch_files(self) -> None:
         """Write the scratch files to which the launch refers. Raises AgentError."""
@@ -82,6 +79,11 @@ class CodingAgent(PtyAgent):
         """
         logged = (*self.launch.warnings, *(signals.log.warnings if signals else ()))
         return (UNENFORCED_WARNING, *logged) if used_tools and self.tool_hook.leaves_rules_unenforced else logged
+
+    def price_usage(self, reported: Usage, log: TurnLog | None) -> Usage:
+        """Add or correct a turn's cost, with the model calls in its log."""
+        pricer = self.context.pricer
+        return reported if pricer is None or log is None else pricer.complete(reported, log.calls)
 
     def stop_leftovers(self, result: TurnResult, signals: SignalReader | None) -> TurnResult:
         """Give up the process if the turn's commands or subagents may still be running. Closing it stops them."""

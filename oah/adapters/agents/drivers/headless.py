@@ -210,7 +210,8 @@ class HeadlessAgent(CodingAgent):
             collector.write(reply)
         self._ref = self._extract_reference(parsed, succeeded=fault is None and facts.exit_code == 0)
         result = self.finish_turn(monitor, collector, facts if fault is None else replace(facts, fault=fault))
-        result = replace(result, usage=log.usage, source=ResultSource.TRANSCRIPT if logged else ResultSource.STDOUT)
+        usage = self.price_usage(log.usage, log)
+        result = replace(result, usage=usage, source=ResultSource.TRANSCRIPT if logged else ResultSource.STDOUT)
         return replace(result, session_ref=self.conversation.update_ref(reported=self._ref), exit_code=facts.exit_code)
 
     def _extract_plain_reply(self, written: str) -> str:

@@ -289,7 +289,8 @@ class ScreenAgent(CodingAgent):
         if result.status is TurnStatus.COMPLETED and signals and signals.log.stopped_at_refusal:
             warnings += (REFUSAL_WARNING,)
         result = self.stop_leftovers(replace(result, warnings=warnings), signals)
-        result = replace(result, source=screen_turn.source, usage=signals.log.usage if signals else result.usage)
+        usage = self.price_usage(signals.log.usage, signals.log) if signals else result.usage
+        result = replace(result, source=screen_turn.source, usage=usage)
         result = replace(result, delivery=screen_turn.delivery, output_cut=screen_turn.truncated)
         if self.steering.may_have_unread_input:  # unread steering text would leak into the next run
             result = replace(result, keep_warm=False)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping
-from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -17,17 +16,17 @@ from oah.cli.commands.start.user_settings import (
     read_user_settings,
 )
 from oah.cli.notices import print_once
-from oah.core.parsing.masking import mask_text
+from oah.core.model.provider_rules import ProviderRules
 from oah.core.policy.caller import (
     CALLER_SECRET,
     EXPORTED_ENDPOINTS,
     SECRET_PREFIX,
     Caller,
-    is_endpoint,
-    is_key,
+    list_exported_endpoints,
     refer_to,
 )
-from oah.core.policy.provider_choice import find_lost_selection
+from oah.core.policy.provider_choice import UserProvider
+from oah.core.policy.provider_resolution import resolve_provider
 from oah.errors import InvalidRequest
 
 if TYPE_CHECKING:
@@ -54,12 +53,14 @@ class CallerEnvironment:
     """The user's variables and settings for one agent. `profile` is None if only the workers know the agent."""
 
     def __init__(self, agent: str, profile: Profile | None) -> None:
+        from oah.core.dialogue.config.profile import build_provider_rules
+
         self._agent = agent
         self._names = profile.provider_env if profile else ()
-        self._profile_variables = tuple(profile.env) if profile else ()
+        self._rules = build_provider_rules(profile) if profile else ProviderRules()
         self._layout = profile.user_settings if profile else None
         self._directory_variable = self._layout.variable if self._layout else ""
-        self.exported = {name: os.environ[name] for name in self._names if os.environ.get(name)}
+        self.exported = UserProvider(self._rules, os.environ).choose().values
 
     def session_fields(
         self, spec: Mapping[str, Any], default_env: Mapping[str, Any], *, shared: bool = False
@@ -69,24 +70,23 @@ class CallerEnvironment:
         On a `shared` server, a session with a key of its own gets none: that key was not meant for their endpoint.
         """
         env = spec.get("env", {})
-        passed = {name: value for name, value in self._refer_to_keys().items() if name not in env}
-        own = {name: value for name, value in {**default_env, **env}.items() if name in self._names}
-        if shared and any(map(is_key, own)):
+        own = {**default_env, **env}
+        settings = self._read_provider_settings(find_checkout(spec), own.get(self._directory_variable))
+        chosen = UserProvider(self._rules, os.environ, settings.variables).pass_to_session(
+            env, default_env, shared=shared
+        )
+        if chosen is None:
             return {}
-        chosen = [name for name in own if is_endpoint(name) and name not in passed]
-        if any(is_key(name) and name not in passed for name in own):
-            self._protect_default_key(own, passed)
-            if chosen:  # The session has a complete provider of its own.
-                passed = {name: value for name, value in passed.items() if not is_key(name)}
-        elif self._directory_variable not in own | passed:
-            self._require_configured_endpoint(own | passed)
+        passed = dict(chosen.env)
+        if not any(name in own and name not in passed for name in self._rules.keys):
+            self._require_usable_provider(settings, own | passed)
         if passed:
             click.echo(f"passing {', '.join(passed)} from your environment to {self._agent}", err=True)
         elif self._names and not env and not read_user_settings(self._layout).login:
             names = ", ".join(self._names)
             click.echo(f"your environment has none of the variables for {self._agent}: {names}", err=True)
         directory, variables = (own | passed).get(self._directory_variable), passed | env
-        facts = {EXPORTED_ENDPOINTS: " ".join(filter(is_endpoint, passed)), _SETTINGS_DIRECTORY: directory}
+        facts = {EXPORTED_ENDPOINTS: " ".join(chosen.destination), _SETTINGS_DIRECTORY: directory}
         if (
             self._layout
             and self._layout.links
@@ -98,22 +98,20 @@ class CallerEnvironment:
         metadata = {key: value for key, value in facts.items() if value and isinstance(value, str)}
         return {"env": variables, **({"metadata": spec.get("metadata", {}) | metadata} if metadata else {})}
 
-    def _protect_default_key(self, own: Mapping[str, Any], passed: Mapping[str, Any]) -> None:
-        for name in filter(is_endpoint, own.keys() & passed):
-            if own[name] != passed[name]:
-                raise InvalidRequest(
-                    f"the workspace's defaults have a key for another {name} than the one in your environment",
-                    hint=f"unset {name}, or export a key with the same name as the default one",
-                )
+    def _read_provider_settings(self, checkout: Path | None, directory: object) -> UserSettings:
+        """Read the settings that may select a provider. `directory` is the session's own for them, if it has one."""
+        directory = directory or self.exported.get(self._directory_variable)
+        loaded = Path(directory) if isinstance(directory, str) else None
+        return read_user_settings(self._layout, loaded=loaded, checkout=checkout)
 
-    def _require_configured_endpoint(self, env: Mapping[str, Any]) -> None:
-        """Refuse to send a key to the public provider if the user's settings send it elsewhere."""
-        for name, url in read_user_settings(self._layout).endpoints.items():
-            if name not in env:
-                raise InvalidRequest(
-                    f"your settings for {self._agent} send the key to {mask_text(url)}, but OAH does not load them",
-                    hint=f"export {name} with the address that the key is for",
-                )
+    def _require_usable_provider(self, settings: UserSettings, env: Mapping[str, Any]) -> None:
+        """Refuse to send a prompt to the public provider if the user's settings send it elsewhere."""
+        if self._layout and settings.provider_fault and self._layout.endpoint not in env:
+            raise InvalidRequest(
+                f"the prompt was not sent: your settings for {self._agent} {settings.provider_fault}",
+                hint=f"export {self._layout.endpoint} and {self._layout.key} for that provider, "
+                f"or {self._layout.variable} to let the program load its settings",
+            )
 
     def worker_secrets(self, session: documents.Session, data_dir: Path, *, program: str = "") -> dict[str, str]:
         """Return the secrets for the session's worker, and report unused settings. Raises InvalidRequest."""
@@ -131,9 +129,11 @@ class CallerEnvironment:
             level=session.get("permissions"),
             in_worktree=bool(session.get("worktree")),
         )
-        settings = self._respect_selected_provider(session, settings)
-        headers = self._find_headers(settings)
-        has_key = any(is_key(name) and (name in self.exported or name in session["env"]) for name in self._names)
+        choice = UserProvider(self._rules, os.environ, settings.variables).choose_again(
+            session["env"], list_exported_endpoints(session["metadata"]), settings.loaded_variables
+        )
+        credentials = {*choice.provider.credential_names, *self._rules.selectors}
+        has_key = not credentials.isdisjoint((*choice.values, *session["env"]))
         notices = [f"using your stored login for {self._agent}"] if settings.login and not has_key else []
         print_once(data_dir, *notices, *settings.notices)
         names = (*_INHERITED, *(self._layout.env if self._layout else ()))
@@ -142,7 +142,7 @@ class CallerEnvironment:
         caller = Caller(
             session_id=session["id"],
             provider_env=list(self._names),
-            exported=self._refer_to_keys() | {name: refer_to(name) for name in headers},
+            exported=choice.references,
             env={**inherited, **{name: refer_to(name) for name in logins}},
             home_files={**settings.home_files, **read_git_identity(checkout)},
             home_links=settings.home_links,
@@ -152,49 +152,22 @@ class CallerEnvironment:
         ).encode()
         if len(caller) > _MAX_VARIABLE_BYTES:
             raise InvalidRequest(f"the rules in {settings.source} exceed {_MAX_VARIABLE_BYTES} bytes")
-        secrets = {SECRET_PREFIX + name: value for name, value in (self.exported | logins | headers).items()}
+        secrets = {SECRET_PREFIX + name: value for name, value in {**choice.values, **logins}.items()}
         return {CALLER_SECRET: caller, **secrets}
 
-    def _respect_selected_provider(self, session: documents.Session, settings: UserSettings) -> UserSettings:
-        """Refuse a session that would ignore the user's provider, unless it was given a key of its own.
-
-        The API does not show whether a session's key is its own or was once exported, so that session gets no login.
-        """
-        selectors = self._layout.selectors if self._layout else ()
-        received = {*session["env"], *settings.loaded_variables, *self._profile_variables}
-        lost = find_lost_selection(selectors, {**os.environ, **settings.variables}, received)
-        if lost is None:
-            return settings
-        keys = set(filter(is_key, self._names))
-        finds_login = self._directory_variable in session["env"]
-        if keys & session["env"].keys() and not keys & self.exported.keys() and not finds_login:
-            return replace(settings, login={})
-        source = "settings select" if lost in settings.variables else "environment selects"
-        raise InvalidRequest(
-            f"the prompt was not sent: your {source} a provider with {lost}, but this session would use another",
-            hint=f"start a session with --env {lost}=1, the provider's other variables in --env and its key in "
-            f"--secret; or with --env {lost}=0 to use the default provider",
-        )
-
-    def _find_headers(self, settings: UserSettings) -> dict[str, str]:
-        """Return the variable with the user's headers. Those in settings for another address are left out."""
-        if self._layout is None:
-            return {}
-        name = self._layout.headers
-        exported = os.environ.get(self._layout.endpoint, "").rstrip("/")
-        configured = settings.variables.get(self._layout.endpoint, exported).rstrip("/")
-        variables = {**os.environ, **settings.variables} if configured == exported else os.environ
-        return {name: variables[name]} if variables.get(name) else {}
-
-    def variables(self) -> dict[str, str | None]:
+    def variables(self, session: documents.Session) -> dict[str, str | None]:
         """Return the variables on which `worker_secrets` and the agent's program depend, with None for unset ones."""
         names = (*_PLACES, *_INHERITED, *self._names, *(self._layout.env if self._layout else ()))
-        further = (self._layout.login_variable, self._layout.headers, *self._layout.selectors) if self._layout else ()
+        settings = self._read_provider_settings(find_checkout(session), session["metadata"].get(_SETTINGS_DIRECTORY))
+        provider = UserProvider(self._rules, os.environ, settings.variables).list_sources()
+        further = (self._layout.login_variable if self._layout else "", *provider, *settings.provider_sources)
         return {name: os.environ.get(name) for name in (*names, *further) if name}
 
     def explain_key(self, session: documents.Session, *, private: bool) -> str | None:
         """Say how to give the agent a valid key, or return None if its profile names no variable for one."""
-        names = [name for name in self._names if is_key(name)]
+        shown = session.get("provider")
+        selection = {each.selector: "1" for each in self._rules.kinds if shown and each.name == shown["kind"]}
+        names = resolve_provider(self._rules, selection).credential_names
         if not names:
             return None
         given = [name for name in names if name in session["env"] or (private and name in self.exported)]
@@ -212,16 +185,13 @@ class CallerEnvironment:
             f"then start a new session with --secret {names[0]}"
         )
 
-    def _refer_to_keys(self) -> dict[str, Any]:
-        return {name: refer_to(name) if is_key(name) else value for name, value in self.exported.items()}
-
 
 def has_settings_directory(session: documents.Session, layout: SettingsLayout) -> bool:
     """Return whether the session was given the program's directory, whose settings its agent then loads."""
     return layout.variable in session["env"] or _SETTINGS_DIRECTORY in session["metadata"]
 
 
-def find_checkout(session: documents.Session) -> Path | None:
+def find_checkout(session: Mapping[str, Any]) -> Path | None:
     """Return the user's directory in which the session works, or of which it has a worktree."""
     worktree = session.get("worktree")
     directory = worktree["repo"] if worktree else session.get("cwd")

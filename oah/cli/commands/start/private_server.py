@@ -129,7 +129,7 @@ def build_request(session: documents.Session, data_dir: Path) -> WorkerRequest:
         if user := reader.read(ExecRecords(data_dir).get_environment(session["id"])):
             secrets[USER_SECRET] = user.encode()
         print_once(data_dir, *reader.notices)
-    return WorkerRequest(session=session, variables=caller.variables(), secrets=secrets)
+    return WorkerRequest(session=session, variables=caller.variables(session), secrets=secrets)
 
 
 def leads_terminal() -> bool:

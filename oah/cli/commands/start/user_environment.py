@@ -97,9 +97,12 @@ class UserEnvironmentReader:
 
     def _list_excluded(self) -> Iterator[str]:
         """Yield the variables that are not inherited. The provider's pass only if they agree with the session's."""
+        from oah.core.dialogue.config.profile import build_provider_rules
+
         yield from (*self._session["env"], *self._profile.provider_env, *_PROXY_VARIABLES)
+        yield from build_provider_rules(self._profile).routing_variables
         if layout := self._profile.user_settings:
-            yield from (layout.variable, layout.login_variable, layout.headers, *layout.selectors)
+            yield from (layout.variable, layout.login_variable, layout.headers)
         if self._profile.kind == "screen":
             yield from _SCREEN_VARIABLES
         if self._session.get("worktree"):
