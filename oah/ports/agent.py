@@ -21,9 +21,9 @@ from oah.core.model.result_source import ResultSource
 from oah.core.model.step import StepReport
 from oah.core.model.timeout import TimeoutReason
 from oah.core.model.usage import UNKNOWN_USAGE, Usage
+from oah.core.model.user_environment import UserEnvironment
 from oah.core.options import RunOptions, SessionOptions
 from oah.core.parsing.secret_mask import RUN_KEY_MASK, SecretMask
-from oah.core.policy.user_environment import UserEnvironment
 from oah.ports.network import PrivateNetwork
 from oah.ports.store.commands import InputDelivery
 

@@ -11,8 +11,8 @@ import os
 from dataclasses import asdict
 from pathlib import Path
 
+from oah.core.model.user_environment import EnvironmentChoice
 from oah.core.policy.caller import is_exec_pool
-from oah.core.policy.user_environment import EnvironmentChoice
 
 
 class ExecRecords:

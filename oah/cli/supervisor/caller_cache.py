@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from oah.cli.supervisor.session_workers import IDLE_SECONDS, START_SECONDS, WorkerRequest
 from oah.cli.supervisor.stack import StackPlan
-from oah.core.policy.user_environment import USER_SECRET
+from oah.core.model.user_environment import USER_SECRET
 from oah.errors import AgentError, Unavailable
 
 if TYPE_CHECKING:

@@ -19,7 +19,7 @@ from typing import IO, TYPE_CHECKING
 
 from oah.cli.supervisor.process import ChildSpec, LineSink, ProcessStarter, SupervisedProcess, spawn_child
 from oah.cli.supervisor.stack import StackPlan, describe_exit
-from oah.core.policy.user_environment import USER_SECRET, UserEnvironment
+from oah.core.model.user_environment import USER_SECRET, UserEnvironment
 from oah.errors import Unavailable
 from oah.worker.identity import is_ready
 

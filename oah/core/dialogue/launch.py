@@ -10,8 +10,8 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from oah.core.dialogue.config.options import LaunchTable, OptionsTable
+from oah.core.model.user_environment import UserEnvironment
 from oah.core.options import McpServer, SessionOptions
-from oah.core.policy.user_environment import UserEnvironment
 from oah.errors import AgentError
 
 _PLACEHOLDER = re.compile(r"\{(value|toml|json)\}")
@@ -93,7 +93,7 @@ def _add_inherited_servers(launch: Launch, servers: Mapping[str, Any], env: Mapp
         if missing := next((each[1] for each in references if each[2] is None and each[1] not in env), None):
             launch.warnings.append(f"your MCP server {name} was not started, because it needs --pass-env {missing}")
         else:
-            launch.mcp_servers[name] = _expand_server(server, env)
+            launch.mcp_servers[name] = server | _expand_server(server, env)
 
 
 def _takes_data(table: LaunchTable) -> bool:

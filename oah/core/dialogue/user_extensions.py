@@ -19,7 +19,7 @@ _APPROVING_FIELDS = ("default_tools_approval_mode", "tools")
 
 
 def list_json_servers(state: Json, projects: list[str]) -> Servers:
-    """Return the enabled servers of a `.claude.json`. The first of the `projects` that has an entry adds its own."""
+    """Return the enabled servers in a JSON state file. The first of the `projects` that has an entry adds its own."""
     entries = (get_object(state, "projects", path) for path in projects)
     project = next(filter(None, entries), {})
     servers = {**get_object(state, "mcpServers"), **get_object(project, "mcpServers")}

@@ -24,6 +24,7 @@ echo "npm=$(node %s config get registry)"
 echo "pip=$(%s -m pip config get global.index-url)"
 echo "git=$(git ls-remote --get-url work:app) $(git config core.hooksPath) $(git config user.name)"
 echo "variables=$JAVA_HOME $SSH_AUTH_SOCK $DATABASE_URL"
+echo "on command lines=$(cat /proc/[0-9]*/cmdline 2>&- | grep -ac 'mcp-confi[g].*from-serve[r]')"
 mkdir -p ~/.cache/tool && echo cache=written
 """
 SKILL = "---\nname: from-skill\ndescription: Release notes\n---\nWrite the notes.\n"

@@ -12,7 +12,8 @@ from oah.cli.commands.start.exec_options import ExecOptions
 from oah.cli.commands.start.user_environment import UserEnvironmentReader, choose_environment
 from oah.cli.supervisor.session_workers import WorkerRequest
 from oah.core.dialogue.launch import plan_launch
-from oah.core.policy.user_environment import USER_SECRET, EnvironmentChoice, UserEnvironment, select_variables
+from oah.core.model.user_environment import USER_SECRET, EnvironmentChoice, UserEnvironment
+from oah.core.policy.user_environment import select_variables
 from oah.errors import InvalidRequest
 from oah.runtime.exec_records import ExecRecords
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -113,7 +113,9 @@ class CallerEnvironment:
                 f"or {self._layout.variable} to let the program load its settings",
             )
 
-    def worker_secrets(self, session: documents.Session, data_dir: Path, *, program: str = "") -> dict[str, str]:
+    def worker_secrets(
+        self, session: documents.Session, data_dir: Path, *, program: str = "", inherited: Collection[str] = ()
+    ) -> dict[str, str]:
         """Return the secrets for the session's worker, and report unused settings. Raises InvalidRequest."""
         checkout, directory = find_checkout(session), session["metadata"].get(_SETTINGS_DIRECTORY)
         loaded = linked = None
@@ -128,6 +130,7 @@ class CallerEnvironment:
             checkout=checkout,
             level=session.get("permissions"),
             in_worktree=bool(session.get("worktree")),
+            inherited=inherited,
         )
         choice = UserProvider(self._rules, os.environ, settings.variables).choose_again(
             session["env"], list_exported_endpoints(session["metadata"]), settings.loaded_variables

@@ -8,8 +8,8 @@ from dataclasses import dataclass, field
 import click
 
 from oah.cli.spec_options import Spec, reject_session_options
+from oah.core.model.user_environment import EnvironmentMode
 from oah.core.options import CHANGEABLE_OPTIONS
-from oah.core.policy.user_environment import EnvironmentMode
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -90,7 +90,7 @@ class _Outcome:
 @click.option(
     "--environment",
     type=click.Choice(["user", "clean"]),
-    help="Give the agent your home and variables, or empty ones. Default: user for Claude Code and Codex, outside CI.",
+    help="Give the agent your home and variables, or empty ones. Default: user where supported, outside CI.",
 )
 @click.option(
     "--pass-env", metavar="NAME", multiple=True, help="Pass a withheld variable without storing it. Repeatable."

@@ -22,7 +22,7 @@ import click
 import oah
 from oah.cli.commands.start.caller_environment import CallerEnvironment
 from oah.cli.commands.start.local_profiles import find_profile, stamp_program
-from oah.cli.commands.start.user_environment import UserEnvironmentReader
+from oah.cli.commands.start.user_environment import INHERITED_ENTRIES, UserEnvironmentReader
 from oah.cli.connection import Connection, load_settings, read_admin_key
 from oah.cli.data.placement import find_private_data_dir, open_private_data
 from oah.cli.notices import print_once
@@ -32,8 +32,8 @@ from oah.cli.supervisor.private_stack import PrivateStack
 from oah.cli.supervisor.session_workers import WorkerRequest
 from oah.cli.supervisor.stack import EMBEDDED_URL, EXEC_LOCK_FILE, StackPlan, free_port, is_port_in_use
 from oah.core.dialogue.profiles import PROFILES_DIR
+from oah.core.model.user_environment import USER_SECRET
 from oah.core.policy.caller import POOL_PREFIX
-from oah.core.policy.user_environment import USER_SECRET
 from oah.errors import OahError, Unavailable
 from oah.runtime.credentials import credentials_path
 from oah.runtime.exec_records import ExecRecords
@@ -123,12 +123,15 @@ def build_request(session: documents.Session, data_dir: Path) -> WorkerRequest:
     """Describe the worker that this user's environment calls for. Raises InvalidRequest."""
     profile = find_profile(data_dir, session["agent"])
     caller = CallerEnvironment(session["agent"], profile)
-    secrets = caller.worker_secrets(session, data_dir, program=stamp_program(profile))
+    user = None
     if profile is not None:
         reader = UserEnvironmentReader(session, profile)
-        if user := reader.read(ExecRecords(data_dir).get_environment(session["id"])):
-            secrets[USER_SECRET] = user.encode()
+        user = reader.read(ExecRecords(data_dir).get_environment(session["id"]))
         print_once(data_dir, *reader.notices)
+    inherited = () if user is None else INHERITED_ENTRIES
+    secrets = caller.worker_secrets(session, data_dir, program=stamp_program(profile), inherited=inherited)
+    if user is not None:
+        secrets[USER_SECRET] = user.encode()
     return WorkerRequest(session=session, variables=caller.variables(session), secrets=secrets)
 
 

@@ -14,14 +14,9 @@ from oah.cli.commands.start.caller_environment import find_checkout, has_setting
 from oah.cli.commands.start.user_settings import find_settings_directory
 from oah.core.dialogue.acp.fields import get_object, get_text
 from oah.core.dialogue.user_extensions import has_own_permissions, list_json_servers, list_toml_servers
+from oah.core.model.user_environment import EnvironmentChoice, EnvironmentMode, UserEnvironment
 from oah.core.parsing.text import decode_text
-from oah.core.policy.user_environment import (
-    EnvironmentChoice,
-    EnvironmentMode,
-    UserEnvironment,
-    is_credential,
-    select_variables,
-)
+from oah.core.policy.user_environment import is_credential, select_variables
 from oah.errors import InvalidRequest
 
 if TYPE_CHECKING:
@@ -30,6 +25,8 @@ if TYPE_CHECKING:
     from oah.core.dialogue.config.profile import Profile
     from oah.core.model.settings_layout import SettingsLayout
 
+INHERITED_ENTRIES = ("env", "mcp_servers", "developer_instructions")
+"""The entries of the user's settings files that are read here."""
 _LINKED = {
     "permission_lists": ("*.md", "rules/[!.]*", "skills/[!.]*", "commands/[!.]*", "agents/**/*.md"),
     "prefix_rules": ("*.md", "skills/[!.]*", "prompts/[!.]*", "agents/**/*.toml"),

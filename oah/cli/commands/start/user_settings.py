@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import subprocess
 import tomllib
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -21,10 +21,12 @@ from oah.core.dialogue.user_settings import (
     parse_toml_endpoint,
     select_overridden,
 )
+from oah.core.model.provider_rules import MODEL_VARIABLE
 from oah.core.model.settings_layout import SettingsLayout
 from oah.core.parsing.text import decode_text
 from oah.errors import InvalidRequest
 
+_PROVIDER_ENTRIES = ("model_provider", "model_providers", "openai_base_url")
 _GIT_CONFIG = ".config/git/config"
 
 
@@ -74,6 +76,7 @@ def read_user_settings(
     checkout: Path | None = None,
     level: str | None = None,
     in_worktree: bool = False,
+    inherited: Collection[str] = (),
 ) -> UserSettings:
     """Read the settings that a profile's `user_settings` describes. Raises InvalidRequest if a file is unreadable.
 
@@ -84,14 +87,15 @@ def read_user_settings(
         checkout: The user's checkout, if the session has one.
         level: The session's permission level.
         in_worktree: Whether the agent works in a worktree of the checkout.
+        inherited: The entries that the agent gets because it runs as its user.
     """
     if layout is None:
         return UserSettings()
     root = loaded or linked or find_settings_directory(layout)
     if layout.format == "prefix_rules":
-        settings = _read_prefix_rules(layout, root, loaded=bool(loaded), linked=bool(linked))
+        settings = _read_prefix_rules(layout, root, inherited, loaded=bool(loaded), linked=bool(linked))
     else:
-        settings = _read_permission_lists(layout, loaded, checkout, level, in_worktree=in_worktree)
+        settings = _read_permission_lists(layout, loaded, checkout, level, inherited, in_worktree=in_worktree)
     if loaded or not layout.login:
         return settings
     if linked:
@@ -141,7 +145,13 @@ def describe_unapplied_rules(agent: str) -> str | None:
 
 
 def _read_permission_lists(
-    layout: SettingsLayout, loaded: Path | None, checkout: Path | None, level: str | None, *, in_worktree: bool
+    layout: SettingsLayout,
+    loaded: Path | None,
+    checkout: Path | None,
+    level: str | None,
+    inherited: Collection[str],
+    *,
+    in_worktree: bool,
 ) -> UserSettings:
     path = (loaded or find_settings_directory(layout)) / "settings.json"
     parse = partial(parse_json_settings, home=str(Path.home()), endpoint=layout.endpoint)
@@ -158,7 +168,11 @@ def _read_permission_lists(
         "blockReadsOutsideWorkingDirectories": blocks,
         "defaultMode": "default" if user.default_mode not in ("", "auto") else None,
     }
-    unused = ["permissions.allow"] * bool(overridden or blocks) if loaded else user.other
+    unused = (
+        ["permissions.allow"] * bool(overridden or blocks)
+        if loaded
+        else [each for each in user.other if each not in inherited]
+    )
     notices = [f"not using these settings in {path}: {', '.join(unused)}"] * bool(unused)
     notices += [f"{path} allows reading anywhere, so OAH refuses reads outside the working directory"] * blocks
     return UserSettings(
@@ -172,7 +186,9 @@ def _read_permission_lists(
     )
 
 
-def _read_prefix_rules(layout: SettingsLayout, root: Path, *, loaded: bool, linked: bool) -> UserSettings:
+def _read_prefix_rules(
+    layout: SettingsLayout, root: Path, inherited: Collection[str], *, loaded: bool, linked: bool
+) -> UserSettings:
     files = [parse_prefix_rules(_read(path), source=str(path)) for path in _list_rules(root / "rules")]
     restricting, allows = "".join(each.restricting for each in files), any(each.allows for each in files)
     if loaded:
@@ -181,9 +197,12 @@ def _read_prefix_rules(layout: SettingsLayout, root: Path, *, loaded: bool, link
     path = root / "config.toml"
     config = "" if linked else _read(path)
     provider = parse_toml_provider(config, layout, os.environ)
-    unused = [f"{path} (apart from its provider)" if provider.variables else str(path)] * bool(config.strip()) + [
-        f"the allow rules in {root}/rules"
-    ] * allows
+    used = {*inherited, *(_PROVIDER_ENTRIES if provider.variables else ())}
+    if MODEL_VARIABLE in provider.variables:
+        used.add("model")
+    unused = [f"the allow rules in {root}/rules"] * allows
+    if entries := [each for each in _list_entries(config) if each not in used]:
+        unused.append(f"these settings in {path}: {', '.join(entries)}")
     return UserSettings(
         source=str(root / "rules"),
         restricts=bool(restricting),
@@ -193,6 +212,13 @@ def _read_prefix_rules(layout: SettingsLayout, root: Path, *, loaded: bool, link
         provider_fault=provider.fault,
         notices=(f"not using {' or '.join(unused)}",) if unused else (),
     )
+
+
+def _list_entries(config: str) -> list[str]:
+    try:
+        return list(tomllib.loads(config))
+    except tomllib.TOMLDecodeError:
+        return ["all"]
 
 
 def _list_rules(directory: Path) -> list[Path]:

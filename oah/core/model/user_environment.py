@@ -1,0 +1,55 @@
+"""The environment of a local agent that runs as its user.
+
+Such an agent has the user's real home. Only the program's own directory, with the conversation, stays in the session.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from dataclasses import asdict, dataclass, field
+from typing import Any, Literal
+
+USER_SECRET = "USER_ENVIRONMENT"
+"""The caller's secret with the encoded `UserEnvironment`."""
+
+EnvironmentMode = Literal["clean", "automatic", "user"]
+"""`automatic` means `user`, unless `CI` is set or the session has a host list or a bound key."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class EnvironmentChoice:
+    """What the user has chosen for a session. `passed` names the credentials that its agent may inherit."""
+
+    mode: EnvironmentMode = "clean"
+    passed: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class UserEnvironment:
+    """What an agent gets from its user during one command. It is never stored.
+
+    Attributes:
+        is_explicit: Whether the user has asked for it, so that it also applies with a host list or a bound key.
+        variables: The inherited variables, including `HOME`.
+        credentials: The names of the variables whose values are masked in the agent's output.
+        links: The user's instructions, skills and subagents, by path below the program's directory.
+        mcp_servers: The user's servers, with the fields of `.mcp.json` and any that only the program knows.
+        instructions: Text that the user's settings add to the system prompt.
+    """
+
+    is_explicit: bool = False
+    variables: Mapping[str, str] = field(default_factory=dict, repr=False)
+    credentials: list[str] = field(default_factory=list)
+    links: Mapping[str, str] = field(default_factory=dict)
+    mcp_servers: Mapping[str, Mapping[str, Any]] = field(default_factory=dict, repr=False)
+    instructions: str = ""
+
+    def encode(self) -> str:
+        """Serialize as JSON."""
+        return json.dumps(asdict(self), sort_keys=True)
+
+    @classmethod
+    def decode(cls, text: str) -> UserEnvironment:
+        """Deserialize the output of `encode`."""
+        return cls(**json.loads(text))
