@@ -147,6 +147,7 @@ workspace_option = click.option(
 search_option = click.option(
     "--search", "q", metavar="TEXT", help="Only those with this text in a prompt, title or ID."
 )
+actor_option = click.option("--actor", help="Filter by actor, such as person:EMAIL, key:KEY_ID or me.")
 file_option = click.option("--file", "-f", type=INPUT_FILE, help="Read the text from this file.")
 
 
@@ -157,6 +158,7 @@ def selection_options(command: _F) -> _F:
         click.option("--since", type=PAST_TIME, help="Only those created since this date or duration, such as 2h."),
         click.option("--label", metavar="NAME[=VALUE]", multiple=True, help="Filter by session label. Repeatable."),
         click.option("--agent", help="Filter by agent."),
+        actor_option,
     ):
         command = option(command)
     return command

@@ -16,6 +16,7 @@ class RunFilters(TypedDict, total=False):
     """The filters of `Client.runs`."""
 
     q: str | None
+    actor: str | None
     status: str | Sequence[str] | None
     workspace: Ref | None
     session: Ref | None

@@ -324,8 +324,8 @@ class Client(
         Args:
             limit: Maximum number of results. Defaults to all.
             **filters: Any of `status`, `workspace`, `session`, `parent`, `error_code`, `recovery_state`, `run_class`,
-                `created_after` and the session's `cwd`, or `agent`, `label`, `since` and `until` as in `sessions`. An
-                unknown filter is ignored with an `ApiWarning`.
+                `created_after`, `actor` and the session's `cwd`, or `agent`, `label`, `since` and `until` as in
+                `sessions`. An unknown filter is ignored with an `ApiWarning`.
 
         Returns:
             The runs, newest first.

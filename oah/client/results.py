@@ -102,7 +102,12 @@ class ResultCalls(ClientBase):
         return self._fetch(documents.DiscardedUploads, "DELETE", f"/v1/sessions/{quote_id(session_id)}/uploads")
 
     def usage(
-        self, workspace: Ref = "default", *, since: date | None = None, until: date | None = None
+        self,
+        workspace: Ref = "default",
+        *,
+        since: date | None = None,
+        until: date | None = None,
+        actor: str | None = None,
     ) -> documents.WorkspaceUsage:
         """Get a workspace's token usage, cost and budget.
 
@@ -110,12 +115,15 @@ class ResultCalls(ClientBase):
             workspace: Name or ID of the workspace.
             since: First UTC day to include.
             until: Last UTC day to include.
+            actor: Only count the runs of this actor, such as `person:EMAIL`, `key:ID` or `me`, and their children.
 
         Returns:
-            The total, the totals per agent profile and the budget.
+            The total, the totals per agent profile and per actor, and the budget.
         """
         url = f"/v1/workspaces/{quote_id(workspace)}/usage"
-        return self._fetch(documents.WorkspaceUsage, "GET", url, params={"since": since, "until": until})
+        return self._fetch(
+            documents.WorkspaceUsage, "GET", url, params={"since": since, "until": until, "actor": actor}
+        )
 
     def set_budget(
         self,

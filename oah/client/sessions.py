@@ -97,6 +97,7 @@ class SessionCalls(ClientBase):
         since: datetime | timedelta | str | None = None,
         until: datetime | timedelta | str | None = None,
         q: str | None = None,
+        actor: str | None = None,
         file_warnings: bool = False,
         limit: int | None = None,
     ) -> list[documents.Session]:
@@ -110,6 +111,7 @@ class SessionCalls(ClientBase):
             since: Only include sessions created at or after this time. A timedelta is an age.
             until: Only include sessions created before this time.
             q: Only include sessions with this text in a prompt, the title or an ID.
+            actor: Only include sessions that this actor created, such as `person:EMAIL`, `key:ID` or `me`.
             file_warnings: Only include sessions with warnings about their files.
             limit: Maximum number of results. Defaults to all.
 
@@ -117,7 +119,7 @@ class SessionCalls(ClientBase):
             The sessions, newest first.
         """
         filters = omit_none(workspace=workspace, state=state, agent=agent, label=label, since=since, until=until)
-        filters |= omit_none(q=q, file_warnings="true" if file_warnings else None)
+        filters |= omit_none(q=q, actor=actor, file_warnings="true" if file_warnings else None)
         return self._list("/v1/sessions", filters, limit=limit)
 
     def session(self, session_id: Ref) -> documents.Session:

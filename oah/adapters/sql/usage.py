@@ -20,7 +20,7 @@ from oah.adapters.sql.db.transaction import Repository, Transaction
 from oah.adapters.sql.db.usage_metrics import RecordedUsage
 from oah.adapters.sql.schema.results import budgets, provider_holds
 from oah.adapters.sql.schema.runs import run_attempts, runs, sessions, workspaces
-from oah.adapters.sql.workspace_usage import add_to_today, sum_by_agent
+from oah.adapters.sql.workspace_usage import add_to_today, sum_by_actor, sum_by_agent
 from oah.core.model.budget import Budget, BudgetPeriod, BudgetStatus
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.report import report_from_dict, usage_from_dict
@@ -41,6 +41,13 @@ class UsageRepository(Repository):
         """Return the totals per agent profile between two UTC days, both included."""
         with self._database.read() as connection:
             return sum_by_agent(connection, workspace_id, since or date.min, until or date.max)
+
+    def usage_by_actor(
+        self, workspace_id: WorkspaceId, *, since: date | None = None, until: date | None = None
+    ) -> Mapping[str, Mapping[str, Usage]]:
+        """Return each actor's totals per agent profile. Child runs count for the actor of their first ancestor."""
+        with self._database.read() as connection:
+            return sum_by_actor(connection, workspace_id, since or date.min, until or date.max)
 
     def get_budget(self, workspace_id: WorkspaceId) -> BudgetStatus | None:
         """Return the workspace's budget, or None if it has none."""
@@ -178,18 +185,18 @@ def _after(wait: timedelta) -> Any:
 def _add_to_totals(transaction: Transaction, spent: Sequence[tuple[RunFence, UsageChange]], model: str = "") -> None:
     """Add usage to its sessions and workspaces, and update their budgets."""
     connection = transaction.connection
-    changes = [(session_from_row(transaction.sessions[fence.session_id]), change) for fence, change in spent]
+    changes = [(session_from_row(transaction.sessions[fence.session_id]), fence, change) for fence, change in spent]
     changes.sort(key=lambda each: (each[0].workspace_id, each[0].lane.profile))
-    for session, change in changes:
+    for session, fence, change in changes:
         agent = session.lane.profile
         connection.execute(
             update(sessions).filter_by(id=session.id).values(usage=asdict(change.apply_to(session.usage)))
         )
-        add_to_today(transaction, session.workspace_id, agent, change)
+        add_to_today(transaction, session.workspace_id, agent, change, fence.run_id)
         workspace = connection.execute(select(workspaces.c.name).filter_by(id=session.workspace_id)).scalar_one()
         used_model = model or session.options.get("model") or "default"
         transaction.recorded_usage.append(RecordedUsage(workspace, agent, used_model, change.added))
-    for workspace_id in sorted({session.workspace_id for session, _ in changes}):
+    for workspace_id in sorted({session.workspace_id for session, *_ in changes}):
         _enforce_budget(connection, workspace_id)
 
 

@@ -1,4 +1,4 @@
-"""Keep each workspace's usage per UTC day and agent profile.
+"""Keep each workspace's usage per UTC day, agent profile and actor.
 
 Tokens without a price are also counted in a companion row, as its `input_tokens`. Its key names no real workspace, so
 releases that do not know these rows never add them to a total.
@@ -9,28 +9,61 @@ from __future__ import annotations
 from dataclasses import asdict
 from datetime import UTC, date
 
-from sqlalchemy import BigInteger, Connection, and_, case, cast, func, select
+from sqlalchemy import BigInteger, Connection, Table, and_, case, cast, func, select
 
 from oah.adapters.sql.columns import now
 from oah.adapters.sql.db.transaction import Transaction
-from oah.adapters.sql.schema.results import workspace_usage
-from oah.core.model.ids import WorkspaceId
+from oah.adapters.sql.schema.results import actor_usage, workspace_usage
+from oah.adapters.sql.schema.runs import runs
+from oah.core.model.actor import find_run
+from oah.core.model.ids import RunId, WorkspaceId
 from oah.core.model.report import usage_from_dict
 from oah.core.model.usage import Usage, UsageChange
+from oah.core.policy.children import MAX_TREE_DEPTH
 
 _AMOUNTS = ("input_tokens", "output_tokens", "cached_tokens", "cost_usd")
 _COMPANION = "{}/unpriced"
 
 
-def add_to_today(transaction: Transaction, workspace_id: WorkspaceId, agent: str, change: UsageChange) -> None:
-    """Add to the totals of the database's current day."""
+def add_to_today(
+    transaction: Transaction, workspace_id: WorkspaceId, agent: str, change: UsageChange, run_id: RunId
+) -> None:
+    """Add a run's usage to the totals of the database's current day."""
     today = transaction.connection.execute(select(now())).scalar_one().astimezone(UTC).date()
     key = {"workspace_id": workspace_id, "day": today, "agent": agent}
     known = {name: value for name, value in asdict(change.added).items() if name in _AMOUNTS and value is not None}
-    _add_to_row(transaction, key, known)
+    _add_to_row(transaction, workspace_usage, key, known)
     if change.unpriced_tokens:
         companion = {**key, "workspace_id": _COMPANION.format(workspace_id)}
-        _add_to_row(transaction, companion, {"input_tokens": change.unpriced_tokens})
+        _add_to_row(transaction, workspace_usage, companion, {"input_tokens": change.unpriced_tokens})
+    if actor := _find_responsible_actor(transaction.connection, run_id):
+        amounts = {**known, "unpriced_tokens": change.unpriced_tokens}
+        _add_to_row(transaction, actor_usage, {**key, "actor": actor}, amounts)
+
+
+def _find_responsible_actor(connection: Connection, run_id: RunId) -> str | None:
+    """Return a run's actor. A run that an agent has submitted counts for the actor of that agent's run."""
+    actor: str | None = None
+    for _ in range(MAX_TREE_DEPTH + 1):
+        actor = connection.scalar(select(runs.c.actor).where(runs.c.id == run_id))
+        parent = find_run(actor)
+        if parent is None:
+            break
+        run_id = parent
+    return actor
+
+
+def sum_by_actor(
+    connection: Connection, workspace_id: WorkspaceId, since: date, until: date
+) -> dict[str, dict[str, Usage]]:
+    """Return each actor's totals per agent profile between two days, both included."""
+    c = actor_usage.c
+    sums = [cast(func.sum(c[name]), c[name].type).label(name) for name in (*_AMOUNTS, "unpriced_tokens")]
+    statement = select(c.actor, c.agent, *sums).where(c.workspace_id == workspace_id, c.day.between(since, until))
+    totals: dict[str, dict[str, Usage]] = {}
+    for row in connection.execute(statement.group_by(c.actor, c.agent).order_by(c.actor, c.agent)):
+        totals.setdefault(row.actor, {})[row.agent] = usage_from_dict(row._asdict()).with_unpriced(row.unpriced_tokens)
+    return totals
 
 
 def sum_by_agent(connection: Connection, workspace_id: WorkspaceId, since: date, until: date) -> dict[str, Usage]:
@@ -54,7 +87,7 @@ def sum_by_agent(connection: Connection, workspace_id: WorkspaceId, since: date,
     return {row.agent: usage_from_dict(row._asdict()).with_unpriced(row.unpriced) for row in rows}
 
 
-def _add_to_row(transaction: Transaction, key: dict[str, object], amounts: dict[str, float]) -> None:
-    row = transaction.upsert(workspace_usage).values(**key, **amounts)
-    sums = {name: func.coalesce(workspace_usage.c[name], 0) + row.excluded[name] for name in amounts}
+def _add_to_row(transaction: Transaction, table: Table, key: dict[str, object], amounts: dict[str, float]) -> None:
+    row = transaction.upsert(table).values(**key, **amounts)
+    sums = {name: func.coalesce(table.c[name], 0) + row.excluded[name] for name in amounts}
     transaction.connection.execute(row.on_conflict_do_update(index_elements=list(key), set_=sums))

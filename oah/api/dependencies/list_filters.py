@@ -7,8 +7,10 @@ from typing import Annotated
 
 from fastapi import Depends, Query
 
+from oah.api.auth import Caller
 from oah.api.schemas.requests import Filter
 from oah.api.state import ApiStateDep
+from oah.core.model.actor import CALLER
 from oah.core.parsing.values import parse_timestamp
 from oah.errors import InvalidRequest
 from oah.ports.store.types import ListFilter
@@ -27,10 +29,23 @@ Cwd = Annotated[
 ]
 Since = Annotated[str | None, Query(max_length=64, description=f"Created at or after this time. {_TIME_FORMS}")]
 Until = Annotated[str | None, Query(max_length=64, description=f"Created before this time. {_TIME_FORMS}")]
+Actor = Annotated[
+    str | None,
+    Query(max_length=400, pattern=r"^[^\x00]*$", description="An actor, such as `person:EMAIL`, `key:ID` or `me`."),
+]
+
+
+async def parse_actor(caller: Caller, actor: Actor = None) -> str | None:
+    """Return the actor to filter by."""
+    return caller.actor if actor == CALLER else actor
+
+
+ActorFilter = Annotated[str | None, Depends(parse_actor)]
 
 
 async def parse_list_filter(
     api_state: ApiStateDep,
+    actor: ActorFilter,
     agent: Filter = None,
     label: Labels = None,
     since: Since = None,
@@ -44,6 +59,7 @@ async def parse_list_filter(
         search=q and q.strip(),
         agent=agent,
         cwd=cwd,
+        actor=actor,
         labels=tuple(map(_parse_label, label or ())),
         since=_parse_time("since", since, now),
         until=_parse_time("until", until, now),

@@ -55,6 +55,7 @@ def create_session(body: SessionBody, api_state: ApiStateDep, caller: Caller, ke
         workspace_id=workspace_id,
         agents=agents,
         rules=context.rules,
+        by=caller.actor,
     )
     stored = sessions.save(context.store.sessions, session, key, body.model_dump(exclude_defaults=True))
     api_state.cache_workspace(stored.id, stored.workspace_id)
@@ -80,7 +81,7 @@ def fork_session(
     run_id = None if body is None or body.run_id is None else RunId(body.run_id)
     source = get_visible_session(api_state, caller, session_id)
     sessions.require_pool(context.store.access, source.lane.pool, source.workspace_id)
-    session, replayed = fork(source, run_id, key)
+    session, replayed = fork(source, run_id, key, by=caller.actor)
     return _created_response(api_state, session, replayed=replayed)
 
 
@@ -167,7 +168,7 @@ def reopen_session(session_id: PathId, api_state: ApiStateDep, caller: Caller) -
     """Let a closed session accept runs again. Returns 409 once the retention period of its home has passed."""
     context = api_state.context
     found = context.store.sessions.get_session(SessionId(session_id), caller.workspace_id)
-    session = sessions.reopen(context.store, found, home_retention=context.home_retention)
+    session = sessions.reopen(context.store, found, home_retention=context.home_retention, by=caller.actor)
     return json_response(_describe(api_state, session))
 
 
@@ -194,7 +195,12 @@ def pause_session(session_id: PathId, api_state: ApiStateDep, caller: Caller) ->
     """Stop starting runs in a session. An active run continues."""
     context = api_state.context
     session = sessions.pause(
-        context.store.sessions, context.broker, api_state.epoch(), SessionId(session_id), caller.workspace_id
+        context.store.sessions,
+        context.broker,
+        api_state.epoch(),
+        SessionId(session_id),
+        caller.workspace_id,
+        by=caller.actor,
     )
     return json_response(_describe(api_state, session))
 
@@ -221,6 +227,7 @@ def resume_session(
         api_state.epoch(),
         SessionId(session_id),
         caller.workspace_id,
+        by=caller.actor,
         unkillable=unkillable,
     )
     return json_response(_describe(api_state, session))

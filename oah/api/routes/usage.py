@@ -10,6 +10,7 @@ from pydantic import Field
 from starlette.responses import Response
 
 from oah.api.auth import Caller, Principal, needs_scope
+from oah.api.dependencies.list_filters import ActorFilter
 from oah.api.openapi.responses import returns
 from oah.api.schemas.requests import PathId
 from oah.api.schemas.responses import format_timestamp, json_response
@@ -19,6 +20,7 @@ from oah.core import documents
 from oah.core.model.budget import Budget, BudgetPeriod, BudgetStatus
 from oah.core.model.usage import sum_usage
 from oah.core.model.workspace import Scope
+from oah.core.policy.attribution import add_unattributed
 from oah.core.specs.base import Body
 from oah.errors import InvalidRequest
 from oah.services.access import workspaces
@@ -48,6 +50,7 @@ def get_workspace_usage(
     workspace: PathId,
     state: ApiStateDep,
     caller: Caller,
+    actor: ActorFilter,
     since: Annotated[date | None, Query(description="First UTC day to include.")] = None,
     until: Annotated[date | None, Query(description="Last UTC day to include.")] = None,
 ) -> Response:
@@ -57,11 +60,16 @@ def get_workspace_usage(
     store = state.context.store
     workspace_id = workspaces.resolve(store.access, workspace, caller.workspace_id)
     by_agent = store.usage.usage_by_agent(workspace_id, since=since, until=until)
+    by_actor = add_unattributed(store.usage.usage_by_actor(workspace_id, since=since, until=until), by_agent)
+    if actor is not None:
+        by_agent = by_actor.get(actor, {})
+        by_actor = {actor: by_agent} if by_agent else {}
     return json_response(
         {
             "workspace_id": workspace_id,
             "usage": usage_document(sum_usage(by_agent.values())),
             "agents": {agent: usage_document(usage) for agent, usage in by_agent.items()},
+            "actors": {name: usage_document(sum_usage(each.values())) for name, each in by_actor.items()},
             "budget": _budget_status_document(store.usage.get_budget(workspace_id)),
         }
     )

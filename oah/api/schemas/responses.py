@@ -138,6 +138,7 @@ def session_document(session: Session, overview: SessionOverview) -> documents.S
         "wake": wake_document(session),
         "unsettled_messages": session.unsettled,
         "parent_run_id": session.parent_run_id,
+        "actor": session.actor,
         "created_at": format_timestamp(session.created_at),
         "closed_at": format_timestamp(session.closed_at),
     }
@@ -205,6 +206,7 @@ def run_document(run: Run, *, wait_reason: WaitReason | None = None, excerpt: bo
         "session_id": run.session_id,
         "workspace_id": run.workspace_id,
         "parent_run_id": run.parent_run_id,
+        "actor": run.actor,
         "position": run.position,
         "class": run.run_class.value,
         "kind": run.kind.value,

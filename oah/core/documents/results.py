@@ -110,6 +110,7 @@ class WorkspaceUsage(WorkspaceBudget):
 
     usage: Annotated[Usage, "The total."]
     agents: Annotated[dict[str, Usage], "Totals per agent profile."]
+    actors: Annotated[dict[str, Usage], "Totals per actor, including the children of its runs."]
 
 
 class FileEntry(TypedDict):

@@ -114,6 +114,7 @@ class Run(RunReceipt, _RunClass, RunReport, RunOptions):
 
     workspace_id: Annotated[str, "ID of the workspace."]
     parent_run_id: Annotated[str | None, "ID of the run that submitted this one."]
+    actor: Annotated[str | None, "The submitter, such as `person:EMAIL` or `key:ID`; null before release 0.5.0."]
     kind: Annotated[Literal["prompt", "wake"], "`wake` if the run only delivers messages."]
     wait_reason: Annotated[WaitReason | None, "Why the run is waiting, if it is."]
     input: Annotated[str, "Text sent to the agent."]

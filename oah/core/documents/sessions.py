@@ -79,6 +79,7 @@ class Session(SessionOptions):
     wake: Annotated[WakeState, "Wake mode and backoff."]
     unsettled_messages: Annotated[int, "Messages that are not yet acknowledged."]
     parent_run_id: Annotated[str | None, "Run that created the session."]
+    actor: Annotated[str | None, "The creator, such as `person:EMAIL` or `key:ID`; null before release 0.5.0."]
     created_at: Annotated[Timestamp, "Creation time."]
     closed_at: Annotated[Timestamp | None, "When the session was closed."]
 

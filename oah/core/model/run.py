@@ -210,6 +210,8 @@ class Run:
     """The owner row's ``seen_at`` while the run is active."""
     report: RunReport = EMPTY_REPORT
     options: RunOptions = field(default_factory=RunOptions)
+    actor: str | None = None
+    """The submitter. Releases before 0.5.0 recorded none."""
 
     @property
     def is_asleep(self) -> bool:

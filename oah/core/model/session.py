@@ -102,6 +102,8 @@ class Session:
     options: SessionOptions = field(default_factory=SessionOptions)
     checkout: Checkout | None = None
     """The state of the repository's checkout, once a worker has made it."""
+    actor: str | None = None
+    """The creator. Releases before 0.5.0 recorded none."""
 
     @property
     def repository(self) -> GitRepository | None:

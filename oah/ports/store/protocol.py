@@ -362,13 +362,13 @@ class SessionStore(Protocol):
         limit: int = 100,
     ) -> Page[Session]: ...
     def update_session(
-        self, session_id: SessionId, workspace_id: WorkspaceId | None, changes: Mapping[str, Any]
+        self, session_id: SessionId, workspace_id: WorkspaceId | None, changes: Mapping[str, Any], *, by: str = "system"
     ) -> Session: ...
     def relocate_sessions(self, moves: PathMoves, *, place: str) -> list[Session]:
         """Update the directories of the sessions whose home is at `place` or nowhere yet, and return those sessions."""
         ...
 
-    def close_session(self, session_id: SessionId, workspace_id: WorkspaceId | None) -> Session:
+    def close_session(self, session_id: SessionId, workspace_id: WorkspaceId | None, *, by: str = "system") -> Session:
         """Close a session, or mark it `closing` while it still has runs.
 
         Raises Conflict `session_busy` if a run is active.
@@ -376,7 +376,7 @@ class SessionStore(Protocol):
         ...
 
     def reopen_session(
-        self, session_id: SessionId, workspace_id: WorkspaceId | None, *, within: timedelta | None
+        self, session_id: SessionId, workspace_id: WorkspaceId | None, *, within: timedelta | None, by: str = "system"
     ) -> Session:
         """Open a session again. Raises Conflict `session_expired` if it closed more than `within` ago."""
         ...
@@ -386,10 +386,16 @@ class SessionStore(Protocol):
         ...
 
     def hold_session(
-        self, session_id: SessionId, workspace_id: WorkspaceId | None, reason: HoldReason, *, until_in: timedelta | None
+        self,
+        session_id: SessionId,
+        workspace_id: WorkspaceId | None,
+        reason: HoldReason,
+        *,
+        until_in: timedelta | None,
+        by: str = "system",
     ) -> Session: ...
     def unhold_session(
-        self, session_id: SessionId, workspace_id: WorkspaceId | None, reason: HoldReason
+        self, session_id: SessionId, workspace_id: WorkspaceId | None, reason: HoldReason, *, by: str = "system"
     ) -> Session: ...
 
 

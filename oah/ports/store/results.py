@@ -44,6 +44,12 @@ class UsageStore(Protocol):
         """Return the totals per agent profile between two UTC days, both included."""
         ...
 
+    def usage_by_actor(
+        self, workspace_id: WorkspaceId, *, since: date | None = None, until: date | None = None
+    ) -> Mapping[str, Mapping[str, Usage]]:
+        """Return each actor's totals per agent profile. Child runs count for the actor of their first ancestor."""
+        ...
+
     def get_budget(self, workspace_id: WorkspaceId) -> BudgetStatus | None:
         """Return the workspace's budget, or None if it has none."""
         ...

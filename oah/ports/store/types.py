@@ -308,6 +308,7 @@ class ListFilter:
     cwd: str | None = None
     search: str | None = None
     """Text that a prompt, the session's title or an ID must contain, ignoring case."""
+    actor: str | None = None
 
 
 @dataclass(frozen=True, slots=True)

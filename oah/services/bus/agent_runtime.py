@@ -161,7 +161,7 @@ class AgentRuntime:
         }
         spec, workspace = spec.model_copy(update=fields), WorkspaceId(message.workspace)
         return sessions.prepare(
-            self.store, self.clock, self.ids, spec, workspace_id=workspace, agents=None, rules=self.rules
+            self.store, self.clock, self.ids, spec, workspace_id=workspace, agents=None, rules=self.rules, by=ACTOR
         )
 
     def _prepare_run(self, message: InboxMessage, session_id: SessionId, proposed: Session | None) -> NewRun:

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from typing import cast
 
+from oah.core.model import actor
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.run import Run
 from oah.core.model.session import Session, secret_names
@@ -116,6 +117,7 @@ class ParentScope:
             agents=agents,
             rules=rules,
             use_defaults=False,
+            by=actor.of_run(self.fence.run_id),
         )
         self.rules.reach.check(session.lane, lane)
         worktree = None if spec.worktree is None else session.worktree

@@ -28,7 +28,9 @@ class ForkSession:
     uploads: UploadStore
     ids: Ids
 
-    def __call__(self, source: Session, run_id: RunId | None, key: str | None) -> tuple[Session, bool]:
+    def __call__(
+        self, source: Session, run_id: RunId | None, key: str | None, *, by: str | None = None
+    ) -> tuple[Session, bool]:
         """Fork after a run, by default the latest. Return the fork and whether the idempotency `key` was used before.
 
         Raises NotFound, or Conflict `fork_unsupported`, `run_not_finished` or `snapshot_unavailable`.
@@ -41,7 +43,7 @@ class ForkSession:
             )
         snapshot = self._choose_snapshot(source, run_id)
         fork = replace(source, id=SessionId(self.ids.new("ses")), parent_run_id=None, checkout=None)
-        fork = replace(fork, options=for_fork(source))
+        fork = replace(fork, options=for_fork(source), actor=by)
         try:
             stored = save(self.sessions, self._copy_files(source, fork, snapshot), key, {"fork": [source.id, run_id]})
         except OahError as error:

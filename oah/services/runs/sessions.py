@@ -54,6 +54,7 @@ def prepare(
     agents: Callable[[], frozenset[str]] | None,
     rules: admission.Rules,
     use_defaults: bool = True,
+    by: str = "",
 ) -> Session:
     """Validate a specification and build an unsaved session. `agents` returns the known profiles; None allows any.
 
@@ -91,6 +92,7 @@ def prepare(
         wake=spec.wake,
         worktree=worktree,
         options=options,
+        actor=by or None,
         **validate_fields({**fields, "env": spec.environment}, rules),
     )
     return attach_repository(store.repositories, session, spec)
@@ -141,7 +143,7 @@ def update(
         if hosts := chosen.get("allowed_hosts"):
             require_within(hosts, store.access.get_workspace(session.workspace_id).allowed_hosts, owner="the workspace")
         fields["options"] = options
-    updated = store.sessions.update_session(session.id, session.workspace_id, fields)
+    updated = store.sessions.update_session(session.id, session.workspace_id, fields, by=by)
     if updated.options != session.options:  # A worker of 0.3.0 or earlier does not compare the options itself.
         _close_warm_agent(store.commands, broker, session.id, by=by)
     return updated
@@ -193,19 +195,19 @@ def close(
     if cancelling:
         announce(store, broker, epoch, store.cancellations.cancel_session(session_id, by=by, children_of=children_of))
     else:
-        store.sessions.close_session(session_id, workspace_id)
+        store.sessions.close_session(session_id, workspace_id, by=by)
     if not keep_agent:
         _close_warm_agent(store.commands, broker, session_id, by=by)
     return store.sessions.get_session(session_id, workspace_id)
 
 
-def reopen(store: Store, session: Session, *, home_retention: timedelta | None) -> Session:
+def reopen(store: Store, session: Session, *, home_retention: timedelta | None, by: str) -> Session:
     """Let a closed session accept runs again.
 
     Raises `Forbidden` (`pool_reserved`), or `Conflict` (`session_expired`) once retention may delete its home.
     """
     require_pool(store.access, session.lane.pool, session.workspace_id)
-    return store.sessions.reopen_session(session.id, session.workspace_id, within=home_retention)
+    return store.sessions.reopen_session(session.id, session.workspace_id, within=home_retention, by=by)
 
 
 def _close_warm_agent(store: CommandStore, broker: Broker, session_id: SessionId, *, by: str) -> None:
@@ -217,10 +219,16 @@ def _close_warm_agent(store: CommandStore, broker: Broker, session_id: SessionId
 
 
 def pause(
-    store: SessionStore, broker: Broker, epoch: EpochId | None, session_id: SessionId, workspace_id: WorkspaceId | None
+    store: SessionStore,
+    broker: Broker,
+    epoch: EpochId | None,
+    session_id: SessionId,
+    workspace_id: WorkspaceId | None,
+    *,
+    by: str,
 ) -> Session:
     """Stop starting the session's runs; an active run continues. Raises `NotFound` or `Unavailable` (SQL)."""
-    session = store.hold_session(session_id, workspace_id, HoldReason.PAUSED, until_in=None)
+    session = store.hold_session(session_id, workspace_id, HoldReason.PAUSED, until_in=None, by=by)
     if epoch is not None:
         try:
             broker.hold(epoch, [HoldRequest(session_id, tuple(session.holds), None)])
@@ -236,15 +244,16 @@ def resume(
     session_id: SessionId,
     workspace_id: WorkspaceId | None,
     *,
+    by: str,
     unkillable: bool = False,
 ) -> Session:
     """Resume a paused session. Raises `NotFound` or `Unavailable` (SQL).
 
     Set `unkillable` to also clear that hold, after confirming that the process is gone.
     """
-    session = store.sessions.unhold_session(session_id, workspace_id, HoldReason.PAUSED)
+    session = store.sessions.unhold_session(session_id, workspace_id, HoldReason.PAUSED, by=by)
     if unkillable:
-        session = store.sessions.unhold_session(session_id, workspace_id, HoldReason.UNKILLABLE)
+        session = store.sessions.unhold_session(session_id, workspace_id, HoldReason.UNKILLABLE, by=by)
     if epoch is not None:
         try:
             SessionPlacement(store, broker).put(

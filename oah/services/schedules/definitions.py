@@ -164,6 +164,7 @@ class ScheduleService:
                 workspace_id=workspace_id,
                 agents=self.agents,
                 rules=self.rules,
+                by=by,
             )
             session_id = session.id
         spec = ScheduledRun.parse(template.get("run"), "run")

@@ -28,9 +28,9 @@ def test_session_is_not_reopened_once_its_home_may_be_deleted(apis):
     session = client.close_session(client.create_session("shell")["id"])["id"]
     stored = apis.store.sessions.get_session(session, None)
     with pytest.raises(Conflict) as caught:
-        sessions.reopen(apis.store, stored, home_retention=timedelta(seconds=-60))
+        sessions.reopen(apis.store, stored, home_retention=timedelta(seconds=-60), by="test")
     assert caught.value.code == "session_expired"
-    assert sessions.reopen(apis.store, stored, home_retention=timedelta(days=1)).state == "open"
+    assert sessions.reopen(apis.store, stored, home_retention=timedelta(days=1), by="test").state == "open"
 
 
 def test_options_change_only_between_runs(apis):

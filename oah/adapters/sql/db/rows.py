@@ -42,12 +42,13 @@ RUN_COLUMNS = (
     "parent_run_id", "worker_id", "claim_token", "cancel_requested_at", "cancel_requested_by", "result", "result_blob",
     "exit_code", "error_code", "error_message", "recovery", "recovery_state", "note", "metadata", "started_at",
     "ended_at", "order_mode", "start_by", "idle_timeout_ms", "step_timeout_ms", "retry", "recovery_strategy",
-    "recovery_max_attempts", "stop_reason", "voided", "kind", "priority", "report", "options",
+    "recovery_max_attempts", "stop_reason", "voided", "kind", "priority", "report", "options", "actor",
 )  # fmt: skip
 SESSION_COLUMNS = (
     "id", "workspace_id", "pool", "agent", "state", "created_at", "queued_count", "event_seq", "holds", "session_ref",
     "home", "cwd", "env", "title", "labels", "metadata", "closed_at", "worktree", "wake", "wake_failures", "wake_after",
     "wake_stopped", "wake_run_id", "unsettled", "parent_run_id", "usage", "has_uploads", "options", "checkout",
+    "actor",
 )  # fmt: skip
 WORKSPACE_COLUMNS = (
     "id", "name", "created_at", "weight", "max_active_runs", "max_queued_runs", "recovery_strategy",
@@ -151,7 +152,7 @@ def run_from_row(row: Sequence[Any], heartbeat: Any = None) -> Run:
         recoveries, failures, retries, timeout_ms, deadline, parent, worker, token, cancel_at, cancel_by, result, blob,
         exit_code, error_code, error_message, recovery, recovery_state, note, metadata, started, ended,
         order_mode, start_by, idle_ms, step_ms, retry, strategy, max_attempts, stop_reason, voided, kind, priority,
-        report, options,
+        report, options, actor,
     ) = row  # fmt: skip
     return Run(
         id=RunId(run_id),
@@ -197,6 +198,7 @@ def run_from_row(row: Sequence[Any], heartbeat: Any = None) -> Run:
         stop_reason=None if stop_reason is None else StopReason(stop_reason),
         voided=bool(voided),
         kind=RunKind(kind),
+        actor=actor,
         started_at=to_optional_datetime(started),
         ended_at=to_optional_datetime(ended),
         heartbeat_at=to_optional_datetime(heartbeat),
@@ -209,7 +211,7 @@ def session_from_row(row: Sequence[Any]) -> Session:
     (
         session_id, workspace_id, pool, agent, state, created, queued_count, event_seq, holds, session_ref, home, cwd,
         env, title, labels, metadata, closed, worktree, wake, wake_failures, wake_after, wake_stopped, wake_run,
-        unsettled, parent, usage, has_uploads, options, checkout,
+        unsettled, parent, usage, has_uploads, options, checkout, actor,
     ) = row  # fmt: skip
     return Session(
         id=SessionId(session_id),
@@ -238,6 +240,7 @@ def session_from_row(row: Sequence[Any]) -> Session:
         usage=usage_from_dict(decode_object(usage)),
         checkout=None if checkout is None else from_stored(Checkout, decode_object(checkout)),
         has_uploads=bool(has_uploads),
+        actor=actor,
         options=decode_object(decode_json(options) or {}),
         parent_run_id=None if parent is None else RunId(parent),
     )

@@ -121,6 +121,7 @@ class RunRow(NamedTuple):
     priority: int = 0
     front: bool = False
     options: str | None = None
+    actor: str | None = None
 
 
 class InsertedRun(NamedTuple):

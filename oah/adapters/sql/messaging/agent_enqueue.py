@@ -171,7 +171,10 @@ def _route_message(
     if row.mode == MessageMode.RUN.value:
         if session.state is not SessionState.OPEN:  # closed while the message was delayed
             return QueuedForAgent(_fail_for_closed_session(transaction, row, event_numbers))
-        run = insert_queued_run(transaction, session, RunKind.PROMPT, text, metadata={"message_id": row.message_id})
+        by = decode_sender(row.sender).get("by")
+        run = insert_queued_run(
+            transaction, session, RunKind.PROMPT, text, metadata={"message_id": row.message_id}, by=by
+        )
         _update_row(transaction, row.message_id, run_id=run.run.id)
         return QueuedForAgent(run.event_number, run)
     worker_id = steer_active_turn(transaction, session, row, text) if row.mode == MessageMode.STEER.value else None

@@ -19,6 +19,7 @@ from oah.adapters.sql.db.rows import RUN_COLUMNS, SESSION_COLUMNS, run_from_row,
 from oah.adapters.sql.db.transaction import Transaction, pick_columns
 from oah.adapters.sql.schema.messaging import agent_messages
 from oah.adapters.sql.schema.runs import CLASS_RANKS, run_attempts, runs, session_owners, sessions
+from oah.core.model import actor
 from oah.core.model.event import EventType
 from oah.core.model.ids import RunId, SessionId
 from oah.core.model.message import MessageMode, MessageState
@@ -140,7 +141,15 @@ def create_wake_run(
     """
     metadata = {} if by is None else {"by_hand": by}
     accepted = insert_queued_run(
-        transaction, session, RunKind.WAKE, "", after=after, run_class=run_class, max_retries=0, metadata=metadata
+        transaction,
+        session,
+        RunKind.WAKE,
+        "",
+        after=after,
+        run_class=run_class,
+        max_retries=0,
+        metadata=metadata,
+        by=by,
     )
     values = {"wake_run_id": accepted.run.id, "wake_after": now_plus_us((after + pause) // MICROSECOND)}
     transaction.connection.execute(update(sessions).where(sessions.c.id == session.id).values(**values))
@@ -157,6 +166,7 @@ def insert_queued_run(
     run_class: RunClass = RunClass.INTERACTIVE,
     max_retries: int | None = None,
     metadata: dict[str, Any] | None = None,
+    by: str | None = None,
 ) -> AcceptedRun:
     """Insert a queued run into a locked session, append its event and update the counters."""
     connection, deferred = transaction.connection, after > timedelta(0)
@@ -175,6 +185,7 @@ def insert_queued_run(
         "due_at": now_plus_us(after // MICROSECOND) if deferred else None,
         "max_retries": max_retries,
         "kind": kind.value,
+        "actor": by or actor.MESSAGES,
     }
     connection.execute(insert(runs).values(**values, created_at=now(), queued_at=now()))
     transaction.adjust_queued_count(session.id, session.workspace_id, 1)

@@ -17,6 +17,7 @@ from oah.adapters.sql.db.transaction import Repository, Transaction
 from oah.adapters.sql.runs import transitions
 from oah.adapters.sql.runs.children import LIVE, find_children_to_cancel
 from oah.adapters.sql.runs.runs import cancel_locked_runs, load_runs
+from oah.adapters.sql.runs.session_audit import audit_session, was_open
 from oah.adapters.sql.schema.runs import runs
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.run import StopReason
@@ -57,6 +58,8 @@ class CancellationRepository(Repository):
             if session_id not in transaction.sessions:
                 raise NotFound(f"session {session_id} not found")
             transitions.close_session(transaction, session_id)
+            if was_open(transaction, session_id):
+                audit_session(transaction, session_id, "session.closed", by=by)
             return _cancel_trees(transaction, selected, by=by)
 
         return self._with_locks({session_id, *session_ids}, close)

@@ -31,6 +31,8 @@ def list_conditions(
         conditions.append(sessions.c.cwd == where.cwd)
     if conditions and table is not sessions:
         conditions = [exists().where(sessions.c.id == table.c.session_id, *conditions)]
+    if where.actor is not None:
+        conditions.append(table.c.actor == where.actor)
     if where.since is not None:
         conditions.append(table.c.created_at >= where.since)
     if where.until is not None:

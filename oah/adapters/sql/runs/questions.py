@@ -11,6 +11,7 @@ from typing import Any
 
 from sqlalchemy import select, update
 
+from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
 from oah.adapters.sql.columns import now
 from oah.adapters.sql.db.decoding import skip_unreadable
 from oah.adapters.sql.db.rows import STEP_COLUMNS, step_from_row
@@ -99,6 +100,8 @@ class QuestionRepository(StepRepository):
             update_step(
                 transaction, run.id, number, {"data": {**step.data, "answer": answer_data}, "deadline_at": None}
             )
+            details = {"workspace_id": run.workspace_id, "question": number, **_build_choice_data(step, answer)}
+            write_audit_entries(transaction.connection, [build_audit_entry(caller.by, "run.answered", run.id, details)])
             return run.worker_id
 
     def withdraw_question(self, fence: RunFence, number: int) -> bool:

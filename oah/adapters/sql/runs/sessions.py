@@ -17,6 +17,7 @@ from oah.adapters.sql.db.transaction import Repository, Transaction, pick_column
 from oah.adapters.sql.runs import transitions
 from oah.adapters.sql.runs.list_filters import list_conditions
 from oah.adapters.sql.runs.listing import PageCandidates
+from oah.adapters.sql.runs.session_audit import WORKSPACE_INDEX, audit_session, was_open
 from oah.adapters.sql.schema.runs import ACTIVE, idempotency_keys, runs, sessions, workspaces
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.path_moves import PathMoves
@@ -25,7 +26,6 @@ from oah.errors import Conflict, InvalidRequest, NotFound
 from oah.ports.store.protocol import Page
 from oah.ports.store.types import ListFilter, SessionOverview
 
-WORKSPACE_INDEX = SESSION_COLUMNS.index("workspace_id")
 UPDATABLE_FIELDS = frozenset({"title", "labels", "metadata", "cwd", "env", "session_ref", "wake", "options"})
 
 
@@ -60,6 +60,7 @@ def insert_session(connection: Connection, session: Session) -> None:
         "wake": session.wake.value,
         "options": dict(session.options) or null(),
         "parent_run_id": session.parent_run_id,
+        "actor": session.actor,
     }
     connection.execute(insert(sessions).values(**values, state="open", holds={}, created_at=now()))
 
@@ -169,7 +170,7 @@ class SessionRepository(Repository):
         return relocated
 
     def update_session(
-        self, session_id: SessionId, workspace_id: WorkspaceId | None, changes: Mapping[str, Any]
+        self, session_id: SessionId, workspace_id: WorkspaceId | None, changes: Mapping[str, Any], *, by: str = "system"
     ) -> Session:
         """Update the session fields listed in `UPDATABLE_FIELDS`. `options` are merged, and None removes one.
 
@@ -186,12 +187,12 @@ class SessionRepository(Repository):
                 require_storable(**{name: value})
         with self._locked_session(session_id, workspace_id) as transaction:
             if "options" in values:
-                values["options"] = _merge_options(transaction, session_id, values["options"]) or null()
+                values["options"] = _merge_options(transaction, session_id, values["options"], by=by) or null()
             if values:
                 transaction.connection.execute(update(sessions).where(sessions.c.id == session_id).values(**values))
             return _get_session(transaction.connection, session_id, workspace_id)
 
-    def close_session(self, session_id: SessionId, workspace_id: WorkspaceId | None) -> Session:
+    def close_session(self, session_id: SessionId, workspace_id: WorkspaceId | None, *, by: str = "system") -> Session:
         """Close a session, or mark it `closing` while it still has runs.
 
         Repeated calls have no effect. Raises `Conflict` with code `session_busy` if a run is active.
@@ -200,10 +201,12 @@ class SessionRepository(Repository):
             if transaction.hot.active_sessions([session_id]):
                 raise Conflict(f"session {session_id} has an active run", code="session_busy", hint="cancel it first")
             transitions.close_session(transaction, session_id)
+            if was_open(transaction, session_id):
+                audit_session(transaction, session_id, "session.closed", by=by)
             return _get_session(transaction.connection, session_id, workspace_id)
 
     def reopen_session(
-        self, session_id: SessionId, workspace_id: WorkspaceId | None, *, within: timedelta | None
+        self, session_id: SessionId, workspace_id: WorkspaceId | None, *, within: timedelta | None, by: str = "system"
     ) -> Session:
         """Open a session again. Raises `Conflict` (`session_expired`) if it closed more than `within` ago."""
         with self._locked_session(session_id, workspace_id) as transaction:
@@ -217,16 +220,26 @@ class SessionRepository(Repository):
                 )
             reopened = update(sessions).where(sessions.c.id == session_id).values(state="open", closed_at=None)
             transaction.connection.execute(reopened)
+            if not was_open(transaction, session_id):
+                audit_session(transaction, session_id, "session.reopened", by=by)
             return _get_session(transaction.connection, session_id, workspace_id)
 
     def hold_session(
-        self, session_id: SessionId, workspace_id: WorkspaceId | None, reason: HoldReason, *, until_in: timedelta | None
+        self,
+        session_id: SessionId,
+        workspace_id: WorkspaceId | None,
+        reason: HoldReason,
+        *,
+        until_in: timedelta | None,
+        by: str = "system",
     ) -> Session:
         """Add a hold or change its end time. If `until_in` is None, the hold does not expire."""
         with self._locked_session(session_id, workspace_id) as transaction:
             queue_state = transaction.read_queue_state(session_id)
             end = None if until_in is None else queue_state.now_us + until_in // MICROSECOND
             transaction.hot.set_holds(session_id, {**queue_state.holds, reason.value: end})
+            if reason.value not in queue_state.holds:
+                audit_session(transaction, session_id, "session.paused", by=by, data={"hold": reason.value})
             return _get_session(transaction.connection, session_id, workspace_id)
 
     def pause_unfinished(self) -> dict[SessionId, list[RunId]]:
@@ -242,12 +255,15 @@ class SessionRepository(Repository):
                 transaction.hot.set_holds(session_id, {**state.holds, HoldReason.PAUSED.value: None})
         return found
 
-    def unhold_session(self, session_id: SessionId, workspace_id: WorkspaceId | None, reason: HoldReason) -> Session:
+    def unhold_session(
+        self, session_id: SessionId, workspace_id: WorkspaceId | None, reason: HoldReason, *, by: str = "system"
+    ) -> Session:
         """Remove the hold with the given reason, if present."""
         with self._locked_session(session_id, workspace_id) as transaction:
             holds = dict(transaction.read_queue_state(session_id).holds)
             if holds.pop(reason.value, "absent") != "absent":
                 transaction.hot.set_holds(session_id, holds)
+                audit_session(transaction, session_id, "session.resumed", by=by, data={"hold": reason.value})
             return _get_session(transaction.connection, session_id, workspace_id)
 
     @contextmanager
@@ -259,7 +275,10 @@ class SessionRepository(Repository):
             yield transaction
 
 
-def _merge_options(transaction: Transaction, session_id: SessionId, changes: Mapping[str, Any]) -> dict[str, Any]:
+def _merge_options(
+    transaction: Transaction, session_id: SessionId, changes: Mapping[str, Any], *, by: str
+) -> dict[str, Any]:
+    """Return the session's new options, and audit those that differ."""
     stored = transaction.connection.scalar(select(sessions.c.options).where(sessions.c.id == session_id)) or {}
     merged = {name: value for name, value in {**stored, **changes}.items() if value is not None}
     if merged != stored and transaction.hot.active_sessions([session_id]):
@@ -268,6 +287,9 @@ def _merge_options(transaction: Transaction, session_id: SessionId, changes: Map
             code="session_busy",
             hint="wait for the run, or cancel it",
         )
+    changed = {name: {"from": stored.get(name), "to": new} for name, new in changes.items() if new != stored.get(name)}
+    if changed:
+        audit_session(transaction, session_id, "session.changed", by=by, data=changed)
     return merged
 
 

@@ -284,6 +284,7 @@ class SubmitBatch:
             priority=new.priority,
             front=new.on_busy.stops_active_run,
             options=json.dumps(new.options) if len(new.options) else None,
+            actor=new.by or None,
         )
         if new.on_busy.stops_active_run:
             state.front -= 1
@@ -449,6 +450,7 @@ def _build_run(new: NewRun, row: RunRow, inserted: InsertedRun) -> Run:
         step_timeout=new.step_timeout,
         retry=new.retry,
         options=new.options,
+        actor=row.actor,
         recovery_strategy=new.recovery_strategy,
         recovery_max_attempts=new.recovery_max_attempts,
     )

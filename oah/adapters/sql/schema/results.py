@@ -20,6 +20,21 @@ workspace_usage = Table(
     Column("cost_usd", Double),
 )
 
+# The part of `workspace_usage` that has an actor.
+actor_usage = Table(
+    "actor_usage",
+    metadata,
+    Column("workspace_id", Text, primary_key=True),
+    Column("day", Date, primary_key=True),
+    Column("agent", Text, primary_key=True),
+    Column("actor", Text, primary_key=True),
+    Column("input_tokens", BigInteger),
+    Column("output_tokens", BigInteger),
+    Column("cached_tokens", BigInteger),
+    Column("cost_usd", Double),
+    Column("unpriced_tokens", BigInteger),
+)
+
 budgets = Table(
     "budgets",
     metadata,

@@ -41,6 +41,7 @@ ACTIVE = "status IN ('running', 'waiting_tool')"
 ENDED = "status IN ('completed', 'failed', 'cancelled', 'timed_out')"
 HAS_START_TIMEOUT = "status = 'queued' AND start_by IS NOT NULL"
 HAS_DEADLINE = "status = 'queued' AND deadline_at IS NOT NULL"
+HAS_ACTOR = "actor IS NOT NULL"
 CLOSED = "state = 'closed'"
 HAS_PENDING_MAIL = "unsettled > 0 OR wake_run_id IS NOT NULL"
 ATTEMPT_TIMEOUT_REASONS = tuple(each.value for each in StopReason if each.is_attempt_timeout)
@@ -128,6 +129,15 @@ sessions = Table(
     Column("options", Json),
     # See `Checkout` in `oah/core/model/repository.py`.
     Column("checkout", Json),
+    Column("actor", Text),
+    Index(
+        "ix_sessions_actor",
+        "actor",
+        "workspace_id",
+        "created_at",
+        postgresql_where=text(HAS_ACTOR),
+        sqlite_where=text(HAS_ACTOR),
+    ),
     Index("ix_sessions_workspace_id_created_at", "workspace_id", "created_at"),
     # Used by retention.
     Index("ix_sessions_closed_at", "closed_at", postgresql_where=text(CLOSED), sqlite_where=text(CLOSED)),
@@ -200,6 +210,7 @@ runs = Table(
     Column("options", Json),
     # The latest attempt whose worker enforces usage limits and host lists. A trigger refuses other starts of such runs.
     Column("limits_attempt", Integer),
+    Column("actor", Text),
 )
 Index("ux_runs_active", runs.c.session_id, unique=True, postgresql_where=text(ACTIVE), sqlite_where=text(ACTIVE))
 Index(
@@ -390,6 +401,18 @@ api_keys = Table(
     Column("created_at", Timestamp, nullable=False),
     Column("expires_at", Timestamp),
     Column("revoked_at", Timestamp),
+    # See `ApiKey` in `oah/core/model/workspace.py`.
+    Column("person", Text),
+    Column("sign_in", Text),
+)
+
+# An `oah login --sso` that waits for a person to enter its code. Its secret then becomes a key.
+terminal_logins = Table(
+    "terminal_logins",
+    metadata,
+    Column("code", Text, primary_key=True),
+    Column("key_digest", Text, nullable=False),
+    Column("expires_at", Timestamp, nullable=False),
 )
 
 # A console sign-in. `digest` is that of the one-time code until it is redeemed, and then that of the browser token.

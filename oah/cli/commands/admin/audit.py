@@ -29,9 +29,9 @@ def audit() -> None:
 
 
 @audit.command("list")
-@click.option("--actor", help="Filter by actor, such as key:KEY_ID.")
+@click.option("--actor", help="Filter by actor, such as person:EMAIL or key:KEY_ID.")
 @click.option("--action", help="Filter by action, or by a prefix such as 'run.'.")
-@click.option("--subject", help="Filter by the ID of the affected run, key, worker, dead letter or job.")
+@click.option("--subject", help="Filter by the ID of the affected session, run, key, worker, dead letter or job.")
 @click.option("--since", type=PAST_TIME, help="Only records since this date or duration, such as 2026-01-31 or 2h.")
 @workspace_option
 @limit_option

@@ -83,6 +83,8 @@ def _find_cancellable(client: Client, filters: dict[str, Any]) -> Sequence[docum
     # Version 0.1.0, whose runs have no agent field, ignores these filters and returns every run.
     if filters.keys() & {"agent", "label", "since", "until"} and any("agent" not in run for run in runs):
         raise InvalidRequest("the API is too old to filter by agent, label or time", hint="upgrade it, or pass run IDs")
+    if "actor" in filters and any("actor" not in run for run in runs):
+        raise InvalidRequest("the API is too old to filter by actor", hint="upgrade it, or pass run IDs")
     return runs
 
 

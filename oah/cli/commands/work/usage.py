@@ -9,18 +9,17 @@ from typing import TYPE_CHECKING
 
 import click
 
-from oah.cli.arguments import Parsed, omit_unset, workspace_option
+from oah.cli.arguments import Parsed, actor_option, omit_unset, workspace_option
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.output import emit_json, field, json_option, print_list
 from oah.core.parsing.values import parse_timestamp
+from oah.errors import InvalidRequest
 
 if TYPE_CHECKING:
     from oah.core import documents
 
 _DAY = Parsed("day", lambda text: parse_timestamp(text, now=datetime.now(UTC), zone=UTC).astimezone(UTC).date())
-_COLUMNS = (
-    ("WORKSPACE", field("workspace")),
-    ("AGENT", field("agent")),
+_AMOUNTS = (
     ("INPUT", field("input_tokens")),
     ("CACHED", field("cached_tokens")),
     ("OUTPUT", field("output_tokens")),
@@ -32,28 +31,40 @@ _COLUMNS = (
 @workspace_option
 @click.option("--since", type=_DAY, help="First UTC day to include, such as 2026-01-31 or 7d.")
 @click.option("--until", type=_DAY, help="Last UTC day to include.")
+@actor_option
+@click.option("--by", type=click.Choice(["agent", "actor"]), default="agent", show_default=True, help="Group the rows.")
 @json_option
 @pass_connection
 def usage(
-    connection: Connection, /, *, workspace: str | None, since: date | None, until: date | None, as_json: bool
+    connection: Connection,
+    /,
+    *,
+    workspace: str | None,
+    since: date | None,
+    until: date | None,
+    actor: str | None,
+    by: str,
+    as_json: bool,
 ) -> None:
-    """Show tokens and cost per workspace and agent.
+    """Show tokens and cost per workspace and agent or actor.
 
     A dash means that no run reported the value. `oah run show` and `oah session show` have the usage of a single run or
     session.
     """
     client = connection.client
     names = [workspace] if workspace else [each["name"] for each in client.workspaces()]
-    reports = {name: client.usage(name, since=since, until=until) for name in names}
+    reports = {name: client.usage(name, since=since, until=until, actor=actor) for name in names}
+    if (actor is not None or by == "actor") and any("actors" not in report for report in reports.values()):
+        raise InvalidRequest("the API is too old to report usage by actor", hint="upgrade it")
     if as_json:
         emit_json({"items": list(reports.values()), "more": False})
         return
     rows = [
-        {"workspace": name, "agent": agent, **totals}
+        {"workspace": name, by: group, **totals}
         for name, report in reports.items()
-        for agent, totals in (*report["agents"].items(), ("(total)", report["usage"]))
+        for group, totals in (*report["actors" if by == "actor" else "agents"].items(), ("(total)", report["usage"]))
     ]
-    print_list(rows, _COLUMNS, as_json=False)
+    print_list(rows, (("WORKSPACE", field("workspace")), (by.upper(), field(by)), *_AMOUNTS), as_json=False)
     for name, report in reports.items():
         if report["budget"]:
             click.echo(f"{name}: {_describe_budget(report['budget'])}")

@@ -1,0 +1,28 @@
+"""Record changes of a session's state and access in the audit log."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
+from oah.adapters.sql.db.rows import SESSION_COLUMNS
+from oah.adapters.sql.db.transaction import Transaction
+from oah.core.model.ids import SessionId
+from oah.core.model.session import SessionState
+
+WORKSPACE_INDEX = SESSION_COLUMNS.index("workspace_id")
+_STATE_INDEX = SESSION_COLUMNS.index("state")
+
+
+def audit_session(
+    transaction: Transaction, session_id: SessionId, action: str, *, by: str, data: Mapping[str, Any] | None = None
+) -> None:
+    """Record an action on a locked session."""
+    details = {**(data or {}), "workspace_id": transaction.sessions[session_id][WORKSPACE_INDEX]}
+    write_audit_entries(transaction.connection, [build_audit_entry(by, action, session_id, details)])
+
+
+def was_open(transaction: Transaction, session_id: SessionId) -> bool:
+    """Return whether a session was open when the transaction locked it."""
+    return bool(transaction.sessions[session_id][_STATE_INDEX] == SessionState.OPEN)
