@@ -19,6 +19,7 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 from oah.api import problems
 from oah.api.context import ApiContext
 from oah.core.dialogue.frames import BEARER
+from oah.core.model.actor import of_run
 from oah.core.model.ids import KeyId, WorkspaceId
 from oah.core.model.workspace import ApiKey
 from oah.core.model.workspace import Scope as KeyScope
@@ -64,8 +65,8 @@ class Principal:
     def actor(self) -> str:
         """The caller's identity in audit records and notes."""
         if self.fence is not None:
-            return f"run:{self.fence.run_id}"
-        return f"key:{self.key.id}" if self.key else "local"
+            return of_run(self.fence.run_id)
+        return self.key.actor if self.key else "local"
 
     @property
     def admin(self) -> bool:

@@ -19,6 +19,7 @@ from oah.ports.store.schedules import CronTimes
 from oah.ports.telemetry import Telemetry
 from oah.runtime.mailbox_watcher import MailboxWatcher
 from oah.services.access.secrets import WorkspaceSecrets
+from oah.services.access.sign_in import SingleSignOn
 from oah.services.messaging.mailboxes import MailboxService
 from oah.services.runs.children import ChildRunRules
 from oah.services.runs.files import SessionFiles
@@ -62,6 +63,7 @@ class ApiContext:
     times: CronTimes
     lease: timedelta
     auth: AuthMode = AuthMode.KEYS
+    sign_on: SingleSignOn | None = None
     rules: Rules = field(default_factory=Rules)
     limits: SubmitLimits = field(default_factory=SubmitLimits)
     body_bytes: int = 8 * 1024 * 1024

@@ -29,6 +29,7 @@ from oah.bootstrap.resources import (
     run_process,
 )
 from oah.bootstrap.secrets_key import list_unreadable_secrets, report_key_problems
+from oah.bootstrap.sign_in import build_sign_on
 from oah.bootstrap.startup import build_startup_gate
 from oah.bootstrap.watches import build_forge_access
 from oah.bootstrap.webhooks import build_webhook_limits
@@ -135,6 +136,7 @@ def _build_api_context(
         times=CronSimTimes(),
         lease=settings.lease,
         auth=settings.auth,
+        sign_on=build_sign_on(settings, resources.store, resources.clock, resources.ids),
         recommended_agents=frozenset(name for name, profile in catalogue.items() if profile.recommended),
         rules=load_admission_rules(settings),
         limits=SubmitLimits(limits.queued_per_session, limits.queued_per_workspace),

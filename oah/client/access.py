@@ -135,6 +135,21 @@ class AccessCalls(ClientBase):
         """
         return self._fetch(documents.ApiKey, "DELETE", f"/v1/keys/{quote_id(key_id)}")
 
+    def revoke_person(self, person: str, *, keep_keys: bool = False) -> list[documents.ApiKey]:
+        """End a person's access. They can sign in again unless the identity provider has removed them.
+
+        Args:
+            person: The `person` of their keys, usually an email address.
+            keep_keys: Revoke only the sign-ins, not the keys that the person created.
+
+        Returns:
+            The keys that were revoked.
+
+        Raises:
+            NotFound: If the person has no sign-ins or keys.
+        """
+        return list(self._request("POST", "/v1/keys:revoke", body={"person": person, "keep_keys": keep_keys})["items"])
+
     def set_secret(
         self, name: str, value: str, *, workspace: Ref | None = None, origin: str | None = None
     ) -> documents.Secret:

@@ -97,6 +97,7 @@ class AsyncClient:
     keys = awaitable(Client.keys)
     create_key = awaitable(Client.create_key)
     revoke_key = awaitable(Client.revoke_key)
+    revoke_person = awaitable(Client.revoke_person)
     set_repository = awaitable(Client.set_repository)
     repositories = awaitable(Client.repositories)
     delete_repository = awaitable(Client.delete_repository)

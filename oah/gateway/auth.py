@@ -112,7 +112,7 @@ class GatewayAuthenticator:
         if not key.has_scope(Scope.READ):
             raise Unauthorized("the API key lacks the read scope")
         workspace_id = key.workspace_id or self._rules.workspace
-        return Identity(workspace_id, f"key:{key.id}", writes=key.has_scope(Scope.RUN), secret=secret)
+        return Identity(workspace_id, key.actor, writes=key.has_scope(Scope.RUN), secret=secret)
 
     def _authenticate_run_key(self, secret: str) -> Identity:
         fence = run_keys.authenticate_run_key(self._store.steps, secret)

@@ -18,6 +18,7 @@ from pydantic_settings import (
 from oah.settings.blobs import BlobsUrl
 from oah.settings.bus import BusSettings
 from oah.settings.fleet import KubernetesSettings, ScaleSettings
+from oah.settings.oidc import OidcSettings
 from oah.settings.policies import (
     ChildSettings,
     HookSettings,
@@ -151,6 +152,7 @@ class Settings(BaseSettings, Section):
     mail: MailSettings = MailSettings()
     schedules: ScheduleSettings = ScheduleSettings()
     watch: WatchSettings = WatchSettings()
+    oidc: OidcSettings = OidcSettings()
     bus: BusSettings = BusSettings()
     tracing: TracingSettings = TracingSettings()
     gateway: GatewaySettings = GatewaySettings()

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Any
 
 from sqlalchemy import Connection, delete, func, insert, or_, select, update
 
 from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
-from oah.adapters.sql.columns import now
+from oah.adapters.sql.columns import MICROSECOND, now, now_plus_us
 from oah.adapters.sql.db.decoding import decode_readable
 from oah.adapters.sql.db.rows import KEY_COLUMNS, WORKSPACE_COLUMNS, api_key_from_row, workspace_from_row
 from oah.adapters.sql.db.text import require_storable
@@ -19,7 +19,7 @@ from oah.adapters.sql.schema.fleet import workspace_rates
 from oah.adapters.sql.schema.runs import api_keys, sessions, workspaces
 from oah.core.model.ids import KeyId, WorkspaceId
 from oah.core.model.run import RecoveryStrategy
-from oah.core.model.workspace import ApiKey, Scope, Workspace
+from oah.core.model.workspace import ApiKey, Scope, SignInKind, Workspace
 from oah.errors import Conflict, InvalidRequest, NotFound
 
 WORKSPACE_CHANGES = frozenset(
@@ -38,6 +38,8 @@ WORKSPACE_CHANGES = frozenset(
         "allowed_hosts",
     }
 )
+_KEEP_EXPIRED_SIGN_INS = timedelta(days=30)
+_IS_VALID = api_keys.c.revoked_at.is_(None) & (api_keys.c.expires_at.is_(None) | (api_keys.c.expires_at > now()))
 
 
 class AccessRepository(Repository):
@@ -159,6 +161,8 @@ class AccessRepository(Repository):
         workspace_id: WorkspaceId | None,
         scopes: frozenset[Scope],
         expires_at: datetime | None,
+        person: str | None = None,
+        sign_in: SignInKind | None = None,
         by: str = "system",
     ) -> ApiKey:
         """Create an API key from the SHA-256 digest of its secret.
@@ -183,10 +187,15 @@ class AccessRepository(Repository):
                     scopes=sorted(scope.value for scope in scopes),
                     created_at=now(),
                     expires_at=expires_at,
+                    person=person,
+                    sign_in=sign_in,
                 )
             )
             audit_data = {"name": name, "scopes": sorted(scope.value for scope in scopes), "workspace_id": workspace_id}
-            write_audit_entries(connection, [build_audit_entry(by, "key.created", key_id, audit_data)])
+            if sign_in is not None:
+                _delete_old_sign_ins(connection)
+            action = "key.created" if sign_in is None else "person.signed_in"
+            write_audit_entries(connection, [build_audit_entry(by, action, key_id, audit_data)])
             return _get_key(connection, key_id)
 
     def get_key_by_digest(self, digest: str) -> ApiKey | None:
@@ -203,8 +212,9 @@ class AccessRepository(Repository):
             return dict(decode_readable(lambda row: (row[0], api_key_from_row(row[1:])), rows))
 
     def list_keys(self, workspace_id: WorkspaceId | None) -> list[ApiKey]:
-        """List the keys of one workspace or of all, oldest first."""
+        """List the keys of one workspace or of all, oldest first. Sign-ins that have ended are left out."""
         statement = select(*pick_columns(api_keys, KEY_COLUMNS)).order_by(api_keys.c.created_at, api_keys.c.id)
+        statement = statement.where(api_keys.c.sign_in.is_(None) | _IS_VALID)
         if workspace_id is not None:
             statement = statement.where(api_keys.c.workspace_id == workspace_id)
         with self._database.read() as connection:
@@ -220,6 +230,33 @@ class AccessRepository(Repository):
                 audit_data = {"name": key.name, "workspace_id": key.workspace_id}
                 write_audit_entries(connection, [build_audit_entry(by, "key.revoked", key_id, audit_data)])
             return key
+
+    def revoke_person(self, person: str, workspace_id: WorkspaceId | None, *, keep_keys: bool, by: str) -> list[ApiKey]:
+        """Revoke a person's sign-ins and, unless `keep_keys` is set, the keys that they created.
+
+        Returns the keys that this call has revoked. Raises `NotFound` if the person has none, valid or not.
+        """
+        require_storable(person=person, by=by)
+        theirs = [api_keys.c.person == person]
+        if workspace_id is not None:
+            theirs.append(api_keys.c.workspace_id == workspace_id)
+        statement = update(api_keys).where(*theirs, _IS_VALID).values(revoked_at=now())
+        if keep_keys:
+            statement = statement.where(api_keys.c.sign_in.is_not(None))
+        with self._database.write() as connection:
+            if connection.execute(select(api_keys.c.id).where(*theirs).limit(1)).first() is None:
+                raise NotFound(f"'{person}' has no sign-ins or keys", hint="`oah key list` shows each key's person")
+            rows = connection.execute(statement.returning(*pick_columns(api_keys, KEY_COLUMNS))).all()
+            revoked = decode_readable(api_key_from_row, rows)
+            for key in revoked:
+                audit_data = {"name": key.name, "person": person, "workspace_id": key.workspace_id}
+                write_audit_entries(connection, [build_audit_entry(by, "key.revoked", key.id, audit_data)])
+            return revoked
+
+
+def _delete_old_sign_ins(connection: Connection) -> None:
+    cutoff = now_plus_us(-_KEEP_EXPIRED_SIGN_INS // MICROSECOND)
+    connection.execute(delete(api_keys).where(api_keys.c.sign_in.is_not(None), api_keys.c.expires_at < cutoff))
 
 
 def _get_workspace(connection: Connection, id_or_name: str) -> Workspace:

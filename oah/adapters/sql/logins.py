@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from datetime import timedelta
 
-from sqlalchemy import delete, insert, select, update
+from sqlalchemy import delete, func, insert, select, update
 
 from oah.adapters.sql.columns import MICROSECOND, now, now_plus_us
 from oah.adapters.sql.db.rows import KEY_COLUMNS, api_key_from_row
 from oah.adapters.sql.db.transaction import Repository, pick_columns
-from oah.adapters.sql.schema.runs import api_keys, logins
+from oah.adapters.sql.schema.runs import api_keys, logins, terminal_logins
 from oah.core.model.ids import KeyId
 from oah.core.model.workspace import ApiKey
 
@@ -52,3 +52,20 @@ class LoginRepository(Repository):
         """Delete a token if it exists."""
         with self._database.write() as connection:
             connection.execute(delete(logins).where(logins.c.digest == token_digest))
+
+    def create_terminal_login(self, code: str, key_digest: str, lifetime: timedelta, *, limit: int) -> bool:
+        """Store a terminal's request for a key. Returns False if `limit` requests are waiting already."""
+        expires_at = now_plus_us(lifetime // MICROSECOND)
+        with self._database.write() as connection:
+            connection.execute(delete(terminal_logins).where(terminal_logins.c.expires_at <= now()))
+            if connection.execute(select(func.count()).select_from(terminal_logins)).scalar_one() >= limit:
+                return False
+            connection.execute(insert(terminal_logins).values(code=code, key_digest=key_digest, expires_at=expires_at))
+            return True
+
+    def take_terminal_login(self, code: str) -> str | None:
+        """Delete an unexpired request and return the digest of its key. Only one caller can succeed."""
+        c = terminal_logins.c
+        statement = delete(terminal_logins).where(c.code == code, c.expires_at > now()).returning(c.key_digest)
+        with self._database.write() as connection:
+            return connection.execute(statement).scalar_one_or_none()

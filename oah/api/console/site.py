@@ -10,6 +10,7 @@ from starlette.responses import RedirectResponse, Response
 from starlette.staticfiles import StaticFiles
 from starlette.types import Scope
 
+from oah.api.console import sign_in
 from oah.api.schemas.responses import json_response
 from oah.api.state import ApiStateDep
 from oah.core.specs.base import Body
@@ -66,4 +67,5 @@ def redeem_login_code(body: LoginBody, state: ApiStateDep) -> Response:
 def install_console(app: FastAPI) -> None:
     """Add the console's routes and files."""
     app.include_router(router)
+    app.include_router(sign_in.router)
     app.mount("/console", _ConsoleFiles(directory=STATIC_DIR, html=True))

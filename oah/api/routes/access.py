@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Annotated
 
 from fastapi import APIRouter, Query
+from pydantic import Field
 from starlette.responses import Response
 
 from oah.api.auth import Caller, needs_scope, require_scope
@@ -27,6 +28,8 @@ from oah.core.model.ids import WorkspaceId
 from oah.core.model.workspace import Scope
 from oah.core.policy import admission
 from oah.core.policy.session_defaults import AGENT_FIELDS
+from oah.core.policy.sign_in import MAX_NAME_LENGTH, normalize_name
+from oah.core.specs.base import Body
 from oah.core.specs.session import SessionDefaults
 from oah.errors import Forbidden, InvalidRequest, NotFound
 from oah.services.access import api_keys, workspaces
@@ -34,6 +37,13 @@ from oah.services.dispatch.caps import try_sync_limits
 from oah.services.runs import sessions
 
 router = APIRouter(prefix="/v1", tags=["workspaces and keys"])
+
+
+class RevokePersonBody(Body):
+    """The person whose access ends."""
+
+    person: str = Field(min_length=1, max_length=MAX_NAME_LENGTH, description="The `person` of their keys.")
+    keep_keys: bool = Field(default=False, description="Revoke only the sign-ins, not the keys that they created.")
 
 
 @router.post("/workspaces", **returns(documents.Workspace, 201), **needs_scope(Scope.ADMIN))
@@ -142,6 +152,10 @@ def create_key(body: KeyBody, state: ApiStateDep, caller: Caller) -> Response:
         if requested is None and Scope.ADMIN in scopes
         else workspaces.resolve(store.access, requested, caller.workspace_id)
     )
+    if caller.key is not None and caller.key.person is not None:
+        # Another replica may just have ended this person's access, which a new key would outlive.
+        state.keyring.evict(caller.key.id)
+        state.keyring.check(caller.digest)
     created = api_keys.create(
         store.access,
         state.context.ids,
@@ -149,6 +163,7 @@ def create_key(body: KeyBody, state: ApiStateDep, caller: Caller) -> Response:
         workspace_id=workspace_id,
         scopes=scopes,
         expires_at=body.expires_at,
+        person=caller.key.person if caller.key else None,
         by=caller.actor,
     )
     return json_response({**key_document(created.key), "secret": created.secret}, 201, {"cache-control": "no-store"})
@@ -172,3 +187,14 @@ def revoke_key(key: PathId, state: ApiStateDep, caller: Caller) -> Response:
     revoked = api_keys.revoke(state.context.store.access, key_id(key), by=caller.actor)
     state.keyring.evict(revoked.id)
     return json_response(key_document(revoked))
+
+
+@router.post("/keys:revoke", **returns_page(documents.ApiKey), **needs_scope(Scope.MANAGE))
+def revoke_person(body: RevokePersonBody, state: ApiStateDep, caller: Caller) -> Response:
+    """Revoke a person's sign-ins and the keys that they created, in the workspaces that the caller manages."""
+    revoked = state.context.store.access.revoke_person(
+        normalize_name(body.person), caller.workspace_id, keep_keys=body.keep_keys, by=caller.actor
+    )
+    for key in revoked:
+        state.keyring.evict(key.id)
+    return page_response(map(key_document, revoked))

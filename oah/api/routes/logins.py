@@ -10,7 +10,7 @@ from oah.api.openapi.responses import returns
 from oah.api.schemas.responses import json_response
 from oah.api.state import ApiStateDep
 from oah.core import documents
-from oah.core.model.workspace import Scope
+from oah.core.model.workspace import Scope, SignInKind
 from oah.errors import Forbidden
 from oah.services.access import logins
 
@@ -23,6 +23,8 @@ async def get_identity(caller: Caller) -> Response:
     return json_response(
         {
             "name": caller.key.name if caller.key else None,
+            "actor": caller.actor,
+            "expires_at": caller.key.expires_at if caller.key else None,
             "workspace_id": caller.workspace_id,
             "scopes": [scope for scope in Scope if caller.has_scope(scope)],
         }
@@ -45,5 +47,7 @@ def sign_out(state: ApiStateDep, caller: Caller) -> Response:
     if caller.key is None or not logins.is_token(caller.digest):
         return json_response({"signed_out": False})
     state.context.store.logins.delete_login(caller.digest)
+    if caller.key.sign_in is SignInKind.CONSOLE:
+        state.context.store.access.revoke_key(caller.key.id, by=caller.actor)
     state.keyring.evict(caller.key.id)
     return json_response({"signed_out": True})

@@ -415,6 +415,8 @@ def key_document(key: ApiKey) -> documents.ApiKey:
         "created_at": format_timestamp(key.created_at),
         "expires_at": format_timestamp(key.expires_at),
         "revoked_at": format_timestamp(key.revoked_at),
+        "person": key.person,
+        "sign_in": key.sign_in,
     }
 
 

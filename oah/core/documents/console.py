@@ -8,7 +8,9 @@ from oah.core.documents.scalars import Timestamp
 class Identity(TypedDict):
     """The caller and its permissions."""
 
-    name: Annotated[str | None, "Name of the API key, or null if authentication is off."]
+    name: Annotated[str | None, "Name of the API key or the person, or null if authentication is off."]
+    actor: Annotated[str, "The name under which the caller's actions are recorded."]
+    expires_at: Annotated[Timestamp | None, "When the key or the sign-in expires; null if never."]
     workspace_id: Annotated[str | None, "ID of the key's workspace, or null if it can access all workspaces."]
     scopes: Annotated[list[str], "Scopes of the caller, including implied ones."]
 

@@ -129,6 +129,8 @@ class ApiKey(TypedDict):
     created_at: Annotated[Timestamp, "Creation time."]
     expires_at: Annotated[Timestamp | None, "Expiry time; null if never."]
     revoked_at: Annotated[Timestamp | None, "When the key was revoked."]
+    person: Annotated[str | None, "The person who signed in, or who created the key, directly or through another key."]
+    sign_in: Annotated[str | None, "`console` or `terminal` if the key is that person's sign-in."]
 
 
 class NewApiKey(ApiKey):

@@ -8,6 +8,7 @@ from datetime import datetime
 from enum import StrEnum
 from typing import Any
 
+from oah.core.model.actor import of_person
 from oah.core.model.home import Worktree
 from oah.core.model.ids import KeyId, WorkspaceId
 from oah.core.model.run import RecoveryStrategy
@@ -55,6 +56,13 @@ class Workspace:
     """The most that any of its sessions may reach. None restricts nothing."""
 
 
+class SignInKind(StrEnum):
+    """The place where a person has signed in."""
+
+    CONSOLE = "console"
+    TERMINAL = "terminal"
+
+
 @dataclass(frozen=True, slots=True)
 class ApiKey:
     """An API key without its secret. Only admin keys may have no `workspace_id`."""
@@ -66,6 +74,15 @@ class ApiKey:
     created_at: datetime
     expires_at: datetime | None = None
     revoked_at: datetime | None = None
+    person: str | None = None
+    """The person who has signed in, or who created the key, directly or through another key."""
+    sign_in: SignInKind | None = None
+    """Set if the key is that person's sign-in."""
+
+    @property
+    def actor(self) -> str:
+        """The name under which the key's actions are recorded."""
+        return of_person(self.person) if self.person and self.sign_in else f"key:{self.id}"
 
     def has_scope(self, scope: Scope) -> bool:
         """Return whether the key has this scope or a higher one."""

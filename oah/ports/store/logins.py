@@ -27,3 +27,11 @@ class LoginStore(Protocol):
     def delete_login(self, token_digest: str) -> None:
         """Delete a token if it exists."""
         ...
+
+    def create_terminal_login(self, code: str, key_digest: str, lifetime: timedelta, *, limit: int) -> bool:
+        """Store a terminal's request for a key. Returns False if `limit` requests are waiting already."""
+        ...
+
+    def take_terminal_login(self, code: str) -> str | None:
+        """Delete an unexpired request and return the digest of its key. Only one caller can succeed."""
+        ...

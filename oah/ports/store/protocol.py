@@ -25,7 +25,7 @@ from oah.core.model.run import (
     StopReason,
 )
 from oah.core.model.session import HoldReason, Session, SessionState
-from oah.core.model.workspace import ApiKey, Scope, Workspace
+from oah.core.model.workspace import ApiKey, Scope, SignInKind, Workspace
 from oah.errors import RequestError
 from oah.ports.attach import TerminalAuditStore
 from oah.ports.blobs import Blobs
@@ -312,6 +312,8 @@ class AccessStore(Protocol):
         workspace_id: WorkspaceId | None,
         scopes: frozenset[Scope],
         expires_at: datetime | None,
+        person: str | None = None,
+        sign_in: SignInKind | None = None,
         by: str = "system",
     ) -> ApiKey: ...
     def get_key_by_digest(self, digest: str) -> ApiKey | None: ...
@@ -325,6 +327,12 @@ class AccessStore(Protocol):
     def count_sessions_outside(self, pool: str, workspace_ids: Collection[WorkspaceId]) -> int: ...
     def list_keys(self, workspace_id: WorkspaceId | None) -> list[ApiKey]: ...
     def revoke_key(self, key_id: KeyId, *, by: str = "system") -> ApiKey: ...
+    def revoke_person(self, person: str, workspace_id: WorkspaceId | None, *, keep_keys: bool, by: str) -> list[ApiKey]:
+        """Revoke a person's sign-ins and, unless `keep_keys` is set, the keys that they created.
+
+        Returns the keys that this call has revoked. Raises `NotFound` if the person has none, valid or not.
+        """
+        ...
 
 
 class SessionStore(Protocol):

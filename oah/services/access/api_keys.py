@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from datetime import datetime
 
 from oah.core.model.ids import KeyId, WorkspaceId
-from oah.core.model.workspace import ApiKey, Scope
+from oah.core.model.workspace import ApiKey, Scope, SignInKind
 from oah.core.policy import admission
 from oah.errors import InvalidRequest, NotFound, Unauthorized
 from oah.ports.clock import Clock, Ids
@@ -39,6 +39,7 @@ def create(
     workspace_id: WorkspaceId | None,
     scopes: frozenset[Scope],
     expires_at: datetime | None = None,
+    person: str | None = None,
     by: str = "system",
 ) -> NewKey:
     """Create an API key. Admin keys span all workspaces; any other key belongs to exactly one.
@@ -63,6 +64,7 @@ def create(
         workspace_id=workspace_id,
         scopes=scopes,
         expires_at=expires_at,
+        person=person,
         by=by,
     )
     return NewKey(key, secret)
@@ -101,6 +103,9 @@ def _is_valid(clock: Clock, key: ApiKey) -> bool:
 
 def require_valid(clock: Clock, key: ApiKey) -> ApiKey:
     """Return the key, or raise `Unauthorized` if it is revoked or expired."""
+    if key.sign_in is not None and not _is_valid(clock, key):
+        hint = "run `oah login --sso` again" if key.sign_in is SignInKind.TERMINAL else "sign in again"
+        raise Unauthorized("your sign-in was revoked" if key.revoked_at else "your sign-in has expired", hint=hint)
     if key.revoked_at is not None:
         raise Unauthorized("the key was revoked")
     if key.expires_at is not None and key.expires_at <= clock.now():

@@ -12,7 +12,7 @@ from oah.services.access.run_keys import run_key
 
 
 def actor_of(api, name):
-    return next(f"key:{key['id']}" for key in api.client().keys() if key["name"] == name)
+    return api.client(name).identity()["actor"]
 
 
 def spend(api, session, **amounts):

@@ -66,6 +66,7 @@ BODIES = {
     ("POST", "/v1/sessions/{session_id}/publish"): {},
     ("PUT", "/v1/secrets/{name}"): {"value": "replaced value"},
     ("PUT", "/v1/pools/{pool}/reservation"): {"workspaces": ["foreign"]},
+    ("POST", "/v1/keys:revoke"): {"person": "dev@example.test"},
     ("POST", "/v1/keys"): {"name": "mine", "workspace": "default"},
     ("POST", "/v1/sessions/{session_id}/messages"): {"text": "stolen"},
     ("POST", "/v1/sessions/{session_id}/messages/ack"): {"up_to": 1},

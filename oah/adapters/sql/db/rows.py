@@ -34,7 +34,7 @@ from oah.core.model.run import (
     StopReason,
 )
 from oah.core.model.session import HoldReason, Session, SessionState
-from oah.core.model.workspace import ApiKey, Scope, Workspace
+from oah.core.model.workspace import ApiKey, Scope, SignInKind, Workspace
 
 RUN_COLUMNS = (
     "id", "session_id", "workspace_id", "position", "class", "status", "input", "created_at", "queued_at", "deferred",
@@ -54,7 +54,7 @@ WORKSPACE_COLUMNS = (
     "id", "name", "created_at", "weight", "max_active_runs", "max_queued_runs", "recovery_strategy",
     "recovery_max_attempts", "answers", "worktree", "runs_per_minute", "runs_burst", "defaults", "allowed_hosts",
 )  # fmt: skip
-KEY_COLUMNS = ("id", "name", "workspace_id", "scopes", "created_at", "expires_at", "revoked_at")
+KEY_COLUMNS = ("id", "name", "workspace_id", "scopes", "created_at", "expires_at", "revoked_at", "person", "sign_in")
 EVENT_COLUMNS = ("session_id", "number", "run_id", "attempt", "type", "data", "at")
 ATTEMPT_COLUMNS = (
     "run_id", "attempt", "reason", "worker_id", "agent", "home", "recording_blob", "started_at", "ended_at", "outcome",
@@ -287,7 +287,7 @@ def workspace_from_row(row: Sequence[Any]) -> Workspace:
 @row_decoder
 def api_key_from_row(row: Sequence[Any]) -> ApiKey:
     """Build an API key from a row in `KEY_COLUMNS` order."""
-    key_id, name, workspace_id, scopes, created, expires, revoked = row
+    key_id, name, workspace_id, scopes, created, expires, revoked, person, sign_in = row
     return ApiKey(
         id=KeyId(key_id),
         name=name,
@@ -296,6 +296,8 @@ def api_key_from_row(row: Sequence[Any]) -> ApiKey:
         created_at=to_datetime(created),
         expires_at=to_optional_datetime(expires),
         revoked_at=to_optional_datetime(revoked),
+        person=person,
+        sign_in=None if sign_in is None else SignInKind(sign_in),
     )
 
 

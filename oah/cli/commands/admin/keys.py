@@ -26,6 +26,7 @@ _COLUMNS = (
     ("AGE", lambda item: format_age(item.get("created_at"))),
     ("EXPIRES", field("expires_at")),
     ("REVOKED", field("revoked_at")),
+    ("PERSON", field("person")),
 )
 
 
@@ -97,12 +98,24 @@ def list_(connection: Connection, /, *, workspace: str | None, direct: bool, as_
 
 
 @key.command()
-@click.argument("key_id", metavar="KEY")
+@click.argument("key_id", metavar="[KEY]", required=False)
+@click.option("--person", metavar="EMAIL", help="Revoke this person's sign-ins and the keys that they created.")
+@click.option("--keep-keys", is_flag=True, help="With --person, revoke only the sign-ins.")
 @direct_option
 @json_option
 @pass_connection
-def revoke(connection: Connection, /, key_id: str, *, direct: bool, as_json: bool) -> None:
-    """Revoke an API key."""
+def revoke(
+    connection: Connection, /, key_id: str | None, *, person: str | None, keep_keys: bool, direct: bool, as_json: bool
+) -> None:
+    """Revoke an API key, or end a person's access.
+
+    Remove the person at the identity provider first, or they can sign in again.
+    """
+    if key_id is None and person is not None:
+        print_list(_revoke_person(connection, person, keep_keys=keep_keys, direct=direct), _COLUMNS, as_json=as_json)
+        return
+    if key_id is None or person is not None or keep_keys:
+        raise click.UsageError("pass either KEY, or --person with an optional --keep-keys")
     if direct:
         from oah.core.model.ids import KeyId
         from oah.services.access import api_keys
@@ -115,6 +128,16 @@ def revoke(connection: Connection, /, key_id: str, *, direct: bool, as_json: boo
         emit_json(revoked)
     else:
         click.echo(f"{key_id} revoked")
+
+
+def _revoke_person(connection: Connection, person: str, *, keep_keys: bool, direct: bool) -> Sequence[Any]:
+    from oah.core.policy.sign_in import normalize_name
+
+    if not direct:
+        return connection.client.revoke_person(person, keep_keys=keep_keys)
+    with direct_store(connection.settings) as store:
+        revoked = store.access.revoke_person(normalize_name(person), None, keep_keys=keep_keys, by=get_cli_actor())
+    return [_key_document(each) for each in revoked]
 
 
 def _create_directly(

@@ -13,21 +13,33 @@ from oah.errors import NotFound
 
 
 @click.command()
-@click.argument("url")
-def login(url: str) -> None:
+@click.argument("url", required=False)
+@click.option("--sso", is_flag=True, help="Get an expiring key by signing in with a browser, on any machine.")
+@click.option("--workspace", help="With --sso, the workspace to use if you have several.")
+def login(url: str | None, *, sso: bool, workspace: str | None) -> None:
     """Store the address and key of an API.
 
     The key comes from standard input or a hidden prompt, and is checked first. OAH_API_URL, OAH_API_KEY and an `oah up`
-    of the current project take precedence over the login.
+    of the current project take precedence over the login. With --sso, URL defaults to that of the last login.
     """
+    from oah.cli.commands.start.browser_login import fetch_key
     from oah.client import Client
     from oah.runtime.credentials import Credentials, credentials_path, load_credentials, save_credentials
 
-    url, key = Connection(url=url).url, read_credential("API key")
+    if workspace is not None and not sso:
+        raise click.UsageError("--workspace needs --sso")
+    if url is None and sso:
+        url = load_credentials().url
+    if url is None:
+        raise click.UsageError("Missing argument 'URL'.")
+    url = Connection(url=url).url
+    key = fetch_key(url, workspace) if sso else read_credential("API key")
     with Client(url, key, retries=RETRIES) as client:
         identity = client.identity()
     save_credentials(Credentials(url, {**load_credentials().keys, url: key}))
     click.echo(f"logged in to {url} with the scope {identity['scopes'][-1]}; the key is in {credentials_path()}")
+    if sso:
+        click.echo(f"you are {identity['name']} until {str(identity['expires_at'])[:16].replace('T', ' ')} UTC")
     if url.startswith("http:") and not is_local(url):
         print_warning("the address does not use HTTPS, so the key and secrets travel unencrypted")
     if (used := Connection().url) != url:

@@ -1,0 +1,26 @@
+"""People who sign in through an identity provider, and the rules that give them access."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from oah.core.model.workspace import Scope
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Person:
+    """A person as the identity provider describes them. `email` is set only if the provider has verified it."""
+
+    name: str
+    email: str | None
+    groups: frozenset[str]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AccessRule:
+    """Gives a scope to a group, or to an address or `*@DOMAIN`. The scope `admin` covers all workspaces."""
+
+    group: str | None = None
+    email: str | None = None
+    workspace: str
+    scope: Scope

@@ -1,0 +1,60 @@
+"""Decide who a person is and what they may access, from the claims of an identity provider."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+
+from oah.core.model.person import AccessRule, Person
+from oah.core.model.workspace import Scope
+from oah.errors import Forbidden, Unauthorized
+
+MAX_NAME_LENGTH = 320
+
+
+def read_person(claims: Mapping[str, object], *, groups_claim: str, name_claim: str | None) -> Person:
+    """Name a person by `name_claim`, a verified address or else the provider's ID. Raises `Unauthorized`."""
+    address = claims.get("email")
+    is_verified = claims.get("email_verified") in (True, "true")  # Amazon Cognito sends a string.
+    email = normalize_name(address) if isinstance(address, str) and "@" in address and is_verified else None
+    name = claims.get(name_claim) if name_claim else email or f"id:{claims['sub']}"
+    if not (isinstance(name, str) and name.isprintable() and 0 < len(name) <= MAX_NAME_LENGTH):
+        raise Unauthorized(
+            f"the identity provider sent no valid name in the claim '{name_claim or 'email'}'", code="sign_in_failed"
+        )
+    groups = claims.get(groups_claim)
+    listed = groups if isinstance(groups, list) else [groups]
+    return Person(
+        name=normalize_name(name), email=email, groups=frozenset(each for each in listed if isinstance(each, str))
+    )
+
+
+def normalize_name(name: str) -> str:
+    """Lowercase the ASCII letters of an address. Other letters stay, because some would become ASCII ones."""
+    if "@" not in name or name.startswith("id:"):
+        return name
+    return "".join(each.lower() if each.isascii() else each for each in name)
+
+
+def match_rules(person: Person, rules: Iterable[AccessRule]) -> list[AccessRule]:
+    """Return the rules that apply to a person, in order. Raises `Forbidden` (`no_access`) if there is none."""
+    matching = [rule for rule in rules if rule.group in person.groups or _matches_address(rule, person.email)]
+    if matching:
+        return matching
+    address = f"the address {person.email}" if person.email else "no verified email address"
+    groups = f"the groups {', '.join(sorted(person.groups)[:20])}" if person.groups else "no groups"
+    raise Forbidden(
+        "your account has no access to OAH",
+        code="no_access",
+        hint=f"ask an administrator to add you; the identity provider reported {address} and {groups}",
+    )
+
+
+def highest_scope(scopes: Iterable[Scope]) -> Scope:
+    """Return the scope that implies the others."""
+    return max(scopes, key=list(Scope).index)
+
+
+def _matches_address(rule: AccessRule, address: str | None) -> bool:
+    if rule.email is None or address is None:
+        return False
+    return normalize_name(rule.email) in (address, f"*@{address.rpartition('@')[2]}")
