@@ -20,6 +20,7 @@ from oah.api.openapi.browser import install_docs
 from oah.api.routes import (
     access,
     activity,
+    agent_offers,
     bus,
     dead_letters,
     diffs,
@@ -63,6 +64,7 @@ ROUTERS = (
     files.router,
     usage.router,
     activity.router,
+    agent_offers.router,
     events.router,
     terminal.router,
     fleet.router,

@@ -9,6 +9,7 @@ from typing import Any
 
 from oah.core.model.ids import EpochId, WorkerId
 from oah.core.policy.admission import Rules
+from oah.core.policy.agent_offers import AgentNeeds
 from oah.ports.attach import NullWorkerConnector, WorkerConnector
 from oah.ports.blobs import Blobs
 from oah.ports.broker.protocol import Broker
@@ -56,6 +57,7 @@ class ApiContext:
     forges: ForgeAccess
     epoch: Callable[[], EpochId | None]
     recommended_agents: frozenset[str] = frozenset()
+    agent_needs: Mapping[str, AgentNeeds] = field(default_factory=dict)
     profiles: Callable[[], tuple[str, ...]]
     exposition: Callable[[], tuple[bytes, str]]
     mailboxes: MailboxService

@@ -17,6 +17,7 @@ from oah.api.admin_key import ensure_admin_key
 from oah.api.app import create_app
 from oah.api.context import ApiContext
 from oah.api.server import Server
+from oah.bootstrap.agent_needs import collect_agent_needs
 from oah.bootstrap.auto_answer import compile_workspace_rules
 from oah.bootstrap.controller import build_controller
 from oah.bootstrap.jobs import create_job_queue
@@ -138,6 +139,7 @@ def _build_api_context(
         auth=settings.auth,
         sign_on=build_sign_on(settings, resources.store, resources.clock, resources.ids),
         recommended_agents=frozenset(name for name, profile in catalogue.items() if profile.recommended),
+        agent_needs=collect_agent_needs(catalogue),
         rules=load_admission_rules(settings),
         limits=SubmitLimits(limits.queued_per_session, limits.queued_per_workspace),
         body_bytes=limits.body_bytes,

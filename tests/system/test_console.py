@@ -12,19 +12,14 @@ from playwright.sync_api import Page, expect
 from oah.cli.main import oah
 from oah.client import Client
 from tests.support import eventually
-from tests.support.console import chromium, console_fleet
+from tests.support.console import DESKTOP, PHONE, check_accessibility, chromium, console_fleet, install_axe
 from tests.support.git_repos import create_repository
 from tests.support.quarantine import quarantine
-from tests.support.real_agents import npm
 
 pytestmark = pytest.mark.timeout(900)
 
 WAIT_SECONDS = 90
 MARKUP = "<img src=x data-injected onerror=alert(1)>"
-DESKTOP, PHONE = {"width": 1280, "height": 800}, {"width": 375, "height": 800}
-SERIOUS_FINDINGS = """async (options) => (await axe.run({ ...options, preload: false })).violations
-    .filter(({ impact }) => ["serious", "critical"].includes(impact))
-    .map(({ id, nodes }) => `${id}: ${nodes[0].html} ${nodes[0].failureSummary}`)"""
 
 
 @pytest.fixture(scope="module")
@@ -106,7 +101,7 @@ def test_submit_then_view_reply_diff_and_playback(page, tmp_path):
     button(page, "New session").click()
     page.get_by_role("combobox", name="Agent").select_option("shell")
     page.get_by_text("More options").click()
-    page.get_by_label("Directory").fill(str(repository))
+    page.get_by_label("Directory on the worker").fill(str(repository))
     page.get_by_label("Prompt").fill("echo answer=$((6 * 7)) | tee notes.txt")
     page.keyboard.press("Control+Enter")
     expect(page.get_by_role("article")).to_contain_text("answer=42")
@@ -152,14 +147,13 @@ def test_step_is_not_shown_as_running_before_its_approval(page, client):
 
 
 def test_markup_stays_text_and_pages_are_accessible(page, client, fleet, tmp_path):
-    npm("install", "--no-audit", "--no-fund", "--prefix", str(tmp_path), "axe-core@4.14.1")
-    page.evaluate((tmp_path / "node_modules/axe-core/axe.min.js").read_text() + ";null")
+    axe = install_axe(tmp_path)
     repository = create_repository(tmp_path / "repository", {"a": b""})
     fields = {"title": MARKUP, "labels": {"team": MARKUP}, "metadata": {MARKUP: MARKUP}}
     session = client.create_session(agent="coder", cwd=str(repository), **fields)
     step = {"sessionUpdate": "tool_call", "toolCallId": "1", "title": MARKUP, "rawInput": {"command": MARKUP}}
     reply = f"{MARKUP}\n\n**bold** {MARKUP} [link](javascript:alert(1)) ![image]({fleet.url}/pixel)"
-    reply += f"\n\n```html\n{MARKUP}\n```\n\n{html.escape(MARKUP)}"
+    reply += f"\n\n```html\n{MARKUP}\n```\n\n{html.escape(MARKUP)}\n\n### Summary"
     script = [["shell", f"echo '{MARKUP}' > '{MARKUP}'"], ["update", step], ["say", reply]]
     run = client.submit(session, json.dumps(script), metadata={MARKUP: MARKUP})
     asking = client.submit(session, json.dumps([["ask", MARKUP]]))
@@ -176,6 +170,7 @@ def test_markup_stays_text_and_pages_are_accessible(page, client, fleet, tmp_pat
     findings = {}
     for path, selector, text in (
         ("overview", "main:has(.chart)", MARKUP),
+        ("home", "h1", "Start a session"),
         (f"runs?label=team={MARKUP}", "main:has(#filter-status)", MARKUP),
         ("sessions", "main:has(#filter-state) .chip", MARKUP),
         (f"sessions/{session['id']}", ".markdown strong", "bold"),
@@ -204,23 +199,11 @@ def test_markup_stays_text_and_pages_are_accessible(page, client, fleet, tmp_pat
         expect(page.locator(selector, has_text=text).first).to_be_visible()
         expect(page.locator(".loading")).to_have_count(0)
         assert page.locator("[data-injected], main img, a[href^=javascript]").count() == 0, path
-        findings[path] = check_accessibility(page)
+        findings[path] = check_accessibility(page, axe)
     client.cancel(asking)
     client.cancel(live)
+    client.delete_repository("shop")
     assert not {path: found for path, found in findings.items() if found}
-
-
-def check_accessibility(page: Page) -> list[str]:
-    """Check the dark theme on a phone and the light theme on a desktop."""
-    findings = []
-    for theme, size, options in (("dark", PHONE, {"runOnly": ["color-contrast"]}), ("light", DESKTOP, {})):
-        page.set_viewport_size(size)
-        page.emulate_media(color_scheme=theme)
-        expect(page.locator("html")).to_have_attribute("data-theme", theme)
-        findings += page.evaluate(SERIOUS_FINDINGS, options)
-        if page.evaluate("document.documentElement.scrollWidth") > size["width"]:
-            findings.append(f"wider than {size['width']} pixels")
-    return findings
 
 
 def test_redrive_and_requeue_quarantined_runs(page, client):
@@ -515,7 +498,8 @@ def test_repository_field_takes_a_local_directory(page, tmp_path):
     page.goto("#/sessions")
     button(page, "New session").click()
     dialog.get_by_label("Prompt").fill("echo local > a")
-    dialog.locator("[name=repository]").fill(str(repository))
+    dialog.locator("[name=repository]").select_option(label="URL or directory…")
+    dialog.get_by_label("Address").fill(str(repository))
     dialog.locator("[name=agent]").select_option("shell")
     button(dialog, "Start").click()
     expect(page.locator(".line.good > span")).to_have_text(["+local"])

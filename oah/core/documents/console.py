@@ -1,4 +1,4 @@
-"""Response documents for signing in and for the activity overview."""
+"""Response documents for signing in, for starting a session and for the activity overview."""
 
 from typing import Annotated, TypedDict
 
@@ -26,6 +26,17 @@ class Logout(TypedDict):
     """The result of signing out."""
 
     signed_out: Annotated[bool, "Whether the caller used a browser token. API keys stay valid."]
+
+
+class AgentOffer(TypedDict):
+    """An agent, and what a new session needs besides the workspace's defaults."""
+
+    name: Annotated[str, "Name of the profile."]
+    workers: Annotated[int, "Number of live workers that serve it in the pool."]
+    proposed: Annotated[bool, "Whether it is the default agent or a recommended way to run a coding agent."]
+    secrets: Annotated[list[str], "Stored secrets to pass as variables of the same name."]
+    missing_key: Annotated[str | None, "The variable for its key, if neither the defaults nor a secret provide one."]
+    permissions: Annotated[str | None, "The level at which it asks the same questions as its program's best profile."]
 
 
 class ActivityBucket(TypedDict):

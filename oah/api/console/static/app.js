@@ -5,11 +5,13 @@ import { loadIdentity, redeemCode } from "./lib/auth.js";
 import { useWindowEvent } from "./lib/hooks.js";
 import { html, render, useEffect, useState } from "./lib/preact.js";
 import { currentRoute } from "./lib/router.js";
+import { finishSso } from "./lib/sso.js";
 import { startTheme } from "./lib/theme.js";
 import { Approvals } from "./pages/approvals.js";
 import { Bus } from "./pages/bus.js";
 import { Fleet } from "./pages/fleet.js";
-import { Login } from "./pages/login.js";
+import { Home } from "./pages/home.js";
+import { Login, TerminalLogin } from "./pages/login.js";
 import { Mailbox, Mailboxes } from "./pages/mailboxes.js";
 import { Overview } from "./pages/overview.js";
 import { Recovery } from "./pages/recovery.js";
@@ -21,6 +23,7 @@ import { Sessions } from "./pages/sessions.js";
 import { Settings } from "./pages/settings.js";
 
 const SECTIONS = {
+  home: { title: "Home", page: Home, scope: "run" },
   overview: { title: "Overview", page: Overview },
   runs: { title: "Runs", page: Runs, detail: Run },
   sessions: { title: "Sessions", page: Sessions, detail: Session },
@@ -33,26 +36,36 @@ const SECTIONS = {
   settings: { title: "Settings", page: Settings },
 };
 
+/** Finish the sign-in that the address carries, if any, and find out who the user is. */
+async function authenticate() {
+  const person = await finishSso();
+  const { section, query } = currentRoute();
+  if (section === "terminal") return { approved: person };
+  const { code, ...context } = section === "login" ? query : { code: "" };
+  if (section === "login") history.replaceState(null, "", "#/");
+  if (code) await redeemCode(code, context);
+  try {
+    return { identity: await loadIdentity() };
+  } catch (error) {
+    return error.status === 401 ? {} : { error };
+  }
+}
+
 function App() {
   const [route, setRoute] = useState(currentRoute);
-  const [{ loading, identity, error }, setAuth] = useState({ loading: true });
+  const [{ loading, identity, approved, error }, setAuth] = useState({ loading: true });
 
   async function start() {
-    const { section, query } = currentRoute();
-    const code = section === "login" && query.code;
-    if (section === "login") history.replaceState(null, "", "#/");
-    setRoute(currentRoute());
     setAuth({ loading: true });
-    try {
-      if (code) await redeemCode(code);
-      setAuth({ identity: await loadIdentity() });
-    } catch (error) {
-      if (code || error.status !== 401) setAuth({ error });
-    }
+    const auth = await authenticate().catch((error) => ({ error }));
+    setRoute(currentRoute());
+    setAuth((previous) => ({ error: previous.error, ...auth }));
   }
 
   useEffect(() => void start(), []);
-  useWindowEvent("hashchange", () => (currentRoute().section === "login" ? start() : setRoute(currentRoute())));
+  useWindowEvent("hashchange", () =>
+    currentRoute().section === "login" || route.section === "terminal" ? start() : setRoute(currentRoute()),
+  );
   useWindowEvent("storage", ({ key }) => key === token.storageKey && start()); // Another tab signed in or out.
   useWindowEvent("oah:unauthorized", ({ detail }) => {
     token.clear();
@@ -60,6 +73,8 @@ function App() {
   });
 
   if (loading) return html`<main class="empty loading">Loading…</main>`;
+  if (route.section === "terminal")
+    return html`<${TerminalLogin} approved=${approved} error=${error} workspace=${route.query.workspace} />`;
   if (!identity) return html`<${Login} error=${error} onSignedIn=${start} />`;
   return html`<${Shell} sections=${SECTIONS} route=${route} identity=${identity} />`;
 }

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import sys
+from urllib.parse import urlencode
+
 import click
 
 from oah.cli.connection import Connection, pass_connection
@@ -20,6 +23,23 @@ def console(connection: Connection, /, *, no_open: bool) -> None:
 
     code = connection.client.create_login_code()["code"]
     link = f"{connection.url}/console/" + (f"#/login?code={code}" if code else "")
-    click.echo(link)
-    if not no_open and not webbrowser.open(link):
+    project = _describe_project(connection) if code else {}
+    project_link = f"{link}&{urlencode(project, safe='/,')}" if project else link
+    click.echo(project_link if sys.stdout.isatty() else link)  # A script may read the code from the link's end.
+    if not no_open and not webbrowser.open(project_link):
         click.echo("No browser was found. Open the link within five minutes.", err=True)
+
+
+def _describe_project(connection: Connection) -> dict[str, str]:
+    """Name the project if the server is its own. A private server has no workers yet, so also name its agents."""
+    from oah.cli.commands.start.local_profiles import InstalledAgents
+    from oah.cli.data.placement import find_private_data_dir
+    from oah.runtime.project_data import find_project
+    from oah.runtime.running_stack import read_published_settings
+
+    project = {"project": str(find_project())}
+    if connection.is_private:
+        installed = InstalledAgents(find_private_data_dir())
+        names = (name for name, profile in installed.profiles.items() if installed.find_fault(profile) is None)
+        return {**project, "agents": ",".join(names)}
+    return project if read_published_settings(connection.data_dir).get("api_url") == connection.url else {}

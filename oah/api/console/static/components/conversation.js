@@ -2,7 +2,7 @@
 import { post } from "../lib/api.js";
 import { can } from "../lib/auth.js";
 import { useScrollMemory } from "../lib/drafts.js";
-import { count, isFinished } from "../lib/format.js";
+import { actorName, count, isFinished } from "../lib/format.js";
 import { useApi } from "../lib/hooks.js";
 import { html, useRef } from "../lib/preact.js";
 import { href, navigate, withQuery } from "../lib/router.js";
@@ -19,6 +19,7 @@ function Turn(/** @type {Props} */ { run, session, cursor }) {
   }
   return html`<article class="stack">
     <p class="bubble text">${full.input}</p>
+    ${/^(person|watch|schedule):/.test(run.actor) && html`<small class="author">${actorName(run.actor)}</small>`}
     ${run.attachments?.length > 0 && html`<div class="row attached">${run.attachments.map(({ name }) => html`<span class="chip">${name}</span>`)}</div>`}
     <div class="card padded stack">
       <div class="row spread">
@@ -43,6 +44,7 @@ export function Conversation(/** @type {Props} */ { session, page, cursor }) {
   useScrollMemory(`${session.id} ${cursor}`, element);
   return html`<div class="conversation" tabindex="0" ref=${element}>
     <div class="stack">
+      <h2 class="unseen">Conversation</h2>
       <${Pager} page=${page} back="Newer" forward="Older" />
       ${session.forked_from && !page.next_cursor && html`<p class="muted">Earlier turns are in session <${SessionLink} id=${session.forked_from} />, from which this one was forked.</p>`}
       ${page.items.toReversed().map((run) => html`<${Turn} key=${run.id} run=${run} session=${session} cursor=${cursor} />`)}

@@ -46,7 +46,7 @@ export function Hunks({ path, patch, edit, split, loadFile, onLine, below }) {
   function line(row, sides) {
     if (!row) return html`<div class="line absent"></div>`;
     // An edit may be a fragment of its file, so its line numbers are unknown.
-    const [numbers, label] = [!edit && sides.map((name) => html`<i>${row[name]}</i>`), labelOf(row)];
+    const [numbers, label] = [!edit && sides.map((name) => html`<i data-number=${row[name]}></i>`), labelOf(row)];
     return html`<div class="line ${TONES[row.text[0]] ?? ""}">
       ${
         onLine && label

@@ -3,6 +3,7 @@ import { html } from "../lib/preact.js";
 
 const CIRCLE = "M12 3a9 9 0 0 0 0 18 9 9 0 0 0 0-18";
 const PATHS = {
+  home: "M4 11l8-7 8 7v9h-5v-6H9v6H4z",
   overview: "M4 4h6v9H4zM14 4h6v4h-6zM4 17h6v3H4zM14 12h6v8h-6z",
   runs: "M7 4l13 8-13 8z",
   sessions: "M4 5h16v11H9l-5 4z",

@@ -35,7 +35,7 @@ const RENDERERS = {
   del: element("del"),
   em: element("em"),
   escape: (token) => token.text,
-  heading: (token) => element(`h${Math.min(token.depth + 2, 6)}`)(token),
+  heading: (token) => element(`h${token.level ?? 3}`)(token),
   hr: () => html`<hr />`,
   image: link, // Loading an image would let a reply send data to another host.
   link,
@@ -52,9 +52,19 @@ const RENDERERS = {
   text: (token) => (token.tokens ? renderAll(token.tokens) : decodeEntities(token.text)),
 };
 
+/** Number the headings from level 3 without gaps, whichever depths the reply uses. */
+function levelHeadings(tokens) {
+  let parents = [];
+  return tokens.map((token) => {
+    if (token.type !== "heading") return token;
+    parents = [...parents.filter((depth) => depth < token.depth), token.depth];
+    return { ...token, level: Math.min(parents.length + 2, 6) };
+  });
+}
+
 function renderText(text) {
   try {
-    if (text.length <= MAX_LENGTH) return renderAll(lexer(text, { gfm: true, breaks: true }));
+    if (text.length <= MAX_LENGTH) return renderAll(levelHeadings(lexer(text, { gfm: true, breaks: true })));
   } catch {
     // Deep nesting overflows the stack. Show such text as it is.
   }

@@ -8,6 +8,7 @@ import { navigate, withQuery } from "../lib/router.js";
 import { findCommand } from "../lib/turns.js";
 import { ActionButton, ErrorNotice } from "./basics.js";
 import { useComments } from "./diff.js";
+import { useSessionControls } from "./session-controls.js";
 
 const formatComment = ({ path, line, code, text }) =>
   `Review comment on ${path}, ${line}:\n> ${code.slice(1)}\n${text}`;
@@ -41,11 +42,13 @@ export function PromptBox(/** @type {Props} */ { session }) {
   const closed = session.state !== "open";
   const { text, setText, drafts, comments, setComments, input } = usePrompt(id);
   const { files, setFiles, add } = useAttachments();
+  const { controls, saved } = useSessionControls(session);
   const picker = useRef();
   const command = findCommand(input);
   // Sending the same draft again after a lost response must not create a second run.
   const key = useMemo(newIdempotencyKey, [input, files]);
   const send = useAction(async (on_busy) => {
+    if (!(await saved())) throw new Error("The prompt was not sent, because its settings were refused.");
     const attachments = await Promise.all(files.map(encodeFile));
     const body = { input, on_busy, attachments, command: Boolean(command) && on_busy !== "steer" };
     if (closed) await post(`sessions/${id}/reopen`);
@@ -87,6 +90,7 @@ export function PromptBox(/** @type {Props} */ { session }) {
     ${comments.length + files.length > 0 && html`<div class="extras">${comments.map(pending)}${files.map(attached)}</div>`}
     <textarea aria-label="Prompt" placeholder="Send a prompt…" rows="2" required=${!comments.length} readonly=${send.busy}
       value=${text} onInput=${(event) => setText(event.target.value)} onKeyDown=${submitOnControlEnter} />
+    ${controls}
     <${ErrorNotice} error=${send.error} />
     <div class="row spread">
       <div class="row">

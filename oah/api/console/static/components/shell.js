@@ -10,6 +10,8 @@ import { Empty, ErrorNotice, Notice, setTabTitle } from "./basics.js";
 import { DialogHost } from "./dialog.js";
 import { Icon } from "./icon.js";
 import { needsAnswer } from "./question.js";
+import { SessionSwitcher } from "./session-list.js";
+import { WorkspaceSwitch } from "./workspace-switch.js";
 
 function focusFilters(event) {
   /** @type {HTMLElement} */
@@ -36,6 +38,7 @@ function Account(/** @type {Props} */ { identity }) {
       <small class="clip">
         ${can("run") ? "" : "Read-only · "}${workspaceName(identity.workspace_id) ?? "All workspaces"}
       </small>
+      <${WorkspaceSwitch} />
     </div>
     ${button("Switch theme", "theme", toggleTheme)} ${identity.name && button("Sign out", "exit", signOut)}
   </div>`;
@@ -59,20 +62,22 @@ export function Shell(/** @type {Props} */ { sections, route, identity }) {
   useScrollMemory(`${route.path} ${route.query.cursor}`);
   const link = ([name, { title, scope = "read" }]) =>
     can(scope) &&
-    html`<a href=${href(name)} aria-current=${name === route.section && "page"}>
-      <${Icon} name=${name} />${title}
+    html`<a href=${href(name)} title=${title} aria-current=${name === route.section && "page"}>
+      <${Icon} name=${name} /><span class="name">${title}</span>
       ${
         name === "approvals" &&
         approvals > 0 &&
         html`<span class="count warn">${approvals}${data.next_cursor && "+"}</span>`
       }
     </a>`;
-  return html`<div class="shell">
+  const session = route.section === "sessions" && route.id;
+  return html`<div class="shell ${session ? "conversing" : ""}">
     <aside class="sidebar">
-      <a class="brand" href="#/"><img src="logo.svg" alt="" />OAH</a>
+      <a class="brand" href="#/"><img src="logo.svg" alt="" /><span class="name">OAH</span></a>
       <nav aria-label="Main" ref=${menu}>${Object.entries(sections).map(link)}</nav>
       <${Account} identity=${identity} />
     </aside>
+    ${session && html`<${SessionSwitcher} current=${session} />`}
     <main class="stack" tabindex="-1" ref=${main}>
       ${
         error?.disconnected &&

@@ -1,19 +1,29 @@
 // Signing in and out. Scopes only decide which controls appear; the API enforces them.
 import { apiUrl, get, remove, request, token } from "./api.js";
 
+const CONTEXT = "oah.context";
+
 let current = { scopes: [], workspaces: [] };
 
 export const can = (scope) => current.scopes.includes(scope);
 export const workspaces = () => current.workspaces;
 export const workspaceName = (id) => current.workspaces.find((each) => each.id === id)?.name ?? id;
 
+/** Keep what a sign-in has said: a person's `workspaces`, or the `project` and `agents` of `oah console`. */
+export const remember = (context) => localStorage.setItem(CONTEXT, JSON.stringify(context));
+export const remembered = () => JSON.parse(localStorage.getItem(CONTEXT)) ?? {};
+
+/** Operators and observers start at the overview, except on their project's own server. */
+export const firstPage = () => (remembered().project || (can("run") && !can("operate")) ? "home" : "overview");
+
 export async function loadIdentity() {
   current = { ...(await get("identity")), workspaces: (await get("workspaces")).items };
   return current;
 }
 
-export async function redeemCode(code) {
+export async function redeemCode(code, context = {}) {
   const response = await request("POST", "login", { body: { code }, secret: "" });
+  remember(context);
   token.set((await response.json()).token);
 }
 
@@ -29,6 +39,7 @@ export async function signOut() {
     await remove("logins/current");
   } finally {
     token.clear();
+    remember({});
     sessionStorage.clear();
     location.reload();
   }

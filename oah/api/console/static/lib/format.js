@@ -45,6 +45,17 @@ export function sessionAttention(/** @type {Doc<"Session">} */ { activity, last_
   return file_warnings.length ? words(file_warnings[0].code) : undefined;
 }
 
+/** Return whether a session has a problem that its user has not dismissed by closing it. */
+export const needsAttention = (session) => session.state === "open" && Boolean(sessionAttention(session));
+
+/** Return the short name of a session's repository or directory, if it has one. */
+export function sessionPlace(/** @type {Doc<"Session">} */ session) {
+  const place = repositoryOf(session)?.url ?? session.worktree?.repo ?? session.cwd;
+  return place && repositoryName(place);
+}
+
+export const actorName = (actor) => actor?.replace(/^person:/, "");
+
 export function sessionTitle(/** @type {Partial<Doc<"Session">>} */ { title, first_prompt }) {
   const [line] = (first_prompt ?? "").trim().split("\n");
   return title || (line.length > 70 ? `${line.slice(0, 69)}…` : line);

@@ -1,9 +1,10 @@
 // Routes live in the URL fragment, such as #/runs?status=failed, so any path prefix works.
 import { encodeQuery } from "./api.js";
+import { firstPage } from "./auth.js";
 
 export function currentRoute() {
   const [address, search] = location.hash.slice(2).split("?");
-  const path = address || "overview";
+  const path = address || firstPage();
   const [section, id] = path.split("/");
   return { path, section, id: id && encodeURIComponent(id), query: Object.fromEntries(new URLSearchParams(search)) };
 }

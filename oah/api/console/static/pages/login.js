@@ -1,22 +1,42 @@
-// The sign-in form.
-import { ErrorNotice } from "../components/basics.js";
+// The sign-in forms, for this browser and for a terminal.
+import { ActionButton, ErrorNotice, Notice } from "../components/basics.js";
+import { Field } from "../components/dialog.js";
 import { signIn } from "../lib/auth.js";
-import { useAction, withValues } from "../lib/hooks.js";
+import { useAction, useResource, withValues } from "../lib/hooks.js";
 import { html } from "../lib/preact.js";
+import { describeSso, startSso } from "../lib/sso.js";
+
+const Frame = ({ title, action, error, children }) =>
+  html`<main class="login">
+    <form class="card stack" onSubmit=${withValues(action.run)}>
+      <h1 class="brand"><img src="logo.svg" alt="" />${title}</h1>
+      <${ErrorNotice} error=${action.error ?? error} />
+      ${children}
+    </form>
+  </main>`;
 
 export function Login({ error, onSignedIn }) {
   const login = useAction(({ key }) => signIn(key.trim()).then(onSignedIn));
-  return html`<main class="login">
-    <form class="card stack" onSubmit=${withValues(login.run)}>
-      <h1 class="brand"><img src="logo.svg" alt="" />Sign in to OAH</h1>
-      <p class="muted">Run <code>oah console</code> in a terminal, or enter an API key.</p>
-      <${ErrorNotice} error=${login.error ?? error} />
-      ${error?.disconnected && html`<button type="button" onClick=${onSignedIn}>Try again</button>`}
-      <label class="field">
-        API key<input name="key" type="password" placeholder="oahk_…"
-          autocomplete="current-password" required autofocus />
-      </label>
-      <button class="primary" disabled=${login.busy}>Sign in</button>
-    </form>
-  </main>`;
+  const hasSso = useResource("sso", describeSso, 0).data?.enabled;
+  return html`<${Frame} title="Sign in to OAH" action=${login} error=${error}>
+    ${error?.disconnected && html`<button type="button" onClick=${onSignedIn}>Try again</button>`}
+    ${hasSso && html`<${ActionButton} label="Continue with single sign-on" primary action=${startSso} />`}
+    <p class="muted">${hasSso ? "You can also run" : "Run"} <code>oah console</code> in a terminal, or enter an API key.</p>
+    <${Field} label="API key" name="key" type="password" placeholder="oahk_…" autocomplete="current-password" required autofocus />
+    <button class=${hasSso ? "" : "primary"} disabled=${login.busy}>Sign in</button>
+  <//>`;
+}
+
+/** The code is typed and never part of a link, so that one click cannot sign in a stranger's terminal. */
+export function TerminalLogin({ approved, error, workspace }) {
+  const approve = useAction(({ terminal_code }) => startSso({ terminal_code, workspace }));
+  const done = html`<${Notice} tone="good" title="Your terminal is signed in">
+    It acts as ${approved}. You can close this tab.
+  <//>`;
+  const form = html`<p class="muted">
+      Enter the code from your own <code>oah login --sso</code>. A code from another person would give them your access.
+    </p>
+    <${Field} label="Code" name="terminal_code" placeholder="XXXX-XXXX" maxlength="20" spellcheck=${false} required autofocus />
+    <button class="primary" disabled=${approve.busy}>Continue with single sign-on</button>`;
+  return html`<${Frame} title="Sign in a terminal" action=${approve} error=${error}>${approved ? done : form}<//>`;
 }

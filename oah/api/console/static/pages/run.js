@@ -40,6 +40,7 @@ function Summary(/** @type {Props} */ { run }) {
     Session: html`<${SessionLink} id=${run.session_id} />`,
     Parent: run.parent_run_id && html`<${RunLink} id=${run.parent_run_id} />`,
     Agent: session?.agent,
+    "Submitted by": run.actor,
     Workspace: workspaceName(run.workspace_id),
     Class: words(run.class),
     Worker: workerName(run.worker_id),

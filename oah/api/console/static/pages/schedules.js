@@ -1,7 +1,7 @@
 // List, create and manage schedules.
 import { ActionButton, Badge, Card, Loaded, PageHeader, RunLink, Time } from "../components/basics.js";
 import { ConfirmButton, Field, FormButton } from "../components/dialog.js";
-import { SessionFields, toSession } from "../components/new-session.js";
+import { SessionFields, toSession } from "../components/session-fields.js";
 import { PagedTable, workspaceColumn } from "../components/table.js";
 import { patch, post, remove } from "../lib/api.js";
 import { can } from "../lib/auth.js";

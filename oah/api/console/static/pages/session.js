@@ -18,9 +18,11 @@ import { ConfirmButton } from "../components/dialog.js";
 import { Diff, useView, ViewToggle } from "../components/diff.js";
 import { PromptBox } from "../components/prompt-box.js";
 import { SessionFiles } from "../components/session-files.js";
+import { WorkspaceSwitch } from "../components/workspace-switch.js";
 import { post, remove } from "../lib/api.js";
 import { can, workspaceName } from "../lib/auth.js";
 import {
+  actorName,
   compact,
   cost,
   dollars,
@@ -86,6 +88,7 @@ function Changes(/** @type {Props} */ { session, latest, query }) {
 
 function Details(/** @type {Props} */ { session }) {
   const facts = {
+    "Started by": actorName(session.actor),
     Agent: session.agent,
     Model: session.model,
     Workspace: workspaceName(session.workspace_id),
@@ -150,7 +153,14 @@ function SessionView(/** @type {Props} */ { session, query: { cursor, tab } }) {
     </div>`;
 }
 
-export const Session = ({ id, query }) =>
-  html`<${Loaded} resource=${useApi(`sessions/${id}`)}>
+export function Session({ id, query }) {
+  const resource = useApi(`sessions/${id}`);
+  if (resource.error?.status === 404) {
+    return html`<${PageHeader} title="Session not found" description="It was deleted, or belongs to another workspace.">
+      <${WorkspaceSwitch} />
+    <//>`;
+  }
+  return html`<${Loaded} resource=${resource}>
     ${(session) => html`<${SessionView} session=${session} query=${query} />`}
   <//>`;
+}

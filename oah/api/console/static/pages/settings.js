@@ -80,6 +80,10 @@ function Secrets({ workspace }) {
   <//>`;
 }
 
+const EndAccess = ({ person }) =>
+  html`<${ConfirmButton} label="End access" title="End the access of ${person}?" action=${() => post("keys:revoke", { person })}
+    text="This revokes their sign-ins and the keys that they created. Remove them at the identity provider first, or they can sign in again." />`;
+
 function Keys({ workspace }) {
   const create = html`<${FormButton} label="Create key" reveals action=${({ name, scope }) => post("keys", { name, workspace, scopes: [scope] })}>
     <${Field} label="Name" name="name" required />
@@ -87,14 +91,18 @@ function Keys({ workspace }) {
   <//>`;
   /** @type {Columns<"ApiKey">} */
   const columns = {
-    Name: (row) => clipped(row.name),
+    Name: (row) => clipped(row.sign_in ? `${words(row.sign_in)} sign-in` : row.name),
+    Person: (row) => row.person,
     Scopes: (row) => row.scopes.join(", "),
     Created: (row) => Time({ at: row.created_at }),
     Expires: (row) => Time({ at: row.expires_at }),
     Actions: (row) =>
       row.revoked_at
         ? html`<${Badge} state="revoked" />`
-        : html`<${ConfirmButton} label="Revoke" title="Revoke ${row.name}?" text="This cannot be undone." action=${() => remove(item("keys", row.id))} />`,
+        : html`<div class="actions">
+          <${ConfirmButton} label="Revoke" title="Revoke ${row.name}?" text="This cannot be undone." action=${() => remove(item("keys", row.id))} />
+          ${row.person && html`<${EndAccess} person=${row.person} />`}
+        </div>`,
   };
   return html`<${Card} title="API keys" actions=${create}>
     <${PagedTable} resource=${useApi("keys", { workspace })} columns=${columns} empty="No keys" />

@@ -1,0 +1,54 @@
+// A conversation's model and permissions. A change is saved at once and applies from the next prompt.
+import { patch } from "../lib/api.js";
+import { useApi } from "../lib/hooks.js";
+import { html, useLayoutEffect, useRef, useState } from "../lib/preact.js";
+import { ErrorNotice } from "./basics.js";
+import { Field } from "./dialog.js";
+
+const LEVELS = { read_only: "Read only", ask: "Ask first", edit: "Allow edits", all: "Allow everything" };
+
+function blurOnEnter(event) {
+  if (event.key !== "Enter") return;
+  event.preventDefault();
+  event.target.blur();
+}
+
+/** Return the `controls`, and `saved`, which waits for their changes and says whether all were accepted. */
+export function useSessionControls(/** @type {Doc<"Session">} */ session) {
+  const supported = useApi("agents", {}, 0).data?.items.find(({ name }) => name === session.agent)?.options ?? [];
+  const [edits, setEdits] = useState({});
+  const [error, setError] = useState();
+  const saving = useRef(new Set()).current;
+  const edit = (name, value) => setEdits((before) => ({ ...before, [name]: value }));
+  useLayoutEffect(() => edit("model", undefined), [session.model]);
+  useLayoutEffect(() => edit("permissions", undefined), [session.permissions]);
+
+  async function save({ target: { name, value } }) {
+    const request = patch(`sessions/${session.id}`, { [name]: value.trim() || null });
+    saving.add(request);
+    setError(undefined);
+    try {
+      await request;
+    } catch (error) {
+      setError(error);
+      edit(name, undefined);
+    }
+    saving.delete(request);
+    dispatchEvent(new Event("oah:changed"));
+  }
+
+  const busy = Boolean(session.active_run_id);
+  const field = (label, name, props) =>
+    html`<${Field} label=${label} name=${name} value=${edits[name] ?? session[name] ?? ""} disabled=${busy}
+      title=${busy ? "You can change this between turns" : null}
+      onInput=${({ target }) => edit(name, target.value)} onChange=${save} ...${props} />`;
+  const levels = Object.entries(LEVELS).filter(([level]) => supported.includes(`permissions=${level}`));
+  const fields = [
+    supported.includes("model") && field("Model", "model", { placeholder: "Default", onKeyDown: blurOnEnter }),
+    levels.length > 0 && field("Permissions", "permissions", { options: { "": "Default", ...Object.fromEntries(levels) } }),
+  ];
+  return {
+    controls: fields.some(Boolean) && html`<div class="controls">${fields}</div><${ErrorNotice} error=${error} />`,
+    saved: async () => (await Promise.allSettled(saving)).every(({ status }) => status === "fulfilled"),
+  };
+}

@@ -1,0 +1,125 @@
+// The fields of a new session, with the repository, the agent and its key preselected. Schedules use them too.
+import { put } from "../lib/api.js";
+import { can, remembered, workspaces } from "../lib/auth.js";
+import { listPlaces, runnableAgents } from "../lib/choices.js";
+import { useApi } from "../lib/hooks.js";
+import { html, useRef, useState } from "../lib/preact.js";
+import { ActionButton, ErrorNotice, Notice } from "./basics.js";
+import { Field, withoutBlanks } from "./dialog.js";
+import { stateOptions } from "./table.js";
+
+const OTHER = "?";
+const POLL_MS = 5000;
+
+const lastChoice = (workspace) => JSON.parse(localStorage.getItem(`oah.choice.${workspace}`)) ?? {};
+export const saveChoice = ({ workspace, agent, repository }) =>
+  localStorage.setItem(`oah.choice.${workspace}`, JSON.stringify({ agent, repository }));
+
+function parsePairs(entries, form, convert) {
+  return entries.filter(Boolean).map((entry) => {
+    const [, name, value] = /^\s*(\w+)(?:=(.*))?$/.exec(entry) ?? [];
+    if (!name) throw new Error(`Write each entry as ${form}.`);
+    return [name, convert(name, value)];
+  });
+}
+
+/** Turn the values of `SessionFields` into a request body. */
+export function toSession(values) {
+  const { secrets = "", variables = "", repository, worktree, ref, ...fields } = withoutBlanks(values);
+  const [, directory] = /^(?:file:\/\/)?(\/.*)$/.exec(repository) ?? [];
+  if (directory && !fields.cwd && !worktree) return toSession({ ...values, repository: "", cwd: directory });
+  if (ref && !repository && !worktree) throw new Error("A branch needs a repository name, a URL or a worktree.");
+  return {
+    ...fields,
+    ...(repository && { repository: { [repository.includes(":") ? "url" : "name"]: repository, ref } }),
+    ...(worktree && { worktree: { repo: worktree, ref } }),
+    env: Object.fromEntries([
+      ...parsePairs(variables.split(/\r?\n/), "NAME=VALUE", (_, value) => value ?? ""),
+      ...parsePairs(secrets.split(/[\s,]+/), "VARIABLE=SECRET_NAME", (name, secret) => ({ secret: secret ?? name })),
+    ]),
+  };
+}
+
+/** A list of the known places, with a text field for others. `elsewhere` says that an option names the place. */
+function PlaceField({ workspace, repositories, elsewhere }) {
+  const [chosen, choose] = useState(lastChoice(workspace.id).repository);
+  const places = listPlaces(workspace, repositories, remembered().project);
+  const options = { ...Object.fromEntries(places), [OTHER]: "URL or directory…" };
+  const value = Object.hasOwn(options, chosen) ? chosen : places[0][0];
+  if (elsewhere) return html`<${Field} label="Repository" placeholder="Set in the options" disabled />`;
+  return html`<div class="stack">
+    <${Field} label="Repository" name=${value === OTHER ? null : "repository"} options=${options} value=${value}
+      onChange=${({ target }) => choose(target.value)} />
+    ${value === OTHER && html`<${Field} label="Address" name="repository" placeholder="URL or /directory" required />`}
+  </div>`;
+}
+
+/** Hold the form back until the key is stored, or the user says that the agent has another login. */
+function MissingKey({ offer: { name, missing_key: variable }, workspace }) {
+  const input = useRef();
+  const store = () => put(`secrets/${variable}`, { value: input.current.value.trim() }, { workspace });
+  return html`<${Notice} tone="warn" title="${name} has no key">
+      ${can("manage") ? "Store it here, or run" : "Ask the workspace's administrator to run"} <code>oah secret set ${variable}</code>.
+    <//>
+    ${
+      can("manage") &&
+      html`<div class="row key-entry">
+      <input ref=${input} aria-label=${variable} placeholder=${variable} class="concealed" autocomplete="off" spellcheck=${false} />
+      <${ActionButton} label="Store key" action=${store} />
+    </div>`
+    }
+    <label class="row"><input type="checkbox" required />Continue without a key</label>`;
+}
+
+function useAgents(workspace, pool, chosen) {
+  const { data, error } = useApi(`workspaces/${workspace.id}/agents`, { pool }, POLL_MS);
+  const installed = remembered().agents?.split(",") ?? [];
+  const offers = runnableAgents(data?.items ?? [], installed, workspace.defaults.agent);
+  // A shell would execute a prompt, so only a proposed agent is ever preselected.
+  const proposed = offers.filter((each) => each.proposed);
+  const last = proposed.find(({ name }) => name === lastChoice(workspace.id).agent);
+  const offer = offers.find(({ name }) => name === chosen) ?? last ?? proposed[0];
+  return { offers, offer, error, waits: offer && !offer.workers && !installed.includes(offer.name) };
+}
+
+export function SessionFields() {
+  const [workspace, setWorkspace] = useState(workspaces().find(({ id }) => id === "default") ?? workspaces()[0]);
+  const [entered, setEntered] = useState({});
+  const track = ({ target }) => setEntered((before) => ({ ...before, [target.name]: target.value }));
+  const { offers, offer, error, waits } = useAgents(workspace, entered.pool?.trim(), entered.agent);
+  const repositories = useApi("repositories", { workspace: workspace.id }, 0).data?.items;
+  // The required agent stays empty until the repositories are known, so an early submit cannot leave them out.
+  const agent = (repositories && offer?.name) ?? "";
+  const agents = { ...(!agent && { "": "Choose an agent" }), ...Object.fromEntries(offers.map(({ name }) => [name, name])) };
+  const stored = offer?.secrets.filter((name) => !entered.variables?.includes(`${name}=`)) ?? [];
+  const secrets = entered.secrets ?? stored.join(" ");
+  const lacksKey = offer?.missing_key && !`${secrets} ${entered.variables}`.includes(offer.missing_key);
+  return html`<div class="columns">
+      <${PlaceField} key=${workspace.id} workspace=${workspace} repositories=${repositories ?? []} elsewhere=${entered.cwd || entered.worktree} />
+      <${Field} label="Agent" name="agent" required options=${agents} value=${agent} onChange=${track} />
+    </div>
+    <${ErrorNotice} error=${!error?.disconnected && error} />
+    ${waits && html`<${Notice} tone="warn" title="No worker is running">Prompts wait until one with this agent starts.<//>`}
+    ${lacksKey && html`<${MissingKey} key=${offer.name} offer=${offer} workspace=${workspace.id} />`}
+    <details class="options">
+      <summary>More options${secrets && html`<small class="after">Uses ${secrets}</small>`}</summary>
+      <div class="columns">
+        <${Field} label="Workspace" name="workspace" value=${workspace.id}
+          options=${Object.fromEntries(workspaces().map(({ id, name }) => [id, name]))}
+          onChange=${({ target }) => setWorkspace(workspaces().find(({ id }) => id === target.value))} />
+        <${Field} label="Title" name="title" />
+        <${Field} label="Branch, tag or commit" name="ref" />
+        <${Field} label="Publish after each run" name="auto_publish" options=${{ "": "Default", ...stateOptions("branch", "pull_request") }} />
+        <${Field} label="Model" name="model" />
+        <${Field} label="Effort" name="effort" options=${{ "": "Default", ...stateOptions("low", "medium", "high", "xhigh", "max") }} />
+        <${Field} label="Permissions" name="permissions" value=${entered.permissions ?? offer?.permissions ?? ""} onChange=${track}
+          options=${{ "": "Default", ...stateOptions("ask", "edit", "all", "read_only") }} />
+        <${Field} label="Secrets" name="secrets" value=${secrets} onInput=${track} placeholder="VARIABLE=SECRET_NAME" />
+        <${Field} label="Instructions" name="instructions" rows="2" />
+        <${Field} label="Variables" name="variables" onInput=${track} rows="2" placeholder="NAME=VALUE, one per line" />
+        <${Field} label="Directory on the worker" name="cwd" onInput=${track} />
+        <${Field} label="Worktree of a clone on the worker" name="worktree" onInput=${track} />
+        <${Field} label="Pool" name="pool" onInput=${track} placeholder="default" />
+      </div>
+    </details>`;
+}

@@ -1,0 +1,65 @@
+// The user's own sessions, on the first page and beside a conversation.
+import { get } from "../lib/api.js";
+import { can, remembered } from "../lib/auth.js";
+import { needsAttention, sessionAttention, sessionOutcome, sessionPlace, sessionTitle } from "../lib/format.js";
+import { useResource, useWindowEvent } from "../lib/hooks.js";
+import { html, useState } from "../lib/preact.js";
+import { Badge, Loaded, Time } from "./basics.js";
+import { needsAnswer } from "./question.js";
+
+const POLL_MS = 5000;
+
+/** Load the newest sessions, and any other in which a prompt of the user waits for an answer. */
+async function loadOwnSessions() {
+  // On a project's own server, all sessions are the user's. An observer has none, and sees everyone's.
+  const actor = can("run") && !remembered().project && "me";
+  const [newest, waiting] = await Promise.all([
+    get("sessions", { actor, limit: 30 }),
+    get("runs", { actor, status: "waiting_tool", limit: 20 }),
+  ]);
+  const asking = waiting.items.filter(needsAnswer).map((run) => run.session_id);
+  const missing = asking.filter((id) => !newest.items.some((session) => session.id === id));
+  const sessions = [...(await Promise.all(missing.map((id) => get(`sessions/${id}`)))), ...newest.items];
+  const urgent = sessions.filter((session) => asking.includes(session.id) || needsAttention(session));
+  return { urgent, recent: sessions.filter((session) => !urgent.includes(session)) };
+}
+
+export const useOwnSessions = () => useResource("own sessions", loadOwnSessions, POLL_MS);
+
+function Entry(/** @type {Props} */ { session, current }) {
+  const pullRequest = session.checkout?.pull_request_url?.split("/").pop();
+  const notes = [sessionAttention(session), sessionPlace(session), pullRequest && `Pull request #${pullRequest}`];
+  return html`<li>
+    <a href="#/sessions/${session.id}" aria-current=${session.id === current && "page"}>
+      <span class="clip" title=${sessionTitle(session)}>${sessionTitle(session) || "No prompts yet"}</span>
+      <${Badge} state=${sessionOutcome(session)} />
+      <small class="clip notes">${[...notes, session.agent].filter(Boolean).join(" · ")}</small>
+      <small><${Time} at=${session.created_at} /></small>
+    </a>
+  </li>`;
+}
+
+export const SessionList = ({ sessions, current }) =>
+  html`<ul class="session-list">
+    ${sessions.map((session) => html`<${Entry} key=${session.id} session=${session} current=${current} />`)}
+  </ul>`;
+
+/** The list beside a conversation. On a narrow screen, a button opens it. */
+export function SessionSwitcher({ current }) {
+  const [open, setOpen] = useState(false);
+  useWindowEvent("hashchange", () => setOpen(false));
+  const list = (sessions) =>
+    sessions.length
+      ? html`<${SessionList} sessions=${sessions} current=${current} />`
+      : html`<p class="muted padded">The sessions that you start appear here.</p>`;
+  return html`<nav class="switcher ${open ? "open" : ""}" aria-label="Recent sessions">
+    <div class="row spread">
+      <strong>Sessions</strong>
+      <button aria-expanded=${open} onClick=${() => setOpen(!open)}>Switch session</button>
+      ${can("run") && html`<a class="button" href="#/home">New</a>`}
+    </div>
+    <div class="entries">
+      <${Loaded} resource=${useOwnSessions()}>${({ urgent, recent }) => list([...urgent, ...recent])}<//>
+    </div>
+  </nav>`;
+}
