@@ -15,7 +15,7 @@ from oah.ports.store.types import Page
 class AuditRow:
     """An audit log entry.
 
-    `actor` is `key:<id>`, `cli:<user>`, `local` or `system`. `workspace_id` is None for deployment-wide actions.
+    `actor` is a name like `person:<name>` or `key:<id>`. `workspace_id` is None for deployment-wide actions.
     """
 
     id: int

@@ -38,7 +38,9 @@ def test_code_works_once_and_grants_the_permissions_of_its_key(apis):
     response = redeem(apis, code)
     token = response.json()["token"]
     assert "set-cookie" not in response.headers
-    assert identify(apis, token) == {"name": "reader", "workspace_id": "default", "scopes": ["read"]}
+    [key] = [each for each in apis.store.access.list_keys(None) if each.name == "reader"]
+    expected = {"name": "reader", "actor": f"key:{key.id}", "workspace_id": "default", "scopes": ["read"]}
+    assert identify(apis, token) == {**expected, "expires_at": None}
     assert [redeem(apis, each).status_code for each in (code, token, "é")] == [401, 401, 422]
     with Client(apis.url, token) as browser, pytest.raises(Forbidden):
         browser.create_login_code()
@@ -101,3 +103,12 @@ def test_pages_merge_workspaces_and_statuses_newest_first(apis):
             while cursor := pages[-1]["next_cursor"]:
                 pages.append(http.get("/v1/runs", params={**filters, "limit": 1, "cursor": cursor}).json())
         assert [run["id"] for page in pages for run in page["items"]] == expected[::-1], filters
+
+
+def test_agent_offers_count_only_the_workers_of_the_pool(apis):
+    apis.report_worker(profiles=("shell",))
+    apis.report_worker(name="w2", pool="gpu", profiles=("trainer",))
+    with apis.http("runner") as http:
+        for query, served in (({}, ["shell"]), ({"pool": "gpu"}, ["trainer"])):
+            offers = http.get("/v1/workspaces/default/agents", params=query).json()["items"]
+            assert [each["name"] for each in offers if each["workers"]] == served

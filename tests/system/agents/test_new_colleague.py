@@ -1,6 +1,6 @@
 """A new colleague signs in and works in Chromium, with oidc-provider, two API replicas, Gitea and Claude Code.
 
-Each page is checked with axe-core and saved as a picture. `conversation-light.png` is the one for the README.
+Each page is checked with axe-core and saved as a picture.
 """
 
 import json

@@ -40,12 +40,20 @@ export function toSession(values) {
   };
 }
 
-/** A list of the known places, with a text field for others. `elsewhere` says that an option names the place. */
-function PlaceField({ workspace, repositories, elsewhere }) {
-  const [chosen, choose] = useState(lastChoice(workspace.id).repository);
-  const places = listPlaces(workspace, repositories, remembered().project);
+/** Return the places of a workspace, the selected one, and the pool that its repository asks for. */
+function usePlace(workspace) {
+  /** @type {{name: string, pool?: string}[]} */
+  const repositories = useApi("repositories", { workspace: workspace.id }, 0).data?.items;
+  const [chosen = lastChoice(workspace.id).repository, choose] = useState();
+  const places = listPlaces(workspace, repositories ?? [], remembered().project);
   const options = { ...Object.fromEntries(places), [OTHER]: "URL or directory…" };
   const value = Object.hasOwn(options, chosen) ? chosen : places[0][0];
+  const pool = repositories?.find(({ name }) => name === options[value])?.pool;
+  return { options, value, choose, pool, loaded: Boolean(repositories) };
+}
+
+/** A list of the known places, with a text field for others. `elsewhere` says that an option names the place. */
+function PlaceField({ place: { options, value, choose }, elsewhere }) {
   if (elsewhere) return html`<${Field} label="Repository" placeholder="Set in the options" disabled />`;
   return html`<div class="stack">
     <${Field} label="Repository" name=${value === OTHER ? null : "repository"} options=${options} value=${value}
@@ -86,16 +94,16 @@ export function SessionFields() {
   const [workspace, setWorkspace] = useState(workspaces().find(({ id }) => id === "default") ?? workspaces()[0]);
   const [entered, setEntered] = useState({});
   const track = ({ target }) => setEntered((before) => ({ ...before, [target.name]: target.value }));
-  const { offers, offer, error, waits } = useAgents(workspace, entered.pool?.trim(), entered.agent);
-  const repositories = useApi("repositories", { workspace: workspace.id }, 0).data?.items;
+  const place = usePlace(workspace);
+  const { offers, offer, error, waits } = useAgents(workspace, entered.pool?.trim() || place.pool, entered.agent);
   // The required agent stays empty until the repositories are known, so an early submit cannot leave them out.
-  const agent = (repositories && offer?.name) ?? "";
+  const agent = (place.loaded && offer?.name) || "";
   const agents = { ...(!agent && { "": "Choose an agent" }), ...Object.fromEntries(offers.map(({ name }) => [name, name])) };
   const stored = offer?.secrets.filter((name) => !entered.variables?.includes(`${name}=`)) ?? [];
   const secrets = entered.secrets ?? stored.join(" ");
   const lacksKey = offer?.missing_key && !`${secrets} ${entered.variables}`.includes(offer.missing_key);
   return html`<div class="columns">
-      <${PlaceField} key=${workspace.id} workspace=${workspace} repositories=${repositories ?? []} elsewhere=${entered.cwd || entered.worktree} />
+      <${PlaceField} place=${place} elsewhere=${entered.cwd || entered.worktree} />
       <${Field} label="Agent" name="agent" required options=${agents} value=${agent} onChange=${track} />
     </div>
     <${ErrorNotice} error=${!error?.disconnected && error} />

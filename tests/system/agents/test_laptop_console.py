@@ -1,0 +1,46 @@
+"""`oah console` in a project without a server leads to a first change."""
+
+import pytest
+from playwright.sync_api import expect
+
+from oah.adapters.mock_model import Response
+from tests.support import real_agents
+from tests.support.console import DESKTOP, chromium
+from tests.support.laptop import laptop as open_laptop
+from tests.support.mock_llm import mock_model
+
+pytestmark = pytest.mark.timeout(900)
+
+AGENT = "claude-code-acp"
+
+
+@pytest.fixture
+def laptop():
+    with open_laptop() as opened:
+        opened.env["PATH"] = real_agents.path(real_agents.package_of(AGENT))
+        opened.env["BROWSER"] = """sh -c 'echo "$0" > ~/link' %s"""
+        yield opened
+        opened.oah("down")
+
+
+def test_project_agent_and_stored_key_are_preselected(laptop):
+    expect.set_options(timeout=120_000)
+    with mock_model() as model, chromium() as browser:
+        assert "&" not in laptop.oah("console")
+        laptop.oah("workspace", "defaults", "--env", f"ANTHROPIC_BASE_URL={model.url}")
+        page = browser.new_page(viewport=DESKTOP)
+        page.set_default_timeout(120_000)
+        page.goto((laptop.home / "link").read_text())
+        page.get_by_label("ANTHROPIC_API_KEY").fill("dummy-key")
+        page.get_by_role("button", name="Store key").click()
+        for name in ("first", "second"):
+            expect(page.get_by_text("Uses ANTHROPIC_API_KEY")).to_be_visible()
+            expect(page.get_by_role("combobox", name="Agent")).to_have_value(AGENT)
+            expect(page.locator("option[value=codex-acp], .notice")).to_have_count(0)
+            plan = model.plan(Response(tool="Write", arguments={"file_path": name, "content": "new"}), "Done.")
+            page.get_by_label("Prompt").fill(plan)
+            page.get_by_role("button", name="Start").click()
+            page.get_by_role("button", name="Yes", exact=True).click()
+            expect(page.locator(".switcher [aria-current=page]")).to_contain_text("Completed")
+            assert (laptop.repository / name).read_text() == "new"
+            page.get_by_role("link", name="New", exact=True).click()
