@@ -28,6 +28,8 @@ MOVED = (
     # test_continuation.py, test_sleep.py and test_watched_repository.py are the short forms.
     "system/agents/test_long_work.py::*",
     "system/test_watch_faults.py::*",
+    # test_new_colleague.py also starts a session with the preselected fields.
+    "system/agents/test_laptop_console.py::*",
     # Kubernetes keeps the guide.
     "system/test_cluster.py::*",
     # The bus keeps its faults on NATS, and the contract of both transports.

@@ -1,5 +1,9 @@
 """`oah console` in a project without a server leads to a first change."""
 
+import sys
+from pathlib import Path
+
+import pexpect
 import pytest
 from playwright.sync_api import expect
 
@@ -18,7 +22,6 @@ AGENT = "claude-code-acp"
 def laptop():
     with open_laptop() as opened:
         opened.env["PATH"] = real_agents.path(real_agents.package_of(AGENT))
-        opened.env["BROWSER"] = """sh -c 'echo "$0" > ~/link' %s"""
         yield opened
         opened.oah("down")
 
@@ -26,11 +29,13 @@ def laptop():
 def test_project_agent_and_stored_key_are_preselected(laptop):
     expect.set_options(timeout=120_000)
     with mock_model() as model, chromium() as browser:
-        assert "&" not in laptop.oah("console")
+        command = f"{Path(sys.executable).with_name('oah')} console --no-open"
+        shown = pexpect.run(command, cwd=laptop.repository, env=laptop.env, encoding="utf-8", timeout=200)
+        assert "&" not in laptop.oah("console", "--no-open")
         laptop.oah("workspace", "defaults", "--env", f"ANTHROPIC_BASE_URL={model.url}")
         page = browser.new_page(viewport=DESKTOP)
         page.set_default_timeout(120_000)
-        page.goto((laptop.home / "link").read_text())
+        page.goto(shown.split()[-1])
         page.get_by_label("ANTHROPIC_API_KEY").fill("dummy-key")
         page.get_by_role("button", name="Store key").click()
         for name in ("first", "second"):
