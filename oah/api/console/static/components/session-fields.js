@@ -98,7 +98,8 @@ export function SessionFields() {
   const { offers, offer, error, waits } = useAgents(workspace, entered.pool?.trim() || place.pool, entered.agent);
   // The required agent stays empty until the repositories are known, so an early submit cannot leave them out.
   const agent = (place.loaded && offer?.name) || "";
-  const agents = { ...(!agent && { "": "Choose an agent" }), ...Object.fromEntries(offers.map(({ name }) => [name, name])) };
+  const choices = place.loaded ? offers.map(({ name }) => [name, name]) : [];
+  const agents = { ...(!agent && { "": "Choose an agent" }), ...Object.fromEntries(choices) };
   const stored = offer?.secrets.filter((name) => !entered.variables?.includes(`${name}=`)) ?? [];
   const secrets = entered.secrets ?? stored.join(" ");
   const lacksKey = offer?.missing_key && !`${secrets} ${entered.variables}`.includes(offer.missing_key);

@@ -20,6 +20,7 @@ import { LiveTerminal } from "../components/terminal.js";
 import { Timeline } from "../components/timeline.js";
 import { can, workspaceName } from "../lib/auth.js";
 import {
+  actorName,
   NONE,
   cost,
   dollars,
@@ -40,7 +41,7 @@ function Summary(/** @type {Props} */ { run }) {
     Session: html`<${SessionLink} id=${run.session_id} />`,
     Parent: run.parent_run_id && html`<${RunLink} id=${run.parent_run_id} />`,
     Agent: session?.agent,
-    "Submitted by": run.actor,
+    "Submitted by": actorName(run.actor),
     Workspace: workspaceName(run.workspace_id),
     Class: words(run.class),
     Worker: workerName(run.worker_id),

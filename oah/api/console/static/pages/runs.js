@@ -30,7 +30,7 @@ export function Runs({ query }) {
     recovery_state: { label: "Recovery", options: stateOptions("quarantined", "requeued", "failed") },
     error_code: { label: "Error code", options: stateOptions(...codes) },
     agent: useAgentFilter(),
-    actor: { label: "Actor", placeholder: "me or person:EMAIL" },
+    actor: { label: "Actor", placeholder: "e.g. me" },
     label: { label: "Label", placeholder: "key=value" },
     session: query.session && { label: "Session" },
     workspace: workspaceFilter(),

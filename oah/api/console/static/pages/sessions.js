@@ -52,7 +52,7 @@ export function Sessions({ query }) {
     q: SEARCH,
     state: { label: "State", options: stateOptions("open", "closing", "closed") },
     agent: useAgentFilter(),
-    actor: { label: "Actor", placeholder: "me or person:EMAIL" },
+    actor: { label: "Actor", placeholder: "e.g. me" },
     label: { label: "Label", placeholder: "key=value" },
     workspace: workspaceFilter(),
     since: SINCE,
