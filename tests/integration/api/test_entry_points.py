@@ -218,10 +218,12 @@ def test_entry_point_stores_the_same_as_http(entry, entry_point):
         expected, actual = (store(entry, each, AGENT | session, run) for each in (http, entry_point))
         if entry_point is child:
             parent = actual[1]["parent_run_id"]
-            expected[0].update(parent_run_id=parent)
+            expected[0].update(parent_run_id=parent, actor=f"run:{parent}")
             if "allowed_hosts" in session:  # The parent has the same list.
                 expected[0]["options"]["inherited_hosts"] = True
-            expected[1].update(parent_run_id=parent, run_class="subagent")
+            expected[1].update(parent_run_id=parent, run_class="subagent", actor=f"run:{parent}")
+        if entry_point is bus:
+            expected = tuple(each | {"actor": "bus"} for each in expected)
         assert actual == expected
 
 

@@ -42,7 +42,7 @@ export function toSession(values) {
 
 /** Return the places of a workspace, the selected one, and the pool that its repository asks for. */
 function usePlace(workspace) {
-  /** @type {{name: string, pool?: string}[]} */
+  /** @type {{name?: string, pool?: string}[]} */
   const repositories = useApi("repositories", { workspace: workspace.id }, 0).data?.items;
   const [chosen = lastChoice(workspace.id).repository, choose] = useState();
   const places = listPlaces(workspace, repositories ?? [], remembered().project);
