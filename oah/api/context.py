@@ -10,6 +10,7 @@ from typing import Any
 from oah.core.dialogue.terminal.screen import Screen
 from oah.core.model.ids import EpochId, WorkerId
 from oah.core.policy.admission import Rules
+from oah.core.policy.agent_offers import AgentNeeds
 from oah.ports.attach import NullWorkerConnector, WorkerConnector
 from oah.ports.blobs import Blobs
 from oah.ports.broker.protocol import Broker
@@ -20,6 +21,7 @@ from oah.ports.store.schedules import CronTimes
 from oah.ports.telemetry import Telemetry
 from oah.runtime.mailbox_watcher import MailboxWatcher
 from oah.services.access.secrets import WorkspaceSecrets
+from oah.services.access.sign_in import SingleSignOn
 from oah.services.messaging.mailboxes import MailboxService
 from oah.services.runs.children import ChildRunRules
 from oah.services.runs.files import SessionFiles
@@ -57,6 +59,7 @@ class ApiContext:
     forges: ForgeAccess
     epoch: Callable[[], EpochId | None]
     recommended_agents: frozenset[str] = frozenset()
+    agent_needs: Mapping[str, AgentNeeds] = field(default_factory=dict)
     profiles: Callable[[], tuple[str, ...]]
     exposition: Callable[[], tuple[bytes, str]]
     mailboxes: MailboxService
@@ -64,6 +67,7 @@ class ApiContext:
     times: CronTimes
     lease: timedelta
     auth: AuthMode = AuthMode.KEYS
+    sign_on: SingleSignOn | None = None
     rules: Rules = field(default_factory=Rules)
     limits: SubmitLimits = field(default_factory=SubmitLimits)
     body_bytes: int = 8 * 1024 * 1024

@@ -17,6 +17,7 @@ from oah.api.admin_key import ensure_admin_key
 from oah.api.app import create_app
 from oah.api.context import ApiContext
 from oah.api.server import Server
+from oah.bootstrap.agent_needs import collect_agent_needs
 from oah.bootstrap.auto_answer import compile_workspace_rules
 from oah.bootstrap.controller import build_controller
 from oah.bootstrap.jobs import create_job_queue
@@ -29,6 +30,7 @@ from oah.bootstrap.resources import (
     run_process,
 )
 from oah.bootstrap.secrets_key import list_unreadable_secrets, report_key_problems
+from oah.bootstrap.sign_in import build_sign_on
 from oah.bootstrap.startup import build_startup_gate
 from oah.bootstrap.watches import build_forge_access
 from oah.bootstrap.webhooks import build_webhook_limits
@@ -135,7 +137,9 @@ def _build_api_context(
         times=CronSimTimes(),
         lease=settings.lease,
         auth=settings.auth,
+        sign_on=build_sign_on(settings, resources.store, resources.clock, resources.ids),
         recommended_agents=frozenset(name for name, profile in catalogue.items() if profile.recommended),
+        agent_needs=collect_agent_needs(catalogue),
         rules=load_admission_rules(settings),
         limits=SubmitLimits(limits.queued_per_session, limits.queued_per_workspace),
         body_bytes=limits.body_bytes,

@@ -22,6 +22,20 @@ def test_pool_image_inherits_a_digest_only_for_the_same_image():
     }
 
 
+def test_single_sign_on_configures_the_api_and_the_links():
+    oidc = {"issuer": "https://id.example.test", "clientId": "123", "consoleUrl": "https://oah.example.test"}
+    with pytest.raises(helm_python.HelmError, match="a rule in access"):
+        render(SECRET | {"api": {"oidc": oidc}})
+    oidc["access"] = [{"email": "*@example.test", "scope": "read"}]
+    documents = render(SECRET | {"api": {"oidc": oidc}})
+    [api] = [each for name, each in by_name(documents, "Deployment").items() if name.endswith("-api")]
+    loaded = settings(documents, api["spec"]["template"]["spec"]["containers"][0])
+    assert (loaded.oidc.client_id, loaded.oidc.access[0].email) == ("123", "*@example.test")
+    assert loaded.oidc.console_url == loaded.watch.console_url == oidc["consoleUrl"]
+    documents = render(SECRET | {"api": {"oidc": oidc | {"existingSecret": "sso-client"}}})
+    assert [each["metadata"] for each in documents if "sso-client" in str(each)] == [api["metadata"]]
+
+
 def test_pool_overrides_security_runtime_and_init_containers():
     extras = {"runtimeClassName": "gvisor", "initContainers": [{"name": "clone", "image": "git"}]}
     pools = {"default": {"securityContext": {"readOnlyRootFilesystem": False}}, "root": {"restricted": False, **extras}}

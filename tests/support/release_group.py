@@ -31,6 +31,8 @@ MOVED = (
     # A bound key for Bedrock stays, and test_proxy.py has a gateway's compaction.
     "system/agents/test_providers.py::*",
     "system/agents/test_litellm.py::*",
+    # test_new_colleague.py also starts a session with the preselected fields.
+    "system/agents/test_laptop_console.py::*",
     # Kubernetes keeps the guide.
     "system/test_cluster.py::*",
     # The bus keeps its faults on NATS, and the contract of both transports.

@@ -56,6 +56,14 @@ api:
     annotations: {} # raise the proxy's read timeout for event streams and terminals
     hosts: [] # {host: oah.example.com, path: /}
     tls: []
+  # Single sign-on, which an issuer turns on. See docs/how-to/sign-in.md.
+  oidc:
+    issuer: ""
+    clientId: ""
+    existingSecret: "" # a Secret with the key OAH_OIDC__CLIENT_SECRET; only the API gets it
+    consoleUrl: "" # such as https://oah.example.com; status comments also link to it
+    access: [] # {group: developers, workspace: shop, scope: run}, or email in place of group
+    lifetimeHours: 12
   autoscaling: {enabled: false, minimum: 2, maximum: 6, cpuPercent: 70}
   pdb: {enabled: true, maxUnavailable: 1}
   resources: {requests: {cpu: 250m, memory: 256Mi}, limits: {memory: 1Gi}}

@@ -134,6 +134,11 @@ _LATENCY_BUCKETS = (0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 
 _RUNS = (
     counter("oah_runs_submitted_total", "Runs accepted through the HTTP API", class_=_CLASS),
     counter("oah_submits_refused_total", "Rejected submits, by error code", code=None),
+    counter(
+        "oah_sign_ins_total",
+        "Sign-ins with OpenID Connect, by result",
+        result=of("accepted", "no_access", "refused", "unavailable"),
+    ),
     counter("oah_cancels_total", "Cancel requests, by result", result=of("removed", "signalled", "too_late")),
     counter(
         "oah_steers_total",

@@ -141,6 +141,7 @@ def session_document(
         "wake": wake_document(session),
         "unsettled_messages": session.unsettled,
         "parent_run_id": session.parent_run_id,
+        "actor": session.actor,
         "created_at": format_timestamp(session.created_at),
         "closed_at": format_timestamp(session.closed_at),
     }
@@ -208,6 +209,7 @@ def run_document(run: Run, *, wait_reason: WaitReason | None = None, excerpt: bo
         "session_id": run.session_id,
         "workspace_id": run.workspace_id,
         "parent_run_id": run.parent_run_id,
+        "actor": run.actor,
         "position": run.position,
         "class": run.run_class.value,
         "kind": run.kind.value,
@@ -416,6 +418,8 @@ def key_document(key: ApiKey) -> documents.ApiKey:
         "created_at": format_timestamp(key.created_at),
         "expires_at": format_timestamp(key.expires_at),
         "revoked_at": format_timestamp(key.revoked_at),
+        "person": key.person,
+        "sign_in": key.sign_in,
     }
 
 

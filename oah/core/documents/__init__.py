@@ -8,7 +8,7 @@ The string in each field's `Annotated` is its description.
 
 from oah.core.documents.automation import Firing, NewWebhook, Schedule, SchedulePreview, Watch, Webhook, WebhookDelivery
 from oah.core.documents.bus import BusRedrive, BusStatus, BusTraceStep
-from oah.core.documents.console import Activity, ActivityBucket, Identity, LoginCode, Logout
+from oah.core.documents.console import Activity, ActivityBucket, AgentOffer, Identity, LoginCode, Logout
 from oah.core.documents.fleet import (
     Agent,
     Cap,
@@ -150,6 +150,7 @@ __all__ = [
     "AgentMessage",
     "AgentMessageDetail",
     "AgentMessagePage",
+    "AgentOffer",
     "ApiKey",
     "Attachment",
     "Attempt",

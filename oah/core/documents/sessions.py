@@ -87,6 +87,7 @@ class Session(SessionOptions):
     wake: Annotated[WakeState, "Wake mode and backoff."]
     unsettled_messages: Annotated[int, "Messages that are not yet acknowledged."]
     parent_run_id: Annotated[str | None, "Run that created the session."]
+    actor: Annotated[str | None, "The creator, such as `person:EMAIL` or `key:ID`; null before release 0.5.0."]
     created_at: Annotated[Timestamp, "Creation time."]
     closed_at: Annotated[Timestamp | None, "When the session was closed."]
 
@@ -136,6 +137,8 @@ class ApiKey(TypedDict):
     created_at: Annotated[Timestamp, "Creation time."]
     expires_at: Annotated[Timestamp | None, "Expiry time; null if never."]
     revoked_at: Annotated[Timestamp | None, "When the key was revoked."]
+    person: Annotated[str | None, "The person who signed in, or who created the key, directly or through another key."]
+    sign_in: Annotated[str | None, "`console` or `terminal` if the key is that person's sign-in."]
 
 
 class NewApiKey(ApiKey):

@@ -25,7 +25,7 @@ from oah.core.model.run import (
     StopReason,
 )
 from oah.core.model.session import HoldReason, Session, SessionState
-from oah.core.model.workspace import ApiKey, Scope, Workspace
+from oah.core.model.workspace import ApiKey, Scope, SignInKind, Workspace
 from oah.errors import RequestError
 from oah.ports.attach import TerminalAuditStore
 from oah.ports.blobs import Blobs
@@ -312,6 +312,8 @@ class AccessStore(Protocol):
         workspace_id: WorkspaceId | None,
         scopes: frozenset[Scope],
         expires_at: datetime | None,
+        person: str | None = None,
+        sign_in: SignInKind | None = None,
         by: str = "system",
     ) -> ApiKey: ...
     def get_key_by_digest(self, digest: str) -> ApiKey | None: ...
@@ -325,6 +327,12 @@ class AccessStore(Protocol):
     def count_sessions_outside(self, pool: str, workspace_ids: Collection[WorkspaceId]) -> int: ...
     def list_keys(self, workspace_id: WorkspaceId | None) -> list[ApiKey]: ...
     def revoke_key(self, key_id: KeyId, *, by: str = "system") -> ApiKey: ...
+    def revoke_person(self, person: str, workspace_id: WorkspaceId | None, *, keep_keys: bool, by: str) -> list[ApiKey]:
+        """Revoke a person's sign-ins and, unless `keep_keys` is set, the keys that they created.
+
+        Returns the keys that this call has revoked. Raises `NotFound` if the person has none, valid or not.
+        """
+        ...
 
 
 class SessionStore(Protocol):
@@ -362,13 +370,13 @@ class SessionStore(Protocol):
         limit: int = 100,
     ) -> Page[Session]: ...
     def update_session(
-        self, session_id: SessionId, workspace_id: WorkspaceId | None, changes: Mapping[str, Any]
+        self, session_id: SessionId, workspace_id: WorkspaceId | None, changes: Mapping[str, Any], *, by: str = "system"
     ) -> Session: ...
     def relocate_sessions(self, moves: PathMoves, *, place: str) -> list[Session]:
         """Update the directories of the sessions whose home is at `place` or nowhere yet, and return those sessions."""
         ...
 
-    def close_session(self, session_id: SessionId, workspace_id: WorkspaceId | None) -> Session:
+    def close_session(self, session_id: SessionId, workspace_id: WorkspaceId | None, *, by: str = "system") -> Session:
         """Close a session, or mark it `closing` while it still has runs.
 
         Raises Conflict `session_busy` if a run is active.
@@ -376,7 +384,7 @@ class SessionStore(Protocol):
         ...
 
     def reopen_session(
-        self, session_id: SessionId, workspace_id: WorkspaceId | None, *, within: timedelta | None
+        self, session_id: SessionId, workspace_id: WorkspaceId | None, *, within: timedelta | None, by: str = "system"
     ) -> Session:
         """Open a session again. Raises Conflict `session_expired` if it closed more than `within` ago."""
         ...
@@ -386,10 +394,16 @@ class SessionStore(Protocol):
         ...
 
     def hold_session(
-        self, session_id: SessionId, workspace_id: WorkspaceId | None, reason: HoldReason, *, until_in: timedelta | None
+        self,
+        session_id: SessionId,
+        workspace_id: WorkspaceId | None,
+        reason: HoldReason,
+        *,
+        until_in: timedelta | None,
+        by: str = "system",
     ) -> Session: ...
     def unhold_session(
-        self, session_id: SessionId, workspace_id: WorkspaceId | None, reason: HoldReason
+        self, session_id: SessionId, workspace_id: WorkspaceId | None, reason: HoldReason, *, by: str = "system"
     ) -> Session: ...
 
 

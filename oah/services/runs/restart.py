@@ -38,7 +38,7 @@ class RestartRun:
             raise Conflict(message, code="fork_unsupported")
         predecessor = find_predecessor(run, attempts[0].started_at, session, self._list_runs(session))
         source = session if predecessor else replace(session, home=None, session_ref=None, has_uploads=False)
-        fork, _ = self.fork(source, predecessor, None)
+        fork, _ = self.fork(source, predecessor, None, by=by)
         repeated = NewRun(
             id=RunId(self.ids.new("run")),
             workspace_id=run.workspace_id,

@@ -101,7 +101,7 @@ class WatchedSessions:
             workspace_id=watch.workspace_id,
             rules=self.rules,
             idempotency_key=f"watch:{digest(watch.id, item.ref, thread.version, *action.causes)}",
-            by=f"watch:{watch.name}",
+            by=_name_actor(watch, action),
         )
         if action.is_review:
             thread = replace(thread, review=Review(session_id, item.head), run_id=run.id)
@@ -143,7 +143,14 @@ class WatchedSessions:
         title = one_line(item.title, self.rules.title_bytes // 4) or str(item.ref)
         spec = SessionSpec.parse({**watch.session, "repository": repository, "labels": labels, "title": title})
         session = sessions.prepare(
-            self.store, self.clock, self.ids, spec, workspace_id=watch.workspace_id, agents=None, rules=self.rules
+            self.store,
+            self.clock,
+            self.ids,
+            spec,
+            workspace_id=watch.workspace_id,
+            agents=None,
+            rules=self.rules,
+            by=_name_actor(watch, action),
         )
         require_model(session.lane.profile, self.rules)
         options = session.options.copy()
@@ -169,6 +176,13 @@ class WatchedSessions:
             changes = {"env": wanted.env, "allowed_hosts": wanted.options.get("allowed_hosts")}
             sessions.update(self.store, self.broker, session, changes, rules=self.rules, by=f"watch:{watch.name}")
         return _digest_access(wanted)
+
+
+def _name_actor(watch: Watch, action: Submit) -> str:
+    """Name the forge user who asked first, or only the watch if a check or a conflict caused the run."""
+    if not action.requests:
+        return f"watch:{watch.name}"
+    return f"watch:{watch.name}:{one_line(action.requests[0].author.login, 100)}"
 
 
 def _digest_access(session: Session) -> str:

@@ -43,6 +43,7 @@ def open_by_hand(world, repo, **fields):
 def test_issue_goes_through_a_review_red_ci_and_a_conflict_to_a_merge(world, repo):
     issue, session = start_issue(world, repo)
     assert (session.title, session.labels["oah.issue"], session.repository.name) == ("Fix it", "1", "shop")
+    assert session.actor == world.runs()[0].actor == "watch:shop:ann"
     assert "no live worker" in comments(issue, "status")[0]
     pull = world.work(repo, session)
     world.poll()

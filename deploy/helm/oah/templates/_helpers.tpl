@@ -52,6 +52,7 @@ helm.sh/chart: {{ printf "%s-%s" .root.Chart.Name .root.Chart.Version }}
 {{- if not (or .Values.sharedStorage.enabled (contains "\"OAH_BLOBS_DIR\"" (toJson .Values))) -}}
 {{- $_ := set $config "OAH_BLOBS_URL" "database://" -}}
 {{- end -}}
+{{- with (.Values.api.oidc).consoleUrl }}{{ $_ := set $config "OAH_WATCH__CONSOLE_URL" . }}{{ end -}}
 {{- range $name, $value := .Values.config }}{{ $_ := set $config $name $value }}{{ end -}}
 {{- toJson $config -}}
 {{- end -}}

@@ -32,6 +32,22 @@ spec:
             {{- if .Values.sharedStorage.enabled }}
             - {name: OAH_BLOBS_DIR, value: /var/lib/oah-shared/blobs}
             {{- end }}
+            {{- if (.Values.api.oidc).issuer }}
+            {{- with .Values.api.oidc }}
+            {{- if not (and .clientId .consoleUrl .access) }}
+            {{- fail "api.oidc.issuer needs clientId, consoleUrl and a rule in access" }}
+            {{- end }}
+            - {name: OAH_OIDC__ISSUER, value: {{ quote .issuer }}}
+            - {name: OAH_OIDC__CLIENT_ID, value: {{ quote .clientId }}}
+            - {name: OAH_OIDC__CONSOLE_URL, value: {{ quote .consoleUrl }}}
+            - {name: OAH_OIDC__ACCESS, value: {{ toJson .access | quote }}}
+            - {name: OAH_OIDC__LIFETIME_HOURS, value: {{ default 12 .lifetimeHours | quote }}}
+            {{- with .existingSecret }}
+            - name: OAH_OIDC__CLIENT_SECRET
+              valueFrom: {secretKeyRef: {name: {{ quote . }}, key: OAH_OIDC__CLIENT_SECRET}}
+            {{- end }}
+            {{- end }}
+            {{- end }}
             {{- include "oah.env" .Values.api.env | nindent 12 }}
           ports: [{name: http, containerPort: 8787}]
           {{- /* The API accepts submits without Redis, so it must stay in its Service. */}}
