@@ -1,17 +1,24 @@
-"""A local copy of a directory's last manifest, with a signature per entry, so that unchanged files are not read."""
+"""A local copy of a directory's last manifest, with a signature per entry, so that unchanged files are not read.
+
+A *row* holds a signature and a manifest line. A save puts a header before the rows of each part of the manifest. It has
+one signature for the whole part, so the next save copies an unchanged part without parsing it. Earlier releases skip
+the headers.
+"""
 
 from __future__ import annotations
 
 import contextlib
 import hashlib
+import marshal
 import os
 import stat
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import IO
+from typing import IO, NamedTuple
 
 from oah.adapters.homes.layout import sidecar
+from oah.adapters.homes.snapshots.scan import Entry
 
 NO_SIGNATURE = "-"
 _SECOND_NS = 10**9
@@ -24,6 +31,17 @@ def signature(path: str, status: os.stat_result) -> str:
         "" if stat.S_ISDIR(status.st_mode) else (status.st_size, status.st_ino, status.st_ctime_ns, status.st_mtime_ns)
     )
     return hashlib.blake2s(os.fsencode(f"{status.st_mode} {content} {path}"), digest_size=12).hexdigest()
+
+
+def sign_part(entries: Iterable[Entry]) -> str:
+    """Return a value that changes whenever one of the entries does."""
+    facts = [
+        (path, status.st_mode, denied)
+        if stat.S_ISDIR(status.st_mode)
+        else (path, status.st_mode, status.st_size, status.st_ino, status.st_ctime_ns, status.st_mtime_ns)
+        for path, _, _, status, _, denied in entries
+    ]
+    return hashlib.sha256(marshal.dumps(facts, 2)).hexdigest()[:32]  # Later formats depend on reference counts.
 
 
 def is_recent(status: os.stat_result) -> bool:
@@ -40,10 +58,36 @@ def index_path(directory: Path) -> Path:
 def read_index(path: Path) -> Iterator[tuple[str, str]]:
     """Yield signatures with their manifest lines. Lines that a power failure has damaged are skipped."""
     with contextlib.suppress(FileNotFoundError), path.open(encoding="latin-1") as file:
-        for row in file:
-            if row.endswith("]\n") and "\0" not in row:
-                entry_signature, _, line = row[:-1].partition(" ")
-                yield entry_signature, line
+        yield from parse_rows(file)
+
+
+def parse_rows(rows: Iterable[str]) -> Iterator[tuple[str, str]]:
+    """Yield the signature and the manifest line of each intact row."""
+    for row in rows:
+        if row.endswith("]\n") and "\0" not in row:
+            entry_signature, _, line = row[:-1].partition(" ")
+            yield entry_signature, line
+
+
+class IndexPart(NamedTuple):
+    """The rows of one part of a manifest. `name` identifies its last path, and `reference` is that of its chunk."""
+
+    name: str
+    signature: str
+    reference: str
+    rows: str
+
+
+def read_parts(path: Path) -> dict[str, IndexPart]:
+    """Return an index's parts by name. An index from a restore or an earlier release has none."""
+    parts = {}
+    with contextlib.suppress(FileNotFoundError, ValueError), path.open("rb") as file:
+        while (header := file.readline().decode("latin-1")).startswith("#"):
+            name, part_signature, length, reference = header[1:-1].split(" ", 3)
+            rows = file.read(int(length)).decode("ascii")
+            if len(rows) == int(length) and "\0" not in rows:
+                parts[name] = IndexPart(name, part_signature, reference, rows)
+    return parts
 
 
 class IndexWriter:
@@ -65,9 +109,16 @@ class IndexWriter:
 
     def add(self, entry_signature: str, line: str) -> None:
         """Add a manifest line."""
+        self._write(f"{entry_signature} {line}\n")
+
+    def add_part(self, part: IndexPart) -> None:
+        """Add the lines of a whole part."""
+        self._write(f"#{part.name} {part.signature} {len(part.rows)} {part.reference}\n{part.rows}")
+
+    def _write(self, text: str) -> None:
         if self._file is not None:
             try:
-                self._file.write(f"{entry_signature} {line}\n")
+                self._file.write(text)
             except OSError:
                 self.close()
 

@@ -15,6 +15,7 @@ from typing import NamedTuple
 from oah.adapters.homes.layout import is_gathered
 from oah.adapters.homes.snapshots.format import CHUNK_BYTES
 
+GIT_OBJECTS = "objects"
 _MAX_DEPTH = 64
 """Each level costs a file descriptor and a stack frame."""
 _MAX_PATH_BYTES = 3500
@@ -73,14 +74,54 @@ def walk(root: Path, *, names: Collection[str] = (), paths: Collection[str] = ()
     """
     by_name = compile_globs(names).match
     by_path = compile_globs([each[2:] for each in names if each.startswith("~/")]).match
+
+    def skip(path: str, name: str) -> bool:
+        return path in paths or bool(names and (by_name(name) or by_path(path)))
+
     try:
-        directory = os.open(root, (os.O_RDONLY if is_gathered(root) else _OPEN) | os.O_DIRECTORY)
+        directory = _open_root(root)
     except FileNotFoundError:
         return
     try:
-        yield from _walk(directory, "", lambda path, name: path in paths or bool(by_name(name) or by_path(path)))
+        yield from _walk(directory, "", skip)
     finally:
         os.close(directory)
+
+
+class ParentOpener:
+    """Gives an entry a valid `parent` again after the walk has advanced. It is valid until the next call."""
+
+    def __init__(self, root: Path) -> None:
+        self._root = root
+        self._open: tuple[str, int] | None = None
+
+    def reopen(self, entry: Entry) -> Entry:
+        """Return the entry with a new descriptor. Raises OSError."""
+        path = entry.path.rpartition("/")[0]
+        if self._open is None or self._open[0] != path:
+            self.close()
+            self._open = (path, self._descend(path))
+        return entry._replace(parent=self._open[1])
+
+    def close(self) -> None:
+        """Close the last descriptor."""
+        if self._open is not None:
+            os.close(self._open[1])
+            self._open = None
+
+    def _descend(self, path: str) -> int:
+        directory = _open_root(self._root)
+        for name in filter(None, path.split("/")):
+            parent = directory
+            try:
+                directory = os.open(name, _OPEN | os.O_DIRECTORY, dir_fd=parent)
+            finally:
+                os.close(parent)
+        return directory
+
+
+def _open_root(root: Path) -> int:
+    return os.open(root, (os.O_RDONLY if is_gathered(root) else _OPEN) | os.O_DIRECTORY)
 
 
 def measure_files(root: Path, rules: TreeRules, patterns: Collection[str]) -> dict[str, int]:
@@ -97,8 +138,7 @@ def compile_globs(patterns: Collection[str]) -> re.Pattern[str]:
 def _walk(directory: int, prefix: str, skip: Callable[[str, str], bool]) -> Iterator[Entry]:
     if prefix.count("/") > _MAX_DEPTH or len(os.fsencode(prefix)) > _MAX_PATH_BYTES:
         raise TreeTooLarge(f"a path is deeper than {_MAX_DEPTH} directories or longer than {_MAX_PATH_BYTES} bytes")
-    # Git writes an object before the ref or index that names it, so a live copy reads them in the opposite order.
-    for name in sorted(os.listdir(directory), key=lambda each: (each == "objects", each)):
+    for name in _list_names(directory):
         try:
             status = os.stat(name, dir_fd=directory, follow_symlinks=False)
         except FileNotFoundError:
@@ -116,6 +156,14 @@ def _walk(directory: int, prefix: str, skip: Callable[[str, str], bool]) -> Iter
                 yield from _walk(child, f"{path}/", skip)
             finally:
                 os.close(child)
+
+
+def _list_names(directory: int) -> list[str]:
+    """Put `objects` last. Git writes an object before the ref that names it, so a live copy reads the ref first."""
+    names = sorted(os.listdir(directory))
+    if GIT_OBJECTS in names:
+        names.sort(key=GIT_OBJECTS.__eq__)
+    return names
 
 
 def _open_directory(entry: Entry) -> int | None:

@@ -8,16 +8,30 @@ import secrets
 import stat
 import zlib
 from collections import Counter, deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
+from dataclasses import dataclass, field
 from functools import partial
 from itertools import zip_longest
 from pathlib import Path
 
 from oah.adapters.homes.snapshots.format import Chunk, Node, Tree, hash_chunk
-from oah.adapters.homes.snapshots.index import NO_SIGNATURE, IndexWriter, index_path, is_recent, read_index, signature
+from oah.adapters.homes.snapshots.index import (
+    NO_SIGNATURE,
+    IndexPart,
+    IndexWriter,
+    index_path,
+    is_recent,
+    parse_rows,
+    read_index,
+    read_parts,
+    sign_part,
+    signature,
+)
 from oah.adapters.homes.snapshots.scan import (
+    GIT_OBJECTS,
     Entry,
+    ParentOpener,
     TreeRules,
     TreeTooLarge,
     compile_globs,
@@ -31,9 +45,12 @@ from oah.core.policy.snapshots import choose_omissions, rebuildable_directory
 
 PACK_BYTES = 4 * 1024 * 1024
 _UPLOAD_THREADS = 3
+_GIT_INDEX = ".git/index"
+"""Every commit rewrites this file, which can fill a pack. It is never dropped, so it is no reason to measure."""
 _ENTRY_BYTES = 2048
 """Counted against the limit for each entry, which bounds their number."""
 _ENTRIES_PER_PART = 256
+_MAX_UNMATCHED_BYTES = 128 * 1024
 _MAX_LISTED_PATHS = 100
 _MAX_MTIME_NS = 2**33 * 10**9
 """Some file systems store timestamps that others cannot restore."""
@@ -83,14 +100,26 @@ def _save_once(
     generation: int,
     index: IndexWriter,
 ) -> Tree:
-    with ThreadPoolExecutor(_UPLOAD_THREADS, "snapshot") as pool:
+    with (
+        ThreadPoolExecutor(_UPLOAD_THREADS, "snapshot") as pool,
+        contextlib.closing(ParentOpener(directory)) as parents,
+    ):
         # Manifests have their own packs, so that listing a directory downloads no content.
         content, manifest = _PackWriter(store, pool, generation), _PackWriter(store, pool, generation)
         try:
-            scanner = _Scanner(directory, rules, limit, content, index)
-            if previous is not None:
-                scanner.reuse(store, previous)
-            parts = _write_manifest(scanner.scan(), manifest, previous)
+            known = _KnownFiles(store, directory, [] if previous is None else [previous], content)
+            manifest.reuse(known.manifest)
+            scanner = _Scanner(
+                directory=directory,
+                rules=rules,
+                limit=limit,
+                known=known,
+                content=content,
+                manifest=manifest,
+                index=index,
+                parents=parents,
+            )
+            parts = dict(scanner.scan())
             content.finish()
             manifest.finish()
         except Exception:
@@ -122,11 +151,10 @@ class _SizeLimit:
         """Choose the directories to drop. Raises TreeTooLarge."""
         self.dropped, self._is_measured = _fit_to_limit(self._directory, self._rules), True
 
-    def count(self, entry: Entry, *, changed: bool) -> None:
-        """Count an entry before it is read. Raises _OverLimit, at most once, or TreeTooLarge."""
+    def count(self, weight: int, *, changed: bool) -> None:
+        """Count entries before they are read. Raises _OverLimit, at most once, or TreeTooLarge."""
         if self._is_measured:
             return
-        weight = _weight(entry)
         self._total += weight
         self._changed += weight if changed else 0
         if self._total > self._rules.limit or self._changed >= PACK_BYTES:
@@ -201,56 +229,149 @@ class _PackWriter:
             upload.result()
 
 
-class _Scanner:
-    """Produces a directory's manifest lines, and reads only the files that the index does not cover."""
+class _KnownFiles:
+    """The files that need no upload. Only the packs of `trees` are safe from collection, so no others are reused.
 
-    def __init__(
-        self, directory: Path, rules: TreeRules, limit: _SizeLimit, content: _PackWriter, index: IndexWriter
-    ) -> None:
-        self._directory, self._rules, self._limit, self._content, self._index = directory, rules, limit, content, index
+    Parsing the whole index is slow. At first, only the rows of the changed parts are loaded. The others follow once
+    there are enough new files that a move or a copy is worth finding.
+    """
+
+    def __init__(self, store: SnapshotStore, directory: Path, trees: Sequence[Tree], content: _PackWriter) -> None:
+        self._store = store
+        self._path = index_path(directory)
+        self._trees = trees
+        self._content = content
+        self._packs = {pack for tree in trees for pack in tree.packs}
+        self._parts = read_parts(self._path) if trees else {}
         self._lines: dict[str, str] = {}
-        self.excluded: list[str] = []
-        self.unreadable: list[str] = []
+        self._new_bytes = 0
+        self._is_loaded = not trees
+        self.manifest = {reference: packs for tree in trees for reference, packs in tree.manifest.items()}
+        if not self._parts:
+            self._load_all()
 
-    def reuse(self, store: SnapshotStore, previous: Tree) -> None:
-        """Load the index. Only the packs of `previous` are safe from collection, so no others are reused."""
-        packs, path = previous.packs, index_path(self._directory)
-        rows = read_index(path) if path.exists() else ((NO_SIGNATURE, line) for line in store.read_manifest(previous))
+    def find_part(self, name: str, part_signature: str) -> IndexPart | None:
+        """Return a part if it is unchanged."""
+        part = self._parts.get(name)
+        return part if part and part.signature == part_signature and part.reference in self.manifest else None
+
+    def load_part(self, name: str, entries: Sequence[Entry]) -> None:
+        """Load the rows that a changed part may need."""
+        if self._is_loaded:
+            return
+        rows = self._parts[name].rows.splitlines(keepends=True) if name in self._parts else []
+        paths = self._load(parse_rows(rows))
+        self._new_bytes += sum(_weight(entry) for entry in entries if entry.path not in paths)
+        if self._new_bytes > _MAX_UNMATCHED_BYTES:
+            self._load_all()
+
+    def take_line(self, entry_signature: str) -> str | None:
+        """Return the manifest line of an unchanged entry."""
+        return self._lines.pop(entry_signature, None)
+
+    def _load_all(self) -> None:
+        if self._is_loaded:
+            return
+        self._is_loaded = True
+        self._load(read_index(self._path))
+        for tree in self._trees[1:] if self._path.exists() else self._trees:
+            self._load((NO_SIGNATURE, line) for line in self._store.read_manifest(tree))
+
+    def _load(self, rows: Iterable[tuple[str, str]]) -> set[str]:
+        paths = set()
         for entry_signature, line in rows:
             node = Node.decode(line)
-            if node.packs <= packs:
+            if node.packs <= self._packs:
+                paths.add(node.path)
                 self._lines[entry_signature] = line
                 self._content.reuse(node.chunks)
+        return paths
 
-    def scan(self) -> Iterator[tuple[str, str]]:
-        """Yield paths with their manifest lines."""
-        skipped = {*self._rules.ignore, *self._limit.dropped}
-        is_growing = compile_globs(self._rules.growing).match
-        is_unlisted = compile_globs(self._rules.unlisted).match
-        for entry in walk(self._directory, names=self._rules.exclude, paths=skipped):
-            if entry.skipped and entry.path not in skipped and not is_unlisted(f"~/{entry.path}"):
-                self.excluded.append(entry.path)
-            unmeasured = entry.path not in self._rules.sizes and stat.S_ISREG(entry.status.st_mode)
-            if entry.skipped or is_git_lock(entry) or (unmeasured and is_growing(entry.path)):
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Scanner:
+    """Writes a directory's manifest, and reads only the files that the index does not cover."""
+
+    directory: Path
+    rules: TreeRules
+    limit: _SizeLimit
+    known: _KnownFiles
+    content: _PackWriter
+    manifest: _PackWriter
+    index: IndexWriter
+    parents: ParentOpener
+    excluded: list[str] = field(default_factory=list)
+    unreadable: list[str] = field(default_factory=list)
+
+    def scan(self) -> Iterator[tuple[str, list[str]]]:
+        """Yield the reference of each part of the manifest, with the packs that it needs."""
+        for name, entries in self._split():
+            is_cut = bool(self.rules.sizes) and any(map(self._is_cut, entries))
+            part_signature = sign_part(entries)
+            part = None if is_cut else self.known.find_part(name, part_signature)
+            if part is not None:
+                self.limit.count(sum(map(_weight, entries)), changed=False)
+            elif (part := self._write_part(name, part_signature, entries)) is None:
                 continue
-            entry_signature, line = self._find_line(entry)
-            self._limit.count(entry, changed=line is None)
-            try:
-                line = line or self._read(entry).encode()
-            except PermissionError:
-                self.unreadable.append(entry.path)
-            except FileNotFoundError:
+            self.index.add_part(part)
+            yield part.reference, self.known.manifest.get(part.reference) or _list_packs(part)
+
+    def _split(self) -> Iterator[tuple[str, list[Entry]]]:
+        """End a part where the path's hash says so. Adding or changing a file then affects only its own part.
+
+        A part also ends before git's objects are listed, because the refs must have been read by then.
+        """
+        rules = self.rules
+        skipped = {*rules.ignore, *self.limit.dropped}
+        is_growing = compile_globs(rules.growing).match
+        is_unlisted = compile_globs(rules.unlisted).match
+        part: list[Entry] = []
+        for entry in walk(self.directory, names=rules.exclude, paths=skipped):
+            path = entry.path
+            if entry.skipped and path not in skipped and not is_unlisted(f"~/{path}"):
+                self.excluded.append(path)
+            unmeasured = rules.growing and path not in rules.sizes and stat.S_ISREG(entry.status.st_mode)
+            if entry.skipped or is_git_lock(entry) or (unmeasured and is_growing(path)):
                 continue
-            else:
-                self._index.add(entry_signature, line)
-                yield entry.path, line
+            part.append(entry)
+            checksum = zlib.crc32(path.encode("utf-8", "surrogateescape"))
+            if checksum % _ENTRIES_PER_PART == 0 or entry.name == GIT_OBJECTS:
+                yield str(checksum), part
+                part = []
+        yield "last", part
+
+    def _write_part(self, name: str, part_signature: str, entries: Sequence[Entry]) -> IndexPart | None:
+        self.known.load_part(name, entries)
+        rows = [row for row in map(self._build_row, entries) if row is not None]
+        if not rows:
+            return None
+        signatures, lines = zip(*rows, strict=True)
+        if len(rows) < len(entries) or NO_SIGNATURE in signatures:
+            part_signature = NO_SIGNATURE
+        reference = self.manifest.add("\n".join(lines).encode())
+        return IndexPart(name, part_signature, reference, "".join(f"{each} {line}\n" for each, line in rows))
+
+    def _build_row(self, entry: Entry) -> tuple[str, str] | None:
+        entry_signature, line = self._find_line(entry)
+        self.limit.count(_weight(entry), changed=line is None and entry.path != _GIT_INDEX)
+        try:
+            return entry_signature, line or self._read(entry).encode()
+        except PermissionError:
+            self.unreadable.append(entry.path)
+        except (FileNotFoundError, NotADirectoryError):
+            pass
+        return None
+
+    def _is_cut(self, entry: Entry) -> bool:
+        return self.rules.sizes.get(entry.path, entry.status.st_size) != entry.status.st_size
 
     def _find_line(self, entry: Entry) -> tuple[str, str | None]:
         """Return the signature for the new index, and the entry's line if it is unchanged."""
+        if self._is_cut(entry):
+            return NO_SIGNATURE, None
         entry_signature = signature(entry.path, entry.status)
-        is_cut = self._rules.sizes.get(entry.path, entry.status.st_size) != entry.status.st_size
-        line = None if is_cut else self._lines.pop(entry_signature, None)
-        if line is None and (is_cut or is_recent(entry.status)):
+        line = self.known.take_line(entry_signature)
+        if line is None and is_recent(entry.status):
             return NO_SIGNATURE, None
         return entry_signature, line
 
@@ -258,37 +379,17 @@ class _Scanner:
         status = entry.status
         if stat.S_ISDIR(status.st_mode) and not entry.denied:
             return Node(entry.path, status.st_mode, 0, [], "")
-        if entry.denied or self._rules.uid not in (None, status.st_uid):
+        if entry.denied or self.rules.uid not in (None, status.st_uid):
             raise PermissionError(entry.path)
+        entry = self.parents.reopen(entry)
         if stat.S_ISLNK(status.st_mode):
             return Node(entry.path, status.st_mode, 0, [], os.readlink(entry.name, dir_fd=entry.parent))
-        if status.st_size > self._rules.limit:
-            raise TreeTooLarge(f"{entry.path!r} grew beyond {self._rules.setting} ({self._rules.limit})")
-        chunks = [self._content.add(data) for data in read_chunks(entry, self._rules.sizes.get(entry.path))]
+        if status.st_size > self.rules.limit:
+            raise TreeTooLarge(f"{entry.path!r} grew beyond {self.rules.setting} ({self.rules.limit})")
+        chunks = [self.content.add(data) for data in read_chunks(entry, self.rules.sizes.get(entry.path))]
         return Node(entry.path, status.st_mode, min(max(status.st_mtime_ns, 0), _MAX_MTIME_NS), chunks, "")
 
 
-def _write_manifest(
-    lines: Iterable[tuple[str, str]], packs: _PackWriter, previous: Tree | None
-) -> dict[str, list[str]]:
-    known = {} if previous is None else previous.manifest
-    packs.reuse(known)
-    manifest = {}
-    for part in _split(lines):
-        reference = packs.add("\n".join(part).encode())
-        manifest[reference] = known.get(reference) or sorted(
-            {Chunk.decode(reference).pack}.union(*(Node.decode(line).packs for line in part))
-        )
-    return manifest
-
-
-def _split(lines: Iterable[tuple[str, str]]) -> Iterator[list[str]]:
-    """End a part where the path's hash says so. Adding or changing a file then affects only its own part."""
-    part = []
-    for path, line in lines:
-        part.append(line)
-        if zlib.crc32(os.fsencode(path)) % _ENTRIES_PER_PART == 0:
-            yield part
-            part = []
-    if part:
-        yield part
+def _list_packs(part: IndexPart) -> list[str]:
+    rows = parse_rows(part.rows.splitlines(keepends=True))
+    return sorted({Chunk.decode(part.reference).pack}.union(*(Node.decode(line).packs for _, line in rows)))
