@@ -76,6 +76,13 @@ class CloneState:
 class Clone(Protocol):
     """The repository in a session's directory. The agent controls it, so it is used without credentials."""
 
+    def end_turn(self) -> None:
+        """Inspect the files at the next need, and reuse the result until a command or one of these methods writes.
+
+        Call this after every turn of the agent. A file that a background process writes after the last inspection is
+        left for the next commit.
+        """
+
     def exists(self) -> bool:
         """Return whether the directory holds a repository."""
 

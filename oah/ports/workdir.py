@@ -45,7 +45,7 @@ class Baseline(Protocol):
     """The state of a git working tree before a run. No method raises."""
 
     def diff(self) -> DiffSummary:
-        """Store a patch from the baseline to the current files."""
+        """Store a patch from the baseline to the current files, or to those of a `session_diff` just before."""
         ...
 
     def session_diff(self) -> DiffSummary:

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import IO
 
 from oah.adapters.git.command import BASE_REF, OBJECT_ID, RETIRED_REF, SYNCED_REF, git_environment, shell_prelude
+from oah.adapters.git.inspection import Inspection, InspectionCache, parse_inspection
 from oah.adapters.git.summary import parse_summary
 from oah.adapters.homes.workdir.agent_user import AgentUser
 from oah.core.policy.change_texts import ChangeSummary
@@ -47,6 +48,11 @@ class GitClone:
     search_path: str
     timeout: timedelta
     identity: Mapping[str, str] = field(default_factory=dict)
+    _inspections: InspectionCache = field(default_factory=InspectionCache, init=False)
+
+    def end_turn(self) -> None:
+        """Inspect the files at the next need, and reuse the result until a command or one of these methods writes."""
+        self._inspections.start()
 
     def exists(self) -> bool:
         """Return whether the directory holds a repository."""
@@ -106,8 +112,11 @@ class GitClone:
     @contextlib.contextmanager
     def ignoring_generated(self, *, setup: bool) -> Iterator[None]:
         """Leave the block's new files out of commits for as long as they are unchanged and not staged."""
-        untracked, changed = self._untracked(), set(self._changes("AM"))
+        before = self._inspect()
+        changed = {*before.added, *before.modified}
+        untracked = self._untracked()
         self._write(_COMMAND_NOTE, json.dumps([sorted(untracked), sorted(changed), setup]))
+        self._inspections.clear()
         try:
             yield
         finally:
@@ -138,6 +147,7 @@ class GitClone:
         prefixes = tuple(f"{path}/" for path in paths)
         missing = sorted({each for each in self.shell("g ls-files -dz").split("\0") if f"{each}/".startswith(prefixes)})
         if missing:
+            self._inspections.clear()
             self.shell("g checkout-index -q -u -z --stdin", stdin=os.fsencode("".join(f"{each}\0" for each in missing)))
         return missing
 
@@ -168,12 +178,15 @@ class GitClone:
         """Return the ID of a commit's tree, or of the tree that a commit would have now."""
         if commit is not None:
             return self._object_id('g rev-parse --verify "$1^{tree}"', commit)
-        return self._object_id("stage_privately; g write-tree")
+        return self._inspect().tree
 
     def commit(self, message: str, tree: str | None = None) -> str:
         """Commit `tree`, or else the outstanding changes, and return the head. No change makes no commit."""
         script = 'prepare_commit "$1"; has_nothing_to_commit || g commit -q --no-gpg-sign -F - && g rev-parse HEAD'
-        return self._object_id(script, tree or self._complete_tree(), stdin=message.encode())
+        tree = tree or self._complete_tree()
+        head = self._object_id(script, tree, stdin=message.encode())
+        self._inspections.record_commit(tree)
+        return head
 
     def commit_alone(self, tree: str, message: str) -> str:
         """Create a commit without parents, on no branch."""
@@ -183,6 +196,7 @@ class GitClone:
         """Prepare what `commit` would commit. Return a shell command that commits it with the hooks, if one is due."""
         script = f'prepare_commit "$1"; has_nothing_to_commit || {{ cat > {_MESSAGE} && echo due; }}'
         due = self.shell(script, tree or self._complete_tree(), stdin=message.encode())
+        self._inspections.clear()
         return f"git commit -q --no-gpg-sign -F {_MESSAGE}" if due else None
 
     def pre_push_command(self, commit: str, replaces: str | None) -> str | None:
@@ -195,7 +209,8 @@ class GitClone:
 
     def undo_unpushed(self, trailer: str, subject: str) -> None:
         """Undo the head, but keep its changes, if it is unpushed and has this trailer and another subject."""
-        self.call("undo_unpushed", trailer, subject)
+        if self.call("undo_unpushed", trailer, subject):
+            self._inspections.clear()
 
     def summarize(self, tree: str) -> ChangeSummary:
         """Describe the difference between a tree and the base branch."""
@@ -203,6 +218,9 @@ class GitClone:
 
     def restore(self, tree: str, head: str) -> str | None:
         """Return to an earlier tree and head. If that changes anything, return a commit with the discarded state."""
+        if self.tree() == tree and self.head() == head:
+            return None
+        self._inspections.clear()
         return self.call("restore", tree, head) or None
 
     def head(self) -> str:
@@ -215,6 +233,7 @@ class GitClone:
 
     def reset(self, commit: str) -> None:
         """Move the branch to a commit and keep the files."""
+        self._inspections.clear()
         self.shell('g reset -q "$1"', commit)
 
     def contains(self, commit: str, tip: str = "HEAD") -> bool:
@@ -281,19 +300,26 @@ class GitClone:
             raise AgentError("git returned an invalid object ID", code="repository_failed")
         return found
 
+    def _inspect(self) -> Inspection:
+        return self._inspections.get(lambda: parse_inspection(self.call("inspect")))
+
     def _complete_tree(self) -> str:
+        known = self._inspections.current
         try:
-            return self._object_id("check_complete && g write-tree")
+            return self._object_id('complete_tree "$1"', known.tree if known and known.is_complete else "")
         except AgentError as error:
             raise AgentError(f"a commit would leave out work: {error.message}", code="publish_incomplete") from error
 
     def _move(self, function: str, target: str, *arguments: str) -> None:
+        self._inspections.clear()  # A background process may have written a file that the move would overwrite.
         self._refuse_overwrite(target)
+        self._inspections.clear()
         self.shell(f'prepare_move "$1"; {function} "$@"; update_submodules "$before"', target, *arguments)
 
     def _record_generated(self, untracked: set[str], changed: set[str], *, setup: bool) -> None:
         self._exclude(sorted(filter(self._holds_dependencies, self._untracked() - untracked)))
-        after = self._changes("AM" if setup else "A")
+        inspection = self._inspect()
+        after = {**inspection.added, **inspection.modified} if setup else inspection.added
         generated = {path: entry for path, entry in after.items() if path not in changed}
         self._append(".git/oah-generated", list(generated.values()))
         if setup:  # Local configuration stays out of the agent's own `git add -A` too.
@@ -308,7 +334,8 @@ class GitClone:
 
     def _refuse_overwrite(self, commit: str) -> None:
         """Protect the agent's edits of generated files, which git would overwrite because they are excluded."""
-        if names := self._changes("A").keys() & set(self.shell('g ls-tree -rz --name-only "$1"', commit).split("\0")):
+        added = self._inspect().added.keys()
+        if names := added & set(self.shell('g ls-tree -rz --name-only "$1"', commit).split("\0")):
             raise AgentError(f"they would overwrite {', '.join(sorted(names))}", code="repository_failed")
 
     def _untracked(self) -> set[str]:
@@ -323,15 +350,10 @@ class GitClone:
         entries = self.shell('g --literal-pathspecs ls-files -oz --exclude-standard -- "$1"', path).split("\0")
         return len(entries) > _MAX_TRACKED_FILES or any(entry.endswith("/") for entry in entries)  # a nested clone
 
-    def _changes(self, kinds: str) -> dict[str, str]:
-        """Return the uncommitted files of these kinds, each with its line in `git ls-files --stage`."""
-        fields = self.shell('stage_privately; g diff-index --cached -z --diff-filter="$1" HEAD', kinds).split("\0")
-        rows = zip(map(str.split, fields[::2]), fields[1::2], strict=False)
-        return {path: f"{mode} {blob} 0\t{path}" for (_, mode, _, blob, _), path in rows}
-
     def _exclude(self, paths: Iterable[str]) -> None:
         self._append(".git/info/exclude", ["/" + re.sub(r"[*?\[\\ ]", r"\\\g<0>", path) for path in paths])
 
     def _append(self, name: str, lines: list[str]) -> None:
         if text := "".join(f"{line}\n" for line in lines if "\n" not in line):
+            self._inspections.clear()
             self.shell('mkdir -p .git/info && cat >> "$1"', name, stdin=os.fsencode(text))

@@ -79,6 +79,14 @@ class GitChanges:
         return baseline
 
 
+@dataclass(frozen=True, slots=True)
+class _Staged:
+    """The changed nested repositories and git's warning at the time when the files were staged."""
+
+    nested: bytes
+    warning: str | None
+
+
 class GitBaseline:
     """Implements `Baseline`. Only the `git` subdirectory of its storage belongs to the agents' user."""
 
@@ -90,6 +98,7 @@ class GitBaseline:
         self._own = (*own, *(self._directory / name for name in ("git", "excludes", "config")))
         self._tree = ""
         self._branch: bytes | None = None
+        self._staged: _Staged | None = None
         self._summary = DiffSummary(since_attempt=run.attempt)
 
     def record(self, *, continues: bool) -> None:
@@ -106,11 +115,14 @@ class GitBaseline:
             self._summary = replace(self._summary, error=str(error))
 
     def diff(self) -> DiffSummary:
-        """Store a patch from the baseline to the current files."""
-        return self._compare(self._tree, self._summary, diff_key(self._run.id, self._run.attempt))
+        """Store a patch from the baseline to the current files, or to those of a `session_diff` just before."""
+        summary = self._compare(self._tree, self._summary, diff_key(self._run.id, self._run.attempt))
+        self._staged = None
+        return summary
 
     def session_diff(self) -> DiffSummary:
         """Store a patch to the current files from the commit at which they meet the base branch."""
+        self._staged = None
         summary = DiffSummary(error=self._summary.error)
         return self._compare(self._session_base(), summary, session_diff_key(self._run.id, self._run.attempt))
 
@@ -135,8 +147,19 @@ class GitBaseline:
         # Release 0.2.0 recorded no base, but a worktree's branch started where it meets the repository's own.
         return self._config.worktree_base(self._top) or "main-worktree/HEAD...HEAD"
 
-    def _compare(self, base: str, summary: DiffSummary, key: str) -> DiffSummary:
+    def _stage_once(self, *, then: str) -> tuple[_Staged, bytes]:
+        """Stage the files unless the index already has them, and return the output of the shell command `then`."""
+        if self._staged is not None and not os.path.lexists(f"{self._env['GIT_INDEX_FILE']}.expanded"):
+            return self._staged, self._shell(then).stdout
         self._branch = None
+        script = f"g branch --show-current; printf '\\0'; list_changed_nested; printf '\\0'; {then}"
+        output, warning = self._add_all(then=script)
+        self._branch, _, rest = output.partition(b"\0")
+        nested, _, listing = rest.partition(b"\0")
+        self._staged = _Staged(nested, warning)
+        return self._staged, listing
+
+    def _compare(self, base: str, summary: DiffSummary, key: str) -> DiffSummary:
         if summary.error is not None:
             return summary
         try:
@@ -151,19 +174,14 @@ class GitBaseline:
                 "--end-of-options",
                 base,
             )
-            # After staging, only a nested repository can still differ from the index.
-            script = (
-                "printf '%s\\n' \"$(g branch --show-current)\"; "
-                f"g -c core.quotePath=false diff-files --ignore-submodules=none; expand_lfs {shlex.quote(base)}"
-                f" && g -c core.quotePath=false diff-index --raw --numstat {shlex.join(compare[1:])}"
-            )
-            output, warning = self._add_all(then=script)
-            self._branch, _, listing = output.partition(b"\n")
+            script = f"expand_lfs {shlex.quote(base)} && g -c core.quotePath=false diff-index --raw --numstat"
+            staged, listing = self._stage_once(then=f"{script} {shlex.join(compare[1:])}")
             counts = [line.split(b"\t") for line in listing.splitlines() if not line.startswith(b":")]
             blob = self._store_patch(key, compare[0], "--binary", *compare[1:]) if counts else None
         except (OSError, OahError) as error:
             return replace(summary, error=str(error))
-        if nested := _message(b", ".join(sorted(set(_NESTED.findall(listing))))):
+        warning = staged.warning
+        if nested := _message(b", ".join(sorted(set(_NESTED.findall(staged.nested + listing))))):
             warning = f"{warning or ''} changed files inside submodules or nested repositories: {nested}".strip()
         added, removed = (sum(int(row[column]) for row in counts if row[column].isdigit()) for column in (0, 1))
         return replace(summary, blob=blob, files=len(counts), insertions=added, deletions=removed, warning=warning)
@@ -228,12 +246,12 @@ class GitBaseline:
         Returns the last output, and git's message if it had to skip files. Commands share a shell, because entering the
         sandbox costs several times as much as they do.
         """
-        script = f"stage; s=$?; [ $s -gt 1 ] || {{ {then}; }} || s=128; exit $s"
+        script = f"s=$?; [ $s -gt 1 ] || {{ {then}; }} || s=128; exit $s"
         guard = f'{first} && list_untracked || exit 128; [ -z "$untracked" ] || exit {_HAS_UNTRACKED}'
-        result = self._shell(f"{guard}; {script}", tolerate=(1, _HAS_UNTRACKED))
+        result = self._shell(f"{guard}; stage --update; {script}", tolerate=(1, _HAS_UNTRACKED))
         if result.returncode == _HAS_UNTRACKED:
             self._check_untracked_size(result.stdout.split(b"\0"))
-            result = self._shell(script, tolerate=(1,))
+            result = self._shell(f"stage; {script}", tolerate=(1,))
         return result.stdout, _message(result.stderr) if result.returncode else None
 
     def _check_untracked_size(self, names: list[bytes]) -> None:

@@ -11,6 +11,7 @@ import os
 import re
 import shutil
 import tempfile
+import time
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -34,6 +35,7 @@ _BARE_USER = re.compile(r"(?:(?<=^http://)|(?<=^https://))[^/:@]+@")
 _TRACKING = "refs/remotes/origin"
 _MAX_POINTER_BYTES = 200
 _MAX_SUBMODULE_DEPTH = 8
+_LARGE_INDEX_BYTES = 200_000
 
 
 def require_allowed(url: str, prefixes: tuple[str, ...]) -> None:
@@ -46,6 +48,17 @@ def require_allowed(url: str, prefixes: tuple[str, ...]) -> None:
         code="repository_forbidden",
         hint="add a prefix of its HTTPS, HTTP or SSH URL to OAH_WORKER__REPOSITORIES",
     )
+
+
+def _outdate_files(index: Path) -> None:
+    """Make a large, private checkout older than its index, which takes up to a second.
+
+    Git distrusts the metadata of a file from the same second as the index. Each staging would read all those files.
+    """
+    status = index.stat()
+    if status.st_size >= _LARGE_INDEX_BYTES:
+        time.sleep(min(max(int(status.st_mtime) + 1.02 - time.time(), 0), 1.02))
+        index.touch()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -162,6 +175,7 @@ class GitRemote:
             git.local(tree, "update-ref", UPSTREAM_REF, self.base_head() or base)
             git.local(tree, "checkout", "-q", "-B", self.clone.branch, start)
             self._populate(tree, git.repository.url, _MAX_SUBMODULE_DEPTH)
+            _outdate_files(tree / ".git/index")
             self._hand_over(tree)
         return base
 
@@ -343,6 +357,8 @@ class GitRemote:
             tree.chmod(0o700)
             user.give(tree)
             tree.rename(top)
+        if user.uid is not None:  # The index also records each file's owner.
+            self.clone.refresh_index()
 
     @contextlib.contextmanager
     def _exchange(self) -> Iterator[Path]:

@@ -21,7 +21,7 @@ from oah.core.policy.repositories import hook_fix_prompt
 from oah.core.policy.sleep import find_answer
 from oah.errors import AgentError, LeaseError, OahError
 from oah.ports.agent import TurnResult, TurnStatus
-from oah.ports.repositories import SetupCache
+from oah.ports.repositories import Clone, SetupCache
 from oah.ports.secrets import Secrets
 from oah.ports.store.protocol import Store
 from oah.services.repositories.continuation import resolve_pull_request
@@ -108,7 +108,7 @@ class Repositories:
             from_forge=from_forge,
             closes=read_issue_number(session.labels),
         )
-        return AttemptRepository(workflow, cache, tools, self.store, profile)
+        return AttemptRepository(workflow, clone, cache, tools, self.store, profile)
 
 
 class AttemptRepository:
@@ -120,12 +120,14 @@ class AttemptRepository:
     def __init__(
         self,
         workflow: RepositoryWorkflow,
+        clone: Clone,
         cache: SetupCache | None,
         tools: RepositoryTools,
         store: Store,
         profile: ProfileRules,
     ) -> None:
         self.workflow = workflow
+        self._clone = clone
         self._cache = cache
         self._tools = tools
         self._store = store
@@ -203,6 +205,7 @@ class AttemptRepository:
     def check(self, work: TurnResult) -> Done | Refused:
         """Record the finished turn and run the check. An answer to a forge's question needs neither."""
         workflow = self.workflow
+        self._clone.end_turn()
         with self._keeping_reply():
             if not self._is_retry and workflow.finish_answer():
                 return Done.ANSWER
@@ -227,6 +230,7 @@ class AttemptRepository:
 
     def accept_texts(self, described: TurnResult) -> None:
         """Take the texts from that turn's reply, and undo any change that it made."""
+        self._clone.end_turn()
         with self._keeping_reply():
             self.workflow.descriptions.accept(described.output if described.status is TurnStatus.COMPLETED else None)
 

@@ -12,14 +12,26 @@ stage_privately() {
   [ $staged -le 1 ] || exit 1
 }
 
-# Stage privately, and fail if a commit would leave out any work.
-check_complete() {
+# Print the status of `stage` and the files' tree, and then the added and modified files. The head may be unborn.
+inspect() {
+  stage_privately
+  tree=$(g write-tree) || exit
+  echo "$staged $tree"
+  g diff-tree -r -z --diff-filter=AM HEAD "$tree" -- || ! g rev-parse -q --verify HEAD >/dev/null
+}
+
+# Print the files' tree, which is $1 if that is not empty. Fail if a commit of it would leave out any work.
+complete_tree() {
   if [ -n "$(g ls-files -u)" ] || [ -d .git/rebase-merge ] || [ -d .git/rebase-apply ]; then
     echo 'a merge or rebase is unfinished' >&2; exit 1
   fi
-  stage_privately
-  [ $staged = 0 ] || exit 1
-  g ls-files -sz | grep -z ^160000 | cut -zf2- | tr '\0' '\n' | while IFS= read -r path; do
+  tree=$1
+  if [ -z "$tree" ]; then
+    stage_privately
+    [ $staged = 0 ] && tree=$(g write-tree) || exit 1
+  fi
+  echo "$tree"
+  g ls-tree -rdz "$tree" | grep -z ^160000 | cut -zf2- | tr '\0' '\n' | while IFS= read -r path; do
     [ -e "$path/.git" ] || continue
     base=$(g rev-parse -q --verify "$BASE_REF:$path")
     unset GIT_INDEX_FILE
@@ -37,8 +49,8 @@ check_complete() {
 # The real index is replaced in one step, and only with the tree $1, which is the one that was checked.
 prepare_commit() {
   unset GIT_INDEX_FILE
+  g diff-index --cached --quiet --ignore-submodules=none --ita-invisible-in-index "$1" -- && return
   g read-tree --reset "$1" || exit
-  g update-index -q --refresh >/dev/null
 }
 
 has_nothing_to_commit() {
@@ -82,12 +94,12 @@ configure() {
   for value; do g config --add -- "$name" "$value" || exit; done
 }
 
-# Undo an unpushed head that has the trailer $1, unless its subject is $2.
+# Undo an unpushed head that has the trailer $1, unless its subject is $2. Print "yes" if it was undone.
 undo_unpushed() {
   [ -n "$(g rev-list -1 HEAD --not --remotes=origin --ignore-missing "$BASE_REF" "$SYNCED_REF")" ] &&
     ! g rev-parse -q --verify HEAD^2 >/dev/null && [ ! -e .git/MERGE_HEAD ] || exit 0
   g cat-file commit HEAD | grep -qFx -- "$1" || exit 0
-  [ "$(g log -1 --no-show-signature --format=%s)" = "$2" ] || g reset -q --soft HEAD^
+  [ "$(g log -1 --no-show-signature --format=%s)" = "$2" ] || { g reset -q --soft HEAD^ && echo yes; }
 }
 
 # Return to tree $1 and head $2, and print a commit with the discarded state.

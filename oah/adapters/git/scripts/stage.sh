@@ -9,8 +9,9 @@ list_untracked() {
 }
 
 # Add every file that is not ignored. Return 1 if some could not be read, and more than 1 on failure.
+# The argument --update saves the search for untracked files, if there are none.
 stage() {
-  g add --all --sparse --ignore-errors --no-warn-embedded-repo >&2
+  g add "${1:---all}" --sparse --ignore-errors --no-warn-embedded-repo >&2
   status=$?
   if [ $status -gt 1 ] && [ -n "$(list_encoded)" ]; then
     stage_despite_encodings
@@ -87,9 +88,19 @@ stage_bytes() {
 }
 
 # Replace the pointers of the LFS files that differ from tree $1 with their content, so that a patch carries it.
+# A marker shows that the index must be staged again before it is compared with another tree.
 expand_lfs() {
-  g diff-index --cached -z --name-only --diff-filter=AM "$1" -- ':(attr:filter=lfs)' | tr '\0' '\n' |
+  g diff-index --cached -z --name-only --diff-filter=AM "$1" -- > "$GIT_INDEX_FILE.changed" || return
+  [ -s "$GIT_INDEX_FILE.changed" ] || return 0
+  g check-attr -z --stdin filter < "$GIT_INDEX_FILE.changed" | sed -zn 'h;n;n;/^lfs$/{g;p}' | tr '\0' '\n' |
     while IFS= read -r path; do
+      : > "$GIT_INDEX_FILE.expanded"
       if [ -f "$path" ] && [ ! -L "$path" ]; then stage_bytes "$path" || exit 128; fi
     done
+}
+
+# List the nested repositories that have changes. After `stage`, nothing else can differ from the index.
+list_changed_nested() {
+  g ls-files -sz | grep -z ^160000 >/dev/null || return 0
+  g -c core.quotePath=false diff-files --ignore-submodules=none
 }

@@ -1,0 +1,68 @@
+"""The result of staging a clone's files. Staging visits every file, so the phases after a turn share one result."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+
+from oah.adapters.git.command import OBJECT_ID
+from oah.errors import AgentError
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Inspection:
+    """A clone's files at one time.
+
+    Attributes:
+        tree: The ID of the tree that a commit would have.
+        is_complete: Whether git could read every file.
+        added: The files that the head lacks, each with its line in `git ls-files --stage`.
+        modified: The files that differ from the head's, in the same form.
+    """
+
+    tree: str
+    is_complete: bool = True
+    added: Mapping[str, str] = field(default_factory=dict)
+    modified: Mapping[str, str] = field(default_factory=dict)
+
+
+def parse_inspection(output: str) -> Inspection:
+    """Parse the output of the shell function `inspect`. Raises AgentError."""
+    header, _, listing = output.partition("\n")
+    status, _, tree = header.partition(" ")
+    if not OBJECT_ID.fullmatch(tree):
+        raise AgentError("git returned an invalid object ID", code="repository_failed")
+    fields = listing.split("\0")
+    files: dict[str, dict[str, str]] = {"A": {}, "M": {}}
+    for (_, mode, _, blob, kind), path in zip(map(str.split, fields[::2]), fields[1::2], strict=False):
+        files[kind][path] = f"{mode} {blob} 0\t{path}"
+    return Inspection(tree=tree, is_complete=status == "0", added=files["A"], modified=files["M"])
+
+
+class InspectionCache:
+    """Holds a clone's last inspection. It holds none before `start`, because uploads and the agent still write."""
+
+    def __init__(self) -> None:
+        self._is_started = False
+        self.current: Inspection | None = None
+
+    def start(self) -> None:
+        """Forget the last inspection, and keep the following ones."""
+        self._is_started = True
+        self.clear()
+
+    def clear(self) -> None:
+        """Forget the last inspection, because the files, the head or the ignore rules may change."""
+        self.current = None
+
+    def get(self, inspect: Callable[[], Inspection]) -> Inspection:
+        """Return the last inspection, or make a new one."""
+        inspection = self.current or inspect()
+        if self._is_started:
+            self.current = inspection
+        return inspection
+
+    def record_commit(self, tree: str) -> None:
+        """Note that the head now has this tree."""
+        has_files = self.current is not None and self.current.is_complete and self.current.tree == tree
+        self.current = Inspection(tree=tree) if has_files else None
