@@ -34,6 +34,7 @@ RETRIES = 3
 """About half a second in total, to keep commands responsive. Scripts can retry on exit code 5."""
 _LOOPBACK = frozenset({"localhost", "127.0.0.1", "::1"})
 _PLAIN_URL = re.compile(r"https?://[\w.:/-]+")
+_PLAIN_PATH = re.compile(r"[\w./-]+")
 _PLAIN_KEY = re.compile(r"oahk_[\w-]+")
 
 
@@ -105,9 +106,12 @@ def _find_server_without_settings() -> _Server | None:
 
     variables = {name: value for name, value in os.environ.items() if name.upper().startswith("OAH_")}
     url, key = variables.pop("OAH_API_URL", None), variables.pop("OAH_API_KEY", None)
+    if variables.get("OAH_AUTH") in ("keys", "off"):  # Only a server uses it.
+        del variables["OAH_AUTH"]
+    named_dir = variables.pop("OAH_DATA_DIR") if _PLAIN_PATH.fullmatch(variables.get("OAH_DATA_DIR", "")) else None
     if variables or os.path.lexists("oah.toml") or not (key is None or _PLAIN_KEY.fullmatch(key)):
         return None
-    data_dir = find_data_dir()
+    data_dir = find_data_dir() if named_dir is None else Path(os.path.abspath(named_dir))
     url = url or read_published_settings(data_dir).get("api_url") or load_credentials().url
     return _Server(url, key, data_dir) if url and _PLAIN_URL.fullmatch(url) else None
 

@@ -170,6 +170,13 @@ def test_cli_import_loads_no_heavy_dependencies() -> None:
     assert not heavy & set(done.stdout.split())
 
 
+def test_plain_connection_needs_no_settings_models(tmp_path) -> None:
+    code = "import sys, oah.cli.connection as c; print(c.Connection().data_dir, 'pydantic' in sys.modules)"
+    env = {"HOME": str(tmp_path), "OAH_AUTH": "off", "OAH_API_URL": "http://127.0.0.1:9", "OAH_DATA_DIR": "a/../data"}
+    output = subprocess.check_output([sys.executable, "-c", code], cwd=tmp_path, env=env, text=True, timeout=30)
+    assert output.split() == [str(tmp_path / "data"), "False"]
+
+
 @pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])
 def test_completion(shell: str) -> None:
     result = CliRunner().invoke(oah, ["completion", shell])
