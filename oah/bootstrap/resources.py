@@ -198,7 +198,7 @@ def open_adapters(settings: Settings, env_secrets: dict[str, str], *, process: s
         epochs=EpochTracker(store.recovery, broker, ids, telemetry),
         reservation=PrefixReservation(store.recovery, broker, clock, ttl=settings.lease / 2),
         decisions=DecisionLog(clock),
-        secrets=_build_secrets(settings, store, env_secrets),
+        secrets=build_secrets(settings, store, env_secrets),
         holder=f"{socket.gethostname()}.{os.getpid()}.{ids.nonce()[:8]}",
     )
 
@@ -209,7 +209,8 @@ def build_cipher(settings: Settings) -> AesCipher:
     return AesCipher(keys, settings.data_dir)
 
 
-def _build_secrets(settings: Settings, store: Store, env_secrets: dict[str, str]) -> WorkspaceSecrets:
+def build_secrets(settings: Settings, store: Store, env_secrets: dict[str, str]) -> WorkspaceSecrets:
+    """Build the access to stored secrets and to those of this process."""
     local = WorkerSecrets(
         settings.secrets_dir, env_secrets, workspace_name=lambda id_: store.access.get_workspace(id_).name
     )

@@ -46,6 +46,9 @@ class Blobs(Protocol):
     def keys(self, prefix: str = "") -> Iterator[str]:
         """Yield the keys that start with `prefix`, in no particular order."""
 
+    def sizes(self, prefix: str) -> Iterator[tuple[str, int]]:
+        """Yield those keys with their sizes in bytes. A size may lack the data that `append` has added."""
+
     def delete(self, key: str) -> bool:
         """Delete a blob and return whether it existed. Idempotent."""
 

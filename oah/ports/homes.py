@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from datetime import timedelta
+from pathlib import Path
 from typing import Protocol
 
 from oah.core.model.checkpoint import TurnPosition
@@ -87,6 +88,18 @@ class Homes(Protocol):
         Raises AgentError `files_missing` if the session must be held, or `home_unavailable` if the blob store or the
         disk fails, or no directory is configured for shared homes.
         """
+        ...
+
+    def share_checkout(self, session: Session, rules: HomeRules, url: str) -> bool:
+        """Store a new clone where the workspace's other sessions can refer to it. Nothing may have run in it yet.
+
+        Returns False if snapshots do not cover the clone. Otherwise, its files get new timestamps. Raises AgentError
+        `home_unavailable`, and the session's snapshots then have their own copy.
+        """
+        ...
+
+    def copy_history(self, session: Session, url: str, into: Path) -> str:
+        """Write the git packs of a shared clone to a directory. Return its packed refs, if any. Never raises."""
         ...
 
     def save(self, place: PreparedHome, session: Session, rules: HomeRules) -> SessionHome:

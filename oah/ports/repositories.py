@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Protocol
 
 from oah.core.model.branches import Branches, PullRequestState, ReviewComment
@@ -21,6 +22,8 @@ from oah.ports.homes import PreparedHome
 
 SecretScanner = Callable[[Iterable[bytes]], str | None]
 """Returns the name of a known secret that a stream contains."""
+StoredHistory = Callable[[Path], str]
+"""Writes the git packs of an earlier clone to a directory, and returns its packed refs or an empty string."""
 
 
 class RetryLater(AgentError):
@@ -85,6 +88,9 @@ class Clone(Protocol):
 
     def exists(self) -> bool:
         """Return whether the directory holds a repository."""
+
+    def is_vacant(self) -> bool:
+        """Return whether the directory is missing or empty, so that a new clone has only the server's files."""
 
     def adopt(self) -> str:
         """Give a clone that a fork inherited this session's branch, and return its base commit."""
@@ -258,6 +264,7 @@ class Checkouts(Protocol):
         credential: Callable[[], str | None],
         progress: Progress,
         env: Mapping[str, str] | None = None,
+        history: StoredHistory | None = None,
     ) -> tuple[Clone, Remote]:
         """Return both ends without touching either. The session's variables in `env` may set the commits' identity.
 
@@ -277,11 +284,13 @@ class SetupCaches(Protocol):
         tools: SetupTools,
         hosts: Sequence[str] | None,
         proxy_url: str | None,
+        *,
+        shares: bool = False,
     ) -> SetupCache | None:
         """Return the cache for a session in whose directories no agent has run, if its setup may be cached.
 
         `hosts` is the list that the setup runs under, or None for any host. `proxy_url` is the worker's proxy, if the
-        setup's variables name it.
+        setup's variables name it. With `shares`, snapshots refer to the cached files instead of copying them.
         """
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from datetime import timedelta
 from typing import IO, Protocol
 
 from oah.core.model.ids import SessionId
@@ -95,6 +96,13 @@ class Snapshots(Protocol):
         """Copy a snapshot to a new session. Return its key there and the ID of the conversation in it.
 
         Raises Conflict `snapshot_unavailable`.
+        """
+        ...
+
+    def collect(self, session: Session, window: timedelta | None, *, dry_run: bool = False) -> int:
+        """Delete what the session's next save would, and return the number of expired snapshots.
+
+        Raises Conflict `snapshot_unavailable` if the current snapshot is incomplete. A run then needs the older ones.
         """
         ...
 

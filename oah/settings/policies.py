@@ -82,6 +82,8 @@ class RetentionSettings(Section):
 
     They are kept for at most 90% of `runs_days`, even if this is 0.
     """
+    idle_sessions_days: float = Field(default=0, ge=0, le=36_500)
+    """Close a session after this time without a run, unless it holds work. `homes_days` then applies to its files."""
     runs_days: float = Field(default=30, ge=0)
     """Applies to runs, their steps and attempts, and closed sessions with no runs left."""
     dead_letters_days: float = Field(default=90, ge=0)
@@ -99,7 +101,7 @@ class RetentionSettings(Section):
     idempotency_hours: float = Field(default=24, ge=24)
     """Applies to idempotency keys."""
     every_seconds: float = Field(default=60, gt=0)
-    """Interval between pruning passes."""
+    """Interval between pruning passes. Snapshots, bases and idle sessions are examined in one pass of 60."""
     batch_rows: int = Field(default=500, ge=1, le=10_000)
     """Maximum rows deleted per transaction."""
     batches: int = Field(default=8, ge=1)

@@ -83,6 +83,14 @@ def test_keys_match_a_literal_prefix(connect):
     assert sorted(blobs.keys("r/run_1")) == ["r/run_1/Z", "r/run_10/a"]
 
 
+def test_sizes_are_listed_by_prefix(connect):
+    blobs = connect()
+    sizes = {"r/1/empty": 0, "r/1/large": 1_100_000}
+    for key, size in {**sizes, "r/10/other": 1}.items():
+        blobs.put(key, bytes(size))
+    assert dict(blobs.sizes("r/1/")) == sizes
+
+
 def test_refused_writes_change_nothing(connect):
     blobs = connect()
     blobs.put("a", b"x")

@@ -86,11 +86,15 @@ class DirectoryBlobs:
     def keys(self, prefix: str = "") -> Iterator[str]:
         """See ports.blobs.Blobs."""
         start = self._root / prefix.rpartition("/")[0] if prefix else self._root
-        for directory, _, names in os.walk(start):
+        for directory, _, names in os.walk(start, onerror=_refuse_partial_listing if prefix else None):
             for name in names:
                 key = str(Path(directory, name).relative_to(self._root))
                 if key.startswith(prefix) and not name.startswith("."):
                     yield key
+
+    def sizes(self, prefix: str) -> Iterator[tuple[str, int]]:
+        """See ports.blobs.Blobs."""
+        return ((key, size) for key in self.keys(prefix) if (size := self.size(key)) is not None)
 
     def delete(self, key: str) -> bool:
         """See ports.blobs.Blobs."""
@@ -125,6 +129,13 @@ class DirectoryBlobs:
             self._make_directory(directory.parent, root)
             directory.mkdir(mode=0o700, exist_ok=True)
             _share(directory, root, 0o770)
+
+
+def _refuse_partial_listing(error: OSError) -> None:
+    """Raise for a directory that cannot be read, because collection would take it for an empty one."""
+    if not isinstance(error, FileNotFoundError | NotADirectoryError):
+        with _translate_errors(str(error.filename)):
+            raise error
 
 
 def _share(target: Path | int, root: os.stat_result, group_mode: int) -> None:

@@ -70,6 +70,10 @@ class RetryingBlobs:
         """See ports.blobs.Blobs."""
         return iter(self._retry(lambda: list(self._blobs.keys(prefix))))
 
+    def sizes(self, prefix: str) -> Iterator[tuple[str, int]]:
+        """See ports.blobs.Blobs."""
+        return iter(self._retry(lambda: list(self._blobs.sizes(prefix))))
+
     def get(self, key: str, *, limit: int | None = None) -> bytes | None:
         """Start an interrupted download again. Resuming it could join two versions of the blob."""
         for attempt in range(_DOWNLOAD_ATTEMPTS - 1):

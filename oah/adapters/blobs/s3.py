@@ -130,11 +130,15 @@ class S3Blobs:
 
     def keys(self, prefix: str = "") -> Iterator[str]:
         """See ports.blobs.Blobs."""
+        return (key for key, _ in self.sizes(prefix))
+
+    def sizes(self, prefix: str) -> Iterator[tuple[str, int]]:
+        """See ports.blobs.Blobs."""
         with self._translated(prefix):
-            for name, _ in self._list(self._prefix + prefix):
+            for name, size in self._list(self._prefix + prefix):
                 key = name.removeprefix(self._prefix)
                 if key and "/." not in f"/{key}" and not key.endswith("/"):
-                    yield key
+                    yield key, size
 
     def delete(self, key: str) -> bool:
         """Delete from the end, so that an interrupted deletion leaves a blob that is still listed."""

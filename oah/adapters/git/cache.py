@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import fcntl
+import os
 import re
 import shutil
 import tempfile
@@ -14,6 +15,7 @@ from pathlib import Path
 
 from oah.adapters.git.transport import GitTransport
 from oah.errors import AgentError
+from oah.ports.repositories import StoredHistory
 
 _UNUSED_SECONDS = 7 * 24 * 3600
 _ABANDONED_SECONDS = 24 * 3600
@@ -25,6 +27,7 @@ class RepositoryCache:
 
     path: Path
     git: GitTransport
+    history: StoredHistory | None = None
 
     @contextlib.contextmanager
     def locked(self) -> Iterator[None]:
@@ -44,12 +47,12 @@ class RepositoryCache:
         head = git.remote(git.private, "ls-remote", "--symref", "--", url, "HEAD")
         with self.locked():
             try:
-                self._fetch(head)
+                self._fetch(head, self.history)
             except AgentError as error:
                 if error.code != "repository_failed":
                     raise
                 shutil.rmtree(self.path)  # A crash may have damaged it.
-                self._fetch(head)
+                self._fetch(head, None)
 
     def is_empty(self) -> bool:
         """Return whether the server has no branch and no tag."""
@@ -73,7 +76,14 @@ class RepositoryCache:
             raise AgentError(f"{url} has no {missing}", code="repository_ref_not_found") from None
         return self.git.local(self.path, "rev-parse", "FETCH_HEAD^{commit}")
 
-    def _fetch(self, head: str) -> None:
+    def _seed(self, history: StoredHistory) -> None:
+        """Start from stored packs. The server would pack the same history differently, so it would be stored again."""
+        listing = history(self.path / "objects/pack").replace(" refs/remotes/origin/", " refs/heads/")
+        if refs := re.findall(r"(?m)^(\w+) (refs/(?:heads|tags)/.+)", listing):
+            updates = "".join(f"update {ref} {commit}\n" for commit, ref in refs)
+            self.git.local(self.path, "update-ref", "--stdin", stdin=os.fsencode(updates))
+
+    def _fetch(self, head: str, history: StoredHistory | None) -> None:
         self.path.mkdir(exist_ok=True)
         self.path.touch()
         for leftover in (
@@ -85,6 +95,8 @@ class RepositoryCache:
         if not (self.path / "HEAD").exists():
             algorithm = "sha256" if re.search(r"(?m)^[0-9a-f]{64}\t", head) else "sha1"
             self.git.local(self.path, "init", "-q", "--bare", "--template=", f"--object-format={algorithm}")
+            if history is not None:
+                self._seed(history)
         refs = ("+refs/heads/*:refs/heads/*", "+refs/tags/*:refs/tags/*")
         url = self.git.locate(self.git.repository.url)
         self.git.remote(self.path, "fetch", "--progress", "--prune", "--keep", "--", url, *refs)

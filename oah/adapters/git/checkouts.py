@@ -19,7 +19,7 @@ from oah.adapters.homes.workdir.agent_user import AgentUser
 from oah.core.model.repository import GitRepository
 from oah.core.model.session import Session
 from oah.ports.homes import PreparedHome
-from oah.ports.repositories import Progress
+from oah.ports.repositories import Progress, StoredHistory
 
 _IDENTITY = re.compile(r"GIT_(AUTHOR|COMMITTER)_(NAME|EMAIL)|EMAIL")
 
@@ -42,6 +42,7 @@ class GitCheckouts:
         credential: Callable[[], str | None],
         progress: Progress,
         env: Mapping[str, str] | None = None,
+        history: StoredHistory | None = None,
     ) -> tuple[GitClone, GitRemote]:
         """Return both ends. Raises `repository_forbidden` if the URL is not allowed."""
         require_allowed(repository.url, self.allowed)
@@ -67,5 +68,7 @@ class GitCheckouts:
             timeout=self.timeout,
             identity={name: value for name, value in (env or {}).items() if _IDENTITY.fullmatch(name)},
         )
-        cache = RepositoryCache(private / f"{hashlib.sha256(repository.url.encode()).hexdigest()[:32]}.git", git)
+        cache = RepositoryCache(
+            private / f"{hashlib.sha256(repository.url.encode()).hexdigest()[:32]}.git", git, history
+        )
         return clone, GitRemote(git=git, cache=cache, clone=clone, allowed=self.allowed)

@@ -58,6 +58,10 @@ class GitClone:
         """Return whether the directory holds a repository."""
         return os.path.lexists(self.top / ".git")
 
+    def is_vacant(self) -> bool:
+        """Return whether the directory is missing or empty, so that a new clone has only the server's files."""
+        return not (self.top.is_dir() and any(self.top.iterdir()))
+
     def adopt(self) -> str:
         """Give a clone that a fork inherited this session's branch, and return its base commit."""
         return self._object_id(f'adopt "$1"; g rev-parse --verify {BASE_REF}', self.branch)
@@ -124,7 +128,7 @@ class GitClone:
 
     def refresh_index(self) -> None:
         """Update the index's file metadata after a restore. Otherwise, each staging reads every file again."""
-        self.shell("g update-index -q --unmerged --refresh >/dev/null || :")
+        self.call("refresh_index")
 
     def finish_command(self) -> None:
         """Record the files of a setup or check during which the worker was lost."""

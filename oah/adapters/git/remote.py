@@ -71,6 +71,7 @@ class GitRemote:
     allowed: tuple[str, ...]
     _heads: dict[str, str] = field(default_factory=dict, init=False)
     """The server's branches at the last fetch. Other sessions update the cache at any time."""
+    _symbolic_refs: dict[str, str] = field(default_factory=dict, init=False)
 
     def fetch(self) -> None:
         """Give the clone the server's current branches, because the agent cannot fetch them."""
@@ -203,7 +204,9 @@ class GitRemote:
         self.clone.mark_synced(commit)
 
     def _default_branch(self) -> str:
-        return self.git.local(self.cache.path, "symbolic-ref", "HEAD").removeprefix("refs/heads/")
+        if "HEAD" not in self._symbolic_refs:
+            self._symbolic_refs["HEAD"] = self.git.local(self.cache.path, "symbolic-ref", "HEAD")
+        return self._symbolic_refs["HEAD"].removeprefix("refs/heads/")
 
     def _refuse_shared_branch(self) -> None:
         """Keep OAH from pushing to a branch that others build on, because it may rewrite a session's branch."""
@@ -254,6 +257,7 @@ class GitRemote:
             listing = self.git.local(
                 self.cache.path, "for-each-ref", "--format=%(refname:lstrip=2) %(objectname)", "refs/heads"
             )
+        self._symbolic_refs.clear()
         self._heads.clear()
         self._heads.update(re.findall(r"([^ \n]+) (\w+)", listing))
 

@@ -11,6 +11,7 @@ from pathlib import Path
 from oah.adapters.homes.config import HomeDirectories
 from oah.adapters.homes.layout import baseline_directory, discard, staging
 from oah.adapters.homes.session_trees import SessionTrees
+from oah.adapters.homes.snapshots.bases import claim_bases
 from oah.adapters.homes.snapshots.format import (
     BASELINE,
     GIT_STATE,
@@ -134,8 +135,11 @@ class Checkpoints:
         if previous is not None and not path.is_dir():
             raise FileNotFoundError(f"{path} has disappeared")
         rules = replace(self._trees.tree_rules(name), growing=growing, sizes=sizes or {})
+        bases = claim_bases(self._store, path) if previous is None else ()
         with contextlib.closing(IndexWriter(path)) as index:
-            tree = save_tree(self._store, path, rules, previous=previous, generation=generation, index=index)
+            tree = save_tree(
+                self._store, path, rules, previous=previous, bases=bases, generation=generation, index=index
+            )
             index.commit()
         self._packs |= tree.packs
         return tree

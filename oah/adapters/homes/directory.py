@@ -24,6 +24,7 @@ from oah.adapters.homes.layout import pinned, sidecar
 from oah.adapters.homes.recovery import Recovered, Recovery
 from oah.adapters.homes.repairs import remove_git_locks
 from oah.adapters.homes.session_trees import SavedSnapshot, SessionTrees, list_paths
+from oah.adapters.homes.shared_checkouts import SharedCheckouts
 from oah.adapters.homes.snapshots.format import HOME, WORK, Snapshot, SnapshotDamaged
 from oah.adapters.homes.snapshots.scan import TreeTooLarge, walk
 from oah.core.model.artifact import blob_generation
@@ -60,6 +61,7 @@ class DirectoryHomes:
         self._telemetry.count("oah_session_archive_failures_total", 0)  # lets increase() see the first failure
         self._directories = directories
         self._blobs = blobs
+        self._checkouts = SharedCheckouts(blobs)
         self._host = host or socket.gethostname()
         self._storage_ids: dict[Path, str] = {}
 
@@ -130,6 +132,26 @@ class DirectoryHomes:
         if WORK in trees.paths and WORK not in recovered.restored:
             remove_git_locks(trees.paths[WORK])
         return recovered
+
+    def share_checkout(self, session: Session, rules: HomeRules, url: str) -> bool:
+        """See ports.homes.Homes."""
+        trees = SessionTrees(self._directories, self._blobs, session, rules)
+        if WORK not in trees.paths or trees.worktree is not None:
+            return False
+        top = trees.paths[WORK]
+        try:
+            return self._checkouts.share(top, trees.tree_rules(WORK), workspace_id=session.workspace_id, url=url)
+        except (*_FAILURES, TreeTooLarge) as error:
+            self._telemetry.count("oah_checkout_share_failures_total")
+            raise AgentError(str(error), code="home_unavailable") from error
+
+    def copy_history(self, session: Session, url: str, into: Path) -> str:
+        """See ports.homes.Homes."""
+        try:
+            return self._checkouts.copy_history(into, workspace_id=session.workspace_id, url=url)
+        except _FAILURES as error:
+            log.warning("cannot copy the stored history of %s, so it is fetched: %s", url, error)
+            return ""
 
     def save(self, place: PreparedHome, session: Session, rules: HomeRules) -> SessionHome:
         """See ports.homes.Homes."""

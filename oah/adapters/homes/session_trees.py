@@ -12,6 +12,7 @@ from oah.adapters.homes.archive import unpack_archive
 from oah.adapters.homes.config import HomeDirectories
 from oah.adapters.homes.layout import discard, is_gathered, scatter, sidecar, staging
 from oah.adapters.homes.repairs import relocate_home, relocate_references
+from oah.adapters.homes.snapshots.bases import claim_bases
 from oah.adapters.homes.snapshots.format import GIT_STATE, HOME, WORK, Snapshot, Tree
 from oah.adapters.homes.snapshots.index import IndexWriter
 from oah.adapters.homes.snapshots.reader import TreeReader
@@ -123,7 +124,9 @@ class SessionTrees:
             self.export_git_state()
         if previous is not None and not path.is_dir():
             raise FileNotFoundError(f"{path} has disappeared")
-        return save_tree(self.store, path, self.tree_rules(name), previous=previous, generation=generation, index=index)
+        rules = self.tree_rules(name)
+        bases = claim_bases(self.store, path) if previous is None else ()
+        return save_tree(self.store, path, rules, previous=previous, bases=bases, generation=generation, index=index)
 
     def mark_checkpoint(self, key: str, recorded: str | None) -> None:
         """Note that this copy was saved as `key`. SQL may name it, `recorded` or any checkpoint between them."""

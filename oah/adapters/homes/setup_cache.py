@@ -1,7 +1,8 @@
 """Reuse the result of a repository's setup in new sessions.
 
 The result is what the setup added to a new clone and to an empty home, and its changes of git's configuration. It is
-stored in the format of snapshots, and each session gets its own copy.
+stored in the format of snapshots, and each session gets its own copy on disk. If the deployment shares content, the
+packs are in a base, which outlives the entry for as long as a snapshot refers to it.
 """
 
 from __future__ import annotations
@@ -15,18 +16,21 @@ import secrets
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
+from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
 from oah.adapters.homes.layout import resolve_path, staging
 from oah.adapters.homes.snapshots import overlay
+from oah.adapters.homes.snapshots.bases import BaseStore, offer_base
 from oah.adapters.homes.snapshots.format import HOME, WORK, Snapshot, SnapshotDamaged
 from oah.adapters.homes.snapshots.scan import TreeRules, TreeTooLarge
-from oah.adapters.homes.snapshots.store import SnapshotStore
+from oah.adapters.homes.snapshots.store import PackStore, SnapshotStore
 from oah.adapters.homes.workdir.agent_user import AgentUser
 from oah.core.model.artifact import home_archive_prefix
 from oah.core.model.repository import GitRepository
 from oah.core.model.session import Session, secret_names
+from oah.core.policy import bases
 from oah.core.policy import setup_cache as policy
 from oah.errors import AgentError, Unavailable
 from oah.ports.blobs import Blobs
@@ -34,6 +38,9 @@ from oah.ports.homes import PreparedHome
 from oah.ports.repositories import Clone, CloneState, SetupTools
 
 _FORMAT = 1
+_SHARED_FORMAT = 2
+_BASE_LIFETIME = policy.MAX_AGE + timedelta(days=1)
+"""A session that restores an entry just before it expires still has time to pin its base."""
 _SKIPPED = {
     WORK: tuple(f".git/{name}" for name in ("objects", "lfs", "logs", "modules")),
     HOME: (".npm/_cacache", ".npm/_logs", ".cache/pip", ".cache/uv"),  # Downloads of packages that are now installed.
@@ -69,6 +76,8 @@ class BlobSetupCaches:
         tools: SetupTools,
         hosts: Sequence[str] | None,
         proxy_url: str | None,
+        *,
+        shares: bool = False,
     ) -> BlobSetupCache | None:
         """Return the cache if the repository names the setup's inputs."""
         if not (self.limit and repository.setup_inputs):
@@ -82,6 +91,7 @@ class BlobSetupCaches:
             tools=tools,
             hosts=hosts,
             proxy_url=proxy_url,
+            shares=shares,
         )
 
 
@@ -97,6 +107,7 @@ class BlobSetupCache:
     tools: SetupTools
     hosts: Sequence[str] | None
     proxy_url: str | None
+    shares: bool
 
     def run(self, setup: Callable[[], tuple[bool, str]], *, base: str, may_save: bool) -> tuple[bool, str]:
         """Restore a setup's result, or else run the setup and save its result. A fault of the cache is a warning."""
@@ -140,7 +151,7 @@ class BlobSetupCache:
     def _build_key(self, base: str) -> str:
         repository = self.repository
         conditions = {
-            "format": _FORMAT,
+            "format": _SHARED_FORMAT if self.shares else _FORMAT,
             "setup": [repository.setup, repository.directory, base],
             "inputs": self.clone.digest_files(repository.setup_inputs),
             "variables": dict(self.session.env),  # It has the names of secrets, not their values.
@@ -170,9 +181,10 @@ class BlobSetupCache:
         except (ValueError, KeyError, TypeError) as error:
             raise SnapshotDamaged(f"the record of {entry} is not valid") from error
         encoded = {os.fsencode(old): os.fsencode(new) for old, new in moves.items()}
+        snapshot = Snapshot.decode(record["snapshot"].encode())
         with contextlib.ExitStack() as stack:
             renames: list[tuple[Path, Path]] = []
-            for name, tree in Snapshot.decode(record["snapshot"].encode()).trees.items():
+            for name, tree in snapshot.trees.items():
                 scratch = stack.enter_context(staging(self._roots[name]))
                 root = overlay.unpack(store, tree, scratch, user)
                 overlay.relocate(root, record["mentions"][name], encoded, user)
@@ -182,7 +194,13 @@ class BlobSetupCache:
                     renames.append((source, target))
             self.tools.raise_if_stopped()
             self._apply(renames, {name: _relocate(values, moves) for name, values in record["config"].items()})
+        self._offer(snapshot)
         return True
+
+    def _offer(self, snapshot: Snapshot) -> None:
+        for name, tree in snapshot.trees.items():
+            if tree.has_base:
+                offer_base(self._roots[name], tree)
 
     def _apply(self, renames: Sequence[tuple[Path, Path]], config: Mapping[str, Sequence[str]]) -> None:
         """Move the files into place and change git's settings. After a failure, undo the finished steps."""
@@ -233,12 +251,17 @@ class BlobSetupCache:
     def _upload(self, key: str, writers: Mapping[str, overlay.OverlayWriter], record: dict[str, Any]) -> None:
         entry = policy.name_entry(key, now=time.time(), nonce=secrets.token_hex(4))
         store = SnapshotStore(self.host.blobs, entry)
+        packs: PackStore = store
+        if self.shares:
+            subject = bases.name_subject(self.session.workspace_id, bases.SETUP_SUBJECT)
+            packs = BaseStore.create(self.host.blobs, subject, _BASE_LIFETIME)
         try:
-            snapshot = Snapshot({name: writer.save(store) for name, writer in writers.items()}, "", None)
+            snapshot = Snapshot({name: writer.save(packs) for name, writer in writers.items()}, "", None)
         except (OSError, TreeTooLarge):
-            store.discard([name for _, name in self._list_blobs(entry)])
+            packs.discard_all()
             raise
         store.write(policy.RECORD, json.dumps({**record, "snapshot": snapshot.encode().decode()}).encode())
+        self._offer(snapshot)
 
     def _list_blobs(self, directory: str) -> list[tuple[str, str]]:
         """Return the entry and the name of each blob below a directory."""

@@ -85,6 +85,20 @@ class SqlBlobs:
                 return
             after = page[-1]
 
+    def sizes(self, prefix: str) -> Iterator[tuple[str, int]]:
+        """See ports.blobs.Blobs."""
+        query = select(_chunk.key, func.sum(func.length(_chunk.data)))
+        query = query.where(_chunk.key >= prefix, _chunk.key < f"{prefix}~")
+        query = query.group_by(_chunk.key).order_by(_chunk.key).limit(_KEYS_PER_QUERY)
+        after = ""
+        while True:
+            with _translated(prefix), self._database.read() as connection:
+                page = connection.execute(query.where(_chunk.key > after)).all()
+            yield from ((key, int(size)) for key, size in page)
+            if len(page) < _KEYS_PER_QUERY:
+                return
+            after = page[-1][0]
+
     def delete(self, key: str) -> bool:
         """See ports.blobs.Blobs."""
         check_key(key)

@@ -20,6 +20,7 @@ from sqlalchemy import Connection, inspect, text
 from oah import __version__
 from oah.adapters.sql.db.database import Database
 from oah.adapters.sql.db.errors import is_lock_conflict
+from oah.adapters.sql.schema.blobs import SHARED_BASES, storage_formats
 from oah.errors import Broken, InvalidRequest, Unavailable
 
 if TYPE_CHECKING:
@@ -115,6 +116,8 @@ def _upgrade(connection: Connection) -> None:
     elif connection.dialect.name == "postgresql":
         _require_utf8(connection)
     command.upgrade(configuration, "head")
+    if current is None:  # A new deployment has no earlier release to return to.
+        connection.execute(storage_formats.insert().values(name=SHARED_BASES))
 
 
 def _require_utf8(connection: Connection) -> None:

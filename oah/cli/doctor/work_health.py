@@ -38,6 +38,9 @@ def check_work_health(health: documents.WorkHealth) -> Iterator[Finding]:
     if count := health["rate_limited_runs"]:
         message = f"{count} run(s) are waiting for a model provider's rate limit"
         yield warn("provider", message, "oah run show RUN prints the provider's message")
+    if health["copies_repositories"]:
+        hint = "oah blobs share stores it once per workspace, and ends the rollback to 0.4.0"
+        yield warn("storage", "each session stores its own copy of its repository", hint)
 
 
 def check_connections(slots: documents.ConnectionSlots, *, workers: int) -> Finding:

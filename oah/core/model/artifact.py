@@ -8,6 +8,7 @@ from __future__ import annotations
 import hashlib
 import re
 
+HOMES_ROOT = "homes/"
 _CHECKPOINT_SUFFIX = ".checkpoint.snapshot"
 
 
@@ -38,7 +39,7 @@ def run_blob_prefixes(run_id: str) -> tuple[str, ...]:
 
 def home_archive_prefix(session_id: str) -> str:
     """Return the key prefix of a session's snapshots, and of its tar archives from earlier releases."""
-    return f"homes/{session_id}/"
+    return f"{HOMES_ROOT}{session_id}/"
 
 
 def snapshot_name(generation: int, timestamp: float, content: bytes, *, checkpoint: bool = False) -> str:

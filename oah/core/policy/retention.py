@@ -44,6 +44,14 @@ class RetentionKind(StrEnum):
     """Cached results of repositories' setups."""
 
 
+class StorageKind(StrEnum):
+    """Kinds of data that the slower pass over the blob store prunes. Also used as a metric label."""
+
+    SNAPSHOTS = "snapshots"
+    BASES = "bases"
+    IDLE_SESSIONS = "idle_sessions"
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rules:
     """Retention periods for finished records. None keeps them forever. The defaults match the settings."""

@@ -49,6 +49,8 @@ class WorkHealth:
     watches: int
     failing_watches: int
     connections: ConnectionSlots | None
+    copies_repositories: bool = False
+    """Whether recent sessions have a repository, and the deployment does not share its content."""
 
 
 class ActivityStore(Protocol):

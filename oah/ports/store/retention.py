@@ -13,6 +13,7 @@ from typing import Protocol
 
 from oah.core.model.ids import RunId, SessionId
 from oah.core.policy.retention import RetentionKind
+from oah.ports.store.session_storage import SessionStorageStore
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,6 +76,19 @@ class RemovableSessions:
 
 class RetentionStore(Protocol):
     """Deletes data past its retention period. Unfinished work is never deleted."""
+
+    @property
+    def sessions(self) -> SessionStorageStore:
+        """The queries for sessions that take up storage."""
+        ...
+
+    def shares_bases(self) -> bool:
+        """Return whether new sessions share their repository's content. Releases up to 0.4.0 cannot restore those."""
+        ...
+
+    def set_sharing(self, *, enabled: bool) -> None:
+        """Choose whether new sessions share that content."""
+        ...
 
     def prune(
         self,

@@ -7,7 +7,7 @@ import logging
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from datetime import timedelta
-from functools import cached_property
+from functools import cached_property, partial
 
 from oah.core.model.repository import FinishedTurn
 from oah.core.model.result_source import ResultSource
@@ -88,15 +88,20 @@ class Repositories:
         is_new = session.checkout is None and session.home is None
         repository, checkout = resolve_pull_request(repository, session.checkout, adapters.forge, tools)
         session = replace(session, checkout=checkout)
-        clone, remote = adapters.checkouts.open(session, files.home, repository, tools.credential, tools, access.env)
+        history = partial(files.copy_history, repository.url)
+        clone, remote = adapters.checkouts.open(
+            session, files.home, repository, tools.credential, tools, access.env, history
+        )
         if (files.home.restored or files.home.cwd_is_older) and clone.exists():
             clone.refresh_index()
         cache = None
+        shares = False
         if is_new and not clone.exists():
+            shares = clone.is_vacant() and control.outlast_outage(self.store.retention.shares_bases)
             networks = access.networks
             hosts = None if networks is None else networks.setup_hosts
             proxy_url = access.env.get(PROXY_URL_VARIABLE) if networks is None else networks.setup.proxy.url
-            cache = adapters.setups.open(session, files.home, repository, clone, tools, hosts, proxy_url)
+            cache = adapters.setups.open(session, files.home, repository, clone, tools, hosts, proxy_url, shares=shares)
         workflow = RepositoryWorkflow(
             session,
             run.id,
@@ -108,7 +113,7 @@ class Repositories:
             from_forge=from_forge,
             closes=read_issue_number(session.labels),
         )
-        return AttemptRepository(workflow, clone, cache, tools, self.store, profile)
+        return AttemptRepository(workflow, clone, cache, tools, self.store, profile, shares_checkout=shares)
 
 
 class AttemptRepository:
@@ -125,7 +130,10 @@ class AttemptRepository:
         tools: RepositoryTools,
         store: Store,
         profile: ProfileRules,
+        *,
+        shares_checkout: bool,
     ) -> None:
+        self._shares_checkout = shares_checkout
         self.workflow = workflow
         self._clone = clone
         self._cache = cache
@@ -165,6 +173,8 @@ class AttemptRepository:
             may_resume=not outlast_outage(self._lacks_uploads),
             mid_turn=outlast_outage(self._is_mid_turn),
         )
+        if self._shares_checkout and self._tools.files.share_checkout(self.workflow.repository.url):
+            self._clone.refresh_index()
         if finished is None:
             return None
         turn, reply = finished

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, replace
 from datetime import timedelta
+from pathlib import Path
 
 from oah.core.model.artifact import is_checkpoint_key
 from oah.core.model.checkpoint import TurnPosition
@@ -132,6 +133,18 @@ class AttemptFiles:
         if self.home.restored:
             self._homes.keep_restored(self.home, self.session, self._rules)
             self.home = replace(self.home, restored=False)
+
+    def share_checkout(self, url: str) -> bool:
+        """Store a new clone once for the workspace. Return whether its files' timestamps may have changed."""
+        try:
+            return self._homes.share_checkout(self.session, self._rules, url)
+        except AgentError as error:
+            self._report.warn(f"the session stores its own copy of the repository: {error.message}")
+            return True
+
+    def copy_history(self, url: str, into: Path) -> str:
+        """Write the git packs that the workspace has stored of a repository, and return their refs."""
+        return self._homes.copy_history(self.session, url, into)
 
     def save_live(self, session_ref: str | None) -> None:
         """Record a checkpoint of the running turn. Its usage counts even if that fails. Raises OahError."""

@@ -64,6 +64,19 @@ def test_migration_is_idempotent_and_concurrency_safe(empty_url: str) -> None:
         store.close()
 
 
+@pytest.mark.parametrize("is_new", [True, False])
+def test_only_a_new_database_shares_bases(empty_url: str, *, is_new: bool) -> None:
+    store = open_store(empty_url)
+    if not is_new:
+        with store._database.migration_transaction() as connection:  # type: ignore[attr-defined]
+            configuration = alembic_configuration()
+            configuration.attributes["connection"] = connection
+            command.upgrade(configuration, "0018")
+    store.migrate()
+    assert store.retention.shares_bases() == is_new
+    store.close()
+
+
 def test_migrations_match_table_metadata(store_url: str) -> None:
     store = open_store(store_url)
     with store._database.read() as connection, warnings.catch_warnings():  # type: ignore[attr-defined]

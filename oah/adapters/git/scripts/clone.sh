@@ -53,6 +53,11 @@ prepare_commit() {
   g read-tree --reset "$1" || exit
 }
 
+refresh_index() {
+  g update-index -q --unmerged --refresh >/dev/null
+  [ ! -e .gitmodules ] || g submodule -q foreach --recursive 'git update-index -q --unmerged --refresh || :' >/dev/null || :
+}
+
 has_nothing_to_commit() {
   [ ! -e .git/MERGE_HEAD ] && g diff --cached --quiet
 }

@@ -8,13 +8,14 @@ import stat
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
+from datetime import timedelta
 from typing import IO
 
 from oah.adapters.homes.snapshots.format import WORK, Node, SnapshotDamaged, Tree
 from oah.adapters.homes.snapshots.store import SnapshotStore
 from oah.adapters.homes.workdir.archived import ArchivedDirectory
 from oah.adapters.homes.workdir.file_errors import file_error
-from oah.core.model.artifact import is_snapshot_key
+from oah.core.model.artifact import is_checkpoint_key, is_snapshot_key
 from oah.core.model.ids import SessionId
 from oah.core.model.session import Session
 from oah.core.model.session_file import FileEntry
@@ -52,10 +53,26 @@ class BlobSnapshots:
             _load_work(store, key)
             return store.copy_to(SnapshotStore(self.blobs, target), key), store.load(key).session_ref
 
+    def collect(self, session: Session, window: timedelta | None, *, dry_run: bool = False) -> int:
+        """Delete what the session's next save would, and return the number of expired snapshots."""
+        home = session.home
+        if home is None or home.snapshot is None or not is_snapshot_key(home.snapshot):
+            return 0
+        store = SnapshotStore(self.blobs, session.id)
+        expired = [] if window is None else store.list_expired(home.snapshot, window)
+        if not expired and not any(map(is_checkpoint_key, store.keys)):
+            return 0
+        with _translate_errors("snapshot_unavailable"):
+            store.load(home.snapshot)
+            if not dry_run:
+                store.collect_checkpoints(home.snapshot, here=home.place, window=window)
+            if not dry_run and window is not None:
+                store.collect(home.snapshot, window)
+        return len(expired)
+
     def discard(self, session_id: SessionId) -> None:
         """Delete the blobs that were copied for a fork whose session was not created."""
-        store = SnapshotStore(self.blobs, session_id)
-        store.discard(map(posixpath.basename, store.keys))
+        SnapshotStore(self.blobs, session_id).discard_all()
 
 
 @dataclass(frozen=True, slots=True)

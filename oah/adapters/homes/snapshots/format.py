@@ -3,6 +3,8 @@
 A *chunk* is a piece of a file, identified by its SHA-256 hash. A *pack* is a compressed blob of chunks. A *tree*
 describes one directory with a *manifest* of one JSON line per entry, which is itself stored as chunks. A *snapshot* is
 a blob that names a session's trees. It is written last, so an interrupted save leaves only unreferenced packs.
+
+A snapshot that builds on a base has format 2. Releases up to 0.4.0 refuse it, and do not fall back to an older one.
 """
 
 from __future__ import annotations
@@ -16,11 +18,15 @@ from datetime import datetime
 from typing import Any, NamedTuple
 
 from oah.core.model.checkpoint import TurnPosition
+from oah.core.policy.bases import is_shared
 
 CHUNK_BYTES = 512 * 1024
 HOME, WORK, GIT_STATE, BASELINE = "home", "work", "git", "baseline"
 """The names of a snapshot's trees. Only a checkpoint has the baseline of its run's diff."""
-_VERSION = 1
+CHECKOUT_TIME = -1
+"""The `mtime_ns` of a file whose timestamp is its tree's `checkout_ns`."""
+_PRIVATE_VERSION = 1
+_SHARED_VERSION = 2
 _DECODER = json.JSONDecoder()
 
 
@@ -86,6 +92,7 @@ class Tree:
         excluded: Paths that the configuration leaves out.
         dropped: Rebuildable directories that were left out to fit the size limit.
         unreadable: Paths that the agents' user does not own or cannot read.
+        checkout_ns: The timestamp of the files of a shared checkout. It is kept here, so sessions can share manifests.
     """
 
     path: str
@@ -93,6 +100,17 @@ class Tree:
     excluded: list[str]
     dropped: list[str]
     unreadable: list[str]
+    checkout_ns: int | None = None
+
+    @classmethod
+    def decode(cls, document: Mapping[str, Any]) -> Tree:
+        """Parse a tree, ignoring added fields."""
+        return cls(**{name: document[name] for name in cls.__slots__ if name in document})
+
+    @property
+    def has_base(self) -> bool:
+        """Whether the tree builds on a base."""
+        return self.checkout_ns is not None or any(map(is_shared, self.packs))
 
     @property
     def packs(self) -> set[str]:
@@ -137,15 +155,16 @@ class Snapshot:
 
     def encode(self) -> bytes:
         """Serialize as JSON."""
-        return json.dumps({"version": _VERSION, **asdict(self)}, default=datetime.isoformat).encode()
+        version = _SHARED_VERSION if any(tree.has_base for tree in self.trees.values()) else _PRIVATE_VERSION
+        return json.dumps({"version": version, **asdict(self)}, default=datetime.isoformat).encode()
 
     @classmethod
     def decode(cls, data: bytes) -> Snapshot:
         """Parse the result of `encode`, ignoring added fields. Raises ValueError for a later format."""
         document = json.loads(data)
-        if document["version"] != _VERSION:
+        if document["version"] not in (_PRIVATE_VERSION, _SHARED_VERSION):
             raise ValueError(f"snapshot format {document['version']} needs a newer release of OAH")
-        trees = {name: Tree(*(tree[field] for field in Tree.__slots__)) for name, tree in document["trees"].items()}
+        trees = {name: Tree.decode(tree) for name, tree in document["trees"].items()}
         note = document.get("checkpoint")
         return cls(trees, document["place"], document["session_ref"], CheckpointNote.decode(note) if note else None)
 

@@ -70,10 +70,14 @@ def parse_rows(rows: Iterable[str]) -> Iterator[tuple[str, str]]:
 
 
 class IndexPart(NamedTuple):
-    """The rows of one part of a manifest. `name` identifies its last path, and `reference` is that of its chunk."""
+    """The rows of one part of a manifest. `name` identifies its last path, and `reference` is that of its chunk.
+
+    `weight` is the number of bytes that its entries count against the size limit.
+    """
 
     name: str
     signature: str
+    weight: int
     reference: str
     rows: str
 
@@ -83,10 +87,10 @@ def read_parts(path: Path) -> dict[str, IndexPart]:
     parts = {}
     with contextlib.suppress(FileNotFoundError, ValueError), path.open("rb") as file:
         while (header := file.readline().decode("latin-1")).startswith("#"):
-            name, part_signature, length, reference = header[1:-1].split(" ", 3)
+            name, part_signature, weight, length, reference = header[1:-1].split(" ", 4)
             rows = file.read(int(length)).decode("ascii")
             if len(rows) == int(length) and "\0" not in rows:
-                parts[name] = IndexPart(name, part_signature, reference, rows)
+                parts[name] = IndexPart(name, part_signature, int(weight), reference, rows)
     return parts
 
 
@@ -113,7 +117,7 @@ class IndexWriter:
 
     def add_part(self, part: IndexPart) -> None:
         """Add the lines of a whole part."""
-        self._write(f"#{part.name} {part.signature} {len(part.rows)} {part.reference}\n{part.rows}")
+        self._write(f"#{part.name} {part.signature} {part.weight} {len(part.rows)} {part.reference}\n{part.rows}")
 
     def _write(self, text: str) -> None:
         if self._file is not None:

@@ -21,7 +21,7 @@ from oah.adapters.homes.snapshots.format import SnapshotDamaged, Tree
 from oah.adapters.homes.snapshots.index import IndexWriter, signature
 from oah.adapters.homes.snapshots.reader import TreeReader
 from oah.adapters.homes.snapshots.scan import Entry, TreeRules, TreeTooLarge, read_chunks, walk
-from oah.adapters.homes.snapshots.store import SnapshotStore
+from oah.adapters.homes.snapshots.store import PackStore, SnapshotStore
 from oah.adapters.homes.snapshots.writer import save_tree
 from oah.adapters.homes.workdir.agent_user import AgentUser
 from oah.core.policy.setup_cache import list_untouched
@@ -61,7 +61,7 @@ class OverlayWriter:
             if found:
                 self.mentions.append(entry.path)
 
-    def save(self, store: SnapshotStore) -> Tree:
+    def save(self, store: PackStore) -> Tree:
         """Upload the files as a snapshot tree. Raises TreeTooLarge or PermissionError if any would be left out."""
         with staging(self._root) as scratch, contextlib.closing(IndexWriter(scratch / "unused")) as index:
             tree = save_tree(store, self._root, self._rules, previous=None, generation=1, index=index)

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 
-from oah.adapters.homes.snapshots.format import Chunk, Node, SnapshotDamaged, Tree
+from oah.adapters.homes.snapshots.format import CHECKOUT_TIME, Chunk, Node, SnapshotDamaged, Tree
 from oah.adapters.homes.snapshots.index import NO_SIGNATURE, IndexWriter, signature
 from oah.adapters.homes.snapshots.store import SnapshotStore, extract_chunk
 from oah.adapters.homes.workdir.agent_user import AgentUser
@@ -27,9 +27,11 @@ class TreeReader:
         """For each pack, the manifest lines of the files that have a chunk in it."""
         self._remaining: list[str] = []
         """Lines to finish last: directories, links, and files that are not in exactly one pack."""
+        self._checkout_ns = 0
 
     def restore(self, tree: Tree) -> None:
         """Write the tree. Raises SnapshotDamaged, OSError or Unavailable."""
+        self._checkout_ns = tree.checkout_ns or 0
         self._create_directories(tree)
         for name, pack in self._download(list(self._files)):
             for line in self._files.pop(name):
@@ -96,6 +98,7 @@ class TreeReader:
     def _set_attributes(self, file: int, node: Node, line: str) -> None:
         os.fchmod(file, node.mode & 0o777)
         if stat.S_ISREG(node.mode):
-            os.utime(file, ns=(node.mtime_ns, node.mtime_ns))
+            mtime_ns = self._checkout_ns if node.mtime_ns == CHECKOUT_TIME else node.mtime_ns
+            os.utime(file, ns=(mtime_ns, mtime_ns))
         self._user.give(file)
         self._index.add(signature(node.path, os.fstat(file)), line)

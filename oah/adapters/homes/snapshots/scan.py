@@ -76,14 +76,14 @@ def walk(root: Path, *, names: Collection[str] = (), paths: Collection[str] = ()
     by_path = compile_globs([each[2:] for each in names if each.startswith("~/")]).match
 
     def skip(path: str, name: str) -> bool:
-        return path in paths or bool(names and (by_name(name) or by_path(path)))
+        return path in paths or bool(by_name(name) or by_path(path))
 
     try:
         directory = _open_root(root)
     except FileNotFoundError:
         return
     try:
-        yield from _walk(directory, "", skip)
+        yield from _walk(directory, "", skip if names or paths else None)
     finally:
         os.close(directory)
 
@@ -135,7 +135,7 @@ def compile_globs(patterns: Collection[str]) -> re.Pattern[str]:
     return re.compile("|".join(map(fnmatch.translate, patterns)) or "(?!)")
 
 
-def _walk(directory: int, prefix: str, skip: Callable[[str, str], bool]) -> Iterator[Entry]:
+def _walk(directory: int, prefix: str, skip: Callable[[str, str], bool] | None) -> Iterator[Entry]:
     if prefix.count("/") > _MAX_DEPTH or len(os.fsencode(prefix)) > _MAX_PATH_BYTES:
         raise TreeTooLarge(f"a path is deeper than {_MAX_DEPTH} directories or longer than {_MAX_PATH_BYTES} bytes")
     for name in _list_names(directory):
@@ -144,7 +144,7 @@ def _walk(directory: int, prefix: str, skip: Callable[[str, str], bool]) -> Iter
         except FileNotFoundError:
             continue
         path, kind = prefix + name, stat.S_IFMT(status.st_mode)
-        entry = Entry(path, name, directory, status, skip(path, name))
+        entry = Entry(path, name, directory, status, skip is not None and skip(path, name))
         if kind != stat.S_IFDIR or entry.skipped:
             if kind in _SAVED_TYPES:
                 yield entry

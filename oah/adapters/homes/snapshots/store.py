@@ -1,4 +1,4 @@
-"""Read, write, copy and garbage-collect the blobs of one session's snapshots. Sessions share no blobs.
+"""Read, write, copy and garbage-collect the blobs of one session's snapshots.
 
 The module `format` defines chunks, packs, trees and manifests.
 """
@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import secrets
 import sys
 import time
 from collections.abc import Collection, Iterable, Iterator
@@ -19,8 +20,10 @@ from oah.core.model.artifact import (
     home_archive_prefix,
     is_checkpoint_key,
     is_snapshot_key,
+    pack_name,
     snapshot_name,
 )
+from oah.core.policy import bases
 from oah.core.policy.snapshots import (
     find_expired_snapshots,
     find_garbage,
@@ -37,26 +40,100 @@ else:
 
 _CACHED_PACKS = 4
 _COPY_THREADS = 4
+_PIN_HOLDER = pack_name(0, "pins")
+"""An empty pack that keeps a session's pins valid until it has a snapshot."""
 
 
-class SnapshotStore:
-    """A session's blobs, for the duration of one operation. Methods raise SnapshotDamaged or Unavailable."""
+class PackStore:
+    """Writes packs below one prefix, and also reads those of bases. Methods raise SnapshotDamaged or Unavailable."""
 
-    def __init__(self, blobs: Blobs, session_id: str) -> None:
+    def __init__(self, blobs: Blobs, prefix: str) -> None:
         self._blobs = blobs
-        self._prefix = home_archive_prefix(session_id)
-        self._keys: set[str] | None = None
+        self._prefix = prefix
+        self._listings: dict[str, set[str]] = {}
 
     @property
     def keys(self) -> set[str]:
-        """The session's blob keys. They are listed once, so blobs written later are missing."""
-        if self._keys is None:
-            self._keys = set(self._blobs.keys(self._prefix))
-        return self._keys
+        """The keys below the prefix. They are listed once, so blobs written later are missing."""
+        return self._list(self._prefix)
 
     def has_packs(self, packs: Iterable[str]) -> bool:
         """Return whether all the packs exist."""
-        return all(self._prefix + pack in self.keys for pack in packs)
+        return all(key in self._list(f"{key.rpartition('/')[0]}/") for key in map(self._locate, packs))
+
+    def name_pack(self, generation: int) -> str:
+        """Name a new pack."""
+        return pack_name(generation, secrets.token_hex(6))
+
+    def write(self, name: str, data: bytes) -> None:
+        """Compress and store a blob."""
+        self._blobs.put(self._locate(name), zstd.compress(data, options={zstd.CompressionParameter.checksum_flag: 1}))
+
+    def discard(self, names: Iterable[str]) -> None:
+        """Delete the blobs of a failed operation. Any that remain are collected later."""
+        with contextlib.suppress(OahError):
+            for key in map(self._locate, names):
+                if key.startswith(self._prefix):  # A session's tree also names the packs of its bases.
+                    self._blobs.delete(key)
+
+    def discard_all(self) -> None:
+        """Delete all blobs below the prefix, to which nothing may refer yet."""
+        self.discard([key.removeprefix(self._prefix) for key in self._blobs.keys(self._prefix)])
+
+    def read_pack(self, name: str) -> bytes:
+        """Return an uncompressed pack."""
+        return self._read(self._locate(name))
+
+    def read_chunks(self, references: Iterable[str]) -> Iterator[bytes]:
+        """Yield verified chunks in order."""
+        read_pack = functools.lru_cache(_CACHED_PACKS)(self.read_pack)
+        for chunk in map(Chunk.decode, references):
+            yield extract_chunk(read_pack(chunk.pack), chunk)
+
+    def read_manifest(self, tree: Tree) -> Iterator[str]:
+        """Yield a tree's manifest lines, each directory before its entries."""
+        for part in self.read_chunks(tree.manifest):
+            yield from part.decode().splitlines()
+
+    def _locate(self, name: str) -> str:
+        return name if bases.is_shared(name) else self._prefix + name
+
+    def _list(self, prefix: str) -> set[str]:
+        if prefix not in self._listings:
+            self._listings[prefix] = set(self._blobs.keys(prefix))
+        return self._listings[prefix]
+
+    def _fetch(self, key: str) -> bytes:
+        data = self._blobs.get(key)
+        if not data:
+            raise SnapshotDamaged(f"blob {key} is missing")
+        return data
+
+    def _read(self, key: str) -> bytes:
+        try:
+            return zstd.decompress(self._fetch(key))
+        except zstd.ZstdError as error:
+            raise SnapshotDamaged(f"blob {key} is damaged: {error}") from error
+
+
+class SnapshotStore(PackStore):
+    """A session's blobs, for the duration of one operation."""
+
+    def __init__(self, blobs: Blobs, session_id: str) -> None:
+        super().__init__(blobs, home_archive_prefix(session_id))
+        self._session_id = session_id
+
+    def claim(self, packs: Collection[str]) -> bool:
+        """Pin the bases of these packs, and return whether the session's snapshots may refer to them."""
+        pinned = self._pin(packs)
+        return all(self._blobs.size(base + bases.MARKER) for base in pinned) and self.has_packs(packs)
+
+    def _pin(self, packs: Iterable[str]) -> set[str]:
+        needed = bases.list_bases(packs)
+        for base in needed:
+            self.write(_PIN_HOLDER, b"")
+            self._blobs.put(bases.name_pin(base, self._session_id, secrets.token_hex(4)), b"pin")
+        return needed
 
     def newest_first(self) -> list[str]:
         """Return the keys of the session's snapshots, newest first."""
@@ -89,31 +166,6 @@ class SnapshotStore:
         self.write(name, data)
         return self._prefix + name
 
-    def write(self, name: str, data: bytes) -> None:
-        """Compress and store a blob."""
-        self._blobs.put(self._prefix + name, zstd.compress(data, options={zstd.CompressionParameter.checksum_flag: 1}))
-
-    def discard(self, names: Iterable[str]) -> None:
-        """Delete the blobs of a failed operation. Any that remain are collected later."""
-        with contextlib.suppress(OahError):
-            for name in names:
-                self._blobs.delete(self._prefix + name)
-
-    def read_pack(self, name: str) -> bytes:
-        """Return an uncompressed pack."""
-        return self._read(self._prefix + name)
-
-    def read_chunks(self, references: Iterable[str]) -> Iterator[bytes]:
-        """Yield verified chunks in order."""
-        read_pack = functools.lru_cache(_CACHED_PACKS)(self.read_pack)
-        for chunk in map(Chunk.decode, references):
-            yield extract_chunk(read_pack(chunk.pack), chunk)
-
-    def read_manifest(self, tree: Tree) -> Iterator[str]:
-        """Yield a tree's manifest lines, each directory before its entries."""
-        for part in self.read_chunks(tree.manifest):
-            yield from part.decode().splitlines()
-
     def copy_to(self, other: SnapshotStore, key: str) -> str:
         """Copy a snapshot to another session and return its key there."""
 
@@ -121,10 +173,15 @@ class SnapshotStore:
             self._blobs.put(other._prefix + name, self._fetch(self._prefix + name))
 
         packs, name = self.load(key).packs, key.removeprefix(self._prefix)
+        other._pin(packs)
         with ThreadPoolExecutor(_COPY_THREADS) as pool:
-            list(pool.map(copy, packs))
-        copy(name)
+            list(pool.map(copy, (pack for pack in packs if not bases.is_shared(pack))))
+        copy(name)  # This also proves that the source still held its bases after they were pinned.
         return other._prefix + name
+
+    def list_expired(self, settled: str, window: timedelta) -> list[str]:
+        """Return the snapshots that `collect` would delete."""
+        return find_expired_snapshots(self.keys, settled, now=time.time(), window=window)
 
     def collect(self, settled: str, window: timedelta) -> None:
         """Delete expired snapshots, and then the packs that no remaining snapshot needs.
@@ -132,7 +189,7 @@ class SnapshotStore:
         `settled` is the key of the current snapshot, as recorded in SQL. An older one expires `window` after it was
         replaced.
         """
-        expired = find_expired_snapshots(self.keys, settled, now=time.time(), window=window)
+        expired = self.list_expired(settled, window)
         self._delete(expired, self.keys.difference(expired), settled)
 
     def collect_checkpoints(self, recorded: str, *, here: str, window: timedelta | None) -> None:
@@ -156,18 +213,6 @@ class SnapshotStore:
         for key in (*snapshots, *find_garbage(others, referenced, recorded)):
             self._blobs.delete(key)
             self.keys.discard(key)
-
-    def _fetch(self, key: str) -> bytes:
-        data = self._blobs.get(key)
-        if not data:
-            raise SnapshotDamaged(f"blob {key} is missing")
-        return data
-
-    def _read(self, key: str) -> bytes:
-        try:
-            return zstd.decompress(self._fetch(key))
-        except zstd.ZstdError as error:
-            raise SnapshotDamaged(f"blob {key} is damaged: {error}") from error
 
 
 def extract_chunk(pack: bytes, chunk: Chunk) -> bytes:

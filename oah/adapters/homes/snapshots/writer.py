@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-import secrets
 import stat
 import zlib
 from collections import Counter, deque
@@ -15,7 +14,7 @@ from functools import partial
 from itertools import zip_longest
 from pathlib import Path
 
-from oah.adapters.homes.snapshots.format import Chunk, Node, Tree, hash_chunk
+from oah.adapters.homes.snapshots.format import CHECKOUT_TIME, Chunk, Node, Tree, hash_chunk
 from oah.adapters.homes.snapshots.index import (
     NO_SIGNATURE,
     IndexPart,
@@ -39,8 +38,7 @@ from oah.adapters.homes.snapshots.scan import (
     read_chunks,
     walk,
 )
-from oah.adapters.homes.snapshots.store import SnapshotStore
-from oah.core.model.artifact import pack_name
+from oah.adapters.homes.snapshots.store import PackStore
 from oah.core.policy.snapshots import choose_omissions, rebuildable_directory
 
 PACK_BYTES = 4 * 1024 * 1024
@@ -57,19 +55,24 @@ _MAX_MTIME_NS = 2**33 * 10**9
 
 
 def save_tree(
-    store: SnapshotStore,
+    store: PackStore,
     directory: Path,
     rules: TreeRules,
     *,
     previous: Tree | None,
     generation: int,
     index: IndexWriter,
+    bases: Sequence[Tree] = (),
 ) -> Tree:
-    """Upload a directory's changes since `previous`. Raises TreeTooLarge, SnapshotDamaged, OSError or Unavailable."""
+    """Upload a directory's changes since `previous`, or else the content that its pinned `bases` lack.
+
+    Raises TreeTooLarge, SnapshotDamaged, OSError or Unavailable.
+    """
     limit = _SizeLimit(directory, rules)
     if previous is not None and previous.dropped:
         limit.measure()
-    save = partial(_save_once, store, directory, rules, limit=limit, previous=previous, generation=generation)
+    trees = bases if previous is None else [previous]
+    save = partial(_save_once, store, directory, rules, limit=limit, trees=trees, generation=generation)
     try:
         return save(index=index)
     except _OverLimit:
@@ -91,12 +94,12 @@ def matches_index(directory: Path, rules: TreeRules, tree: Tree) -> bool:
 
 
 def _save_once(
-    store: SnapshotStore,
+    store: PackStore,
     directory: Path,
     rules: TreeRules,
     *,
     limit: _SizeLimit,
-    previous: Tree | None,
+    trees: Sequence[Tree],
     generation: int,
     index: IndexWriter,
 ) -> Tree:
@@ -107,7 +110,7 @@ def _save_once(
         # Manifests have their own packs, so that listing a directory downloads no content.
         content, manifest = _PackWriter(store, pool, generation), _PackWriter(store, pool, generation)
         try:
-            known = _KnownFiles(store, directory, [] if previous is None else [previous], content)
+            known = _KnownFiles(store, directory, trees, content)
             manifest.reuse(known.manifest)
             scanner = _Scanner(
                 directory=directory,
@@ -127,7 +130,7 @@ def _save_once(
             store.discard((*content.names, *manifest.names))
             raise
     excluded, unreadable = scanner.excluded[:_MAX_LISTED_PATHS], scanner.unreadable[:_MAX_LISTED_PATHS]
-    return Tree(str(directory), parts, excluded, limit.dropped, unreadable)
+    return Tree(str(directory), parts, excluded, limit.dropped, unreadable, known.checkout_ns)
 
 
 class _OverLimit(Exception):
@@ -165,16 +168,12 @@ class _SizeLimit:
 
 def _fit_to_limit(directory: Path, rules: TreeRules) -> list[str]:
     """Return the rebuildable directories to leave out. Raises TreeTooLarge if that is not enough."""
-
-    def entries() -> Iterator[Entry]:
-        return (entry for entry in walk(directory, names=rules.exclude, paths=set(rules.ignore)) if not entry.skipped)
-
-    excess = sum(map(_weight, entries())) - rules.limit
+    excess = measure_tree(directory, rules) - rules.limit
     if excess <= 0:
         return []
     sizes: Counter[str] = Counter()
     rebuildable = set()
-    for entry in entries():
+    for entry in _walk_saved(directory, rules):
         rebuildable.add(rebuildable_directory(entry.path, is_directory=stat.S_ISDIR(entry.status.st_mode)))
         parent = entry.path
         while parent := parent.rpartition("/")[0]:
@@ -185,6 +184,15 @@ def _fit_to_limit(directory: Path, rules: TreeRules) -> list[str]:
     return chosen
 
 
+def measure_tree(directory: Path, rules: TreeRules) -> int:
+    """Return the bytes that count against a directory's limit. Raises TreeTooLarge or OSError."""
+    return sum(map(_weight, _walk_saved(directory, rules)))
+
+
+def _walk_saved(directory: Path, rules: TreeRules) -> Iterator[Entry]:
+    return (entry for entry in walk(directory, names=rules.exclude, paths=set(rules.ignore)) if not entry.skipped)
+
+
 def _weight(entry: Entry) -> int:
     return _ENTRY_BYTES + (entry.status.st_size if stat.S_ISREG(entry.status.st_mode) else 0)
 
@@ -192,7 +200,7 @@ def _weight(entry: Entry) -> int:
 class _PackWriter:
     """Joins new chunks into packs, which other threads compress and upload."""
 
-    def __init__(self, store: SnapshotStore, pool: ThreadPoolExecutor, generation: int) -> None:
+    def __init__(self, store: PackStore, pool: ThreadPoolExecutor, generation: int) -> None:
         self._store, self._pool, self._generation = store, pool, generation
         self._chunks: list[bytes] = []
         self._size = 0
@@ -211,7 +219,7 @@ class _PackWriter:
         if (known := self._stored.get(hash(digest), "")).startswith(digest):
             return known
         if not self._chunks:
-            self.names.append(pack_name(self._generation, secrets.token_hex(6)))
+            self.names.append(self._store.name_pack(self._generation))
         reference = self._stored[hash(digest)] = Chunk(digest, self.names[-1], self._size, len(data)).encode()
         self._chunks.append(data)
         self._size += len(data)
@@ -236,17 +244,18 @@ class _KnownFiles:
     there are enough new files that a move or a copy is worth finding.
     """
 
-    def __init__(self, store: SnapshotStore, directory: Path, trees: Sequence[Tree], content: _PackWriter) -> None:
+    def __init__(self, store: PackStore, directory: Path, trees: Sequence[Tree], content: _PackWriter) -> None:
         self._store = store
         self._path = index_path(directory)
         self._trees = trees
         self._content = content
         self._packs = {pack for tree in trees for pack in tree.packs}
         self._parts = read_parts(self._path) if trees else {}
-        self._lines: dict[str, str] = {}
+        self._lines: dict[str, tuple[str, int]] = {}
         self._new_bytes = 0
         self._is_loaded = not trees
         self.manifest = {reference: packs for tree in trees for reference, packs in tree.manifest.items()}
+        self.checkout_ns = trees[0].checkout_ns if trees else None
         if not self._parts:
             self._load_all()
 
@@ -265,15 +274,21 @@ class _KnownFiles:
         if self._new_bytes > _MAX_UNMATCHED_BYTES:
             self._load_all()
 
-    def take_line(self, entry_signature: str) -> str | None:
+    def take_line(self, entry: Entry, entry_signature: str) -> str | None:
         """Return the manifest line of an unchanged entry."""
-        return self._lines.pop(entry_signature, None)
+        line, mtime_ns = self._lines.pop(entry_signature, (None, 0))
+        return None if mtime_ns == CHECKOUT_TIME and entry.status.st_mtime_ns != self.checkout_ns else line
+
+    def encode_time(self, mtime_ns: int) -> int:
+        """Return a file's timestamp as its manifest line has it."""
+        return CHECKOUT_TIME if mtime_ns == self.checkout_ns else min(max(mtime_ns, 0), _MAX_MTIME_NS)
 
     def _load_all(self) -> None:
         if self._is_loaded:
             return
         self._is_loaded = True
         self._load(read_index(self._path))
+        # The index describes the first tree.
         for tree in self._trees[1:] if self._path.exists() else self._trees:
             self._load((NO_SIGNATURE, line) for line in self._store.read_manifest(tree))
 
@@ -283,7 +298,7 @@ class _KnownFiles:
             node = Node.decode(line)
             if node.packs <= self._packs:
                 paths.add(node.path)
-                self._lines[entry_signature] = line
+                self._lines[entry_signature] = (line, node.mtime_ns)
                 self._content.reuse(node.chunks)
         return paths
 
@@ -307,10 +322,10 @@ class _Scanner:
         """Yield the reference of each part of the manifest, with the packs that it needs."""
         for name, entries in self._split():
             is_cut = bool(self.rules.sizes) and any(map(self._is_cut, entries))
-            part_signature = sign_part(entries)
+            part_signature = f"{sign_part(entries)}-{self.known.checkout_ns}"
             part = None if is_cut else self.known.find_part(name, part_signature)
             if part is not None:
-                self.limit.count(sum(map(_weight, entries)), changed=False)
+                self.limit.count(part.weight, changed=False)
             elif (part := self._write_part(name, part_signature, entries)) is None:
                 continue
             self.index.add_part(part)
@@ -349,7 +364,8 @@ class _Scanner:
         if len(rows) < len(entries) or NO_SIGNATURE in signatures:
             part_signature = NO_SIGNATURE
         reference = self.manifest.add("\n".join(lines).encode())
-        return IndexPart(name, part_signature, reference, "".join(f"{each} {line}\n" for each, line in rows))
+        text = "".join(f"{each} {line}\n" for each, line in rows)
+        return IndexPart(name, part_signature, sum(map(_weight, entries)), reference, text)
 
     def _build_row(self, entry: Entry) -> tuple[str, str] | None:
         entry_signature, line = self._find_line(entry)
@@ -370,7 +386,7 @@ class _Scanner:
         if self._is_cut(entry):
             return NO_SIGNATURE, None
         entry_signature = signature(entry.path, entry.status)
-        line = self.known.take_line(entry_signature)
+        line = self.known.take_line(entry, entry_signature)
         if line is None and is_recent(entry.status):
             return NO_SIGNATURE, None
         return entry_signature, line
@@ -387,7 +403,7 @@ class _Scanner:
         if status.st_size > self.rules.limit:
             raise TreeTooLarge(f"{entry.path!r} grew beyond {self.rules.setting} ({self.rules.limit})")
         chunks = [self.content.add(data) for data in read_chunks(entry, self.rules.sizes.get(entry.path))]
-        return Node(entry.path, status.st_mode, min(max(status.st_mtime_ns, 0), _MAX_MTIME_NS), chunks, "")
+        return Node(entry.path, status.st_mode, self.known.encode_time(status.st_mtime_ns), chunks, "")
 
 
 def _list_packs(part: IndexPart) -> list[str]:

@@ -19,6 +19,8 @@ from oah.adapters.sql.bus.repository import BusRepository
 from oah.adapters.sql.columns import MICROSECOND, now, now_plus_us
 from oah.adapters.sql.db.rows import decode_description
 from oah.adapters.sql.db.transaction import Repository
+from oah.adapters.sql.maintenance.session_storage import SessionStorageRepository, record_activity
+from oah.adapters.sql.schema.blobs import SHARED_BASES, storage_formats
 from oah.adapters.sql.schema.fleet import OPEN_DECISION, rollouts, scale_decisions
 from oah.adapters.sql.schema.maintenance import DEAD, audit, dead_letters, job_items, jobs, webhook_deliveries
 from oah.adapters.sql.schema.messaging import agent_messages, mailboxes, messages
@@ -123,6 +125,23 @@ TABLES: Mapping[RetentionKind, PruneRule] = {
 
 class RetentionRepository(Repository):
     """Repository for retention pruning."""
+
+    @property
+    def sessions(self) -> SessionStorageRepository:
+        """The queries for sessions that take up storage."""
+        return SessionStorageRepository(self._database, self._telemetry)
+
+    def shares_bases(self) -> bool:
+        """Return whether new sessions share their repository's content."""
+        with self._database.read() as connection:
+            return bool(connection.scalar(select(exists().where(storage_formats.c.name == SHARED_BASES))))
+
+    def set_sharing(self, *, enabled: bool) -> None:
+        """Choose whether new sessions share that content."""
+        with self._database.write() as connection:
+            connection.execute(delete(storage_formats).where(storage_formats.c.name == SHARED_BASES))
+            if enabled:
+                connection.execute(storage_formats.insert().values(name=SHARED_BASES))
 
     def prune(
         self,
@@ -268,6 +287,7 @@ class RetentionRepository(Repository):
                 _is_unreferenced(with_events=False),
             )
             ids = connection.execute(still_deletable).scalars().all()
+            record_activity(connection, free)
             for table in (run_steps, run_attempts):
                 connection.execute(delete(table).where(table.c.run_id.in_(ids)))
             connection.execute(delete(runs).where(runs.c.id.in_(ids)))

@@ -10,6 +10,7 @@ from sqlalchemy import Connection, case, exists, func, select, text
 from oah.adapters.sql.columns import now
 from oah.adapters.sql.postgres.diagnostics import CONNECTIONS
 from oah.adapters.sql.runs.listing import in_workspace
+from oah.adapters.sql.schema.blobs import SHARED_BASES, storage_formats
 from oah.adapters.sql.schema.runs import ACTIVE, ENDED, run_attempts, runs, sessions
 from oah.adapters.sql.schema.watches import watches
 from oah.core.model.ids import WorkspaceId
@@ -17,6 +18,7 @@ from oah.core.model.run import RunStatus
 from oah.core.policy.failure_rates import MAX_RUNS, WINDOW, PoolOutcomes
 from oah.ports.store.activity import ConnectionSlots, WorkHealth
 
+_RECENT_SESSIONS = 100
 _YOUNG_ATTEMPT = timedelta(minutes=1)
 
 
@@ -42,6 +44,15 @@ def read_work_health(connection: Connection, workspace_id: WorkspaceId | None) -
         watches=watch_count,
         failing_watches=failing_watches,
         connections=_read_slots(connection) if has_slots else None,
+        copies_repositories=workspace_id is None and _copies_repositories(connection),
+    )
+
+
+def _copies_repositories(connection: Connection) -> bool:
+    if connection.scalar(select(exists().where(storage_formats.c.name == SHARED_BASES))):
+        return False
+    return any(
+        connection.scalars(select(sessions.c.checkout).order_by(sessions.c.id.desc()).limit(_RECENT_SESSIONS)).all()
     )
 
 

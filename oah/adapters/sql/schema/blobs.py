@@ -1,9 +1,10 @@
-"""The table behind `OAH_BLOBS_URL=database://`."""
+"""The table behind `OAH_BLOBS_URL=database://`, and those that decide what the blob store keeps."""
 
 from __future__ import annotations
 
-from sqlalchemy import BigInteger, Column, Integer, LargeBinary, Table, Text
+from sqlalchemy import BigInteger, Column, ForeignKey, Integer, LargeBinary, Table, Text
 
+from oah.adapters.sql.columns import Timestamp
 from oah.adapters.sql.schema.runs import metadata
 
 # `start` is the chunk's offset in its blob. `version` changes when a blob is replaced, so that a reader never mixes
@@ -15,4 +16,17 @@ blob_chunks = Table(
     Column("start", BigInteger, primary_key=True),
     Column("version", Integer, nullable=False),
     Column("data", LargeBinary, nullable=False),
+)
+
+# Formats that earlier releases cannot read. A new database has all of them. After an upgrade, an operator adds them.
+storage_formats = Table("storage_formats", metadata, Column("name", Text, primary_key=True))
+SHARED_BASES = "shared_bases"
+
+# Written when retention deletes runs of an open session. See `Activity` in `oah/core/policy/idle_sessions.py`.
+session_activity = Table(
+    "session_activity",
+    metadata,
+    Column("session_id", Text, ForeignKey("sessions.id", ondelete="CASCADE"), primary_key=True),
+    Column("last_at", Timestamp, nullable=False),
+    Column("secured_change", Text),
 )

@@ -1,12 +1,16 @@
-"""`oah blobs`: move blobs to another store."""
+"""`oah blobs`: measure, share and move blobs."""
 
 from __future__ import annotations
 
+from dataclasses import asdict
+
 import click
 
+from oah.cli.confirmation import confirm
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.direct import direct_store
-from oah.cli.output import emit_json, json_option
+from oah.cli.errors import print_warning
+from oah.cli.output import emit_json, field, json_option, print_list
 
 
 @click.group()
@@ -33,3 +37,47 @@ def copy(connection: Connection, /, destination: str, *, as_json: bool) -> None:
         emit_json({"copied": copied})
     else:
         click.echo(f"copied {copied} blob(s)")
+
+
+@blobs.command()
+@json_option
+@pass_connection
+def usage(connection: Connection, /, *, as_json: bool) -> None:
+    """Show the bytes that each workspace's session files take.
+
+    Recordings, outputs and patches are not counted. Run this with the settings of the API.
+    """
+    from oah.bootstrap.storage import open_session_storage
+
+    with open_session_storage(connection.settings) as storage:
+        items = [{"workspace": name, **asdict(row)} for name, row in storage.measure().items()]
+    columns = (
+        ("WORKSPACE", field("workspace")),
+        ("SESSIONS", field("sessions")),
+        ("OWN", lambda item: f"{item['session_bytes'] / 1e6:,.1f} MB"),
+        ("SHARED", lambda item: f"{item['shared_bytes'] / 1e6:,.1f} MB"),
+    )
+    print_list(items, columns, as_json=as_json)
+
+
+@blobs.command()
+@click.option("--off", is_flag=True, help="Give new sessions their own copy again. Existing sessions keep sharing.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@json_option
+@pass_connection
+def share(connection: Connection, /, *, off: bool, yes: bool, as_json: bool) -> None:
+    """Store each repository once per workspace.
+
+    A new deployment already does. After an upgrade, this step ends the rollback to 0.4.0, which cannot restore the
+    repository sessions that start afterwards. Run this with the settings of the API, once all processes are upgraded.
+    """
+    with direct_store(connection.settings) as store:
+        if not off and not store.retention.shares_bases():
+            print_warning("this ends the rollback to 0.4.0, which cannot restore new repository sessions")
+            if not yes:
+                confirm("Are all processes upgraded, and do you want to continue?", abort=True)
+        store.retention.set_sharing(enabled=not off)
+    if as_json:
+        emit_json({"shared": not off})
+    else:
+        click.echo(f"new sessions {'store their own copy of a' if off else 'share the content of their'} repository")

@@ -6,12 +6,13 @@ These commands connect directly because the running API may be a different relea
 from __future__ import annotations
 
 from collections.abc import Mapping
+from datetime import timedelta
 
 import click
 
 from oah.cli.connection import load_client_settings
 from oah.cli.direct import direct_store
-from oah.cli.output import emit_json, json_option, print_item
+from oah.cli.output import emit_json, field, json_option, print_item, print_list
 from oah.core.parsing.masking import mask_url
 
 
@@ -53,15 +54,52 @@ def prune(*, dry_run: bool, as_json: bool) -> None:
     enough, including some that may still be needed and would be kept.
     """
     from oah.bootstrap.retention import open_pruner
+    from oah.bootstrap.storage import open_session_storage
 
     settings = load_client_settings()
     with open_pruner(settings) as pruner:
-        counts = pruner(dry_run=dry_run)
+        counts = {str(kind): count for kind, count in pruner(dry_run=dry_run).items()}
+    with open_session_storage(settings) as storage:
+        counts |= {str(kind): count for kind, count in storage.prune(dry_run=dry_run).items()}
     if as_json:
-        emit_json({"dry_run": dry_run, "pruned": {str(kind): count for kind, count in counts.items()}})
+        emit_json({"dry_run": dry_run, "pruned": counts})
         return
     for kind, count in counts.items():
-        click.echo(f"{kind}: {count}{' would be deleted' if dry_run else ''}")
+        effect = " would be closed" if kind == "idle_sessions" else " would be deleted"
+        click.echo(f"{kind}: {count}{effect if dry_run else ''}")
+
+
+@db.command("close-idle")
+@click.option("--days", type=click.IntRange(0, 36_500), required=True, help="Minimum time since the last run.")
+@click.option("--workspace", help="Examine only this workspace.")
+@click.option("--discard-work", is_flag=True, help="Also close sessions with unpublished or unapplied files.")
+@click.option("--dry-run", is_flag=True, help="List the decisions without closing a session.")
+@json_option
+def close_idle(*, days: int, workspace: str | None, discard_work: bool, dry_run: bool, as_json: bool) -> None:
+    """Close idle sessions, so that retention deletes their files.
+
+    A session stays open if it is busy or paused, belongs to a schedule, a watch or an event route, holds unpublished or
+    unapplied work, or has an open pull request. Run this with the settings of the controller.
+    """
+    from oah.bootstrap.storage import open_session_storage
+
+    with open_session_storage(load_client_settings()) as storage:
+        workspace_id = None if workspace is None else storage.workspaces.get_workspace(workspace).id
+        decisions = storage.idle_sessions.close(
+            timedelta(days=days), workspace_id=workspace_id, discard_work=discard_work, dry_run=dry_run
+        )
+        closed = "would_close" if dry_run else "closed"
+        items = [
+            {
+                "session_id": idle.session.id,
+                "idle_since": idle.activity.last_at.date().isoformat(),
+                "action": "kept" if reason else closed,
+                "reason": reason,
+            }
+            for idle, reason in decisions
+        ]
+    titles = {"SESSION": "session_id", "IDLE SINCE": "idle_since", "ACTION": "action", "REASON": "reason"}
+    print_list(items, [(title, field(name)) for title, name in titles.items()], as_json=as_json)
 
 
 @db.command()

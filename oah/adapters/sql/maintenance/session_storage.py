@@ -1,0 +1,114 @@
+"""Find the sessions that take up storage, and close idle ones."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+from datetime import UTC, datetime, timedelta
+
+from sqlalchemy import ColumnElement, Connection, delete, exists, insert, or_, select, text
+
+from oah.adapters.sql.columns import MICROSECOND, now_plus_us
+from oah.adapters.sql.db.rows import SESSION_COLUMNS, session_from_row
+from oah.adapters.sql.db.transaction import Repository, pick_columns
+from oah.adapters.sql.runs import transitions
+from oah.adapters.sql.schema.blobs import session_activity
+from oah.adapters.sql.schema.bus import bus_routes
+from oah.adapters.sql.schema.fleet import schedules
+from oah.adapters.sql.schema.runs import ACTIVE, runs, session_owners, sessions
+from oah.core.model.artifact import is_snapshot_key, snapshot_timestamp
+from oah.core.model.ids import WorkspaceId
+from oah.core.model.report import report_from_dict
+from oah.core.model.session import Session, SessionState
+from oah.core.policy.idle_sessions import Activity, IdleSession
+
+_PAGE_ROWS = 200
+_RECENT_RUNS = 50
+_IS_OPEN = sessions.c.state == SessionState.OPEN
+
+
+class SessionStorageRepository(Repository):
+    """Implements `SessionStorageStore`."""
+
+    def read_sessions(self, session_ids: Sequence[str]) -> Iterator[Session]:
+        """Yield those of the sessions that exist."""
+        for start in range(0, len(session_ids), _PAGE_ROWS):
+            with self._database.read() as connection:
+                page = _read_page(connection, sessions.c.id.in_(session_ids[start : start + _PAGE_ROWS]))
+            yield from page
+
+    def find_idle(self, age: timedelta, workspace_id: WorkspaceId | None) -> Iterator[IdleSession]:
+        """Yield the open sessions that are older than `age`, and in which no run has ended during that time."""
+        with self._database.read() as connection:
+            cutoff = connection.execute(select(now_plus_us(-(age // MICROSECOND)))).scalar_one()
+        conditions = [_IS_OPEN, sessions.c.created_at < cutoff]
+        if workspace_id is not None:
+            conditions.append(sessions.c.workspace_id == workspace_id)
+        after = ""
+        while True:
+            with self._database.read() as connection:
+                page = _read_page(connection, sessions.c.id > after, *conditions)
+                described = [_describe(connection, session) for session in page]
+            yield from (each for each in described if each.activity.last_at < cutoff)
+            if len(page) < _PAGE_ROWS:
+                return
+            after = page[-1].id
+
+    def close_unchanged(self, idle: IdleSession) -> bool:
+        """Close a session under its lock, unless it has changed since it was found."""
+        session_id = idle.session.id
+        with self._transaction([session_id]) as transaction:
+            connection = transaction.connection
+            if [_describe(connection, each) for each in _read_page(connection, sessions.c.id == session_id)] != [idle]:
+                return False
+            transitions.close_session(transaction, session_id)
+        return True
+
+
+def record_activity(connection: Connection, session_ids: Collection[str]) -> None:
+    """Summarize the runs of the open ones among these locked sessions, before retention deletes any."""
+    for row in connection.execute(select(sessions.c.id).where(sessions.c.id.in_(session_ids), _IS_OPEN)).all():
+        if (activity := _read_activity(connection, row.id)) is not None:
+            values = {"session_id": row.id, "last_at": activity.last_at, "secured_change": activity.secured_change}
+            connection.execute(delete(session_activity).where(session_activity.c.session_id == row.id))
+            connection.execute(insert(session_activity).values(values))
+
+
+def _read_page(connection: Connection, *conditions: ColumnElement[bool]) -> list[Session]:
+    query = select(*pick_columns(sessions, SESSION_COLUMNS)).where(*conditions).order_by(sessions.c.id)
+    return [session_from_row(row) for row in connection.execute(query.limit(_PAGE_ROWS))]
+
+
+def _describe(connection: Connection, session: Session) -> IdleSession:
+    is_busy = or_(
+        sessions.c.queued_count > 0,
+        sessions.c.unsettled > 0,
+        exists().where(runs.c.session_id == session.id, text(ACTIVE)),
+        exists().where(session_owners.c.session_id == session.id),
+    )
+    is_automated = or_(*(exists().where(table.c.session_id == session.id) for table in (schedules, bus_routes)))
+    query = select(is_busy, sessions.c.held, is_automated).where(sessions.c.id == session.id)
+    busy, held, automated = map(bool, connection.execute(query).one())
+    activity = _read_activity(connection, session.id) or _guess_activity(session)
+    return IdleSession(session=session, activity=activity, is_busy=busy, is_held=held, is_automated=automated)
+
+
+def _read_activity(connection: Connection, session_id: str) -> Activity | None:
+    """Add the session's latest runs to its stored summary."""
+    stored = connection.execute(select(session_activity).where(session_activity.c.session_id == session_id)).first()
+    activity = None if stored is None else Activity(stored.last_at, stored.secured_change)
+    query = select(runs.c.ended_at, runs.c.attempt, runs.c.report).where(runs.c.session_id == session_id)
+    query = query.where(runs.c.ended_at.is_not(None) if activity is None else runs.c.ended_at > activity.last_at)
+    recent = connection.execute(query.order_by(runs.c.ended_at.desc()).limit(_RECENT_RUNS)).all()
+    if len(recent) == _RECENT_RUNS:  # The runs before these may have changed anything.
+        activity = None
+    for row in reversed(recent):
+        report = report_from_dict(row.report) if row.attempt else None
+        activity = (activity or Activity(row.ended_at)).after_run(row.ended_at, report)
+    return activity
+
+
+def _guess_activity(session: Session) -> Activity:
+    """Date a session without runs. Releases up to 0.4.0 deleted runs without leaving a summary."""
+    key = None if session.home is None else session.home.snapshot
+    saved_at = snapshot_timestamp(key) if key and is_snapshot_key(key) else 0
+    return Activity(max(session.created_at, datetime.fromtimestamp(saved_at, UTC)))

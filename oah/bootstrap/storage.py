@@ -1,0 +1,69 @@
+"""Assemble the services that measure and bound the storage of session files."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from datetime import timedelta
+
+from oah.adapters.forge.pull_requests import HttpForge
+from oah.adapters.homes.snapshots.access import BlobSnapshots
+from oah.adapters.system.cipher import sign_rs256
+from oah.adapters.system.clock import SystemClock
+from oah.adapters.system.secrets import pop_env_secrets
+from oah.bootstrap.blobs import open_blobs
+from oah.bootstrap.resources import ProcessResources, build_secrets, open_database
+from oah.ports.blobs import Blobs
+from oah.ports.clock import Clock
+from oah.ports.secrets import Secrets
+from oah.ports.store.protocol import Store
+from oah.ports.telemetry import NullTelemetry, Telemetry
+from oah.services.maintenance.idle_sessions import IdleSessionCloser
+from oah.services.maintenance.storage import SessionStorage, StorageUpkeep
+from oah.settings import Settings
+
+_PRUNING_PASSES_PER_UPKEEP = 60
+
+
+def build_storage_upkeep(resources: ProcessResources) -> StorageUpkeep:
+    """Build the leader's task."""
+    settings = resources.settings
+    storage = _build(
+        settings, resources.store, resources.blobs, resources.secrets, resources.clock, resources.telemetry
+    )
+    interval = timedelta(seconds=settings.retention.every_seconds * _PRUNING_PASSES_PER_UPKEEP)
+    return StorageUpkeep(storage, resources.clock, resources.telemetry, interval)
+
+
+@contextmanager
+def open_session_storage(settings: Settings) -> Iterator[SessionStorage]:
+    """Yield the service for a command, which needs no Redis."""
+    with closing(open_database(settings)) as store:
+        secrets = build_secrets(settings, store, pop_env_secrets(dict(os.environ)))
+        yield _build(settings, store, open_blobs(settings, store), secrets, SystemClock(), NullTelemetry())
+
+
+def _build(
+    settings: Settings, store: Store, blobs: Blobs, secrets: Secrets, clock: Clock, telemetry: Telemetry
+) -> SessionStorage:
+    snapshots = BlobSnapshots(blobs, limit=0)
+    closer = IdleSessionCloser(
+        sessions=store.retention.sessions,
+        repositories=store.repositories,
+        snapshots=snapshots,
+        secrets=secrets,
+        forge=HttpForge(sign=sign_rs256),
+        allowed=settings.worker.repository_urls,
+    )
+    return SessionStorage(
+        sessions=store.retention.sessions,
+        workspaces=store.access,
+        blobs=blobs,
+        snapshots=snapshots,
+        idle_sessions=closer,
+        clock=clock,
+        telemetry=telemetry,
+        history=timedelta(days=settings.retention.snapshots_days) or None,
+        idle_limit=timedelta(days=settings.retention.idle_sessions_days) or None,
+    )

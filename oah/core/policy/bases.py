@@ -1,0 +1,64 @@
+"""Name the blobs of bases, which hold the content that a workspace's sessions share.
+
+A *base* is a directory of blobs, `bases/WORKSPACE/SUBJECT/EXPIRY-NONCE`. Workers add packs to it and never change one.
+A session *pins* a base before its first snapshot refers to those packs. Collection needs no lock, and does not depend
+on clocks for safety, because the two sides act in opposite orders:
+
+* A session writes a blob of its own, then its pin, and then checks that the base still has its marker `open`.
+* The collector deletes the marker of an expired base, then the pins of sessions that have no blobs, and then checks
+  that no pin is left. Only then does it delete the packs.
+
+A marker is never written again. A fork may pin a closed base, because its source's pin holds that base meanwhile.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterable
+from datetime import timedelta
+
+ROOT = "bases/"
+MARKER = "open"
+PACKS = "packs/"
+PINS = "pins/"
+CHECKOUTS = "checkouts/"
+SETUP_SUBJECT = "setup"
+CHECKOUT_LIFETIME = timedelta(days=30)
+"""How long new sessions use and extend a repository's base. The next base drops the content of old commits."""
+_NAME_SEGMENTS = 4
+
+
+def name_subject(workspace_id: str, subject: str) -> str:
+    """Return the prefix of a workspace's bases for a repository's URL, or for `SETUP_SUBJECT`."""
+    return f"{ROOT}{workspace_id}/{hashlib.sha256(subject.encode()).hexdigest()[:16]}/"
+
+
+def name_base(subject_prefix: str, *, expires_at: float, nonce: str) -> str:
+    """Name a new base. The name is the prefix of its blobs."""
+    return f"{subject_prefix}{int(expires_at)}-{nonce}/"
+
+
+def name_pin(base: str, session_id: str, nonce: str) -> str:
+    """Name a new pin. The nonce keeps a collector that has seen an earlier pin from deleting this one."""
+    return f"{base}{PINS}{session_id}.{nonce}"
+
+
+def read_pinning_session(pin: str) -> str:
+    """Return the ID of the session that wrote a pin."""
+    return pin.rpartition("/")[2].rpartition(".")[0]
+
+
+def is_shared(pack: str) -> bool:
+    """Return whether a pack belongs to a base. Its name is then its whole key."""
+    return pack.startswith(ROOT)
+
+
+def list_bases(keys: Iterable[str]) -> set[str]:
+    """Return the bases to which any of these keys or packs belong."""
+    return {"/".join(key.split("/")[:_NAME_SEGMENTS]) + "/" for key in keys if is_shared(key)}
+
+
+def is_expired(base: str, *, now: float) -> bool:
+    """Return whether a base should take no more sessions. A directory with another kind of name never expires."""
+    expiry = base.split("/")[-2].partition("-")[0]
+    return expiry.isdecimal() and int(expiry) <= now

@@ -1,0 +1,36 @@
+"""Delete the expired bases that no session needs. `oah.core.policy.bases` explains the order of the steps."""
+
+from __future__ import annotations
+
+from oah.core.model.artifact import home_archive_prefix
+from oah.core.policy import bases as policy
+from oah.ports.blobs import Blobs
+
+
+def list_expired_bases(blobs: Blobs, *, now: float) -> list[str]:
+    """Return the bases that take no more sessions, in the order of their names. Raises Unavailable."""
+    return sorted(base for base in policy.list_bases(blobs.keys(policy.ROOT)) if policy.is_expired(base, now=now))
+
+
+def collect_base(blobs: Blobs, base: str, *, dry_run: bool = False) -> bool:
+    """Close a base, and delete it unless a session needs it. Return whether it was deleted. Raises Unavailable."""
+    pins = base + policy.PINS
+    if dry_run:
+        return not any(_is_needed(blobs, pin) for pin in blobs.keys(pins))
+    blobs.delete(base + policy.MARKER)
+    # A fork may add a pin just before its source loses its blobs, so the pins are listed again.
+    while remaining := list(blobs.keys(pins)):
+        for pin in remaining:
+            if _is_needed(blobs, pin):
+                return False
+            blobs.delete(pin)
+    keys = list(blobs.keys(base))
+    if any(key.startswith(pins) for key in keys):  # A listing is not atomic, and another collector may be at work.
+        return False
+    for key in keys:
+        blobs.delete(key)
+    return True
+
+
+def _is_needed(blobs: Blobs, pin: str) -> bool:
+    return any(blobs.keys(home_archive_prefix(policy.read_pinning_session(pin))))

@@ -1,0 +1,139 @@
+"""Measure and bound the storage of session files. Each pass lists all of their blobs, so passes are infrequent."""
+
+from __future__ import annotations
+
+import logging
+from collections import Counter
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from datetime import timedelta
+
+from oah.core.model.artifact import HOMES_ROOT, is_snapshot_key
+from oah.core.policy import bases
+from oah.core.policy.retention import StorageKind
+from oah.errors import Conflict
+from oah.ports.blobs import Blobs
+from oah.ports.clock import Clock
+from oah.ports.store.protocol import AccessStore
+from oah.ports.store.session_storage import SessionStorageStore
+from oah.ports.telemetry import Telemetry
+from oah.ports.workdir import Snapshots
+from oah.services.maintenance.base_collection import collect_base, list_expired_bases
+from oah.services.maintenance.idle_sessions import IdleSessionCloser
+
+log = logging.getLogger(__name__)
+NO_WORKSPACE = "-"
+"""Stands for blobs that name no known session or workspace, such as the records of cached setups."""
+_GAUGE = "oah_stored_bytes"
+
+
+@dataclass(slots=True)
+class StorageUsage:
+    """The number of one workspace's sessions that have blobs, their own bytes, and the bytes that they share."""
+
+    sessions: int = 0
+    session_bytes: int = 0
+    shared_bytes: int = 0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SessionStorage:
+    """Methods raise Unavailable. Several processes may run them at once, beside saves and forks.
+
+    Attributes:
+        history: How long a snapshot is kept after the next one. None keeps all.
+        idle_limit: How long a session may be idle before it is closed. None closes none.
+    """
+
+    sessions: SessionStorageStore
+    workspaces: AccessStore
+    blobs: Blobs
+    snapshots: Snapshots
+    idle_sessions: IdleSessionCloser
+    clock: Clock
+    telemetry: Telemetry
+    history: timedelta | None
+    idle_limit: timedelta | None
+
+    def measure(self) -> dict[str, StorageUsage]:
+        """Return the usage by workspace name."""
+        names: dict[str, str] = {each.id: each.name for each in self.workspaces.list_workspaces()}
+        usage = {name: StorageUsage() for name in (*sorted(names.values()), NO_WORKSPACE)}
+        by_session = self._sum_sizes(HOMES_ROOT)
+        for session in self.sessions.read_sessions(list(by_session)):
+            row = usage[names.get(session.workspace_id, NO_WORKSPACE)]
+            row.sessions += 1
+            row.session_bytes += by_session.pop(session.id)
+        usage[NO_WORKSPACE].session_bytes += by_session.total()
+        for workspace_id, size in self._sum_sizes(bases.ROOT).items():
+            usage[names.get(workspace_id, NO_WORKSPACE)].shared_bytes += size
+        return usage
+
+    def prune(
+        self, should_continue: Callable[[], bool] = lambda: True, *, dry_run: bool = False
+    ) -> dict[StorageKind, int]:
+        """Delete expired snapshots and unused bases, and close idle sessions. Return the numbers."""
+        steps = {
+            StorageKind.SNAPSHOTS: self._collect_snapshots(dry_run=dry_run),
+            StorageKind.BASES: self._collect_bases(dry_run=dry_run),
+        }
+        if self.idle_limit is not None:
+            decisions = self.idle_sessions.close(self.idle_limit, dry_run=dry_run)
+            steps[StorageKind.IDLE_SESSIONS] = (int(reason is None) for _, reason in decisions)
+        counts = dict.fromkeys(steps, 0)
+        for kind, step in steps.items():
+            for count in step:
+                counts[kind] += count
+                if count and not dry_run:
+                    self.telemetry.count("oah_pruned_total", count, what=str(kind))
+                if not should_continue():
+                    return counts
+        return counts
+
+    def _sum_sizes(self, root: str) -> Counter[str]:
+        sizes: Counter[str] = Counter()
+        for key, size in self.blobs.sizes(root):
+            sizes[key.split("/")[1]] += size
+        return sizes
+
+    def _collect_snapshots(self, *, dry_run: bool) -> Iterator[int]:
+        numbers = Counter(key.split("/")[1] for key in self.blobs.keys(HOMES_ROOT) if is_snapshot_key(key))
+        for session in self.sessions.read_sessions([name for name, number in numbers.items() if number > 1]):
+            try:
+                yield self.snapshots.collect(session, self.history, dry_run=dry_run)
+            except (Conflict, ValueError) as error:
+                log.warning("cannot collect the snapshots of session %s: %s", session.id, error)
+
+    def _collect_bases(self, *, dry_run: bool) -> Iterator[int]:
+        for base in list_expired_bases(self.blobs, now=self.clock.now().timestamp()):
+            yield int(collect_base(self.blobs, base, dry_run=dry_run))
+
+
+class StorageUpkeep:
+    """The leader's task, which prunes the storage and exports its size once in each `interval`."""
+
+    def __init__(self, storage: SessionStorage, clock: Clock, telemetry: Telemetry, interval: timedelta) -> None:
+        self._storage = storage
+        self._clock = clock
+        self._telemetry = telemetry
+        self._interval = interval
+        self._due_at = clock.monotonic()
+
+    def __call__(self, is_leader: Callable[[], bool]) -> None:
+        """Run a pass if one is due. Raises Unavailable."""
+        if not is_leader() or self._clock.monotonic() < self._due_at:
+            return
+        self._storage.prune(is_leader)
+        usage = self._storage.measure()
+        if not is_leader():
+            return
+        self._due_at = self._clock.monotonic() + self._interval.total_seconds()
+        self._telemetry.remove_gauge(_GAUGE)
+        for name, row in usage.items():
+            self._telemetry.gauge(_GAUGE, row.session_bytes, workspace=name, kind="sessions")
+            self._telemetry.gauge(_GAUGE, row.shared_bytes, workspace=name, kind="shared")
+
+    def clear(self) -> None:
+        """Remove the gauge after losing leadership."""
+        self._telemetry.remove_gauge(_GAUGE)
+        self._due_at = self._clock.monotonic()

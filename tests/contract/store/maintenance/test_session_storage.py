@@ -1,0 +1,28 @@
+"""Find and close idle sessions."""
+
+from datetime import timedelta
+
+from oah.adapters.blobs.directory import DirectoryBlobs
+from tests.support.retention import age, age_all, done, prune
+
+
+def test_last_activity_outlives_the_runs(store_driver, tmp_path):
+    done(store_driver, "r1")
+    age(store_driver, timedelta(days=400), "sessions.created_at")
+    age_all(store_driver, timedelta(days=100))
+    assert prune(store_driver, DirectoryBlobs(tmp_path))["runs"] == 1
+    sessions = store_driver.store.retention.sessions
+    assert list(sessions.find_idle(timedelta(days=101), None)) == []
+    [idle] = sessions.find_idle(timedelta(days=99), None)
+    assert sessions.close_unchanged(idle)
+    assert [each.state for each in sessions.read_sessions(["s1", "missing"])] == ["closed"]
+
+
+def test_session_that_gets_a_run_meanwhile_stays_open(store_driver):
+    age(store_driver, timedelta(days=2), "sessions.created_at")
+    sessions = store_driver.store.retention.sessions
+    [idle] = sessions.find_idle(timedelta(days=1), None)
+    store_driver.submit("s1", "r1")
+    assert not sessions.close_unchanged(idle)
+    store_driver.settle(store_driver.start("s1"))
+    assert not sessions.close_unchanged(idle)

@@ -1,0 +1,190 @@
+"""Test what sessions store, and how operators measure and bound it."""
+
+import json
+import math
+import random
+import shutil
+from dataclasses import replace
+from datetime import timedelta
+
+import pytest
+from click.testing import CliRunner
+
+from oah.adapters.homes.snapshots.store import SnapshotStore
+from oah.bootstrap.storage import build_storage_upkeep, open_session_storage
+from oah.cli.doctor.work_health import check_work_health
+from oah.cli.main import oah
+from oah.core.policy.retention import RetentionKind
+from oah.services.maintenance.base_collection import collect_base, list_expired_bases
+
+FILES = {"app": b"1\n", "lock": b"1\n", "large": random.Random(1).randbytes(500_000)}
+SETUP = {"setup": "mkdir node_modules; head -c 500000 /dev/urandom > node_modules/a", "setup_inputs": ["lock"]}
+PUBLISH = {"title": "Mine", "body": ""}
+NOW = timedelta(0)
+
+
+@pytest.fixture
+def site(open_site):
+    return open_site(FILES)
+
+
+@pytest.fixture
+def storage(site):
+    with open_session_storage(site.build_settings("api")) as opened:
+        closer = replace(opened.idle_sessions, forge=site.server, secrets=site.resources.secrets)
+        yield replace(opened, idle_sessions=closer)
+
+
+@pytest.fixture
+def command(site, sqlite_url):
+    def run(line, *, typed=None, **variables):
+        env = {"OAH_DATABASE_URL": sqlite_url, "OAH_DATA_DIR": str(site.root), **variables}
+        return CliRunner().invoke(oah, [*line.split(), "--json"], env=env, input=typed)
+
+    return run
+
+
+def stored_bytes(site):
+    return sum(size for root in ("homes/", "bases/") for _, size in site.resources.blobs.sizes(root))
+
+
+def start_session(site, script=":", *, publish=None, **fields):
+    """Run a new session's first turn, and return the bytes that it stored."""
+    before = stored_bytes(site)
+    site.open_session(**{"repository": site.repository(), **fields})
+    site.agent.will(script)
+    result = site.run(publish=publish)
+    assert (result["code"], result["warnings"]) == (None, [])
+    return stored_bytes(site) - before
+
+
+def move(site):
+    site.worker.drain()
+    site.worker.stop()
+    site.start_worker()
+
+
+def decide(storage, age=NOW, **options):
+    return {idle.session.id: reason for idle, reason in storage.idle_sessions.close(age, **options)}
+
+
+def test_checkout_history_and_setup_are_stored_once_per_workspace(site, command):
+    repository = site.repository(**SETUP)
+    first = start_session(site, repository=repository)
+    assert first < 1_050_000
+    assert start_session(site, repository=repository) < first * 0.02
+    site.server.on("main", "echo 2 > app")
+    move(site)
+    assert start_session(site, "grep -q 2 app; git fsck", repository=repository) < first * 0.02
+    site.client.create_workspace("other")
+    assert start_session(site, repository=repository, workspace="other") > first * 0.98
+
+    rows = {row["workspace"]: row for row in json.loads(command("blobs usage").stdout)["items"]}
+    assert {name: row["sessions"] for name, row in rows.items()} == {"default": 3, "other": 1, "-": 0}
+    assert sum(row["session_bytes"] + row["shared_bytes"] for row in rows.values()) == stored_bytes(site)
+    assert rows["other"]["shared_bytes"] > first * 0.98
+
+
+def test_fork_outlives_its_source_the_caches_and_the_forge(site):
+    start_session(site, "echo mine > app; sha1sum app large node_modules/a > sums", repository=site.repository(**SETUP))
+    site.session = site.client.fork_session(site.session)["id"]
+    for path in ("blobs/homes/ses_1", "blobs/homes/setups", "server.git"):
+        shutil.rmtree(site.root / path)
+    blobs = site.resources.blobs
+    assert [collect_base(blobs, base) for base in list_expired_bases(blobs, now=math.inf)] == [False, False]
+    move(site)
+    site.agent.will("sha1sum -c sums && git fsck")
+    result = site.run()
+    assert (result["code"], result["file_warnings"]) == (None, [])
+
+
+def test_uncached_setup_and_the_agents_files_stay_out_of_the_base(site):
+    repository = site.repository(setup=SETUP["setup"])
+    start_session(site, "head -c 500000 /dev/urandom > private", repository=repository)
+    assert sum(size for _, size in site.resources.blobs.sizes("bases/")) < 550_000
+
+
+def test_session_keeps_its_own_copy_if_the_base_cannot_be_written(site):
+    site.resources.blobs.put("bases", b"in the way")
+    site.open_session(repository=site.repository())
+    result = site.run()
+    assert (result["code"], result["file_warnings"]) == (None, [])
+    assert "its own copy" in str(result["warnings"]) and stored_bytes(site) > 500_000
+
+
+def test_upgraded_deployment_shares_only_after_a_confirmed_step(site, command):
+    def start_and_examine():
+        start_session(site, repository=site.repository(**SETUP))
+        store = SnapshotStore(site.resources.blobs, site.session)
+        record = store.read_pack(store.newest_first()[0].rpartition("/")[2])
+        findings = check_work_health(site.client.diagnosis()["health"])
+        return json.loads(record)["version"], [each.check for each in findings]
+
+    command("blobs share --off")
+    assert "ends the rollback" in command("blobs share", typed="n\n").stderr
+    assert start_and_examine() == (1, ["storage"]) and not any(site.resources.blobs.keys("bases/"))
+    command("blobs share --yes")
+    assert start_and_examine() == (2, [])
+
+
+def test_expired_snapshots_are_collected_without_another_save(site, storage):
+    start_session(site, "head -c 300000 /dev/urandom > old", repository=None)
+    site.agent.will("rm old; echo > new")
+    site.run()
+    expiring = replace(storage, history=NOW)
+    assert (storage.prune()["snapshots"], expiring.prune(dry_run=True)["snapshots"]) == (0, 1)
+    assert stored_bytes(site) > 300_000
+    assert expiring.prune() == {"snapshots": 1, "bases": 0} and stored_bytes(site) < 10_000
+
+
+def test_leader_exports_the_stored_bytes(site):
+    size = start_session(site, "echo > file", repository=None)
+    build_storage_upkeep(site.resources)(lambda: True)
+    assert f'oah_stored_bytes{{kind="sessions",workspace="default"}} {size}.0' in str(
+        site.resources.telemetry.exposition()
+    )
+
+
+def test_idle_sessions_are_closed_unless_they_hold_work(site, storage):
+    start_session(site, "echo 2 > app", publish={**PUBLISH, "pull_request": True})
+    start_session(site, "echo 3 > app", publish=PUBLISH)
+    site.run()
+    start_session(site, "echo 4 > app", publish=PUBLISH)
+    site.agent.will("echo 5 > app")
+    site.run()
+    site.run()
+    start_session(site, "echo > report", repository=None)
+    start_session(site, "echo > ~/conversation", repository=None)
+    site.worker.drain()
+    site.open_session()
+    site.client.create_schedule("nightly", "0 3 * * *", run={"input": "Work."}, session_id=site.session)
+    site.open_session()
+    site.submit()
+    reasons = ["open_pull_request", None, "unpublished_work", "has_files", None, "automated", "busy"]
+    expected = {f"ses_{number}": reason for number, reason in enumerate(reasons, 1)}
+    assert decide(storage, timedelta(days=1)) == {}
+    assert decide(storage, dry_run=True) == expected
+
+    retention = site.store.retention
+    retention.prune(RetentionKind.EVENTS, NOW, after=None, limit=100)
+    assert retention.prune_runs(retention.find_prunable_runs(NOW, after=None, limit=100).ids, NOW) == 8
+    assert decide(storage) == expected
+    assert {each["id"] for each in site.client.sessions(state="closed")} == {"ses_2", "ses_5"}
+
+    site.server.merge("squash", delete=True)
+    without_forge = replace(storage, idle_sessions=replace(storage.idle_sessions, allowed=()))
+    assert decide(without_forge)["ses_1"] == "unreadable_pull_request"
+    assert decide(storage)["ses_1"] is None
+    assert decide(storage, discard_work=True) == {"ses_3": None, "ses_4": None, "ses_6": "automated", "ses_7": "busy"}
+
+
+def test_rule_is_off_by_default_and_both_commands_have_a_dry_run(site, command):
+    site.open_session()
+    rule = {"OAH_RETENTION__IDLE_SESSIONS_DAYS": "1e-10"}
+    assert "idle_sessions" not in json.loads(command("db prune").stdout)["pruned"]
+    assert json.loads(command("db prune --dry-run", **rule).stdout)["pruned"]["idle_sessions"] == 1
+    assert json.loads(command("db close-idle --days 0 --dry-run").stdout)["items"][0]["action"] == "would_close"
+    assert command("db close-idle --days 0 --workspace missing").exit_code
+    assert site.client.session(site.session)["state"] == "open"
+    command("db prune", **rule)
+    assert site.client.session(site.session)["state"] == "closed"
