@@ -18,6 +18,7 @@ from oah.testing.fleet import Fleet
 from tests.compatibility.deployment import RELEASES, run_cli, short_directory
 from tests.compatibility.versions import COMMITS, PREVIOUS, list_versions
 from tests.support import continuing_agent
+from tests.support.git_server import SSH, Server
 from tests.support.gitea import gitea_server
 from tests.support.traffic import under_load
 from tests.support.waiting import eventually
@@ -173,6 +174,60 @@ def test_released_worker_never_starts_a_session_without_its_snapshot(release, po
         fleet.kill("worker-2", signal.SIGTERM, reap=90)
         start("worker-2", old=False)
         assert turn() == "x" * 7
+
+
+@pytest.mark.parametrize("release", ["0.4.0"], indirect=True)
+def test_release_restores_repositories_until_they_are_shared_and_then_harms_none(release, redis7_server, short_tmp):
+    redis7_server.reset()
+    releases = Releases(release)
+    server = Server(short_tmp, {"turns": b""})
+    (short_tmp / "ssh").write_text(SSH)
+    (short_tmp / "ssh").chmod(0o755)
+    env = {
+        "PATH": f"{short_tmp}:{os.defpath}",
+        "OAH_HOMES_MODE": "archived",
+        "OAH_BLOBS_DIR": str(short_tmp / "b"),
+        "OAH_WORKER__REPOSITORIES": "ssh://",
+        "OAH_RETENTION__SNAPSHOTS_DAYS": "1e-9",
+        "OAH_RETENTION__EVERY_SECONDS": "0.5",
+    }
+    disk = short_tmp / "w"
+    own = {"worker-1": {"OAH_DATA_DIR": str(disk)}}
+    options = {"workers": 1, "lease_seconds": 30, "ready_within": 180}
+    with Fleet(short_tmp / "d", redis_url=redis7_server.url, env=env, own=own, starter=releases, **options) as fleet:
+
+        def create_session():
+            return fleet.client.create_session("exec", repository={"url": f"ssh://127.0.0.1{server.path}"})["id"]
+
+        def turn(session):
+            run = fleet.client.wait(fleet.client.submit(session, "printf x >> turns; cat turns")["id"], timeout=120)
+            return run["error"]["code"] if run["error"] else fleet.client.output(run["id"]).strip()
+
+        def replace_worker(*, old, keep_disk=False):
+            fleet.kill("worker-1", signal.SIGTERM, reap=90)
+            if not keep_disk:
+                shutil.rmtree(disk)
+            releases.old = old
+            fleet.restart("worker-1")
+
+        run_cli(short_tmp, "db", "upgrade", **fleet.plan.env)
+        replace_worker(old=False)
+        private = create_session()
+        assert turn(private) == "x"
+        run_cli(short_tmp, "blobs", "share", "--yes", **fleet.plan.env)
+        shared = create_session()
+        assert [turn(private), turn(shared), turn(shared)] == ["xx", "x", "xx"]
+        replace_worker(old=True)
+        assert [turn(private), turn(shared)] == ["xxx", "home_unavailable"]
+        replace_worker(old=False)
+        assert [turn(private), turn(shared)] == ["xxxx", "xxx"]
+        replace_worker(old=True, keep_disk=True)
+        assert [turn(private), turn(shared)] == ["xxxxx", "xxxx"]
+        assert [each["code"] for each in fleet.client.session(shared)["file_warnings"]] == ["files_not_saved"]
+        replace_worker(old=False, keep_disk=True)
+        assert turn(shared) == "xxxxx"
+        replace_worker(old=False)
+        assert [turn(private), turn(shared)] == ["xxxxxx", "xxxxxx"]
 
 
 @pytest.mark.parametrize("release", ["0.3.0"], indirect=True)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
+from dataclasses import asdict
 from datetime import UTC, datetime, timedelta
 
 from sqlalchemy import ColumnElement, Connection, delete, exists, insert, or_, select, text
@@ -66,11 +67,16 @@ class SessionStorageRepository(Repository):
 
 def record_activity(connection: Connection, session_ids: Collection[str]) -> None:
     """Summarize the runs of the open ones among these locked sessions, before retention deletes any."""
-    for row in connection.execute(select(sessions.c.id).where(sessions.c.id.in_(session_ids), _IS_OPEN)).all():
-        if (activity := _read_activity(connection, row.id)) is not None:
-            values = {"session_id": row.id, "last_at": activity.last_at, "secured_change": activity.secured_change}
-            connection.execute(delete(session_activity).where(session_activity.c.session_id == row.id))
+    query = select(*pick_columns(sessions, SESSION_COLUMNS)).where(sessions.c.id.in_(session_ids), _IS_OPEN)
+    for session in map(session_from_row, connection.execute(query).all()):
+        if (activity := _read_activity(connection, session)) is not None:
+            values = {"session_id": session.id, "snapshot": _get_snapshot(session), **asdict(activity)}
+            connection.execute(delete(session_activity).where(session_activity.c.session_id == session.id))
             connection.execute(insert(session_activity).values(values))
+
+
+def _get_snapshot(session: Session) -> str | None:
+    return None if session.home is None else session.home.snapshot
 
 
 def _read_page(connection: Connection, *conditions: ColumnElement[bool]) -> list[Session]:
@@ -88,17 +94,19 @@ def _describe(connection: Connection, session: Session) -> IdleSession:
     is_automated = or_(*(exists().where(table.c.session_id == session.id) for table in (schedules, bus_routes)))
     query = select(is_busy, sessions.c.held, is_automated).where(sessions.c.id == session.id)
     busy, held, automated = map(bool, connection.execute(query).one())
-    activity = _read_activity(connection, session.id) or _guess_activity(session)
+    activity = _read_activity(connection, session) or _guess_activity(session)
     return IdleSession(session=session, activity=activity, is_busy=busy, is_held=held, is_automated=automated)
 
 
-def _read_activity(connection: Connection, session_id: str) -> Activity | None:
+def _read_activity(connection: Connection, session: Session) -> Activity | None:
     """Add the session's latest runs to its stored summary."""
-    stored = connection.execute(select(session_activity).where(session_activity.c.session_id == session_id)).first()
+    stored = connection.execute(select(session_activity).where(session_activity.c.session_id == session.id)).first()
     activity = None if stored is None else Activity(stored.last_at, stored.secured_change)
-    query = select(runs.c.ended_at, runs.c.attempt, runs.c.report).where(runs.c.session_id == session_id)
+    query = select(runs.c.ended_at, runs.c.attempt, runs.c.report).where(runs.c.session_id == session.id)
     query = query.where(runs.c.ended_at.is_not(None) if activity is None else runs.c.ended_at > activity.last_at)
     recent = connection.execute(query.order_by(runs.c.ended_at.desc()).limit(_RECENT_RUNS)).all()
+    if stored is not None and not recent and stored.snapshot != _get_snapshot(session):
+        return None
     if len(recent) == _RECENT_RUNS:  # The runs before these may have changed anything.
         activity = None
     for row in reversed(recent):
@@ -109,6 +117,6 @@ def _read_activity(connection: Connection, session_id: str) -> Activity | None:
 
 def _guess_activity(session: Session) -> Activity:
     """Date a session without runs. Releases up to 0.4.0 deleted runs without leaving a summary."""
-    key = None if session.home is None else session.home.snapshot
+    key = _get_snapshot(session)
     saved_at = snapshot_timestamp(key) if key and is_snapshot_key(key) else 0
     return Activity(max(session.created_at, datetime.fromtimestamp(saved_at, UTC)))

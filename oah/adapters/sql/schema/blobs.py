@@ -28,5 +28,7 @@ session_activity = Table(
     metadata,
     Column("session_id", Text, ForeignKey("sessions.id", ondelete="CASCADE"), primary_key=True),
     Column("last_at", Timestamp, nullable=False),
+    # The session's snapshot at that time. Another one reveals runs that an earlier release has deleted.
+    Column("snapshot", Text),
     Column("secured_change", Text),
 )

@@ -20,5 +20,6 @@ def upgrade() -> None:
         "session_activity",
         sa.Column("session_id", sa.Text, sa.ForeignKey("sessions.id", ondelete="CASCADE"), primary_key=True),
         sa.Column("last_at", Timestamp, nullable=False),
+        sa.Column("snapshot", sa.Text),
         sa.Column("secured_change", sa.Text),
     )
