@@ -14,9 +14,8 @@ import tempfile
 import time
 from pathlib import Path
 
-import psutil
-
 import oah
+from benchmarks.world import cpu_seconds
 from oah.testing.fleet import Fleet
 
 MEGABYTE = 1_000_000
@@ -31,12 +30,12 @@ def write_output(path: Path, values: list[str], megabytes: int) -> None:
 
 
 def measure(fleet: Fleet, path: Path, names: list[str]) -> tuple[float, float]:
-    """Return the duration of one run and the worker's CPU time, in seconds."""
-    client, worker = fleet.client, psutil.Process(fleet.pids["worker-1"])
+    """Return the duration of one run and the CPU time of the worker and its children, in seconds."""
+    client, worker = fleet.client, [fleet.pids["worker-1"]]
     session = client.create_session("shell", env={name: {"secret": name} for name in names})
-    started, cpu = time.monotonic(), sum(worker.cpu_times()[:2])
+    started, cpu = time.monotonic(), cpu_seconds(worker)
     run = client.wait(client.submit(session, f"cat {path}"))
-    times = time.monotonic() - started, sum(worker.cpu_times()[:2]) - cpu
+    times = time.monotonic() - started, cpu_seconds(worker) - cpu
     if run["status"] != "completed" or str(client.result(run)["output"]).startswith("****") != bool(names):
         raise RuntimeError(f"run {run['id']} did not produce the expected output")
     client.close_session(session)

@@ -1,0 +1,69 @@
+"""Budgets for the work of one turn. Each staging and each save visits every file of the repository."""
+
+import shutil
+import subprocess
+from collections import Counter
+
+from oah.adapters.homes.snapshots import writer
+from tests.support.scripted_agent import reply
+
+BUDGETS = {
+    "unchanged": {"subprocesses": 20, "stagings": 3, "saves": 1},
+    "checked": {"subprocesses": 30, "stagings": 4, "saves": 2},
+    "pushed": {"subprocesses": 60, "stagings": 5, "saves": 4},
+}
+TEXTS = reply("<commit-message>Change the app</commit-message>")
+
+
+def test_turns_stay_within_their_budgets(site, monkeypatch):
+    log = site.root / "stagings"
+    wrapper = site.root / "bin/git"
+    wrapper.write_text(f'#!/bin/sh\ncase "$*" in *" add --"*) echo >> {log};; esac\nexec {shutil.which("git")} "$@"\n')
+    wrapper.chmod(0o755)
+    site.open_session(repository=site.repository(check="true"))
+    site.run()
+    counts = Counter()
+    start, walk = subprocess.Popen, writer.walk
+
+    def count_process(*arguments, **options):
+        counts["subprocesses"] += 1
+        return start(*arguments, **options)
+
+    def count_walk(root, **options):
+        counts["saves"] += root.parent.name == "work"
+        return walk(root, **options)
+
+    def measure(*turns, **options):
+        counts.clear()
+        log.write_text("")
+        site.agent.will(*turns)
+        assert site.run(**options)["code"] is None
+        return {**counts, "stagings": len(log.read_text())}
+
+    monkeypatch.setattr(subprocess, "Popen", count_process)
+    monkeypatch.setattr(writer, "walk", count_walk)
+    assert {
+        "unchanged": measure(reply()),
+        "checked": measure("echo >> app"),
+        "pushed": measure("echo >> app", TEXTS, publish={}),
+    } == BUDGETS
+
+
+def test_file_written_after_the_check_is_reported_and_left_for_the_next_push(site):
+    site.open_session(repository=site.repository(check="test ! -e late"))
+    site.agent.will("echo > first", "echo > second")
+    publish = {"title": "Mine", "body": "", "pull_request": True}
+    site.run(publish=publish)
+    read = site.server.read
+    top = site.worker.disk / "work" / site.session
+
+    def write_in_background(*arguments):
+        if (top / "second").exists():
+            (top / "late").write_text("unchecked\n")
+        return read(*arguments)
+
+    site.server.read = write_in_background
+    result = site.run(publish=publish)
+    assert (result["check"]["status"], site.server.changes()) == ("passed", {"first", "second"})
+    assert "not published: `late`" in str(result["warnings"]) and b"unchecked" in site.client.diff(result["id"])
+    assert site.run(publish=publish)["code"] == "check_failed"
