@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 
 from oah.adapters.git.clone import GitClone
+from oah.core.policy.bases import SETUP_SUBJECT, name_subject
 from tests.support.git_repos import create_repository, git
 from tests.support.git_server import BRANCH
 from tests.support.published_session import PublishedSession
@@ -24,7 +25,8 @@ class Workspace:
 
     @property
     def cached(self):
-        return [key for key in self.blobs.keys("homes/") if "/ses_" not in key]
+        keys = (*self.blobs.keys("homes/"), *self.blobs.keys(name_subject("default", SETUP_SUBJECT)))
+        return [key for key in keys if "/ses_" not in key]
 
     def start(self, script="true", *, publish=False, disk="disk1", settings=None, **fields):
         """Run a new session's first turn. Return its result, and whether it ran the setup."""

@@ -6,7 +6,8 @@ from collections.abc import Collection, Iterator, Sequence
 from dataclasses import asdict
 from datetime import UTC, datetime, timedelta
 
-from sqlalchemy import ColumnElement, Connection, delete, exists, insert, or_, select, text
+from sqlalchemy import ColumnElement, Connection, exists, or_, select, text
+from sqlalchemy.dialects import postgresql, sqlite
 
 from oah.adapters.sql.columns import MICROSECOND, now_plus_us
 from oah.adapters.sql.db.rows import SESSION_COLUMNS, session_from_row
@@ -67,12 +68,13 @@ class SessionStorageRepository(Repository):
 
 def record_activity(connection: Connection, session_ids: Collection[str]) -> None:
     """Summarize the runs of the open ones among these locked sessions, before retention deletes any."""
+    insert = postgresql.insert if connection.dialect.name == "postgresql" else sqlite.insert
     query = select(*pick_columns(sessions, SESSION_COLUMNS)).where(sessions.c.id.in_(session_ids), _IS_OPEN)
     for session in map(session_from_row, connection.execute(query).all()):
         if (activity := _read_activity(connection, session)) is not None:
             values = {"session_id": session.id, "snapshot": _get_snapshot(session), **asdict(activity)}
-            connection.execute(delete(session_activity).where(session_activity.c.session_id == session.id))
-            connection.execute(insert(session_activity).values(values))
+            statement = insert(session_activity).values(values)
+            connection.execute(statement.on_conflict_do_update(index_elements=["session_id"], set_=values))
 
 
 def _get_snapshot(session: Session) -> str | None:
