@@ -5,12 +5,15 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import asdict
 from datetime import UTC, datetime, timedelta
+from functools import partial
+from typing import Any
 
-from sqlalchemy import ColumnElement, Connection, exists, or_, select, text
+from sqlalchemy import Connection, exists, or_, select, text
 from sqlalchemy.dialects import postgresql, sqlite
 
 from oah.adapters.sql.columns import MICROSECOND, now_plus_us
-from oah.adapters.sql.db.rows import SESSION_COLUMNS, session_from_row
+from oah.adapters.sql.db.decoding import decode_readable, row_decoder, skip_unreadable
+from oah.adapters.sql.db.rows import SESSION_COLUMNS, decode_object, session_from_row
 from oah.adapters.sql.db.transaction import Repository, pick_columns
 from oah.adapters.sql.runs import transitions
 from oah.adapters.sql.schema.blobs import session_activity
@@ -19,7 +22,7 @@ from oah.adapters.sql.schema.fleet import schedules
 from oah.adapters.sql.schema.runs import ACTIVE, runs, session_owners, sessions
 from oah.core.model.artifact import is_snapshot_key, snapshot_timestamp
 from oah.core.model.ids import WorkspaceId
-from oah.core.model.report import report_from_dict
+from oah.core.model.report import RunReport, report_from_dict
 from oah.core.model.session import Session, SessionState
 from oah.core.policy.idle_sessions import Activity, IdleSession
 
@@ -35,7 +38,7 @@ class SessionStorageRepository(Repository):
         """Yield those of the sessions that exist."""
         for start in range(0, len(session_ids), _PAGE_ROWS):
             with self._database.read() as connection:
-                page = _read_page(connection, sessions.c.id.in_(session_ids[start : start + _PAGE_ROWS]))
+                page = _read_sessions(connection, session_ids[start : start + _PAGE_ROWS])
             yield from page
 
     def find_idle(self, age: timedelta, workspace_id: WorkspaceId | None) -> Iterator[IdleSession]:
@@ -45,22 +48,22 @@ class SessionStorageRepository(Repository):
         conditions = [_IS_OPEN, sessions.c.created_at < cutoff]
         if workspace_id is not None:
             conditions.append(sessions.c.workspace_id == workspace_id)
+        query = select(sessions.c.id).where(*conditions).order_by(sessions.c.id).limit(_PAGE_ROWS)
         after = ""
         while True:
             with self._database.read() as connection:
-                page = _read_page(connection, sessions.c.id > after, *conditions)
-                described = [_describe(connection, session) for session in page]
-            yield from (each for each in described if each.activity.last_at < cutoff)
-            if len(page) < _PAGE_ROWS:
+                ids = connection.scalars(query.where(sessions.c.id > after)).all()
+                page = _describe_all(connection, ids)
+            yield from (each for each in page if each.activity.last_at < cutoff)
+            if len(ids) < _PAGE_ROWS:
                 return
-            after = page[-1].id
+            after = ids[-1]
 
     def close_unchanged(self, idle: IdleSession) -> bool:
         """Close a session under its lock, unless it has changed since it was found."""
         session_id = idle.session.id
         with self._transaction([session_id]) as transaction:
-            connection = transaction.connection
-            if [_describe(connection, each) for each in _read_page(connection, sessions.c.id == session_id)] != [idle]:
+            if _describe_all(transaction.connection, [session_id]) != [idle]:
                 return False
             transitions.close_session(transaction, session_id)
         return True
@@ -69,9 +72,11 @@ class SessionStorageRepository(Repository):
 def record_activity(connection: Connection, session_ids: Collection[str]) -> None:
     """Summarize the runs of the open ones among these locked sessions, before retention deletes any."""
     insert = postgresql.insert if connection.dialect.name == "postgresql" else sqlite.insert
-    query = select(*pick_columns(sessions, SESSION_COLUMNS)).where(sessions.c.id.in_(session_ids), _IS_OPEN)
-    for session in map(session_from_row, connection.execute(query).all()):
-        if (activity := _read_activity(connection, session)) is not None:
+    for session in _read_sessions(connection, session_ids):
+        activity = None
+        with skip_unreadable():
+            activity = _read_activity(connection, session) if session.state is SessionState.OPEN else None
+        if activity is not None:
             values = {"session_id": session.id, "snapshot": _get_snapshot(session), **asdict(activity)}
             statement = insert(session_activity).values(values)
             connection.execute(statement.on_conflict_do_update(index_elements=["session_id"], set_=values))
@@ -81,9 +86,18 @@ def _get_snapshot(session: Session) -> str | None:
     return None if session.home is None else session.home.snapshot
 
 
-def _read_page(connection: Connection, *conditions: ColumnElement[bool]) -> list[Session]:
-    query = select(*pick_columns(sessions, SESSION_COLUMNS)).where(*conditions).order_by(sessions.c.id)
-    return [session_from_row(row) for row in connection.execute(query.limit(_PAGE_ROWS))]
+def _read_sessions(connection: Connection, session_ids: Collection[str]) -> list[Session]:
+    query = select(*pick_columns(sessions, SESSION_COLUMNS)).where(sessions.c.id.in_(session_ids))
+    return decode_readable(session_from_row, connection.execute(query.order_by(sessions.c.id)))
+
+
+def _describe_all(connection: Connection, session_ids: Collection[str]) -> list[IdleSession]:
+    return decode_readable(partial(_describe, connection), _read_sessions(connection, session_ids))
+
+
+@row_decoder
+def _report_from_row(row: Any) -> RunReport | None:
+    return report_from_dict(decode_object(row.report)) if row.attempt else None
 
 
 def _describe(connection: Connection, session: Session) -> IdleSession:
@@ -104,7 +118,7 @@ def _read_activity(connection: Connection, session: Session) -> Activity | None:
     """Add the session's latest runs to its stored summary."""
     stored = connection.execute(select(session_activity).where(session_activity.c.session_id == session.id)).first()
     activity = None if stored is None else Activity(stored.last_at, stored.secured_change)
-    query = select(runs.c.ended_at, runs.c.attempt, runs.c.report).where(runs.c.session_id == session.id)
+    query = select(runs.c.id, runs.c.ended_at, runs.c.attempt, runs.c.report).where(runs.c.session_id == session.id)
     query = query.where(runs.c.ended_at.is_not(None) if activity is None else runs.c.ended_at > activity.last_at)
     recent = connection.execute(query.order_by(runs.c.ended_at.desc()).limit(_RECENT_RUNS)).all()
     if stored is not None and not recent and stored.snapshot != _get_snapshot(session):
@@ -112,7 +126,7 @@ def _read_activity(connection: Connection, session: Session) -> Activity | None:
     if len(recent) == _RECENT_RUNS:  # The runs before these may have changed anything.
         activity = None
     for row in reversed(recent):
-        report = report_from_dict(row.report) if row.attempt else None
+        report = _report_from_row(row)
         activity = (activity or Activity(row.ended_at)).after_run(row.ended_at, report)
     return activity
 

@@ -2,6 +2,8 @@
 
 from datetime import timedelta
 
+import pytest
+
 from oah.adapters.blobs.directory import DirectoryBlobs
 from tests.support.retention import age, age_all, done, prune
 
@@ -26,3 +28,13 @@ def test_session_that_gets_a_run_meanwhile_stays_open(store_driver):
     assert not sessions.close_unchanged(idle)
     store_driver.settle(store_driver.start("s1"))
     assert not sessions.close_unchanged(idle)
+
+
+@pytest.mark.parametrize(("table", "column"), [("sessions", "home"), ("runs", "report")])
+def test_damaged_row_is_not_closed_and_does_not_stop_pruning(store_driver, tmp_path, table, column):
+    done(store_driver, "r1")
+    age(store_driver, timedelta(days=400), "sessions.created_at")
+    age_all(store_driver, timedelta(days=100))
+    store_driver.behind.query(f"UPDATE {table} SET {column} = '[1]'")
+    assert list(store_driver.store.retention.sessions.find_idle(timedelta(days=1), None)) == []
+    assert prune(store_driver, DirectoryBlobs(tmp_path))["runs"] == 1
