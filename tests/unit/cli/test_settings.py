@@ -54,7 +54,8 @@ def test_explicit_key_overrides_admin_key(tmp_path, monkeypatch: pytest.MonkeyPa
         ({"OAH_API_URL": "http://localhost:1/", "OAH_API_KEY": "oahk_mine"}, None, "oahk_mine", False),
         ({"OAH_API_URL": "'http://localhost:1'"}, None, "oahk_secret", True),
         ({"OAH_API_URL": "http://localhost:1", "OAH_API_KEY": "oahk_mine\n"}, None, "oahk_mine", True),
-        ({"OAH_API_URL": "http://localhost:1", "OAH_DATA_DIR": "other"}, None, None, True),
+        ({"OAH_API_URL": "http://localhost:1", "OAH_DATA_DIR": "other"}, None, None, False),
+        ({"OAH_API_URL": "http://localhost:1", "OAH_DATA_DIR": "~/other"}, None, None, True),
         ({"OAH_API_URL": "http://localhost:1"}, 'api_key = "oahk_file"', "oahk_file", True),
     ],
 )
