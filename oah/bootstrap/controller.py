@@ -12,6 +12,7 @@ from oah.bootstrap.resources import ProcessResources, open_resources, require_re
 from oah.bootstrap.scaling import build_autoscalers
 from oah.bootstrap.schedules import build_scheduler
 from oah.bootstrap.startup import build_startup_gate
+from oah.bootstrap.storage import build_storage_upkeep
 from oah.bootstrap.tracing import build_trace_exporter
 from oah.bootstrap.watches import build_watch_poller
 from oah.controller.config import build_controller_config
@@ -43,6 +44,7 @@ def build_controller(
         ),
         enqueue_jobs=build_job_reenqueuer(resources, jobs),
         blobs=resources.blobs,
+        storage=build_storage_upkeep(resources),
         weigh=resources.slot_weights(),
         clean_homes=build_shared_home_cleanup(resources),
         scaling=build_autoscalers(resources, trust=rules.lease),

@@ -12,7 +12,7 @@ from functools import partial
 
 from oah import __version__
 from oah.adapters.agents.drivers.base import DriverContext
-from oah.adapters.agents.factory import PtyAgentFactory
+from oah.adapters.agents.factory import PtyAgentFactory, preload_drivers
 from oah.adapters.agents.host_client.client import PtyHostClient
 from oah.adapters.agents.profiles import ProfileCatalogue, read_catalogue
 from oah.adapters.agents.terminal.live_view import LiveViewRegistry
@@ -350,6 +350,8 @@ def _build_agent_factories(
     )
     pty = PtyAgentFactory(catalogue, driver_context)
     pty.prepare()
+    served = resources.settings.worker.profiles or catalogue
+    preload_drivers((profile for name, profile in catalogue.items() if name in served), driver_context.path)
     commands = PtyAgentFactory(catalogue, replace(driver_context, live_views=LiveViewRegistry()))
     return AgentsByProfile(pty, NoopAgentFactory()), commands
 

@@ -35,6 +35,7 @@ from oah.services.fleet.rollouts import RolloutRunner
 from oah.services.maintenance.dead_letter_sweep import DeadLetterEvictor, PoisonSweep
 from oah.services.maintenance.jobs import JobMetrics
 from oah.services.maintenance.retention import RetentionPruner
+from oah.services.maintenance.storage import StorageUpkeep
 from oah.services.messaging.expiry import MailboxExpiry
 from oah.services.messaging.wake import AgentMessageSweep, AgentNotifier
 from oah.services.monitoring.gauges import PoolGauges, QueueGauges
@@ -90,6 +91,8 @@ class ControllerContext:
     """Re-enqueues background tasks that the job queue may have lost."""
     blobs: Blobs | None = None
     """Storage for recordings and large results. None disables pruning."""
+    storage: StorageUpkeep | None = None
+    """Prunes and measures the files of sessions. None disables that."""
     schedules: CronScheduler | None = None
     """The cron scheduler. None disables schedules."""
     watches: WatchPoller | None = None
@@ -261,6 +264,9 @@ class _LeaderLoops:
         if self.services.prune is not None:  # separate loop: slow deletes must not delay recovery
             prune = self.services.prune
             loops.append(self._create_loop("prune", only(lambda: _prune(prune, self.leadership)), rules.prune_every))
+        if (storage := self._context.storage) is not None:
+            # Separate loop without hang detection: listing a large blob store takes longer than the leader's lease.
+            loops.append(self._create_loop("storage", lambda: storage(self.leadership.is_leader), rules.prune_every))
         scheduler = self._context.schedules
         if scheduler is not None:
             loops.append(
@@ -303,6 +309,8 @@ class _LeaderLoops:
         self.services.messages.clear()
         self.services.mail.clear()
         self.services.rollouts.clear()
+        if self._context.storage is not None:
+            self._context.storage.clear()
         if self._context.watches is not None:
             self._context.watches.clear()
         for autoscaler in self._context.scaling:

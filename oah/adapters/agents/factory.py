@@ -22,9 +22,9 @@ if TYPE_CHECKING:
 PtyDriver: TypeAlias = "MarkerAgent | CommandAgent | ScreenAgent | HeadlessAgent | AcpAgent"
 
 
-def preload_drivers(profiles: Iterable[Profile]) -> None:
+def preload_drivers(profiles: Iterable[Profile], search_path: str | None = None) -> None:
     """Import the ACP driver now if an ACP program is on the PATH, so that the first run does not wait for it."""
-    if any(profile.kind is Kind.ACP and shutil.which(profile.argv[0]) for profile in profiles):
+    if any(profile.kind is Kind.ACP and shutil.which(profile.argv[0], path=search_path) for profile in profiles):
         import oah.adapters.agents.acp.agent  # noqa: F401, PLC0415 - the schema takes a second to import
 
 

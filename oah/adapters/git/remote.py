@@ -11,6 +11,7 @@ import os
 import re
 import shutil
 import tempfile
+import time
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -34,6 +35,7 @@ _BARE_USER = re.compile(r"(?:(?<=^http://)|(?<=^https://))[^/:@]+@")
 _TRACKING = "refs/remotes/origin"
 _MAX_POINTER_BYTES = 200
 _MAX_SUBMODULE_DEPTH = 8
+_LARGE_INDEX_BYTES = 200_000
 
 
 def require_allowed(url: str, prefixes: tuple[str, ...]) -> None:
@@ -48,6 +50,17 @@ def require_allowed(url: str, prefixes: tuple[str, ...]) -> None:
     )
 
 
+def _outdate_files(index: Path) -> None:
+    """Make a large, private checkout older than its index, which takes up to a second.
+
+    Git distrusts the metadata of a file from the same second as the index. Each staging would read all those files.
+    """
+    status = index.stat()
+    if status.st_size >= _LARGE_INDEX_BYTES:
+        time.sleep(min(max(int(status.st_mtime) + 1.02 - time.time(), 0), 1.02))
+        index.touch()
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GitRemote:
     """Implements `Remote`. `allowed` holds the URL prefixes that submodules may have."""
@@ -58,6 +71,7 @@ class GitRemote:
     allowed: tuple[str, ...]
     _heads: dict[str, str] = field(default_factory=dict, init=False)
     """The server's branches at the last fetch. Other sessions update the cache at any time."""
+    _symbolic_refs: dict[str, str] = field(default_factory=dict, init=False)
 
     def fetch(self) -> None:
         """Give the clone the server's current branches, because the agent cannot fetch them."""
@@ -162,6 +176,7 @@ class GitRemote:
             git.local(tree, "update-ref", UPSTREAM_REF, self.base_head() or base)
             git.local(tree, "checkout", "-q", "-B", self.clone.branch, start)
             self._populate(tree, git.repository.url, _MAX_SUBMODULE_DEPTH)
+            _outdate_files(tree / ".git/index")
             self._hand_over(tree)
         return base
 
@@ -189,7 +204,9 @@ class GitRemote:
         self.clone.mark_synced(commit)
 
     def _default_branch(self) -> str:
-        return self.git.local(self.cache.path, "symbolic-ref", "HEAD").removeprefix("refs/heads/")
+        if "HEAD" not in self._symbolic_refs:
+            self._symbolic_refs["HEAD"] = self.git.local(self.cache.path, "symbolic-ref", "HEAD")
+        return self._symbolic_refs["HEAD"].removeprefix("refs/heads/")
 
     def _refuse_shared_branch(self) -> None:
         """Keep OAH from pushing to a branch that others build on, because it may rewrite a session's branch."""
@@ -240,6 +257,7 @@ class GitRemote:
             listing = self.git.local(
                 self.cache.path, "for-each-ref", "--format=%(refname:lstrip=2) %(objectname)", "refs/heads"
             )
+        self._symbolic_refs.clear()
         self._heads.clear()
         self._heads.update(re.findall(r"([^ \n]+) (\w+)", listing))
 
@@ -343,6 +361,8 @@ class GitRemote:
             tree.chmod(0o700)
             user.give(tree)
             tree.rename(top)
+        if user.uid is not None:  # The index also records each file's owner.
+            self.clone.refresh_index()
 
     @contextlib.contextmanager
     def _exchange(self) -> Iterator[Path]:

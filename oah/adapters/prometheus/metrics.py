@@ -15,7 +15,7 @@ from enum import StrEnum
 
 from oah.core.model.provider_error import ProviderError
 from oah.core.model.question import DialogKind
-from oah.core.policy.retention import RetentionKind
+from oah.core.policy.retention import RetentionKind, StorageKind
 from oah.core.policy.retry import ERROR_CODE_LABELS
 from oah.core.policy.wait_reasons import WaitCode
 
@@ -235,8 +235,9 @@ _MAINTENANCE = (
     counter(
         "oah_pruned_total",
         "Rows, recordings and directories deleted by retention",
-        what=of(*(kind.value for kind in RetentionKind), "directories"),
+        what=of(*(kind.value for kind in (*RetentionKind, *StorageKind)), "directories"),
     ),
+    gauge("oah_stored_bytes", "Size of stored session files (leader)", workspace=None, kind=of("sessions", "shared")),
 )  # fmt: skip
 
 _DISPATCH = (
@@ -320,6 +321,7 @@ _WORKERS = (
         "1 while a failed check stops this worker from accepting runs",
         check=of("spawn", "files", "blobs", "secrets"),
     ),
+    counter("oah_checkout_share_failures_total", "New clones that could not be stored in a shared base"),
     counter("oah_session_archive_failures_total", "Failed snapshots and series of failed checkpoints"),
     gauge(
         "oah_worker_usage",

@@ -7,7 +7,7 @@ import logging
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from datetime import timedelta
-from functools import cached_property
+from functools import cached_property, partial
 
 from oah.core.model.repository import FinishedTurn
 from oah.core.model.result_source import ResultSource
@@ -21,7 +21,7 @@ from oah.core.policy.repositories import hook_fix_prompt
 from oah.core.policy.sleep import find_answer
 from oah.errors import AgentError, LeaseError, OahError
 from oah.ports.agent import TurnResult, TurnStatus
-from oah.ports.repositories import SetupCache
+from oah.ports.repositories import Clone, SetupCache
 from oah.ports.secrets import Secrets
 from oah.ports.store.protocol import Store
 from oah.services.repositories.continuation import resolve_pull_request
@@ -88,15 +88,20 @@ class Repositories:
         is_new = session.checkout is None and session.home is None
         repository, checkout = resolve_pull_request(repository, session.checkout, adapters.forge, tools)
         session = replace(session, checkout=checkout)
-        clone, remote = adapters.checkouts.open(session, files.home, repository, tools.credential, tools, access.env)
+        history = partial(files.copy_history, repository.url)
+        clone, remote = adapters.checkouts.open(
+            session, files.home, repository, tools.credential, tools, access.env, history
+        )
         if (files.home.restored or files.home.cwd_is_older) and clone.exists():
             clone.refresh_index()
         cache = None
+        shares = False
         if is_new and not clone.exists():
+            shares = clone.is_vacant() and control.outlast_outage(self.store.retention.shares_bases)
             networks = access.networks
             hosts = None if networks is None else networks.setup_hosts
             proxy_url = access.env.get(PROXY_URL_VARIABLE) if networks is None else networks.setup.proxy.url
-            cache = adapters.setups.open(session, files.home, repository, clone, tools, hosts, proxy_url)
+            cache = adapters.setups.open(session, files.home, repository, clone, tools, hosts, proxy_url, shares=shares)
         workflow = RepositoryWorkflow(
             session,
             run.id,
@@ -108,7 +113,7 @@ class Repositories:
             from_forge=from_forge,
             closes=read_issue_number(session.labels),
         )
-        return AttemptRepository(workflow, cache, tools, self.store, profile)
+        return AttemptRepository(workflow, clone, cache, tools, self.store, profile, shares_checkout=shares)
 
 
 class AttemptRepository:
@@ -120,12 +125,17 @@ class AttemptRepository:
     def __init__(
         self,
         workflow: RepositoryWorkflow,
+        clone: Clone,
         cache: SetupCache | None,
         tools: RepositoryTools,
         store: Store,
         profile: ProfileRules,
+        *,
+        shares_checkout: bool,
     ) -> None:
+        self._shares_checkout = shares_checkout
         self.workflow = workflow
+        self._clone = clone
         self._cache = cache
         self._tools = tools
         self._store = store
@@ -163,6 +173,8 @@ class AttemptRepository:
             may_resume=not outlast_outage(self._lacks_uploads),
             mid_turn=outlast_outage(self._is_mid_turn),
         )
+        if self._shares_checkout and self._tools.files.share_checkout(self.workflow.repository.url):
+            self._clone.refresh_index()
         if finished is None:
             return None
         turn, reply = finished
@@ -203,6 +215,7 @@ class AttemptRepository:
     def check(self, work: TurnResult) -> Done | Refused:
         """Record the finished turn and run the check. An answer to a forge's question needs neither."""
         workflow = self.workflow
+        self._clone.end_turn()
         with self._keeping_reply():
             if not self._is_retry and workflow.finish_answer():
                 return Done.ANSWER
@@ -227,6 +240,7 @@ class AttemptRepository:
 
     def accept_texts(self, described: TurnResult) -> None:
         """Take the texts from that turn's reply, and undo any change that it made."""
+        self._clone.end_turn()
         with self._keeping_reply():
             self.workflow.descriptions.accept(described.output if described.status is TurnStatus.COMPLETED else None)
 

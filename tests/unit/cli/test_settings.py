@@ -54,7 +54,8 @@ def test_explicit_key_overrides_admin_key(tmp_path, monkeypatch: pytest.MonkeyPa
         ({"OAH_API_URL": "http://localhost:1/", "OAH_API_KEY": "oahk_mine"}, None, "oahk_mine", False),
         ({"OAH_API_URL": "'http://localhost:1'"}, None, "oahk_secret", True),
         ({"OAH_API_URL": "http://localhost:1", "OAH_API_KEY": "oahk_mine\n"}, None, "oahk_mine", True),
-        ({"OAH_API_URL": "http://localhost:1", "OAH_DATA_DIR": "other"}, None, None, True),
+        ({"OAH_API_URL": "http://localhost:1", "OAH_DATA_DIR": "other"}, None, None, False),
+        ({"OAH_API_URL": "http://localhost:1", "OAH_DATA_DIR": "~/other"}, None, None, True),
         ({"OAH_API_URL": "http://localhost:1"}, 'api_key = "oahk_file"', "oahk_file", True),
     ],
 )
@@ -168,6 +169,13 @@ def test_cli_import_loads_no_heavy_dependencies() -> None:
     heavy = {"httpx", "pydantic", "sqlalchemy", "redis", "rich", "fastapi", "pexpect", "psutil", "oah.services"}
     assert done.returncode == 0, done.stderr
     assert not heavy & set(done.stdout.split())
+
+
+def test_plain_connection_needs_no_settings_models(tmp_path) -> None:
+    code = "import sys, oah.cli.connection as c; print(c.Connection().data_dir, 'pydantic' in sys.modules)"
+    env = {"HOME": str(tmp_path), "OAH_AUTH": "off", "OAH_API_URL": "http://127.0.0.1:9", "OAH_DATA_DIR": "a/../data"}
+    output = subprocess.check_output([sys.executable, "-c", code], cwd=tmp_path, env=env, text=True, timeout=30)
+    assert output.split() == [str(tmp_path / "data"), "False"]
 
 
 @pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])

@@ -4,20 +4,33 @@ from __future__ import annotations
 
 import contextlib
 import os
-import secrets
 import stat
 import zlib
 from collections import Counter, deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
+from dataclasses import dataclass, field
 from functools import partial
 from itertools import zip_longest
 from pathlib import Path
 
-from oah.adapters.homes.snapshots.format import Chunk, Node, Tree, hash_chunk
-from oah.adapters.homes.snapshots.index import NO_SIGNATURE, IndexWriter, index_path, is_recent, read_index, signature
+from oah.adapters.homes.snapshots.format import CHECKOUT_TIME, Chunk, Node, Tree, hash_chunk
+from oah.adapters.homes.snapshots.index import (
+    NO_SIGNATURE,
+    IndexPart,
+    IndexWriter,
+    index_path,
+    is_recent,
+    parse_rows,
+    read_index,
+    read_parts,
+    sign_part,
+    signature,
+)
 from oah.adapters.homes.snapshots.scan import (
+    GIT_OBJECTS,
     Entry,
+    ParentOpener,
     TreeRules,
     TreeTooLarge,
     compile_globs,
@@ -25,34 +38,41 @@ from oah.adapters.homes.snapshots.scan import (
     read_chunks,
     walk,
 )
-from oah.adapters.homes.snapshots.store import SnapshotStore
-from oah.core.model.artifact import pack_name
+from oah.adapters.homes.snapshots.store import PackStore
 from oah.core.policy.snapshots import choose_omissions, rebuildable_directory
 
 PACK_BYTES = 4 * 1024 * 1024
 _UPLOAD_THREADS = 3
+_GIT_INDEX = ".git/index"
+"""Every commit rewrites this file, which can fill a pack. It is never dropped, so it is no reason to measure."""
 _ENTRY_BYTES = 2048
 """Counted against the limit for each entry, which bounds their number."""
 _ENTRIES_PER_PART = 256
+_MAX_UNMATCHED_BYTES = 128 * 1024
 _MAX_LISTED_PATHS = 100
 _MAX_MTIME_NS = 2**33 * 10**9
 """Some file systems store timestamps that others cannot restore."""
 
 
 def save_tree(
-    store: SnapshotStore,
+    store: PackStore,
     directory: Path,
     rules: TreeRules,
     *,
     previous: Tree | None,
     generation: int,
     index: IndexWriter,
+    bases: Sequence[Tree] = (),
 ) -> Tree:
-    """Upload a directory's changes since `previous`. Raises TreeTooLarge, SnapshotDamaged, OSError or Unavailable."""
+    """Upload a directory's changes since `previous`, or else the content that its pinned `bases` lack.
+
+    Raises TreeTooLarge, SnapshotDamaged, OSError or Unavailable.
+    """
     limit = _SizeLimit(directory, rules)
     if previous is not None and previous.dropped:
         limit.measure()
-    save = partial(_save_once, store, directory, rules, limit=limit, previous=previous, generation=generation)
+    trees = bases if previous is None else [previous]
+    save = partial(_save_once, store, directory, rules, limit=limit, trees=trees, generation=generation)
     try:
         return save(index=index)
     except _OverLimit:
@@ -74,23 +94,35 @@ def matches_index(directory: Path, rules: TreeRules, tree: Tree) -> bool:
 
 
 def _save_once(
-    store: SnapshotStore,
+    store: PackStore,
     directory: Path,
     rules: TreeRules,
     *,
     limit: _SizeLimit,
-    previous: Tree | None,
+    trees: Sequence[Tree],
     generation: int,
     index: IndexWriter,
 ) -> Tree:
-    with ThreadPoolExecutor(_UPLOAD_THREADS, "snapshot") as pool:
+    with (
+        ThreadPoolExecutor(_UPLOAD_THREADS, "snapshot") as pool,
+        contextlib.closing(ParentOpener(directory)) as parents,
+    ):
         # Manifests have their own packs, so that listing a directory downloads no content.
         content, manifest = _PackWriter(store, pool, generation), _PackWriter(store, pool, generation)
         try:
-            scanner = _Scanner(directory, rules, limit, content, index)
-            if previous is not None:
-                scanner.reuse(store, previous)
-            parts = _write_manifest(scanner.scan(), manifest, previous)
+            known = _KnownFiles(store, directory, trees, content)
+            manifest.reuse(known.manifest)
+            scanner = _Scanner(
+                directory=directory,
+                rules=rules,
+                limit=limit,
+                known=known,
+                content=content,
+                manifest=manifest,
+                index=index,
+                parents=parents,
+            )
+            parts = dict(scanner.scan())
             content.finish()
             manifest.finish()
         except Exception:
@@ -98,7 +130,7 @@ def _save_once(
             store.discard((*content.names, *manifest.names))
             raise
     excluded, unreadable = scanner.excluded[:_MAX_LISTED_PATHS], scanner.unreadable[:_MAX_LISTED_PATHS]
-    return Tree(str(directory), parts, excluded, limit.dropped, unreadable)
+    return Tree(str(directory), parts, excluded, limit.dropped, unreadable, known.checkout_ns)
 
 
 class _OverLimit(Exception):
@@ -122,11 +154,10 @@ class _SizeLimit:
         """Choose the directories to drop. Raises TreeTooLarge."""
         self.dropped, self._is_measured = _fit_to_limit(self._directory, self._rules), True
 
-    def count(self, entry: Entry, *, changed: bool) -> None:
-        """Count an entry before it is read. Raises _OverLimit, at most once, or TreeTooLarge."""
+    def count(self, weight: int, *, changed: bool) -> None:
+        """Count entries before they are read. Raises _OverLimit, at most once, or TreeTooLarge."""
         if self._is_measured:
             return
-        weight = _weight(entry)
         self._total += weight
         self._changed += weight if changed else 0
         if self._total > self._rules.limit or self._changed >= PACK_BYTES:
@@ -137,16 +168,12 @@ class _SizeLimit:
 
 def _fit_to_limit(directory: Path, rules: TreeRules) -> list[str]:
     """Return the rebuildable directories to leave out. Raises TreeTooLarge if that is not enough."""
-
-    def entries() -> Iterator[Entry]:
-        return (entry for entry in walk(directory, names=rules.exclude, paths=set(rules.ignore)) if not entry.skipped)
-
-    excess = sum(map(_weight, entries())) - rules.limit
+    excess = measure_tree(directory, rules) - rules.limit
     if excess <= 0:
         return []
     sizes: Counter[str] = Counter()
     rebuildable = set()
-    for entry in entries():
+    for entry in _walk_saved(directory, rules):
         rebuildable.add(rebuildable_directory(entry.path, is_directory=stat.S_ISDIR(entry.status.st_mode)))
         parent = entry.path
         while parent := parent.rpartition("/")[0]:
@@ -157,6 +184,15 @@ def _fit_to_limit(directory: Path, rules: TreeRules) -> list[str]:
     return chosen
 
 
+def measure_tree(directory: Path, rules: TreeRules) -> int:
+    """Return the bytes that count against a directory's limit. Raises TreeTooLarge or OSError."""
+    return sum(map(_weight, _walk_saved(directory, rules)))
+
+
+def _walk_saved(directory: Path, rules: TreeRules) -> Iterator[Entry]:
+    return (entry for entry in walk(directory, names=rules.exclude, paths=set(rules.ignore)) if not entry.skipped)
+
+
 def _weight(entry: Entry) -> int:
     return _ENTRY_BYTES + (entry.status.st_size if stat.S_ISREG(entry.status.st_mode) else 0)
 
@@ -164,7 +200,7 @@ def _weight(entry: Entry) -> int:
 class _PackWriter:
     """Joins new chunks into packs, which other threads compress and upload."""
 
-    def __init__(self, store: SnapshotStore, pool: ThreadPoolExecutor, generation: int) -> None:
+    def __init__(self, store: PackStore, pool: ThreadPoolExecutor, generation: int) -> None:
         self._store, self._pool, self._generation = store, pool, generation
         self._chunks: list[bytes] = []
         self._size = 0
@@ -183,7 +219,7 @@ class _PackWriter:
         if (known := self._stored.get(hash(digest), "")).startswith(digest):
             return known
         if not self._chunks:
-            self.names.append(pack_name(self._generation, secrets.token_hex(6)))
+            self.names.append(self._store.name_pack(self._generation))
         reference = self._stored[hash(digest)] = Chunk(digest, self.names[-1], self._size, len(data)).encode()
         self._chunks.append(data)
         self._size += len(data)
@@ -201,56 +237,157 @@ class _PackWriter:
             upload.result()
 
 
-class _Scanner:
-    """Produces a directory's manifest lines, and reads only the files that the index does not cover."""
+class _KnownFiles:
+    """The files that need no upload. Only the packs of `trees` are safe from collection, so no others are reused.
 
-    def __init__(
-        self, directory: Path, rules: TreeRules, limit: _SizeLimit, content: _PackWriter, index: IndexWriter
-    ) -> None:
-        self._directory, self._rules, self._limit, self._content, self._index = directory, rules, limit, content, index
-        self._lines: dict[str, str] = {}
-        self.excluded: list[str] = []
-        self.unreadable: list[str] = []
+    Parsing the whole index is slow. At first, only the rows of the changed parts are loaded. The others follow once
+    there are enough new files that a move or a copy is worth finding.
+    """
 
-    def reuse(self, store: SnapshotStore, previous: Tree) -> None:
-        """Load the index. Only the packs of `previous` are safe from collection, so no others are reused."""
-        packs, path = previous.packs, index_path(self._directory)
-        rows = read_index(path) if path.exists() else ((NO_SIGNATURE, line) for line in store.read_manifest(previous))
+    def __init__(self, store: PackStore, directory: Path, trees: Sequence[Tree], content: _PackWriter) -> None:
+        self._store = store
+        self._path = index_path(directory)
+        self._trees = trees
+        self._content = content
+        self._packs = {pack for tree in trees for pack in tree.packs}
+        self._parts = read_parts(self._path) if trees else {}
+        self._lines: dict[str, tuple[str, int]] = {}
+        self._new_bytes = 0
+        self._is_loaded = not trees
+        self.manifest = {reference: packs for tree in trees for reference, packs in tree.manifest.items()}
+        self.checkout_ns = trees[0].checkout_ns if trees else None
+        if not self._parts:
+            self._load_all()
+
+    def find_part(self, name: str, part_signature: str) -> IndexPart | None:
+        """Return a part if it is unchanged."""
+        part = self._parts.get(name)
+        return part if part and part.signature == part_signature and part.reference in self.manifest else None
+
+    def load_part(self, name: str, entries: Sequence[Entry]) -> None:
+        """Load the rows that a changed part may need."""
+        if self._is_loaded:
+            return
+        rows = self._parts[name].rows.splitlines(keepends=True) if name in self._parts else []
+        paths = self._load(parse_rows(rows))
+        self._new_bytes += sum(_weight(entry) for entry in entries if entry.path not in paths)
+        if self._new_bytes > _MAX_UNMATCHED_BYTES:
+            self._load_all()
+
+    def take_line(self, entry: Entry, entry_signature: str) -> str | None:
+        """Return the manifest line of an unchanged entry."""
+        line, mtime_ns = self._lines.pop(entry_signature, (None, 0))
+        return None if mtime_ns == CHECKOUT_TIME and entry.status.st_mtime_ns != self.checkout_ns else line
+
+    def encode_time(self, mtime_ns: int) -> int:
+        """Return a file's timestamp as its manifest line has it."""
+        return CHECKOUT_TIME if mtime_ns == self.checkout_ns else min(max(mtime_ns, 0), _MAX_MTIME_NS)
+
+    def _load_all(self) -> None:
+        if self._is_loaded:
+            return
+        self._is_loaded = True
+        self._load(read_index(self._path))
+        # The index describes the first tree.
+        for tree in self._trees[1:] if self._path.exists() else self._trees:
+            self._load((NO_SIGNATURE, line) for line in self._store.read_manifest(tree))
+
+    def _load(self, rows: Iterable[tuple[str, str]]) -> set[str]:
+        paths = set()
         for entry_signature, line in rows:
             node = Node.decode(line)
-            if node.packs <= packs:
-                self._lines[entry_signature] = line
+            if node.packs <= self._packs:
+                paths.add(node.path)
+                self._lines[entry_signature] = (line, node.mtime_ns)
                 self._content.reuse(node.chunks)
+        return paths
 
-    def scan(self) -> Iterator[tuple[str, str]]:
-        """Yield paths with their manifest lines."""
-        skipped = {*self._rules.ignore, *self._limit.dropped}
-        is_growing = compile_globs(self._rules.growing).match
-        is_unlisted = compile_globs(self._rules.unlisted).match
-        for entry in walk(self._directory, names=self._rules.exclude, paths=skipped):
-            if entry.skipped and entry.path not in skipped and not is_unlisted(f"~/{entry.path}"):
-                self.excluded.append(entry.path)
-            unmeasured = entry.path not in self._rules.sizes and stat.S_ISREG(entry.status.st_mode)
-            if entry.skipped or is_git_lock(entry) or (unmeasured and is_growing(entry.path)):
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Scanner:
+    """Writes a directory's manifest, and reads only the files that the index does not cover."""
+
+    directory: Path
+    rules: TreeRules
+    limit: _SizeLimit
+    known: _KnownFiles
+    content: _PackWriter
+    manifest: _PackWriter
+    index: IndexWriter
+    parents: ParentOpener
+    excluded: list[str] = field(default_factory=list)
+    unreadable: list[str] = field(default_factory=list)
+
+    def scan(self) -> Iterator[tuple[str, list[str]]]:
+        """Yield the reference of each part of the manifest, with the packs that it needs."""
+        for name, entries in self._split():
+            is_cut = bool(self.rules.sizes) and any(map(self._is_cut, entries))
+            part_signature = f"{sign_part(entries)}-{self.known.checkout_ns}"
+            part = None if is_cut else self.known.find_part(name, part_signature)
+            if part is not None:
+                self.limit.count(part.weight, changed=False)
+            elif (part := self._write_part(name, part_signature, entries)) is None:
                 continue
-            entry_signature, line = self._find_line(entry)
-            self._limit.count(entry, changed=line is None)
-            try:
-                line = line or self._read(entry).encode()
-            except PermissionError:
-                self.unreadable.append(entry.path)
-            except FileNotFoundError:
+            self.index.add_part(part)
+            yield part.reference, self.known.manifest.get(part.reference) or _list_packs(part)
+
+    def _split(self) -> Iterator[tuple[str, list[Entry]]]:
+        """End a part where the path's hash says so. Adding or changing a file then affects only its own part.
+
+        A part also ends before git's objects are listed, because the refs must have been read by then.
+        """
+        rules = self.rules
+        skipped = {*rules.ignore, *self.limit.dropped}
+        is_growing = compile_globs(rules.growing).match
+        is_unlisted = compile_globs(rules.unlisted).match
+        part: list[Entry] = []
+        for entry in walk(self.directory, names=rules.exclude, paths=skipped):
+            path = entry.path
+            if entry.skipped and path not in skipped and not is_unlisted(f"~/{path}"):
+                self.excluded.append(path)
+            unmeasured = rules.growing and path not in rules.sizes and stat.S_ISREG(entry.status.st_mode)
+            if entry.skipped or is_git_lock(entry) or (unmeasured and is_growing(path)):
                 continue
-            else:
-                self._index.add(entry_signature, line)
-                yield entry.path, line
+            part.append(entry)
+            checksum = zlib.crc32(path.encode("utf-8", "surrogateescape"))
+            if checksum % _ENTRIES_PER_PART == 0 or entry.name == GIT_OBJECTS:
+                yield str(checksum), part
+                part = []
+        yield "last", part
+
+    def _write_part(self, name: str, part_signature: str, entries: Sequence[Entry]) -> IndexPart | None:
+        self.known.load_part(name, entries)
+        rows = [row for row in map(self._build_row, entries) if row is not None]
+        if not rows:
+            return None
+        signatures, lines = zip(*rows, strict=True)
+        if len(rows) < len(entries) or NO_SIGNATURE in signatures:
+            part_signature = NO_SIGNATURE
+        reference = self.manifest.add("\n".join(lines).encode())
+        text = "".join(f"{each} {line}\n" for each, line in rows)
+        return IndexPart(name, part_signature, sum(map(_weight, entries)), reference, text)
+
+    def _build_row(self, entry: Entry) -> tuple[str, str] | None:
+        entry_signature, line = self._find_line(entry)
+        self.limit.count(_weight(entry), changed=line is None and entry.path != _GIT_INDEX)
+        try:
+            return entry_signature, line or self._read(entry).encode()
+        except PermissionError:
+            self.unreadable.append(entry.path)
+        except (FileNotFoundError, NotADirectoryError):
+            pass
+        return None
+
+    def _is_cut(self, entry: Entry) -> bool:
+        return self.rules.sizes.get(entry.path, entry.status.st_size) != entry.status.st_size
 
     def _find_line(self, entry: Entry) -> tuple[str, str | None]:
         """Return the signature for the new index, and the entry's line if it is unchanged."""
+        if self._is_cut(entry):
+            return NO_SIGNATURE, None
         entry_signature = signature(entry.path, entry.status)
-        is_cut = self._rules.sizes.get(entry.path, entry.status.st_size) != entry.status.st_size
-        line = None if is_cut else self._lines.pop(entry_signature, None)
-        if line is None and (is_cut or is_recent(entry.status)):
+        line = self.known.take_line(entry, entry_signature)
+        if line is None and is_recent(entry.status):
             return NO_SIGNATURE, None
         return entry_signature, line
 
@@ -258,37 +395,17 @@ class _Scanner:
         status = entry.status
         if stat.S_ISDIR(status.st_mode) and not entry.denied:
             return Node(entry.path, status.st_mode, 0, [], "")
-        if entry.denied or self._rules.uid not in (None, status.st_uid):
+        if entry.denied or self.rules.uid not in (None, status.st_uid):
             raise PermissionError(entry.path)
+        entry = self.parents.reopen(entry)
         if stat.S_ISLNK(status.st_mode):
             return Node(entry.path, status.st_mode, 0, [], os.readlink(entry.name, dir_fd=entry.parent))
-        if status.st_size > self._rules.limit:
-            raise TreeTooLarge(f"{entry.path!r} grew beyond {self._rules.setting} ({self._rules.limit})")
-        chunks = [self._content.add(data) for data in read_chunks(entry, self._rules.sizes.get(entry.path))]
-        return Node(entry.path, status.st_mode, min(max(status.st_mtime_ns, 0), _MAX_MTIME_NS), chunks, "")
+        if status.st_size > self.rules.limit:
+            raise TreeTooLarge(f"{entry.path!r} grew beyond {self.rules.setting} ({self.rules.limit})")
+        chunks = [self.content.add(data) for data in read_chunks(entry, self.rules.sizes.get(entry.path))]
+        return Node(entry.path, status.st_mode, self.known.encode_time(status.st_mtime_ns), chunks, "")
 
 
-def _write_manifest(
-    lines: Iterable[tuple[str, str]], packs: _PackWriter, previous: Tree | None
-) -> dict[str, list[str]]:
-    known = {} if previous is None else previous.manifest
-    packs.reuse(known)
-    manifest = {}
-    for part in _split(lines):
-        reference = packs.add("\n".join(part).encode())
-        manifest[reference] = known.get(reference) or sorted(
-            {Chunk.decode(reference).pack}.union(*(Node.decode(line).packs for line in part))
-        )
-    return manifest
-
-
-def _split(lines: Iterable[tuple[str, str]]) -> Iterator[list[str]]:
-    """End a part where the path's hash says so. Adding or changing a file then affects only its own part."""
-    part = []
-    for path, line in lines:
-        part.append(line)
-        if zlib.crc32(os.fsencode(path)) % _ENTRIES_PER_PART == 0:
-            yield part
-            part = []
-    if part:
-        yield part
+def _list_packs(part: IndexPart) -> list[str]:
+    rows = parse_rows(part.rows.splitlines(keepends=True))
+    return sorted({Chunk.decode(part.reference).pack}.union(*(Node.decode(line).packs for _, line in rows)))

@@ -185,6 +185,8 @@ class PrivateHost:
                 fcntl.flock(lock, fcntl.LOCK_EX)
                 if not self._join():
                     self._launch(meanwhile, with_worker=with_worker, stay=stay)
+                    if with_worker and leads_terminal():
+                        click.echo("the server is ready; starting a worker and the agent", err=True)
         self._placement.close()
         from oah.client import Client
 
