@@ -35,11 +35,13 @@ ARG NPM_AGENTS="@anthropic-ai/claude-code@2.1.358 @openai/codex@0.177.3 @agentcl
 ARG PIP_AGENTS=""
 ARG APT_PACKAGES="curl openssh-client ripgrep"
 USER 0:0
+# pip and npm need the compilers for packages with native code.
 RUN apt-get update \
- && apt-get install --yes --no-install-recommends libatomic1 libstdc++6 $APT_PACKAGES \
+ && apt-get install --yes --no-install-recommends g++ libatomic1 make pkg-config unzip $APT_PACKAGES \
  && rm -rf /var/lib/apt/lists/*
 COPY --from=node /usr/local/bin/ /usr/local/bin/
 COPY --from=node /usr/local/lib/node_modules/ /usr/local/lib/node_modules/
+COPY --from=node /usr/local/include/node/ /usr/local/include/node/
 # The link /usr/local/bin/yarn points into /opt.
 COPY --from=node /opt/ /opt/
 RUN if [ -n "$NPM_AGENTS" ]; then npm install --global --no-audit --no-fund $NPM_AGENTS && npm cache clean --force; fi

@@ -34,6 +34,7 @@ from oah.bootstrap.hardening import harden_worker
 from oah.bootstrap.homes import build_disk_eviction, build_home_directories, build_local_home_cleanup
 from oah.bootstrap.preflight import build_preflight
 from oah.bootstrap.program_gate import ProgramGate
+from oah.bootstrap.protection import probe_protection
 from oah.bootstrap.proxy import start_proxy
 from oah.bootstrap.resources import (
     ProcessResources,
@@ -114,8 +115,11 @@ def build_worker(
     live_views = endpoint.terminals if endpoint is not None else LiveViewRegistry()
     agents, commands = _build_agent_factories(resources, blobs, identity, host, loaded.profiles, live_views)
     programs = Programs(catalogue=loaded, host=host, monitor=host.resources, agents=agents, commands=commands)
+    context = build_worker_context(replace(resources, blobs=blobs), identity, worker_id, programs)
+    serves_own_sandbox = any(context.profile(lane.profile).has_own_sandbox for lane in context.lanes)
     context = replace(
-        build_worker_context(replace(resources, blobs=blobs), identity, worker_id, programs),
+        context,
+        protection=probe_protection(settings, serves_own_sandbox=serves_own_sandbox),
         caller_secrets=caller_secrets,
         address=(lambda: None) if endpoint is None else endpoint.address,
         token=None if endpoint is None else endpoint.token,
@@ -171,6 +175,7 @@ def build_worker_context(
             cleanup=timedelta(seconds=settings.retention.every_seconds),
             checkpoint=timedelta(seconds=section.checkpoint_seconds),
             sleep=timedelta(seconds=section.sleep_seconds),
+            expects_isolation=section.isolation != "off",
             agent_uid=section.agent_uid,
             agent_gid=section.agent_gid,
         ),
@@ -292,6 +297,7 @@ def build_profile_rules(settings: Settings, catalogue: Mapping[str, Profile]) ->
             takes_messages=profile.accepts_messages,
             takes_instructions="instructions" in profile.supported_options,
             has_model=profile.has_model,
+            has_own_sandbox=bool(profile.mount_points),
         )
         for name, profile in catalogue.items()
     }

@@ -13,11 +13,13 @@ from oah.core.model.home import HomeMode, HomeRules
 from oah.core.model.hook import Hook
 from oah.core.model.ids import SessionId, WorkerId, WorkspaceId
 from oah.core.model.lane import Lane
+from oah.core.model.protection import Protection
 from oah.core.model.provider_rules import ProviderRules
 from oah.core.model.session import Session
 from oah.core.policy import auto_answer, claim_order, pressure
 from oah.core.policy.auto_answer import Rule
 from oah.core.policy.pressure import Usage
+from oah.core.policy.protection import list_run_warnings
 from oah.core.policy.retry import Rules as RetryRules
 from oah.ports.agent import AgentFactory, KillEscalation
 from oah.ports.broker.epochs import EpochSource
@@ -72,6 +74,8 @@ class WorkerRules:
     """Interval between the checkpoints of a turn, or zero for none."""
     sleep: timedelta = timedelta(minutes=10)
     """Wait for an approval after which a run falls asleep, or zero for never."""
+    expects_isolation: bool = True
+    """False if the operator has turned isolation off."""
     agent_uid: int | None = None
     agent_gid: int | None = None
     """Agents run with this user and group ID. None keeps the worker's own."""
@@ -117,6 +121,8 @@ class ProfileRules:
     """Whether it can add text to its agent's system prompt."""
     has_model: bool = False
     """Whether its program is known to pass its input to a model, instead of executing it."""
+    has_own_sandbox: bool = False
+    """Whether its program runs commands in new namespaces, unless it has all permissions."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -195,6 +201,8 @@ class WorkerContext:
     start_proxy: Callable[[TicketOffice], Proxy] | None = None
     has_private_networks: bool = False
     """Whether the sandbox can give a program a network of its own."""
+    protection: Protection | None = None
+    """None if the host was not probed."""
     single_dispatch_loop: bool
     """Whether the claimer and settler share a thread. Used for SQLite, which allows one writer."""
     address: Callable[[], str | None] = lambda: None
@@ -232,6 +240,17 @@ class WorkerContext:
         own = auto_answer.PERMISSION_RULES.get(session.options.get("permissions", "ask"), ())
         profile = self.profile(session.lane.profile).answers
         return auto_answer.Rules(self.workspace_answers(session.workspace_id), profile + own)
+
+    def protection_warnings(self, session: Session) -> list[str]:
+        """Return a warning for each protection that the session needs and this worker lacks."""
+        if self.protection is None:
+            return []
+        has_own_sandbox = self.profile(session.lane.profile).has_own_sandbox
+        return list_run_warnings(
+            self.protection,
+            expects_isolation=self.rules.expects_isolation,
+            uses_own_sandbox=has_own_sandbox and session.options.get("permissions") != "all",
+        )
 
     @property
     def served_lanes(self) -> tuple[Lane, ...]:

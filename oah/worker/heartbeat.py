@@ -38,6 +38,8 @@ def send_heartbeat(
     telemetry.gauge("oah_worker_slots_busy", slots.busy)
     telemetry.gauge("oah_worker_cordoned", int(cordoned))
     telemetry.gauge("oah_worker_parked", parked)
+    if context.protection is not None:
+        telemetry.gauge("oah_worker_unisolated", int(context.protection.exposes_sessions))
     for lane in context.lanes:
         # increase() ignores a series' first value, so usage counters must exist before the first run.
         telemetry.count("oah_cost_usd_total", 0, agent=lane.profile)
@@ -82,6 +84,7 @@ def send_heartbeat(
         expected_memory=room.memory.estimates,
         reserved=context.claim_rules.subagent_reserve,
         suspects=suspects,
+        protection=context.protection,
     )
     # Sessions whose files are on this host keep waiting during a drain, since the worker is usually about to restart.
     leaving = state is WorkerState.STOPPING or (draining and bool(working or parked))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator, Sequence
+from dataclasses import asdict, fields
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
@@ -15,6 +16,7 @@ from oah.core.model.capacity import Limit, Room
 from oah.core.model.cordon import Cordon
 from oah.core.model.ids import WorkerId
 from oah.core.model.lane import Lane
+from oah.core.model.protection import Protection
 from oah.core.model.resources import SessionLoad
 from oah.core.model.worker import WorkerReport, WorkerState
 
@@ -129,6 +131,7 @@ def _encode(worker: WorkerReport) -> dict[str, Any]:
         "expected_memory": dict(worker.expected_memory),
         "reserved": worker.reserved,
         "suspects": worker.suspects,
+        "protection": None if worker.protection is None else asdict(worker.protection),
         **({} if worker.cordon is None else {"cordon": _encode_cordon(worker.cordon)}),
     }
 
@@ -179,7 +182,15 @@ def _decode(data: dict[str, Any], *, seen_ms: int) -> WorkerReport:
         expected_memory={str(profile): int(size) for profile, size in data.get("expected_memory", {}).items()},
         reserved=int(data.get("reserved", 0)),
         suspects=int(data.get("suspects", 0)),
+        protection=_decode_protection(data.get("protection")),
     )
+
+
+def _decode_protection(document: dict[str, Any] | None) -> Protection | None:
+    """Decode a worker's protections. A later release may report more of them."""
+    if document is None:
+        return None
+    return Protection(**{each.name: document[each.name] for each in fields(Protection) if each.name in document})
 
 
 def _decode_room(runs: Any, limit: Any) -> Room:

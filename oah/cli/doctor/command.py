@@ -38,6 +38,7 @@ from oah.cli.doctor.findings import (
 )
 from oah.cli.doctor.kubernetes import check_cluster, check_election
 from oah.cli.doctor.probe import probe_deployment
+from oah.cli.doctor.protection import check_protection
 from oah.cli.doctor.scaling import check_scaling, is_scaled_to_zero
 from oah.cli.doctor.secrets import examine_secrets, examine_stored_secrets
 from oah.cli.doctor.servers import check_database_server, check_redis_server
@@ -120,6 +121,7 @@ def examine_api(connection: Connection) -> list[Finding]:
         workers = client.workers()
         is_idle = not workers and (connection.is_private or is_scaled_to_zero(client.scale_decisions(limit=100)))
         yield from [ok("workers", "scaled to zero until a run arrives")] if is_idle else check_workers(workers)
+        yield from check_protection(workers)
         yield from check_cordons(client.cordons())
         yield from check_leader(client.controller())
 
@@ -313,6 +315,7 @@ def _examine_broker(settings: Settings, store: Store) -> Iterator[Finding]:
             # A report has the fields that the checks read, under the same names.
             workers = [cast("documents.Worker", asdict(worker)) for worker in broker.list_workers()]
             yield from check_workers(workers, needed=bool(store.stats.count_queued_runs()))
+            yield from check_protection(workers)
             health = work_health.serialize_work_health(store.activity.get_work_health(None))
             yield from check_work_health(health)
             if health["connections"]:

@@ -30,6 +30,7 @@ from oah.core.documents.fleet import (
     Worker,
     WorkerCommand,
     WorkerCordon,
+    WorkerProtection,
 )
 from oah.core.documents.maintenance import (
     AuditRecord,
@@ -277,6 +278,7 @@ __all__ = [
     "Worker",
     "WorkerCommand",
     "WorkerCordon",
+    "WorkerProtection",
     "Workspace",
     "WorkspaceBudget",
     "WorkspaceUsage",

@@ -40,6 +40,16 @@ class SessionResources(TypedDict):
     processes: Annotated[int, "Number of its processes."]
 
 
+class WorkerProtection(TypedDict):
+    """The protections that a worker can enforce on its host."""
+
+    isolation: Annotated[str | None, "Mechanism that hides OAH's data and other sessions from agents; null if none."]
+    gap: Annotated[str | None, "Why isolation is missing or incomplete, and how to fix that."]
+    allowed_hosts: Annotated[bool, "Whether it can enforce a session's host list."]
+    agent_sandbox: Annotated[bool | None, "Whether agents such as Codex can start their own sandbox; null if untested."]
+    single_use: Annotated[bool, "Whether it serves only one session."]
+
+
 class Worker(TypedDict):
     """A worker's latest heartbeat."""
 
@@ -71,6 +81,7 @@ class Worker(TypedDict):
     memory_ratio: Annotated[float | None, "Fraction of memory in use."]
     load_ratio: Annotated[float | None, "Load average per core."]
     disk_ratio: Annotated[float | None, "Fraction of disk space in use."]
+    protection: NotRequired[Annotated[WorkerProtection | None, "Null for workers before release 0.5.0."]]
     session_resources: Annotated[list[SessionResources] | None, "Largest first; null without an admin key."]
     sessions: Annotated[dict[str, Any] | None, "Sessions that it owns; null without an admin key."]
 

@@ -11,6 +11,7 @@ from oah.core.model.capacity import Room
 from oah.core.model.cordon import Cordon
 from oah.core.model.ids import WorkerId
 from oah.core.model.lane import Lane
+from oah.core.model.protection import Protection
 from oah.core.model.resources import SessionLoad
 
 
@@ -104,6 +105,8 @@ class WorkerReport:
     """Idle slots that only subagents and resuming runs may use."""
     suspects: int = 0
     """Suspect runs on the worker. While it has one, it accepts no other."""
+    protection: Protection | None = None
+    """None for releases before 0.5.0."""
 
     @property
     def capacity(self) -> int:

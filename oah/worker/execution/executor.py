@@ -102,6 +102,7 @@ class AttemptExecutor:
                 directories=context.directories,
                 changes=context.changes,
                 resources=context.resources,
+                protection_warnings=context.protection_warnings,
                 read_blob=context.read_blob,
                 telemetry=context.telemetry,
             ),

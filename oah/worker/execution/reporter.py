@@ -36,6 +36,7 @@ class AttemptReporter:
     directories: LocalDirectories
     changes: ChangeTracker
     resources: ResourceMonitor
+    protection_warnings: Callable[[Session], list[str]]
     read_blob: Callable[[str], bytes | None]
     telemetry: Telemetry
 
@@ -128,8 +129,12 @@ class AttemptReport:
 
     def finish(self, outcome: Outcome, access: Access, workflow: RepositoryWorkflow | None) -> Outcome:
         """Add everything that was collected to the attempt's outcome, whose files have been saved."""
+        meter = self._assignment.meter
+        if meter is not None:
+            for text in self._reporter.protection_warnings(access.session):
+                self.warn(text)
         outcome = self._add_usage_and_warnings(outcome, access)
-        if (meter := self._assignment.meter) is not None:
+        if meter is not None:
             outcome = self._add_resources(outcome, meter)
         if access.session.has_uploads and outcome.home_mode is not None:
             outcome = replace(outcome, uploads_saved=True)

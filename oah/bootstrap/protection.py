@@ -1,0 +1,22 @@
+"""Probe the protections that a worker can enforce on this host."""
+
+from __future__ import annotations
+
+from oah.adapters.agents.sandbox_probe import can_nest_sandbox
+from oah.bootstrap.sandbox import build_sandbox, find_isolation_gap
+from oah.core.model.protection import Protection
+from oah.settings import Settings
+
+
+def probe_protection(settings: Settings, *, serves_own_sandbox: bool) -> Protection:
+    """Probe this host. `serves_own_sandbox` means that one of the worker's agent programs has a sandbox of its own."""
+    section = settings.worker
+    sandbox = build_sandbox(settings)
+    mechanism = None if sandbox is None else sandbox.mechanism
+    gap = find_isolation_gap(settings)
+    return Protection(
+        isolation=mechanism,
+        gap=None if gap is None else f"{gap[0]} (hint: {gap[1]})",
+        allowed_hosts=sandbox is not None and sandbox.has_namespaces,
+        agent_sandbox=can_nest_sandbox(mechanism, section.agent_uid, section.agent_gid) if serves_own_sandbox else None,
+    )
