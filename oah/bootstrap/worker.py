@@ -24,6 +24,7 @@ from oah.adapters.hooks.caller import HookExecutor
 from oah.adapters.inprocess.noop import AgentsByProfile, NoopAgentFactory
 from oah.adapters.sql.outcome_spool import SqliteOutcomeSpool
 from oah.adapters.system.cipher import sign_rs256
+from oah.adapters.system.container import CgroupContainer
 from oah.adapters.system.host_stats import HostStatsSampler
 from oah.adapters.system.process_stats import ProcessStatsSampler
 from oah.bootstrap.agent_path import agent_path
@@ -117,9 +118,11 @@ def build_worker(
     programs = Programs(catalogue=loaded, host=host, monitor=host.resources, agents=agents, commands=commands)
     context = build_worker_context(replace(resources, blobs=blobs), identity, worker_id, programs)
     serves_own_sandbox = any(context.profile(lane.profile).has_own_sandbox for lane in context.lanes)
+    disks = {settings.data_dir, settings.work_dir or settings.data_dir}
     context = replace(
         context,
         protection=probe_protection(settings, serves_own_sandbox=serves_own_sandbox),
+        container=CgroupContainer(disks) if section.guard_limits else None,
         caller_secrets=caller_secrets,
         address=(lambda: None) if endpoint is None else endpoint.address,
         token=None if endpoint is None else endpoint.token,

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Protocol
 
 from oah.core.model.resources import ResourceLimits, SessionLoad
 from oah.core.model.run import RunError
+from oah.core.policy.container_limits import Supply
 
 
 @dataclass(eq=False)
@@ -18,6 +19,7 @@ class AttemptMeter:
     cpu_seconds: float = 0.0
     peak_memory_bytes: int = 0
     violation: RunError | None = None
+    warnings: list[str] = field(default_factory=list)
 
 
 class ResourceMonitor(Protocol):
@@ -34,6 +36,28 @@ class ResourceMonitor(Protocol):
         """Return the latest sample of each session that has processes."""
         ...
 
+    def measure(self) -> Mapping[str, SessionLoad]:
+        """Sample the sessions now, and return their loads."""
+        ...
+
+    def meters(self) -> Mapping[str, AttemptMeter]:
+        """Return the meter of each session that has an attempt."""
+        ...
+
+    def kill(self, session_id: str, violation: RunError | None = None) -> None:
+        """Begin to kill the session's processes. `violation` becomes the error of its attempt."""
+
+
+class Container(Protocol):
+    """The limits that a worker shares with all its sessions. A method returns None if no limit is known."""
+
+    def memory(self) -> Supply | None: ...
+    def processes(self) -> Supply | None: ...
+    def disk(self) -> Supply | None: ...
+    def count_oom_kills(self) -> int:
+        """Return how many processes the kernel has killed for lack of memory."""
+        ...
+
 
 class NullResourceMonitor:
     """A monitor for workers whose agents have no processes."""
@@ -48,3 +72,14 @@ class NullResourceMonitor:
     def loads(self) -> Mapping[str, SessionLoad]:
         """Return no sessions."""
         return {}
+
+    def measure(self) -> Mapping[str, SessionLoad]:
+        """Return no sessions."""
+        return {}
+
+    def meters(self) -> Mapping[str, AttemptMeter]:
+        """Return no meters."""
+        return {}
+
+    def kill(self, session_id: str, violation: RunError | None = None) -> None:
+        """Do nothing."""

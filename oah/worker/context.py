@@ -30,7 +30,7 @@ from oah.ports.hooks import HookCaller, NullHookCaller
 from oah.ports.outcome_spool import OutcomeSpool
 from oah.ports.proxy import Proxy, TicketOffice
 from oah.ports.repositories import Checkouts, Forge, SetupCaches
-from oah.ports.resources import NullResourceMonitor, ResourceMonitor
+from oah.ports.resources import Container, NullResourceMonitor, ResourceMonitor
 from oah.ports.secrets import NullSecrets, Secrets
 from oah.ports.store.protocol import Store
 from oah.ports.telemetry import Telemetry
@@ -194,6 +194,8 @@ class WorkerContext:
     free_disk_space: Callable[[], bool] = lambda: True
     """Evicts idle directories if the disk is filling up, and returns whether it then has enough space."""
     resources: ResourceMonitor = field(default_factory=NullResourceMonitor)
+    container: Container | None = None
+    """The limits that the worker guards, or None to guard none."""
     read_blob: Callable[[str], bytes | None] = lambda key: None
     secrets: Secrets = field(default_factory=NullSecrets)
     caller_secrets: Callable[[str], Mapping[str, str]] = lambda session_id: {}

@@ -21,6 +21,7 @@ from oah.ports.store.types import RunTransitionResult
 from oah.ports.terminal import HostLost
 from oah.runtime.component import Component, ThreadComponent
 from oah.runtime.loop import Backoff, Loop
+from oah.worker.capacity.container_guard import GUARD_INTERVAL, ContainerGuard, DiskGuard
 from oah.worker.capacity.lane_shares import LaneShares
 from oah.worker.capacity.memory_forecast import MemoryForecast
 from oah.worker.capacity.room_meter import RoomMeter
@@ -178,6 +179,8 @@ class Worker(ThreadComponent):
         context = self._context
         self._unsaved = UnsavedFiles(context.store, context.homes, lambda name: context.profile(name).home)
         self._providers = ProviderAccess(context, self.table)
+        container = context.container
+        self._guard = None if container is None else ContainerGuard(context, container, self.table, self._warm_agents)
         self._executor = AttemptExecutor(
             context,
             self.table,
@@ -187,6 +190,7 @@ class Worker(ThreadComponent):
             draining=lambda: self._draining,
             refresh_deadlines=self._refresh_deadlines,
             hooks=self._hooks,
+            guard=self._guard,
             providers=self._providers,
             on_unsaved=self._unsaved.add,
             on_events=self._notifier.notify_events,
@@ -266,6 +270,16 @@ class Worker(ThreadComponent):
             self._build_loop("tidy", self._clean_homes, rules.cleanup),
             self._build_loop("unsaved", self._unsaved.retry, rules.heartbeat),
             *self._build_check_loops(),
+            *self._build_guard_loops(),
+        ]
+
+    def _build_guard_loops(self) -> list[Loop]:
+        container = self._context.container
+        if container is None or self._guard is None:
+            return []
+        return [
+            self._build_loop("guard", self._guard, GUARD_INTERVAL),
+            self._build_loop("disk-guard", DiskGuard(self._context, container), GUARD_INTERVAL),
         ]
 
     def _build_check_loops(self) -> list[Loop]:

@@ -316,6 +316,12 @@ _WORKERS = (
         check=of("spawn", "files", "blobs"),
     ),
     gauge("oah_worker_unisolated", "1 if the sessions of this worker can read and change each other's files"),
+    counter(
+        "oah_sessions_stopped_total",
+        "Sessions stopped because the worker's container was running out of the resource",
+        resource=of("memory", "processes", "disk"),
+    ),
+    counter("oah_worker_oom_kills_total", "Processes in the worker's cgroup that the kernel killed for lack of memory"),
     counter("oah_session_archive_failures_total", "Failed snapshots and series of failed checkpoints"),
     gauge(
         "oah_worker_usage",

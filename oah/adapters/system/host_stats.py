@@ -21,12 +21,16 @@ from oah.core.policy.pressure import Usage
 CGROUPS = Path("/sys/fs/cgroup")
 MEMBERSHIP = Path("/proc/self/cgroup")
 _UNREADABLE = (OSError, ValueError, psutil.Error)
-_RECLAIMABLE = ("inactive_file", "active_file", "slab_reclaimable")
-# Limit file, usage file, and the memory.stat entries for reclaimable memory. Above memory.high a cgroup is throttled.
+# The memory.stat entries for reclaimable memory, by usage file.
+_RECLAIMABLE = {
+    "memory.current": ("inactive_file", "active_file", "slab_reclaimable"),
+    "memory.usage_in_bytes": ("total_inactive_file", "total_active_file"),
+}
+# Limit file and usage file. Above memory.high a cgroup is throttled.
 _MEMORY_FILES = (
-    ("memory.max", "memory.current", _RECLAIMABLE),
-    ("memory.high", "memory.current", _RECLAIMABLE),
-    ("memory.limit_in_bytes", "memory.usage_in_bytes", ("total_inactive_file", "total_active_file")),
+    ("memory.max", "memory.current"),
+    ("memory.high", "memory.current"),
+    ("memory.limit_in_bytes", "memory.usage_in_bytes"),
 )
 
 
@@ -42,8 +46,8 @@ class HostStatsSampler:
         load: Callable[[], float] | None = None,
     ) -> None:
         self._directory = directory
-        self._memory_cgroups = list(_cgroups(groups, membership, "memory"))
-        self._cpus = usable_cpus(_cgroups(groups, membership, "cpu"))
+        self._memory_cgroups = list(list_cgroups(groups, membership, "memory"))
+        self._cpus = usable_cpus(list_cgroups(groups, membership, "cpu"))
         self._load = load or AgentLoad()
 
     def read(self) -> Usage:
@@ -79,7 +83,7 @@ def read_disk_usage(directory: Path) -> Usage:
     return Usage(disk=inodes) if inodes > blocks else Usage(disk=blocks, disk_free=stats.f_bavail * stats.f_frsize)
 
 
-def _cgroups(mount: Path, membership: Path, controller: str) -> Iterator[Path]:
+def list_cgroups(mount: Path, membership: Path, controller: str) -> Iterator[Path]:
     """Yield this process's cgroup and its ancestors. A container may see its own cgroup as the root."""
     try:
         lines = membership.read_text().splitlines()
@@ -96,10 +100,20 @@ def _cgroups(mount: Path, membership: Path, controller: str) -> Iterator[Path]:
 
 def _memory_ratios(cgroup: Path, machine_bytes: int) -> Iterator[tuple[float, int]]:
     """Yield the used fraction and size of each limit below the machine's memory. Limits can change at any time."""
-    for limit_file, usage_file, reclaimable in _MEMORY_FILES:
+    for limit_file, usage_file in _MEMORY_FILES:
         with contextlib.suppress(OSError, ValueError):  # the other cgroup version, or "max"
             limit = int((cgroup / limit_file).read_text())
             if 0 < limit < machine_bytes:
-                stats = dict(line.split() for line in (cgroup / "memory.stat").read_text().splitlines())
-                cached = sum(int(stats.get(name, 0)) for name in reclaimable)
-                yield max(int((cgroup / usage_file).read_text()) - cached, 0) / limit, limit
+                yield read_used_memory(cgroup, usage_file) / limit, limit
+
+
+def read_used_memory(cgroup: Path, usage_file: str) -> int:
+    """Return a cgroup's memory without its caches. Raises OSError or ValueError."""
+    stats = read_counters(cgroup / "memory.stat")
+    cached = sum(stats.get(name, 0) for name in _RECLAIMABLE[usage_file])
+    return max(int((cgroup / usage_file).read_text()) - cached, 0)
+
+
+def read_counters(path: Path) -> dict[str, int]:
+    """Read a cgroup file with a name and a number on each line. Raises OSError or ValueError."""
+    return {name: int(value) for name, value in map(str.split, path.read_text().splitlines())}

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from oah.core.model.run import RunError
 
@@ -13,6 +13,8 @@ class SessionLoad:
 
     memory_bytes: int
     processes: int
+    threads: int = field(default=0, compare=False)
+    """The threads of all processes. The registry does not carry this."""
 
 
 @dataclass(frozen=True, slots=True)

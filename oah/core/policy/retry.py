@@ -173,6 +173,7 @@ ERROR_CODE_LABELS = frozenset(
         "wait_timeout",
         "memory_limit",
         "process_limit",
+        "disk_limit",
         *(error.value for error in ProviderError),
         "other",
     }

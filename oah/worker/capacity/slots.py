@@ -11,6 +11,7 @@ import threading
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from oah.runtime.threads import start_thread
 from oah.worker.state.assignments import Assignment
 
 
@@ -143,7 +144,7 @@ class Slots:
             return
         for _ in range(wanted - self._threads):
             self._thread_serial += 1
-            threading.Thread(target=self._run, name=f"slot-{self._thread_serial}", daemon=True).start()
+            start_thread(self._run, name=f"slot-{self._thread_serial}")
         for _ in range(self._threads - wanted):
             self._queue.put(_Stop())
         self._threads = wanted

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Callable, Sequence
 from datetime import timedelta
 
 from oah.core.model.ids import ClaimToken, SessionId
 from oah.ports.store.commands import CommandKind, WorkerCommand
 from oah.ports.store.protocol import RunTransitionResult
+from oah.runtime.threads import start_thread
 from oah.worker.capacity.slots import Slots
 from oah.worker.context import WorkerContext
 from oah.worker.control.steering import SteeringHandler
@@ -74,4 +74,4 @@ class RunCommandHandler:
 
     def _evict(self, session_id: SessionId) -> None:
         """Evict the warm agent in the background. Does nothing if it is running or claimed for another run."""
-        threading.Thread(target=self._evictor.evict, args=([session_id],), name="close", daemon=True).start()
+        start_thread(self._evictor.evict, args=([session_id],), name="close")

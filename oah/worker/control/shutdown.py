@@ -16,6 +16,7 @@ from datetime import timedelta
 from oah.core.model.drain import AtDeadline
 from oah.errors import OahError
 from oah.runtime.component import Component
+from oah.runtime.threads import start_thread
 from oah.worker.capacity.slots import Slots
 from oah.worker.context import WorkerContext
 from oah.worker.control.drain import DrainController, interrupt_assignments
@@ -159,11 +160,7 @@ class WorkerShutdown:
 
     def _close_warm_agents(self) -> None:
         """Close all warm agents concurrently, reporting progress while they use their grace period."""
-        threads = [
-            threading.Thread(target=self._evictor.evict, args=([s],), daemon=True) for s in self._warm_agents.sessions()
-        ]
-        for thread in threads:
-            thread.start()
+        threads = [start_thread(self._evictor.evict, args=([s],)) for s in self._warm_agents.sessions()]
         for thread in threads:
             while thread.is_alive():
                 self._health.report_progress()
@@ -181,8 +178,7 @@ class WorkerShutdown:
 
     def _retry_snapshots(self) -> None:
         """Give failed snapshots a last try, because this disk may end with the worker."""
-        thread = threading.Thread(target=self._save_unsaved, name="last-saves", daemon=True)
-        thread.start()
+        thread = start_thread(self._save_unsaved, name="last-saves")
         self._wait_until(lambda: not thread.is_alive(), SAVE_TIMEOUT_SECONDS)
 
     def _stop_components(self, components: Sequence[Component]) -> None:

@@ -17,6 +17,7 @@ from oah.core.model.turn import Describe
 from oah.errors import OahError, Unavailable
 from oah.ports.store.commands import CommandKind, InputDelivery, WorkerCommand
 from oah.ports.store.steps import RunCaller
+from oah.runtime.threads import start_thread
 from oah.worker.capacity.slots import Slots
 from oah.worker.context import WorkerContext
 from oah.worker.state.assignments import Assignment
@@ -54,7 +55,7 @@ class SteeringHandler:
 
     def submit(self, command: WorkerCommand) -> None:
         """Deliver a command in a new thread."""
-        threading.Thread(target=self._handle_command, args=(command,), name="speaker", daemon=True).start()
+        start_thread(self._handle_command, args=(command,), name="speaker")
 
     def _handle_command(self, command: WorkerCommand) -> None:
         assignment = self._find_assignment(command)

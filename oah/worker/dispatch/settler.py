@@ -24,6 +24,7 @@ from oah.ports.agent import Agent
 from oah.ports.store.protocol import OutputChunk, OwnerRow, RunFence, RunTransitionResult
 from oah.ports.store.results import AgentStep
 from oah.runtime.loop import STORE_BACKOFF
+from oah.runtime.threads import start_thread
 from oah.services.dispatch.settle import SettledSession, SettleRuns
 from oah.worker.context import WorkerContext
 from oah.worker.dispatch.question_recorder import QuestionRecorder
@@ -316,7 +317,7 @@ class Settler:
             self._context.telemetry.count("oah_agents_killed_total", reason="close" if empty else "unkillable")
             self.queue_results(EvictedAgent(fence.session_id, fence.token, empty))
 
-        threading.Thread(target=end, name="end-voided", daemon=True).start()
+        start_thread(end, name="end-voided")
 
     def _record_metrics(self, item: FinishedAttempt, after: RunTransitionResult) -> None:
         outcome = item.settlement.outcome
@@ -437,7 +438,7 @@ class Settler:
     def _discard_session(self, fence: RunFence, agent: Agent | None) -> None:
         self._table.drop(fence.session_id, fence.token)
         if agent is not None:
-            threading.Thread(target=agent.close, args=(self._context.rules.ladder.key,), daemon=True).start()
+            start_thread(agent.close, args=(self._context.rules.ladder.key,))
 
     def _schedule_retry(self, error: Unavailable) -> None:
         self._backoff = STORE_BACKOFF.next_seconds(self._backoff)

@@ -8,6 +8,7 @@ from functools import partial
 
 from oah.core.model.ids import SessionId
 from oah.runtime.exec_records import ExecRecords
+from oah.worker.capacity.container_guard import ContainerGuard
 from oah.worker.capacity.disk_eviction import must_free_directories
 from oah.worker.context import WorkerContext
 from oah.worker.dispatch.settler import Settler
@@ -44,6 +45,7 @@ class AttemptExecutor:
         *,
         providers: ProviderAccess,
         hooks: HookRunner,
+        guard: ContainerGuard | None,
         on_unsaved: Callable[[SessionId], None],
         cordon: Callable[[str], None],
         draining: Callable[[], bool],
@@ -96,6 +98,7 @@ class AttemptExecutor:
                 ladder=rules.ladder,
                 api_url=context.api_url,
                 nats_url=context.nats_url,
+                is_bystander=lambda meter, result: guard is not None and guard.is_bystander(meter, result),
             ),
             reporter=AttemptReporter(
                 uploads=store.uploads,

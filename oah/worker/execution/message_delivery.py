@@ -25,6 +25,7 @@ from oah.errors import AgentError, OahError, Unavailable
 from oah.ports.agent import MAX_RESULT_BYTES, AgentKind, ResumeInfo, TurnResult, TurnStatus
 from oah.ports.store.agent_messages import AgentMessageStore, InjectionReport
 from oah.ports.telemetry import Telemetry
+from oah.runtime.threads import start_thread
 from oah.worker.execution.endings import NOT_STARTED
 from oah.worker.state.assignments import Assignment
 
@@ -144,7 +145,7 @@ class Inbox:
         """Record that the message was typed, with or without confirmation. This does not block the turn."""
         self._is_typed = True
         report = InjectionReport(message_id=message.message_id, delivery_id=message.delivery_id, outcome=outcome.value)
-        threading.Thread(target=self._record_delivery, args=(report, 1), name="mail", daemon=True).start()
+        start_thread(self._record_delivery, args=(report, 1), name="mail")
 
     def finish_turn(self, message: AgentMessage, result: TurnResult, *, is_limited: bool = False) -> NextAction:
         """Record the result of a message's turn and decide how the attempt continues.

@@ -131,7 +131,7 @@ class AttemptReport:
         """Add everything that was collected to the attempt's outcome, whose files have been saved."""
         meter = self._assignment.meter
         if meter is not None:
-            for text in self._reporter.protection_warnings(access.session):
+            for text in (*self._reporter.protection_warnings(access.session), *meter.warnings):
                 self.warn(text)
         outcome = self._add_usage_and_warnings(outcome, access)
         if meter is not None:

@@ -19,11 +19,13 @@ from oah.core.policy import auto_answer
 from oah.core.policy.continuation import turn_key
 from oah.errors import InvalidRequest, LeaseError
 from oah.ports.agent import Agent, KillEscalation, TurnRequest, TurnResult, TurnStatus
+from oah.ports.resources import AttemptMeter
 from oah.ports.store.protocol import RunFence
 from oah.services.access.run_keys import run_key
+from oah.worker.execution.endings import Ended
 from oah.worker.execution.secrets import mask_result
 from oah.worker.execution.turn_control import AgentControl, AttemptControl
-from oah.worker.state.assignments import SuspendedTurn
+from oah.worker.state.assignments import OrphanedAttempt, SuspendedTurn
 from oah.worker.state.warm_agents import CLOSE_GRACE
 
 log = logging.getLogger(__name__)
@@ -37,6 +39,8 @@ class TurnRunner:
     ladder: KillEscalation
     api_url: Callable[[], str | None]
     nats_url: str | None
+    is_bystander: Callable[[AttemptMeter, TurnResult], bool]
+    """Returns whether the kernel ended a turn because another session took the memory."""
 
     def build_request(
         self,
@@ -82,7 +86,7 @@ class TurnRunner:
     def run(
         self, turn: Turn, request: TurnRequest, agent: Agent, attempt: AttemptControl, suspended: SuspendedTurn | None
     ) -> TurnResult:
-        """Start a turn or resume a suspended one, until it ends or asks a question. Raises only LeaseError."""
+        """Start a turn or resume a suspended one, until it ends or asks a question. Raises LeaseError or Ended."""
         rules = self.answer_rules(attempt.assignment.started.session)
         with attempt.budget:
             try:
@@ -100,6 +104,9 @@ class TurnRunner:
                 result = TurnResult(status=TurnStatus.FAILED, error_code="agent_error", error_message=repr(error))
             if attempt.access.requests is not None:
                 result = attempt.access.requests.complete_turn(result, cancelled=attempt.is_interrupted())
+        assignment = attempt.assignment
+        if assignment.meter is not None and not assignment.is_stopped() and self.is_bystander(assignment.meter, result):
+            raise Ended(OrphanedAttempt(assignment.fence, "out_of_memory"))
         return mask_result(result, attempt.access.mask)
 
     def _build_run_env(self, fence: RunFence) -> dict[str, str]:

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import logging
-import threading
 from collections.abc import Callable
 
 from oah.ports.store.protocol import StopRequest
+from oah.runtime.threads import start_thread
 from oah.worker.capacity.slots import Slots
 from oah.worker.context import WorkerContext
 from oah.worker.dispatch.warm_agent_evictor import WarmAgentEvictor
@@ -54,7 +54,7 @@ class LeaseLossHandler:
                 self._waiting.end(assignment)
         warm = [entry.session_id for entry in entries if entry.phase == "parked"]
         if warm:
-            threading.Thread(target=self._evictor.evict, args=(warm,), daemon=True).start()
+            start_thread(self._evictor.evict, args=(warm,))
 
     def stop_runs(self, stops: tuple[StopRequest, ...]) -> None:
         """Flag runs to stop. Their slot threads notice within 250 ms."""

@@ -17,6 +17,7 @@ from oah.ports.agent import Agent
 from oah.ports.clock import Clock
 from oah.ports.resources import AttemptMeter
 from oah.ports.store.protocol import RunFence, Settlement, StartedRun
+from oah.runtime.threads import start_thread
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,7 +96,7 @@ class Assignment:
                 return False
             self._stop_request = reason
         if (agent := self.agent) is not None:
-            threading.Thread(target=agent.close, args=(timedelta(0),), daemon=True).start()
+            start_thread(agent.close, args=(timedelta(0),))
         return True
 
     @property

@@ -21,6 +21,7 @@ from oah.errors import Conflict, LeaseError, NotFound
 from oah.ports.broker.protocol import EnsureRequest
 from oah.ports.store.questions import TERMINAL_ACTOR
 from oah.ports.store.steps import RunCaller
+from oah.runtime.threads import start_thread
 from oah.worker.context import WorkerContext
 from oah.worker.state.assignments import Assignment, Sleep, SuspendedTurn
 from oah.worker.state.lease_table import LeaseTable
@@ -230,7 +231,7 @@ class WaitingRuns:
                 with self._lock:
                     self._ending.pop(session_id, None)
 
-        threading.Thread(target=act, name="end-waiting", daemon=True).start()
+        start_thread(act, name="end-waiting")
 
     def _poll_resumable(self, waiting: list[Assignment]) -> None:
         """Enqueue the runs that have an answer or no unfinished children."""

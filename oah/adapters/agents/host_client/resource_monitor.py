@@ -19,6 +19,7 @@ from weakref import WeakValueDictionary
 from oah.adapters.agents.host.tree import Scanner, Tree
 from oah.adapters.agents.host_client.process_memory import Resident, read_resident, read_share
 from oah.core.model.resources import UNLIMITED, ResourceLimits, SessionLoad
+from oah.core.model.run import RunError
 from oah.ports.resources import AttemptMeter
 
 SAMPLE_SECONDS = 0.2
@@ -38,6 +39,7 @@ class _Sample(NamedTuple):
     cpu_seconds: float
     """Includes the children that the process has reaped."""
     resident: Resident
+    threads: int
 
 
 class _Measurement(NamedTuple):
@@ -86,6 +88,7 @@ class ProcResourceMonitor:
         self._limits = limits
         self._kill = kill
         self._scanner = Scanner(os.getsid(0))
+        self._scan_lock = threading.Lock()
         self._lock = threading.Lock()
         self._accounts: dict[str, dict[str, _Account]] = {}
         """Accounts by session ID and agent ID."""
@@ -111,6 +114,31 @@ class ProcResourceMonitor:
         """See ports.resources.ResourceMonitor."""
         with self._lock:
             return {session_id: self._estimate_load(session_id) for session_id in self._accounts}
+
+    def measure(self) -> Mapping[str, SessionLoad]:
+        """See ports.resources.ResourceMonitor."""
+        self._find_members()
+        with self._lock:
+            for session_id in self._accounts:
+                self._sample_session(session_id)
+        return self.loads()
+
+    def meters(self) -> Mapping[str, AttemptMeter]:
+        """See ports.resources.ResourceMonitor."""
+        with self._lock:
+            return dict(self._meters.items())
+
+    def kill(self, session_id: str, violation: RunError | None = None) -> None:
+        """See ports.resources.ResourceMonitor."""
+        with self._lock:
+            agent_ids = list(self._accounts.get(session_id, ()))
+            meter = self._meters.get(session_id)
+        if violation is not None:
+            _log.warning("killing the processes of session %s: %s", session_id, violation.message)
+            if meter is not None:
+                meter.violation = violation
+        for agent_id in agent_ids:
+            self._kill(agent_id)
 
     def add(self, session_id: str, agent_id: str, tree: Tree) -> None:
         """Start watching a process tree."""
@@ -148,13 +176,19 @@ class ProcResourceMonitor:
                 urgent = bool(self._meters) or any(account.limits != UNLIMITED for account in accounts)
             if accounts and (urgent or time.monotonic() >= idle_due):
                 idle_due = time.monotonic() + IDLE_SAMPLE_SECONDS
-                try:
-                    self._scanner.members([account.tree for account in accounts])
-                except OSError as error:
-                    _log.warning("cannot list the agents' processes: %s", error)
+                self._find_members()
                 for session_id in list(self._accounts):
                     self._enforce(session_id)
             pause = min(max(SAMPLE_SECONDS, (time.thread_time() - started) * _PAUSE_FACTOR), IDLE_SAMPLE_SECONDS)
+
+    def _find_members(self) -> None:
+        with self._scan_lock:
+            with self._lock:
+                trees = [account.tree for each in self._accounts.values() for account in each.values()]
+            try:
+                self._scanner.members(trees)
+            except OSError as error:
+                _log.warning("cannot list the agents' processes: %s", error)
 
     def _sample_session(self, session_id: str) -> dict[int, _Sample]:
         accounts = self._accounts.get(session_id, {}).values()
@@ -169,7 +203,8 @@ class ProcResourceMonitor:
         samples = _list_samples(self._accounts[session_id].values())
         least, most = _bound_memory(samples)
         duplicate = self._measurements.get(session_id, _Measurement()).duplicate_bytes
-        return SessionLoad(max(least, most - duplicate), len(samples))
+        threads = sum(sample.threads for sample in samples.values())
+        return SessionLoad(max(least, most - duplicate), len(samples), threads)
 
     def _measure_memory(self, session_id: str, samples: Mapping[int, _Sample], threshold: float) -> int:
         """Return the processes' memory. Reading page tables is slow, so a result below `threshold` may be too low."""
@@ -196,11 +231,7 @@ class ProcResourceMonitor:
             with self._lock:
                 meter.peak_memory_bytes = max(meter.peak_memory_bytes, load.memory_bytes)
         if violation := limits.find_violation(load):
-            _log.warning("killing the processes of session %s: %s", session_id, violation.message)
-            if meter := self._meters.get(session_id):
-                meter.violation = violation
-            for agent_id in accounts:
-                self._kill(agent_id)
+            self.kill(session_id, violation)
 
 
 def cpu_seconds(tree: Tree) -> float:
@@ -228,4 +259,4 @@ def _read_sample(pid: int, start: int) -> _Sample | None:
         return None
     if not stat or int(stat[19]) != start:
         return None
-    return _Sample(int(stat[1]), sum(map(int, stat[11:15])) / _TICKS, read_resident(pid))
+    return _Sample(int(stat[1]), sum(map(int, stat[11:15])) / _TICKS, read_resident(pid), int(stat[17]))

@@ -1,0 +1,73 @@
+"""The limits of a container, read from imitated cgroup files."""
+
+import pytest
+
+from oah.adapters.system.container import CgroupContainer
+from oah.adapters.system.hidden_task_limit import HiddenTaskLimit, count_startable_threads
+from oah.core.policy.container_limits import Limited, Supply
+
+V1 = {
+    "membership": "4:memory:/pod/worker\n8:pids:/pod/worker\n",
+    "memory/pod/memory.limit_in_bytes": 1000,
+    "memory/pod/memory.usage_in_bytes": 990,
+    "memory/pod/memory.kmem.usage_in_bytes": 90,
+    "memory/pod/memory.memsw.limit_in_bytes": 1050,
+    "memory/pod/memory.stat": "total_inactive_file 200\ntotal_swap 10",
+    "memory/pod/worker/memory.limit_in_bytes": 2**63 - 4096,
+    "memory/pod/worker/memory.oom_control": "under_oom 0\noom_kill 2",
+    "pids/pod/pids.max": 100,
+    "pids/pod/pids.current": 60,
+    "pids/pod/worker/pids.max": "max",
+}
+V2 = {
+    "membership": "0::/pod/worker\n",
+    "pod/memory.max": 1000,
+    "pod/memory.high": 800,
+    "pod/memory.current": 990,
+    "pod/memory.swap.max": 50,
+    "pod/memory.swap.current": 10,
+    "pod/memory.stat": "inactive_file 200\nslab_reclaimable 90",
+    "pod/worker/memory.max": "max",
+    "pod/worker/memory.events": "oom 3\noom_kill 2",
+    "pod/pids.max": 100,
+    "pod/pids.current": 60,
+    "pod/worker/pids.max": 500,
+    "pod/worker/pids.current": 50,
+}
+
+
+def open_container(root, files, swap=0):
+    for name, text in files.items():
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        (root / name).write_text(str(text))
+    return CgroupContainer([root / "absent"], groups=root, membership=root / "membership", free_swap=lambda: swap)
+
+
+@pytest.mark.parametrize("files", [V1, V2], ids=["v1", "v2"])
+@pytest.mark.parametrize(("swap", "free"), [(0, 300), (5000, 340)])
+def test_an_ancestors_limits_apply_and_caches_and_swap_count_as_free(tmp_path, files, swap, free):
+    container = open_container(tmp_path, files, swap)
+    assert container.memory() == Supply(Limited.MEMORY, free, 1000)
+    assert container.processes() == Supply(Limited.PROCESSES, 40, 100)
+    assert container.count_oom_kills() == 2
+
+
+def test_a_machine_without_cgroups_has_no_limits(tmp_path):
+    container = open_container(tmp_path, {})
+    assert [container.memory(), container.processes(), container.disk()] == [None] * 3
+
+
+def test_hidden_limit_is_found_early_and_reached_by_only_one_probe():
+    probes = []
+
+    def probe(most):
+        probes.append(current + most)
+        return min(most, 1024 - current)
+
+    limit = HiddenTaskLimit(probe, monotonic=lambda: 1)
+    found = {}
+    for current in range(0, 1000, 10):
+        found[current] = limit.find(current)
+    assert (found[700], found[900], found[990]) == (None, 1024, 1024)
+    assert sum(each > 1024 for each in probes) == 1
+    assert count_startable_threads(3) == 3
