@@ -10,12 +10,12 @@ from oah.errors import InvalidRequest
 from oah.ports.clock import Clock
 from oah.ports.cluster import ClusterDiagnostics
 from oah.ports.election import Election
-from oah.ports.store.scaling import ScaleTarget
 from oah.runtime.election import MirroredElection
 from oah.settings import KubernetesSettings, PoolScaleSettings, Settings
 
 if TYPE_CHECKING:
     from oah.adapters.kubernetes.client import KubernetesClient
+    from oah.adapters.kubernetes.target import KubernetesTarget
     from oah.adapters.kubernetes.workload import WorkloadSelector
 
 
@@ -32,7 +32,7 @@ def open_election(settings: Settings, clock: Clock, *, broker: Election, mirror:
     return MirroredElection(LeaseElection(cluster, name=settings.kubernetes.lease, clock=clock), mirror)
 
 
-def build_kubernetes_target(settings: Settings, stopping: threading.Event | None = None) -> ScaleTarget:
+def build_kubernetes_target(settings: Settings, stopping: threading.Event | None = None) -> KubernetesTarget:
     """Build the scale target for the configured workload. `stopping` interrupts its waits. Raises InvalidRequest."""
     cluster = open_cluster(settings)
     from oah.adapters.kubernetes.target import KubernetesTarget
@@ -80,7 +80,8 @@ def cluster_facts(settings: Settings) -> ClusterDiagnostics:
             pool: build_workload_selector(apply_pool_overrides(settings.kubernetes, pool_settings))
             for pool, pool_settings in scaled.items()
         }
-        return collect_cluster_diagnostics(cluster, lease=lease, wanted=selectors)
+        deletes_pods = any(each.single_use for each in scaled.values())
+        return collect_cluster_diagnostics(cluster, lease=lease, wanted=selectors, deletes_pods=deletes_pods)
     finally:
         cluster.close()
 

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import os
+
 from oah.adapters.agents.sandbox_probe import can_nest_sandbox
 from oah.bootstrap.sandbox import build_sandbox, find_isolation_gap
 from oah.core.model.protection import Protection
+from oah.errors import InvalidRequest
 from oah.settings import Settings
 
 
@@ -19,4 +22,20 @@ def probe_protection(settings: Settings, *, serves_own_sandbox: bool) -> Protect
         gap=None if gap is None else f"{gap[0]} (hint: {gap[1]})",
         allowed_hosts=sandbox is not None and sandbox.has_namespaces,
         agent_sandbox=can_nest_sandbox(mechanism, section.agent_uid, section.agent_gid) if serves_own_sandbox else None,
+        single_use=section.single_use,
     )
+
+
+def require_private_credentials(settings: Settings) -> None:
+    """Raise InvalidRequest if the agent of a single-use worker could read the worker's credentials."""
+    section = settings.worker
+    has_own_user = section.agent_uid not in (None, 0, os.geteuid())
+    if not section.single_use or has_own_user:
+        return
+    if gap := find_isolation_gap(settings):
+        problem, fix = gap
+        raise InvalidRequest(
+            f"a single-use worker that shares its user with agents needs isolation, but {problem}",
+            code="isolation_unavailable",
+            hint=f"set OAH_WORKER__AGENT_UID, or {fix}",
+        )

@@ -16,7 +16,7 @@ from oah.core.policy import scale_down, scaling
 from oah.errors import InvalidRequest
 from oah.ports.store.scaling import ScaleTarget
 from oah.services.monitoring.pool_load import PoolLoadReader
-from oah.services.scaling.autoscaler import Autoscaler, ScaleRules
+from oah.services.scaling.autoscaler import Autoscaler, ScaleRules, SingleUsePool
 from oah.settings import PoolScaleSettings, Settings
 
 
@@ -43,9 +43,24 @@ def build_autoscalers(resources: ProcessResources, *, trust: timedelta) -> list[
             ids=resources.ids,
             telemetry=resources.telemetry,
             holder=resources.holder,
+            single_use=_build_single_use(resources.settings, pool, pool_settings),
         )
         for pool, pool_settings in resolve_scaled_pools(resources.settings).items()
     ]
+
+
+def _build_single_use(settings: Settings, pool: str, own: PoolScaleSettings) -> SingleUsePool | None:
+    if not own.single_use:
+        return None
+    section = apply_pool_overrides(settings.kubernetes, own)
+    if settings.scale.target != "kubernetes" or section.kind != "Deployment":
+        raise InvalidRequest(
+            f"the single-use pool '{pool}' must be a Kubernetes Deployment",
+            code="invalid_settings",
+            hint="set OAH_SCALE__TARGET=kubernetes, and the pool's kind to Deployment",
+        )
+    target = build_kubernetes_target(settings.model_copy(update={"kubernetes": section}))
+    return SingleUsePool(spares=own.spares, delete_worker=target.delete_worker)
 
 
 def _capped_slot_weights(resources: ProcessResources, own: PoolScaleSettings) -> Callable[[str], int]:
@@ -78,7 +93,8 @@ def resolve_scaled_pools(settings: Settings) -> dict[str, PoolScaleSettings]:
             code="invalid_settings",
             hint="[scale.pools.NAME] workload = …",
         )
-    return pools
+    one_slot = {"slots": 1, "per_worker": 1}
+    return {pool: own.model_copy(update=one_slot) if own.single_use else own for pool, own in pools.items()}
 
 
 def build_scale_target(settings: Settings, pool: str, own: PoolScaleSettings) -> ScaleTarget | None:
@@ -115,9 +131,10 @@ def build_scale_rules(settings: Settings, pool: str, own: PoolScaleSettings) -> 
             busy_ratio=section.busy_ratio,
             oldest_wait=timedelta(seconds=section.oldest_wait_seconds),
             target_wait=None if target_wait is None else timedelta(seconds=target_wait),
-            up_window=section.up_window,
+            # Each session uses up a worker, so waiting cannot make a new one unnecessary.
+            up_window=1 if own.single_use else section.up_window,
             down_window=section.down_window,
-            up_cooldown=timedelta(seconds=section.up_cooldown_seconds),
+            up_cooldown=timedelta(seconds=0 if own.single_use else section.up_cooldown_seconds),
             down_cooldown=timedelta(seconds=section.down_cooldown_seconds),
             memory=timedelta(seconds=section.memory_seconds),
         ),

@@ -35,7 +35,7 @@ from oah.bootstrap.hardening import harden_worker
 from oah.bootstrap.homes import build_disk_eviction, build_home_directories, build_local_home_cleanup
 from oah.bootstrap.preflight import build_preflight
 from oah.bootstrap.program_gate import ProgramGate
-from oah.bootstrap.protection import probe_protection
+from oah.bootstrap.protection import probe_protection, require_private_credentials
 from oah.bootstrap.proxy import start_proxy
 from oah.bootstrap.resources import (
     ProcessResources,
@@ -69,6 +69,7 @@ from oah.worker.context import ProfileRules, RepositoryAdapters, WorkerContext, 
 from oah.worker.control.drain import resolve_shutdown_grace
 from oah.worker.identity import Identity, reserve_name
 from oah.worker.profile_checks import ProfileChecks
+from oah.worker.state.sole_session import SoleSession
 from oah.worker.worker import Worker
 
 _log = logging.getLogger(__name__)
@@ -101,6 +102,7 @@ def build_worker(
     settings = resources.settings
     section = settings.worker
     prepare_isolation(settings)
+    require_private_credentials(settings)
     identity = reserve_name(settings.data_dir, section.name or socket.gethostname(), exact=section.name is not None)
     harden_worker(settings, identity.directory)
     worker_id = identity.worker_id(resources.ids.nonce())
@@ -150,7 +152,7 @@ def build_worker_context(
     gauge = ProcessStatsSampler()
     profile_rules = build_profile_rules(settings, catalogue)
     homes = DirectoryHomes(build_home_directories(settings), blobs, telemetry=resources.telemetry)
-    slots = section.slots
+    slots = 1 if section.single_use else section.slots
     return WorkerContext(
         worker_id=worker_id,
         name=identity.name,
@@ -224,6 +226,7 @@ def build_worker_context(
         nats_url=settings.gateway.url,
         workspace_answers=WorkspaceRuleCache(resources.store.access, resources.clock),
         message_attempts=settings.mail.max_attempts,
+        sole_session=SoleSession(settings.data_dir) if section.single_use else None,
         on_ready=identity.mark_ready,
     )
 
@@ -304,7 +307,13 @@ def build_profile_rules(settings: Settings, catalogue: Mapping[str, Profile]) ->
         )
         for name, profile in catalogue.items()
     }
+    if settings.worker.single_use:
+        rules = {name: _with_archived_home(each) for name, each in rules.items()}
     return lambda name: rules.get(name, defaults)
+
+
+def _with_archived_home(rules: ProfileRules) -> ProfileRules:
+    return rules if rules.home is None else replace(rules, home=replace(rules.home, mode=HomeMode.ARCHIVED))
 
 
 def build_pressure_rules(section: PressureSettings) -> pressure.Rules:

@@ -25,6 +25,10 @@ class PoolScaleSettings(Section):
     kind: Literal["Deployment", "StatefulSet"] | None = None
     workload: str | None = None
     selector: str | None = None
+    single_use: bool = False
+    """Whether each worker serves one session, after which the controller deletes its pod."""
+    spares: int = Field(default=1, ge=0)
+    """Fresh workers that a single-use pool keeps ready."""
 
 
 class ScaleSettings(Section):

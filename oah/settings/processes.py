@@ -49,6 +49,8 @@ class WorkerSettings(Section):
     """Pool whose sessions the worker serves."""
     slots: int = Field(default=8, ge=1, le=512)
     """Maximum number of concurrent runs. Autoscaling counts this as the worker's capacity."""
+    single_use: bool = False
+    """Serve only one session, with one slot and archived homes. See docs/how-to/single-use-pools.md."""
     slots_min: int | None = Field(default=None, ge=1, le=512)
     """Minimum number of open slots. More open on demand, up to `slots`. None keeps all slots open."""
     slot_idle_seconds: float = Field(default=60, ge=0)

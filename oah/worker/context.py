@@ -16,6 +16,7 @@ from oah.core.model.lane import Lane
 from oah.core.model.protection import Protection
 from oah.core.model.provider_rules import ProviderRules
 from oah.core.model.session import Session
+from oah.core.model.worker import WorkerUse
 from oah.core.policy import auto_answer, claim_order, pressure
 from oah.core.policy.auto_answer import Rule
 from oah.core.policy.pressure import Usage
@@ -39,6 +40,7 @@ from oah.ports.workdir import ChangeTracker, LocalDirectories
 from oah.services.recovery.recover import RecoverOwners
 from oah.worker.preflight import Preflight
 from oah.worker.profile_checks import ProfileChecks
+from oah.worker.state.sole_session import SoleSession
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -232,6 +234,18 @@ class WorkerContext:
     """Whether the worker shares its process with other components, so that a drain does not exit it."""
     place: str | None = None
     """Identifies this host's home storage. None disables host affinity."""
+    sole_session: SoleSession | None = None
+    """None for a shared worker."""
+
+    @property
+    def use(self) -> WorkerUse | None:
+        """The stage of a single-use worker."""
+        return None if self.sole_session is None else self.sole_session.use
+
+    @property
+    def takes_new_sessions(self) -> bool:
+        """Whether the worker is shared or still fresh."""
+        return self.use in (None, WorkerUse.FRESH)
 
     def slot_weight(self, profile: str) -> int:
         """Return the number of slots that a profile's agent occupies."""
@@ -263,7 +277,7 @@ class WorkerContext:
     @property
     def home_lanes(self) -> tuple[Lane, ...]:
         """Host-specific lanes for sessions whose home is on this host."""
-        if self.place is None:
+        if self.place is None or self.use is WorkerUse.SPENT:
             return ()
         rules = ((lane, self.profile(lane.profile).home) for lane in self.served_lanes)
         return tuple(
@@ -273,4 +287,4 @@ class WorkerContext:
     @property
     def all_lanes(self) -> tuple[Lane, ...]:
         """All lanes from which this worker may claim."""
-        return (*self.served_lanes, *self.home_lanes)
+        return (*self.served_lanes, *self.home_lanes) if self.takes_new_sessions else self.home_lanes

@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import datetime
 
 from oah.core.model.cordon import Cordon
-from oah.core.model.worker import WorkerReport, WorkerState
+from oah.core.model.worker import WorkerReport, WorkerState, WorkerUse
 from oah.worker.capacity.room_meter import RoomMeter
 from oah.worker.capacity.slot_scaler import SlotScaler
 from oah.worker.context import WorkerContext
@@ -38,6 +38,7 @@ def send_heartbeat(
     telemetry.gauge("oah_worker_slots_busy", slots.busy)
     telemetry.gauge("oah_worker_cordoned", int(cordoned))
     telemetry.gauge("oah_worker_parked", parked)
+    telemetry.gauge("oah_worker_holds_unsaved", int(context.use is WorkerUse.UNSAVED))
     if context.protection is not None:
         telemetry.gauge("oah_worker_unisolated", int(context.protection.exposes_sessions))
     for lane in context.lanes:
@@ -84,6 +85,7 @@ def send_heartbeat(
         expected_memory=room.memory.estimates,
         reserved=context.claim_rules.subagent_reserve,
         suspects=suspects,
+        use=context.use,
         protection=context.protection,
     )
     # Sessions whose files are on this host keep waiting during a drain, since the worker is usually about to restart.

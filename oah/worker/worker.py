@@ -30,6 +30,7 @@ from oah.worker.context import WorkerContext
 from oah.worker.control.child_waits import ChildWaitHandler
 from oah.worker.control.commands import CommandHandler
 from oah.worker.control.cordons import CordonState
+from oah.worker.control.retirement import Retirement
 from oah.worker.control.rollout_membership import RolloutMembership
 from oah.worker.control.run_commands import RunCommandHandler
 from oah.worker.control.shutdown import TICK_SECONDS, WorkerShutdown
@@ -84,6 +85,7 @@ class Worker(ThreadComponent):
         self._build_dispatch()
         self._build_execution()
         self._build_control()
+        self._build_retirement()
         self._build_lease_renewal()
         self._loops = self._build_periodic_loops()
         self._configure_dispatch_loops()
@@ -255,6 +257,24 @@ class Worker(ThreadComponent):
             stopping=lambda: self._phase is WorkerState.STOPPING,
         )
 
+    def _build_retirement(self) -> None:
+        self._retirement: Retirement | None = None
+        self._retirement_loops: list[Loop] = []
+        sole = self._context.sole_session
+        if sole is None:
+            return
+        if sole.id is not None:  # The container has restarted.
+            self._unsaved.add(sole.id)
+        self._retirement = Retirement(
+            self._context,
+            sole,
+            self.table,
+            self._waiting,
+            is_leaving=lambda: self._draining or self._claim_gate.cordoned,
+            on_change=self._claim_gate.on_lanes_changed,
+        )
+        self._retirement_loops = [self._build_loop("retirement", self._retirement, timedelta(seconds=1))]
+
     def _build_periodic_loops(self) -> list[Loop]:
         rules, second = self._context.rules, timedelta(seconds=1)
         self._mark_loop = self._build_loop("mark", self._marker, rules.period)
@@ -271,6 +291,7 @@ class Worker(ThreadComponent):
             self._build_loop("unsaved", self._unsaved.retry, rules.heartbeat),
             *self._build_check_loops(),
             *self._build_guard_loops(),
+            *self._retirement_loops,
         ]
 
     def _build_guard_loops(self) -> list[Loop]:
@@ -401,7 +422,7 @@ class Worker(ThreadComponent):
     # --- component callbacks ---
 
     def _on_profile_checked(self) -> None:
-        self.slot_scaler.shares.set_lanes(self._context.all_lanes)
+        self.slot_scaler.shares.set_lanes((*self._context.served_lanes, *self._context.home_lanes))
         if self._phase is WorkerState.IDLE:
             self._heartbeat_loop.wake()
             self._listener.restart_wait()
@@ -459,6 +480,8 @@ class Worker(ThreadComponent):
 
     def _execute(self, assignment: Assignment) -> None:
         self._executor(assignment)
+        if self._retirement is not None:
+            self._retirement.record_activity()
         self._memory.record_peak(assignment)
         self._waiting.remove_child_wait(assignment)
 

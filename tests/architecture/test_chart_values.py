@@ -101,3 +101,32 @@ def test_chart_can_be_copied_on_its_own():
 def test_reused_values_of_an_older_chart_may_lack_new_keys():
     absent = dict.fromkeys(["image", "restricted", "securityContext", "podSecurityContext", "initContainers"])
     assert list(worker_pods(relay=None, worker=absent, networkPolicy={"enabled": True})) == ["default"]
+
+
+def test_single_use_pool_is_an_ephemeral_deployment_whose_pods_the_controller_may_delete():
+    def may_delete(documents):
+        return any("delete" in rule["verbs"] for rule in by_name(documents, "Role")["oah-controller"]["rules"])
+
+    assert not may_delete(render(SECRET | {"worker": {"kind": "Deployment", "scaling": {"by": "controller"}}}))
+    documents = render(SECRET | {"pools": {"java": {"singleUse": True, "scaling": {"spares": 0}}}})
+    assert may_delete(documents)
+    assert list(by_name(documents, "StatefulSet")) == ["oah-worker-default"]
+    pods = {name: each["spec"]["template"]["spec"] for name, each in by_name(documents, "Deployment").items()}
+    assert pods["oah-worker-java"]["volumes"] == [{"name": "data", "emptyDir": {}}]
+    assert settings(documents, pods["oah-worker-java"]["containers"][0]).worker.single_use
+    [pool] = settings(documents, pods["oah-controller"]["containers"][0]).scale.pools.values()
+    assert (pool.single_use, pool.spares, pool.slots) == (True, 0, 1)
+
+
+@pytest.mark.parametrize(
+    "values",
+    [
+        {"scaling": {"by": "keda"}},
+        {"scaling": {"by": "hpa"}},
+        {"persistence": {"enabled": True}},
+        {"kind": "StatefulSet"},
+    ],
+)
+def test_single_use_pool_refuses_other_autoscalers_and_volumes(values):
+    with pytest.raises(helm_python.HelmError, match="pool java: singleUse"):
+        render(SECRET | {"pools": {"java": {"singleUse": True, **values}}})

@@ -195,7 +195,7 @@ class Site(ExitStack):
             api_host="127.0.0.1",
             api_port=0,
             secrets_key="dummy-key-" * 4,
-            worker=worker,
+            worker=worker | fields.pop("worker", {}),
             **fields,
         )
 

@@ -14,7 +14,7 @@ from typing import Any
 
 from oah.adapters.sql.store import open_store
 from oah.core.model.ids import WorkerId
-from oah.core.model.worker import WorkerReport, WorkerState
+from oah.core.model.worker import WorkerReport, WorkerState, WorkerUse
 from oah.core.policy import scaling
 from oah.core.policy.scaling import Signals
 from oah.errors import OahError, Unavailable
@@ -45,6 +45,7 @@ class Unit:
     nonce: int = 1
     cordoned: bool = False
     draining: bool = False
+    use: WorkerUse | None = None
     silent: bool = False
     deaf: bool = False
     """Takes no commands."""
@@ -64,7 +65,7 @@ class Unit:
         return WorkerReport(
             id=self.id, name=self.name, host="h", pid=1, pool=POOL, profiles=("shell",), state=state, slots=slots,
             busy=busy, parked=self.parked, cordoned=self.cordoned, draining=self.draining, version="1",
-            started_at=started,
+            started_at=started, use=self.use,
         )  # fmt: skip
 
 
@@ -154,6 +155,7 @@ class ScaleWorld:
         self.slots = slots
         self.units: dict[str, Unit] = {}
         self.ready = 0
+        self.begun_ready = 0
         self.sure = True
         self.others: list[WorkerReport] = []
         """Workers of the pool that its target does not have."""
@@ -200,6 +202,7 @@ class ScaleWorld:
             broker=SimpleNamespace(notify_workers=lambda *a, **k: None),  # type: ignore[arg-type]
             signals=signals,  # type: ignore[arg-type]
             target=more.pop("target", self.target),
+            single_use=more.pop("single_use", None),
             rules=ScaleRules(pool=POOL, scaling=rules, **more),
             clock=self.clock,
             ids=self,
@@ -248,7 +251,7 @@ class ScaleWorld:
             idle_slots=sum(each.slots - each.busy for each in taking),
             sure=self.sure,
         )
-        return PoolView(pool=POOL, signals=signals, workers=reports, bound=self.bound)
+        return PoolView(pool=POOL, signals=signals, workers=reports, bound=self.bound, begun_ready=self.begun_ready)
 
 
 def bounds(minimum: int, maximum: int) -> scaling.Rules:

@@ -138,6 +138,9 @@ relay:
 
 # Defaults for every pool.
 worker:
+  # One pod per session; see docs/how-to/single-use-pools.md. It implies a Deployment with one slot and no persistence,
+  # which the controller scales.
+  singleUse: false
   kind: StatefulSet # or Deployment, which has no persistent volume and recovers from a crash only after a lease period
   replicas: 2 # ignored unless scaling.by is none
   slots: 8
@@ -167,6 +170,7 @@ worker:
     by: none
     minimum: 1 # controller and keda allow 0
     maximum: 10
+    spares: 1 # singleUse: fresh pods that wait for a session
     perWorker: null # runs per worker; defaults to `slots`
     targetWaitSeconds: null # controller: target for the 95th percentile of queue time
     drainSeconds: null # controller: time limit for draining a worker; null means none

@@ -160,6 +160,10 @@ class KubernetesClient:
         body = {"metadata": {"annotations": dict(annotations)}}
         self._call(f"Pod {pod}", lambda: self._client.patch(_PODS, pod, body, patch_type=PatchType.MERGE))
 
+    def delete_pod(self, name: str) -> None:
+        """Begin to delete a pod, with its usual grace period."""
+        self._call(f"Pod {name}", lambda: self._client.delete(_PODS, name))
+
     def get_lease(self, name: str) -> Document:
         """Fetch a Lease."""
         return self._call(f"Lease {name}", lambda: _to_document(self._client.get(_LEASES, name)))

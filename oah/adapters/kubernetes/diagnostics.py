@@ -17,13 +17,15 @@ from oah.ports.cluster import ClusterDiagnostics, WorkloadDiagnostics
 
 
 def collect_cluster_diagnostics(
-    cluster: KubernetesClient, *, lease: str | None, wanted: Mapping[str, WorkloadSelector]
+    cluster: KubernetesClient, *, lease: str | None, wanted: Mapping[str, WorkloadSelector], deletes_pods: bool = False
 ) -> ClusterDiagnostics:
     """Query the cluster for diagnostics. Raises Unavailable.
 
     `lease` names the election Lease, if one is used. `wanted` maps each pool to its workload selector.
     """
     needed = [*(election_permissions(lease) if lease else ()), *scaling_permissions(wanted.values())]
+    if deletes_pods:
+        needed.append(RbacPermission("", "pods", "delete"))
     missing = tuple(str(permission) for permission in dict.fromkeys(needed) if not cluster.has_permission(permission))
     return ClusterDiagnostics(
         server=cluster.server,

@@ -102,6 +102,15 @@ class KubernetesTarget:
         except KubernetesNotFound as error:
             raise Unavailable(error.message, code=error.code) from error
 
+    def delete_worker(self, name: str) -> None:
+        """Delete a member's pod, which the workload then replaces. Raises Unavailable or Broken."""
+        try:
+            self._cluster.delete_pod(name)
+        except KubernetesNotFound:
+            log.debug("pod %s is already gone", name)
+        except KubernetesRejected as error:
+            raise Broken(error.message, code=error.code, hint=error.hint) from error
+
     def close(self) -> None:
         """Close the connections."""
         self._cluster.close()

@@ -315,6 +315,7 @@ _WORKERS = (
         "1 while a failed check stops this worker from accepting runs",
         check=of("spawn", "files", "blobs"),
     ),
+    gauge("oah_worker_holds_unsaved", "1 while a single-use worker stays because its session's files are not saved"),
     gauge("oah_worker_unisolated", "1 if the sessions of this worker can read and change each other's files"),
     counter(
         "oah_sessions_stopped_total",

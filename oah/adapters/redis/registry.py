@@ -18,7 +18,7 @@ from oah.core.model.ids import WorkerId
 from oah.core.model.lane import Lane
 from oah.core.model.protection import Protection
 from oah.core.model.resources import SessionLoad
-from oah.core.model.worker import WorkerReport, WorkerState
+from oah.core.model.worker import WorkerReport, WorkerState, WorkerUse
 
 
 class RedisRegistry:
@@ -131,6 +131,7 @@ def _encode(worker: WorkerReport) -> dict[str, Any]:
         "expected_memory": dict(worker.expected_memory),
         "reserved": worker.reserved,
         "suspects": worker.suspects,
+        "use": worker.use,
         "protection": None if worker.protection is None else asdict(worker.protection),
         **({} if worker.cordon is None else {"cordon": _encode_cordon(worker.cordon)}),
     }
@@ -182,6 +183,7 @@ def _decode(data: dict[str, Any], *, seen_ms: int) -> WorkerReport:
         expected_memory={str(profile): int(size) for profile, size in data.get("expected_memory", {}).items()},
         reserved=int(data.get("reserved", 0)),
         suspects=int(data.get("suspects", 0)),
+        use=next((each for each in WorkerUse if each == data.get("use")), None),
         protection=_decode_protection(data.get("protection")),
     )
 

@@ -82,6 +82,12 @@ class Worker(TypedDict):
     load_ratio: Annotated[float | None, "Load average per core."]
     disk_ratio: Annotated[float | None, "Fraction of disk space in use."]
     protection: NotRequired[Annotated[WorkerProtection | None, "Null for workers before release 0.5.0."]]
+    use: NotRequired[
+        Annotated[
+            Literal["fresh", "serving", "delegating", "unsaved", "spent"] | None,
+            "Stage of a single-use worker; null for a shared one.",
+        ]
+    ]
     session_resources: Annotated[list[SessionResources] | None, "Largest first; null without an admin key."]
     sessions: Annotated[dict[str, Any] | None, "Sessions that it owns; null without an admin key."]
 

@@ -24,6 +24,24 @@ class WorkerState(StrEnum):
     STOPPING = "stopping"
 
 
+class WorkerUse(StrEnum):
+    """The stage of a single-use worker, which serves one session and is then replaced."""
+
+    FRESH = "fresh"
+    SERVING = "serving"
+    DELEGATING = "delegating"
+    """Its run waits for child runs, which need other workers."""
+    UNSAVED = "unsaved"
+    """Its session is idle, but it has the only current copy of the files."""
+    SPENT = "spent"
+    """It accepts nothing any more, and can be deleted."""
+
+    @property
+    def has_session(self) -> bool:
+        """Whether a session still needs the worker."""
+        return self not in (WorkerUse.FRESH, WorkerUse.SPENT)
+
+
 class WorkerCheck(StrEnum):
     """Checks that a worker must pass to accept runs: it can start a process, write session files and store blobs."""
 
@@ -107,6 +125,8 @@ class WorkerReport:
     """Suspect runs on the worker. While it has one, it accepts no other."""
     protection: Protection | None = None
     """None for releases before 0.5.0."""
+    use: WorkerUse | None = None
+    """None for a shared worker."""
 
     @property
     def capacity(self) -> int:
@@ -145,7 +165,8 @@ class WorkerReport:
 
     @property
     def _idle_slots(self) -> int:
-        return max(self.capacity - self.used_slots, 0) if self.accepts_runs else 0
+        is_open = self.accepts_runs and self.use in (None, WorkerUse.FRESH)
+        return max(self.capacity - self.used_slots, 0) if is_open else 0
 
     @property
     def lanes(self) -> tuple[Lane, ...]:

@@ -14,7 +14,7 @@ from enum import IntEnum
 from itertools import takewhile
 
 from oah.core.model.scaling import PendingRemoval
-from oah.core.model.worker import WorkerReport
+from oah.core.model.worker import WorkerReport, WorkerUse
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -51,8 +51,14 @@ class Member:
 
     @property
     def idle(self) -> bool:
-        """Whether the worker reports neither a running nor a waiting run."""
-        return self.report is not None and not self.report.holds_runs
+        """Whether the worker reports neither a running nor a waiting run, nor a session for its single use."""
+        has_session = self.use is not None and self.use.has_session
+        return self.report is not None and not (self.report.holds_runs or has_session)
+
+    @property
+    def use(self) -> WorkerUse | None:
+        """The stage of a single-use worker that reports."""
+        return None if self.report is None else self.report.use
 
 
 class _Rank(IntEnum):
@@ -94,6 +100,12 @@ def can_remove(member: Member, rules: Rules, *, owns: bool, has_run: bool) -> bo
     return member.is_unschedulable and member.idle and not has_run and not member.tied
 
 
+def list_spent(members: Sequence[Member], rules: Rules) -> list[str]:
+    """Return the single-use workers to replace. One that a scale-down has selected is left to it for a while."""
+    spent = (member for member in members if member.use is WorkerUse.SPENT)
+    return [member.name for member in spent if member.removal is None or member.chosen >= rules.patience]
+
+
 def count_kept(members: Sequence[Member], order: Sequence[str]) -> int:
     """Return the smallest pool size that keeps every `tied` worker, if workers are removed in the given order.
 
@@ -104,13 +116,13 @@ def count_kept(members: Sequence[Member], order: Sequence[str]) -> int:
 
 
 def _rank(member: Member, rules: Rules) -> _Rank | None:
-    if member.tied:
+    if member.tied or member.use is WorkerUse.UNSAVED:
         return _Rank.TIED
     if member.removal is not None:
         return _rank_pending_removal(member, member.removal, rules)
     if member.report is None:
         return _Rank.SICK if member.silent >= rules.missing else None
-    if member.is_unschedulable:
+    if member.is_unschedulable or member.use is WorkerUse.SPENT:
         return _Rank.OUT
     if member.report.waiting:
         return _Rank.WAITING

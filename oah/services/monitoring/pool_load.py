@@ -17,10 +17,11 @@ from oah.core.model.epoch import EpochState
 from oah.core.model.ids import WorkerId
 from oah.core.model.lane import Lane
 from oah.core.model.run import ReadyClass
-from oah.core.model.worker import WorkerReport, WorkerState
+from oah.core.model.worker import WorkerReport, WorkerState, WorkerUse
 from oah.core.policy.pool_capacity import Needs, count_missing_suspect_slots, sum_capacity
 from oah.core.policy.quantiles import merge_histograms, quantile
 from oah.core.policy.scaling import Signals
+from oah.core.policy.single_use import BEGUN_CLASSES
 from oah.errors import Unavailable
 from oah.ports.broker.protocol import Broker
 from oah.ports.broker.types import BrokerQueueStats, LaneDepth
@@ -49,6 +50,8 @@ class PoolView:
     """Reasons why the signals are unreliable."""
     needs: Needs = field(default_factory=Needs)
     """The work for which the capacity in the signals was counted."""
+    begun_ready: int = 0
+    """The part of the ready work that may be child runs."""
 
     @property
     def load(self) -> int:
@@ -171,7 +174,8 @@ class PoolLoadReader:
         present = {worker.id: worker for worker in workers}
         names = {(worker.host, worker.name) for worker in workers}
         for worker_id, last in members.known.items():
-            if worker_id not in present and not last.draining and last.state is not WorkerState.STOPPING:
+            was_leaving = last.draining or last.state is WorkerState.STOPPING or last.use is WorkerUse.SPENT
+            if worker_id not in present and not was_leaving:
                 members.missing.setdefault(worker_id, now)
         gone = [
             worker_id
@@ -261,6 +265,7 @@ def build_pool_view(
         bound=bound,
         doubts=doubts,
         needs=needs,
+        begun_ready=sum(waiting[each] for each in BEGUN_CLASSES),
     )
 
 

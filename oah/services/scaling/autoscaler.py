@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from typing import Any
@@ -20,7 +20,7 @@ from typing import Any
 from oah.core.model.drain import DrainOptions
 from oah.core.model.ids import WorkerId
 from oah.core.model.scaling import PendingRemoval
-from oah.core.policy import scale_down, scaling
+from oah.core.policy import scale_down, scaling, single_use
 from oah.core.policy.scale_down import Member
 from oah.core.policy.scaling import Decision, History
 from oah.errors import Conflict, Unavailable
@@ -64,6 +64,14 @@ class ScaleRules:
     drain: DrainOptions = field(default_factory=DrainOptions)
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SingleUsePool:
+    """The additions for a pool of single-use workers. After `delete_worker`, the target starts a fresh one."""
+
+    spares: int
+    delete_worker: Callable[[str], None]
+
+
 class Autoscaler:
     """Scales one pool through its target. Not thread-safe."""
 
@@ -79,7 +87,9 @@ class Autoscaler:
         ids: Ids,
         telemetry: Telemetry,
         holder: str,
+        single_use: SingleUsePool | None = None,
     ) -> None:
+        self._single_use = single_use
         self._store = store
         self._broker = broker
         self._target = target
@@ -158,6 +168,12 @@ class Autoscaler:
         starting = observation.count_starting(self._rules.shrinking.missing)
         signals = replace(observation.view.signals, starting=starting, kept=self._count_kept(observation))
         rules = self._rules.scaling
+        if self._single_use is not None:
+            uses = [each.use for each in observation.members]
+            signals, rules = single_use.adapt_scaling(
+                signals, rules, uses, spares=self._single_use.spares, begun_ready=observation.view.begun_ready
+            )
+            self._replace_spent(observation, self._single_use, maximum=rules.maximum)
         decision = scaling.decide(signals, rules, current=observation.remaining_size, history=history, now=now)
         decision_inputs = serialize_inputs(
             observation.view, signals, decision, rules, staying=observation.remaining_size
@@ -169,6 +185,14 @@ class Autoscaler:
             self._apply_decision(observation, decision, decision_inputs)
         self._history = decision.history
         self._next_evaluation_at = now + (self._rules.every - DRAIN_POLL_INTERVAL / 2).total_seconds()
+
+    def _replace_spent(self, observation: PoolObservation, pool: SingleUsePool, *, maximum: int) -> None:
+        """Delete the spent workers, except those by which the pool is about to shrink to its maximum."""
+        excess = max(observation.remaining_size - maximum, 0) if observation.reliable else 0
+        for name in scale_down.list_spent(observation.members, self._rules.shrinking)[excess:]:
+            with wrap_target_errors():
+                pool.delete_worker(name)
+            log.info("pool %s: deleted the spent worker %s", self._pool, name)
 
     def _count_kept(self, observation: PoolObservation) -> int:
         """Count the tied workers, and those that the target can remove only after one of them."""

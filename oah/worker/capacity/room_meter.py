@@ -48,7 +48,7 @@ class RoomMeter:
     def build_offer(self, *, accepting: bool) -> Offer:
         """Build the offer that tells other workers this worker's load and room. It omits the subagents' slots."""
         context, view = self._context, self._read_view()
-        rooms = self._compute_rooms(view) if accepting else {}
+        rooms = self._compute_rooms(view) if accepting and context.takes_new_sessions else {}
         unreserved = view.slots - view.used - context.claim_rules.subagent_reserve
         runs = {profile: min(room.runs, unreserved // self.weight(profile)) for profile, room in rooms.items()}
         return Offer(

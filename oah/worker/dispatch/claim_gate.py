@@ -40,6 +40,10 @@ class ClaimGate:
         """Check for work after slots are opened."""
         self._notify_change()
 
+    def on_lanes_changed(self) -> None:
+        """Listen to the worker's current lanes."""
+        self._notify_change()
+
     def on_slot_freed(self) -> None:
         """Check for work after a slot becomes idle."""
         self._claimer.slot_freed(skipping_lanes=self._listener.skipping_lanes)

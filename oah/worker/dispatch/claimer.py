@@ -15,7 +15,8 @@ from datetime import timedelta
 from oah.core.model.ids import ClaimToken, SessionId
 from oah.core.model.lane import Lane
 from oah.core.policy.capacity import count_excess_waiting
-from oah.core.policy.claim_order import Rules, View, build_claim_order
+from oah.core.policy.claim_order import Order, Rules, View, build_claim_order
+from oah.core.policy.single_use import prefer_begun_work
 from oah.errors import LeaseError, Unavailable
 from oah.ports.broker.protocol import ClaimedSession, ClaimReply, ClaimRequest
 from oah.runtime.loop import STORE_BACKOFF
@@ -194,7 +195,9 @@ class Claimer:
         if self._should_grow:
             return self._context.all_lanes
         wanted = self.new_run_capacity()
-        return self._shares.claimable_lanes(wanted) if wanted > 0 and not self.has_backlog else ()
+        if wanted <= 0 or self.has_backlog:
+            return ()
+        return self._shares.claimable_lanes(wanted) if self._context.takes_new_sessions else self._context.all_lanes
 
     @property
     def busy(self) -> bool:
@@ -249,7 +252,7 @@ class Claimer:
             view = View(share.lanes, idle, can_take_suspect, self.takes_released)
             order = build_claim_order(view, rules, counter=self._claim_count)
             if order:
-                order, sessions = self._balancer.limit(order, sessions)
+                order, sessions = self._limit_claim(order, sessions)
                 self._more = self._more and bool(order)
             token = ClaimToken(self._context.ids.nonce())
             counter = self._table.register_claim(token)
@@ -267,6 +270,13 @@ class Claimer:
         in_flight = self._in_flight
         reply = self._claim(in_flight.request)
         return reply, self._table.apply_claim(in_flight.request.request, reply.sessions, sent_at=in_flight.first_sent)
+
+    def _limit_claim(self, order: Order, sessions: int) -> tuple[Order, int]:
+        """Limit a claim to the worker's share. Single-use workers take one session each, so they need no balancing."""
+        if self._context.sole_session is None:
+            return self._balancer.limit(order, sessions)
+        lanes = set(self._context.all_lanes)
+        return prefer_begun_work(tuple(pick for pick in order if pick[0] in lanes)), 1
 
     def _plan_claim(self, share: LaneShare, idle: int) -> tuple[int, int, Rules]:
         """Return the session count, idle slot count and ordering rules for a claim.

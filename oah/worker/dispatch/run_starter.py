@@ -163,6 +163,10 @@ class RunStarter:
             self._context.telemetry.count("oah_starts_total", len(claimed), answer="late")
             self._release_claims(claimed)
             return
+        sole = self._context.sole_session
+        if sole is not None and not all(sole.admits(claim.session_id) for claim in claimed):
+            self._release_claims(claimed)
+            return
         waiting = [
             claim for claim in claimed if self._table.get_resuming_fence(claim.session_id, claim.token) is not None
         ]
@@ -203,6 +207,8 @@ class RunStarter:
         started: list[tuple[ClaimedSession, StartedRun]] = []
         for claim, reply in zip(claimed, replies, strict=True):
             if isinstance(reply, StartedRun):
+                if self._context.sole_session is not None:
+                    self._context.sole_session.bind(claim.session_id)
                 started.append((claim, reply))
                 entry = self._table.record_start(reply, claim.token, begun_at=begun_at)
                 assert entry.fence is not None

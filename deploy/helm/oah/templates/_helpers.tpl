@@ -201,7 +201,14 @@ spec:
 {{- /* A pool's values merged over `worker`, as JSON. */ -}}
 {{- define "oah.pool" -}}
 {{- $own := get .root.Values.pools .pool | default dict -}}
-{{- mergeOverwrite (deepCopy .root.Values.worker) $own | toJson -}}
+{{- $of := mergeOverwrite (deepCopy .root.Values.worker) (deepCopy $own) -}}
+{{- if $of.singleUse -}}
+{{- if has $of.scaling.by (list "keda" "hpa") }}{{ fail (printf "pool %s: singleUse needs scaling.by: controller, because %s could remove a pod with unsaved files" .pool $of.scaling.by) }}{{ end -}}
+{{- if or (dig "persistence" "enabled" false $own) (eq (get $own "kind") "StatefulSet") }}{{ fail (printf "pool %s: singleUse allows neither persistence nor a StatefulSet, because a volume would outlive its session" .pool) }}{{ end -}}
+{{- $_ := mergeOverwrite $of (dict "kind" "Deployment" "slots" 1 "scaling" (dict "by" "controller" "perWorker" 1)) -}}
+{{- $_ := unset $of "slotsMin" -}}
+{{- end -}}
+{{- toJson $of -}}
 {{- end -}}
 
 {{- define "oah.poolName" -}}
@@ -233,6 +240,10 @@ spec:
 {{- with $of.scaling.targetWaitSeconds }}{{ $_ := set $one "target_wait_seconds" . }}{{ end -}}
 {{- with $of.scaling.drainSeconds }}{{ $_ := set $one "drain_seconds" . }}{{ end -}}
 {{- $_ := set $one "drain_then" $of.scaling.drainThen -}}
+{{- if $of.singleUse -}}
+{{- $_ := set $one "single_use" true -}}
+{{- $_ := set $one "spares" (int64 (dig "spares" 1 $of.scaling)) -}}
+{{- end -}}
 {{- $_ := set $found $pool $one -}}
 {{- end -}}
 {{- end -}}

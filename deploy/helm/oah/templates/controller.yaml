@@ -97,15 +97,17 @@ rules:
   - {apiGroups: [coordination.k8s.io], resources: [leases], resourceNames: [{{ $name }}], verbs: [get, update]}
   {{- end }}
   {{- $patches := false }}
+  {{- $deletes := false }}
   {{- range $pool := keys $pools | sortAlpha }}
   {{- $one := get $pools $pool }}
   {{- $plural := printf "%ss" (lower $one.kind) }}
   {{- if eq $one.kind "Deployment" }}{{ $patches = true }}{{ end }}
+  {{- if $one.single_use }}{{ $deletes = true }}{{ end }}
   - {apiGroups: [apps], resources: [{{ $plural }}], resourceNames: [{{ $one.workload }}], verbs: [get]}
   - {apiGroups: [apps], resources: [{{ $plural }}/scale], resourceNames: [{{ $one.workload }}], verbs: [get, patch]}
   {{- end }}
   {{- if $scales }}
-  - {apiGroups: [""], resources: [pods], verbs: [list{{ if $patches }}, patch{{ end }}]}
+  - {apiGroups: [""], resources: [pods], verbs: [list{{ if $patches }}, patch{{ end }}{{ if $deletes }}, delete{{ end }}]}
   {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1

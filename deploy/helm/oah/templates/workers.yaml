@@ -15,6 +15,8 @@ no preStop hook.
 {{- $pullPolicy := default $root.Values.image.pullPolicy ($of.image).pullPolicy }}
 {{- $security := include "oah.workerSecurity" $of | fromYaml }}
 {{- $ownsBlobs := and $root.Values.sharedStorage.enabled (not $of.restricted) }}
+{{- /* Such a pod may lack a sandbox, so it must not mount the homes of other pools' sessions. */}}
+{{- $onlyBlobs := and $ownsBlobs $of.singleUse }}
 ---
 apiVersion: apps/v1
 kind: {{ $of.kind }}
@@ -95,8 +97,14 @@ spec:
             - {name: OAH_WORKER__AGENT_UID, value: {{ include "oah.text" $of.agentUid | quote }}}
             - {name: OAH_WORKER__AGENT_GID, value: {{ include "oah.text" $of.agentGid | quote }}}
             {{- end }}
-            # Addresses that agents use to call OAH.
             {{- $own := merge (dict) $of.env $root.Values.config }}
+            {{- if $of.singleUse }}
+            - {name: OAH_WORKER__SINGLE_USE, value: "true"}
+            {{- if not (hasKey $own "OAH_WORKER__WARM_IDLE_SECONDS") }}
+            - {name: OAH_WORKER__WARM_IDLE_SECONDS, value: "60"}
+            {{- end }}
+            {{- end }}
+            # Addresses that agents use to call OAH.
             {{- if not (hasKey $own "OAH_API_URL") }}
             - {name: OAH_API_URL, value: "http://{{ include "oah.fullname" $root }}-api:{{ $root.Values.api.service.port }}"}
             {{- end }}
@@ -105,7 +113,9 @@ spec:
             {{- end }}
             {{- if $root.Values.sharedStorage.enabled }}
             - {name: OAH_BLOBS_DIR, value: /var/lib/oah-shared/blobs}
+            {{- if not $onlyBlobs }}
             - {name: OAH_HOMES_DIR, value: /var/lib/oah-shared/homes}
+            {{- end }}
             {{- end }}
             {{- include "oah.env" $of.env | nindent 12 }}
           ports: [{name: http, containerPort: 8789}]
@@ -118,7 +128,9 @@ spec:
             {{- if $of.restricted }}
             - {name: tmp, mountPath: /tmp}
             {{- end }}
-            {{- if $root.Values.sharedStorage.enabled }}
+            {{- if $onlyBlobs }}
+            - {name: shared, mountPath: /var/lib/oah-shared/blobs, subPath: blobs}
+            {{- else if $root.Values.sharedStorage.enabled }}
             - {name: shared, mountPath: /var/lib/oah-shared}
             {{- end }}
             {{- with $of.volumeMounts }}
