@@ -69,7 +69,7 @@ from oah.worker.context import ProfileRules, RepositoryAdapters, WorkerContext, 
 from oah.worker.control.drain import resolve_shutdown_grace
 from oah.worker.identity import Identity, reserve_name
 from oah.worker.profile_checks import ProfileChecks
-from oah.worker.state.sole_session import SoleSession
+from oah.worker.sole_session import SoleSession
 from oah.worker.worker import Worker
 
 _log = logging.getLogger(__name__)

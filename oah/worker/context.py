@@ -40,7 +40,7 @@ from oah.ports.workdir import ChangeTracker, LocalDirectories
 from oah.services.recovery.recover import RecoverOwners
 from oah.worker.preflight import Preflight
 from oah.worker.profile_checks import ProfileChecks
-from oah.worker.state.sole_session import SoleSession
+from oah.worker.sole_session import SoleSession
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

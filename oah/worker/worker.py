@@ -269,7 +269,7 @@ class Worker(ThreadComponent):
             self._context,
             sole,
             self.table,
-            self._waiting,
+            self._slots,
             is_leaving=lambda: self._draining or self._claim_gate.cordoned,
             on_change=self._claim_gate.on_lanes_changed,
         )

@@ -39,5 +39,5 @@ def _examine(protection: documents.WorkerProtection) -> Iterator[Finding]:
     else:
         yield ok("protection", f"agents are isolated with {protection['isolation']}{hosts}")
     if protection["agent_sandbox"] is False:
-        problem = "agents with their own sandbox, such as Codex, cannot run commands in it"
+        problem = "agents with their own sandbox cannot run commands in it"
         yield warn("protection", problem, AGENT_SANDBOX_REMEDY)

@@ -46,7 +46,7 @@ class WorkerProtection(TypedDict):
     isolation: Annotated[str | None, "Mechanism that hides OAH's data and other sessions from agents; null if none."]
     gap: Annotated[str | None, "Why isolation is missing or incomplete, and how to fix that."]
     allowed_hosts: Annotated[bool, "Whether it can enforce a session's host list."]
-    agent_sandbox: Annotated[bool | None, "Whether agents such as Codex can start their own sandbox; null if untested."]
+    agent_sandbox: Annotated[bool | None, "Whether agent programs can start their own sandbox; null if untested."]
     single_use: Annotated[bool, "Whether it serves only one session."]
 
 

@@ -30,7 +30,7 @@ class WorkerUse(StrEnum):
     FRESH = "fresh"
     SERVING = "serving"
     DELEGATING = "delegating"
-    """Its run waits for child runs, which need other workers."""
+    """Its run has unfinished child runs, which need other workers."""
     UNSAVED = "unsaved"
     """Its session is idle, but it has the only current copy of the files."""
     SPENT = "spent"

@@ -7,16 +7,19 @@ from collections.abc import Callable
 from datetime import timedelta
 
 from oah.core.model.ids import SessionId
+from oah.core.model.run import RunStatus
 from oah.core.model.session import SessionState
 from oah.core.model.worker import WorkerUse
 from oah.core.policy.single_use import IdleSession, decide_use
 from oah.errors import NotFound
+from oah.ports.store.types import RunFilter
+from oah.worker.capacity.slots import Slots
 from oah.worker.context import WorkerContext
+from oah.worker.sole_session import SoleSession
 from oah.worker.state.lease_table import LeaseTable
-from oah.worker.state.sole_session import SoleSession
-from oah.worker.state.waiting_runs import WaitingRuns
 
 log = logging.getLogger(__name__)
+_UNFINISHED = tuple(status for status in RunStatus if not status.terminal)
 
 
 class Retirement:
@@ -27,7 +30,7 @@ class Retirement:
         context: WorkerContext,
         sole: SoleSession,
         table: LeaseTable,
-        waiting: WaitingRuns,
+        slots: Slots,
         *,
         is_leaving: Callable[[], bool],
         on_change: Callable[[], None],
@@ -35,7 +38,7 @@ class Retirement:
         self._context = context
         self._sole = sole
         self._table = table
-        self._waiting = waiting
+        self._slots = slots
         self._is_leaving = is_leaving
         self._on_change = on_change
         self._announced = sole.use
@@ -65,7 +68,7 @@ class Retirement:
         drops = table.drop_count
         if len(table):
             self._unready_at = self._context.clock.monotonic()
-            self._sole.advance(WorkerUse.DELEGATING if self._waiting.child_wait_count else WorkerUse.SERVING)
+            self._sole.advance(WorkerUse.DELEGATING if self._has_unfinished_children() else WorkerUse.SERVING)
             return
         idle_limit = timedelta(0) if self._is_leaving() else self._context.rules.warm_idle
         try:
@@ -73,6 +76,13 @@ class Retirement:
         except NotFound:
             use = WorkerUse.SPENT
         self._sole.advance(use, is_current=lambda: not len(table) and table.drop_count == drops)
+
+    def _has_unfinished_children(self) -> bool:
+        """Query SQL, because a parent can also wait by polling its children, which the worker does not see."""
+        filters = (
+            RunFilter(parent_run_id=each.fence.run_id, status=_UNFINISHED, limit=1) for each in self._slots.working
+        )
+        return any(self._context.store.runs.list_runs(where).items for where in filters)
 
     def _read_session(self, session_id: SessionId) -> IdleSession:
         context = self._context

@@ -6,7 +6,7 @@ from oah.bootstrap.protection import require_private_credentials
 from oah.errors import InvalidRequest
 from oah.settings import Settings
 from tests.support import eventually
-from tests.support.scripted_agent import ASK, reply
+from tests.support.scripted_agent import ASK, hold, reply
 
 
 def start_pod(site, disk=None, **settings):
@@ -69,6 +69,22 @@ def test_idle_pod_stays_until_its_files_are_saved(site):
     await_use(site, first, "spent")
     second = start_pod(site)
     assert worker_of(site, site.submit()) == second.id
+
+
+def test_parent_reports_its_child_which_a_fresh_pod_takes_before_older_work(site):
+    first = start_pod(site)
+    site.agent.will(hold)
+    parent = site.submit()
+    site.agent.await_hold()
+    site.open_session()
+    older = site.submit()
+    site.open_session()
+    child = site.submit(parent_run_id=parent)
+    await_use(site, first, "delegating")
+    second = start_pod(site)
+    assert worker_of(site, child) == second.id
+    await_use(site, first, "serving")
+    assert site.status(older) == "queued"
 
 
 def test_agent_needs_isolation_or_a_user_of_its_own():

@@ -1,4 +1,4 @@
-"""Try the system calls with which an agent program, such as Codex, builds its own sandbox inside OAH's."""
+"""Try the system calls with which an agent program builds its own sandbox inside OAH's."""
 
 from __future__ import annotations
 
