@@ -13,12 +13,14 @@ RUN python -m venv /opt/oah && /opt/oah/bin/pip install --no-cache-dir --constra
 
 FROM python:3.12-slim AS base
 # tini reaps orphaned processes and forwards SIGTERM to the worker alone. Worktrees and most agents need git.
+# /home/agent belongs to root, because all sessions see it. Each session has a writable $HOME elsewhere.
 RUN apt-get update \
  && apt-get install --yes --no-install-recommends bash ca-certificates git git-lfs openssh-client procps tini \
  && rm -rf /var/lib/apt/lists/* \
  && groupadd --gid 10001 oah && useradd --uid 10001 --gid oah --no-create-home oah \
- && groupadd --gid 10002 agent && useradd --uid 10002 --gid agent --create-home agent \
+ && groupadd --gid 10002 agent && useradd --uid 10002 --gid agent --no-create-home agent && mkdir /home/agent \
  && install --directory --mode 0700 --owner oah --group oah /var/lib/oah
+COPY deploy/docker/mavenrc /etc/mavenrc
 COPY --from=build /opt/oah /opt/oah
 # Agents get the system's Python, with which pip installs into their home. It can still import OAH's SDK.
 RUN packages=$(python -c 'import site; print(site.getsitepackages()[0])') && mkdir -p "$packages" \

@@ -58,6 +58,7 @@ class RepositoryFields(TypedDict):
     hooks: NotRequired[Annotated[bool, "Whether OAH runs the clone's git hooks."]]
     setup_inputs: NotRequired[Annotated[list[str], "Paths or globs on which the cached setup depends."]]
     setup_hosts: NotRequired[Annotated[list[str], "Hosts that the setup may reach besides `allowed_hosts`."]]
+    pool: NotRequired[Annotated[str, "Worker pool for new sessions that name none."]]
 
 
 class RepositoryOptions(RepositoryFields):

@@ -19,6 +19,7 @@ from oah.core.policy import admission
 from oah.core.specs.repository import RepositorySpec
 from oah.errors import InvalidRequest
 from oah.services.access import workspaces
+from oah.services.runs.sessions import require_pool
 
 router = APIRouter(prefix="/v1/repositories", tags=["workspaces and keys"])
 
@@ -39,6 +40,8 @@ def set_repository(
             f"a stored repository cannot have a pull_request, or a branch without {SESSION_PLACEHOLDER}",
             hint="its sessions would share one branch; set these fields on a session",
         )
+    if body.pool is not None:
+        require_pool(store.access, body.pool, workspace_id)
     store.repositories.put_repository(
         workspace_id, admission.validate_name(name, field_name="name"), fields, by=caller.actor
     )

@@ -12,7 +12,7 @@ from oah.core.model.repository import SESSION_PLACEHOLDER, decode_repository, en
 from oah.core.model.session import Session
 from oah.core.options import RepositoryOptions, SessionOptions
 
-_STARTING_POINT = ("ref", "base", "branch", "pull_request", "directory")
+_STARTING_POINT = ("ref", "base", "branch", "pull_request", "directory", "pool")
 """These fields say where a session works. They never change, because its commits and conversation depend on them."""
 _OVERRIDABLE_IN_0_3 = ("setup", "check", "fix_turns", "timeout_seconds")
 

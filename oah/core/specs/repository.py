@@ -8,6 +8,7 @@ from typing import Annotated, Self
 from pydantic import AfterValidator, BeforeValidator, Field, model_validator
 
 from oah.core.model.home import is_valid_git_ref
+from oah.core.model.lane import NAME_PATTERN
 from oah.core.model.repository import DEFAULT_BRANCH, DEFAULT_COMMAND_SECONDS, DEFAULT_FIX_TURNS, SESSION_PLACEHOLDER
 from oah.core.model.session import is_secret_name
 from oah.core.parsing.git_url import name_or_url, parse_git_url
@@ -48,6 +49,12 @@ def _check_author(author: str) -> str:
     if not author.isprintable() or not re.fullmatch(r"[^<>\s][^<>]* <[^<>\s]+>", author):
         raise ValueError("expected NAME <EMAIL>")
     return author
+
+
+def _check_pool(name: str) -> str:
+    if not NAME_PATTERN.match(name):
+        raise ValueError("expected the name of a pool, in lower-case letters, digits, '.', '_' and '-'")
+    return name
 
 
 def _check_secret(name: str) -> str:
@@ -114,6 +121,9 @@ class RepositorySpec(Body):
     )
     setup_hosts: HostList | None = Field(
         default=None, description="Hosts that the setup may reach besides the session's `allowed_hosts`."
+    )
+    pool: Annotated[str, AfterValidator(_check_pool)] | None = Field(
+        default=None, description="Worker pool for new sessions that name none."
     )
 
     @model_validator(mode="after")

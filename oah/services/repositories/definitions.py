@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from oah.core.model.ids import WorkspaceId
 from oah.core.model.repository import GitRepository, decode_repository, from_stored
 from oah.core.model.session import Session, secret_names
 from oah.core.policy.repositories import check_credential_use
@@ -35,6 +36,16 @@ def attach_repository(store: RepositoryStore, session: Session, spec: SessionSpe
     if spec.auto_publish:
         require_publishable(session, pull_request=spec.auto_publish == "pull_request")
     return session
+
+
+def find_repository_pool(store: RepositoryStore, workspace_id: WorkspaceId, spec: SessionSpec) -> str | None:
+    """Return the pool that a new session's repository chooses, if any."""
+    requested = spec.repository
+    if requested is None:
+        return None
+    if requested.pool or requested.name is None:
+        return requested.pool
+    return store.list_repositories(workspace_id).get(requested.name, {}).get("pool")
 
 
 def read_repository(store: RepositoryStore, session: Session) -> GitRepository | None:

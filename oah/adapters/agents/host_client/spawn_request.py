@@ -7,6 +7,7 @@ from errno import E2BIG, ENOENT, ENOTDIR
 
 from oah.adapters.agents.host.tree import TAG_NAME
 from oah.adapters.agents.host_client.connection import MAX_STRING
+from oah.adapters.agents.host_client.java_homes import build_java_env
 from oah.errors import AgentError
 from oah.ports.terminal import SpawnSpec
 
@@ -33,6 +34,7 @@ def build_spawn_request(spec: SpawnSpec, tag: int) -> dict[str, object]:
         "OAH_RUN_ID": spec.run_id,
         "OAH_ATTEMPT": str(spec.attempt),
         "OAH_WORKER_ID": spec.worker_id,
+        **build_java_env(spec.env.get("HOME"), spec.uid),
         **spec.env,
         TAG_NAME: str(tag),
     }

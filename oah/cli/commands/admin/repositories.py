@@ -86,8 +86,11 @@ def add(
 ) -> None:
     """Add or replace a repository. Its open sessions use it from their next run.
 
-    With --watch, the session options override the workspace's defaults. Without it, an existing watch is kept.
+    With --watch, the session options override the workspace's defaults. Without it, an existing watch is kept,
+    and --pool applies to all new sessions of the repository.
     """
+    if not watch:
+        fields["pool"] = session_spec.pop("pool", None)
     logins = [each.removeprefix("@") for each in users]
     options = omit_unset(session=session_spec or None, users=logins or None, webhook_secret=webhook_secret)
     limits = omit_unset(

@@ -1,0 +1,22 @@
+"""Point Java's build tools at the session's home. They ignore `HOME`, and use the home in the user database."""
+
+from __future__ import annotations
+
+import functools
+import os
+import pwd
+
+
+def build_java_env(home: str | None, uid: int | None) -> dict[str, str]:
+    """Return the tools' variables, unless the agents' user has a home of its own, which may hold their settings."""
+    if home is None or _owns_home(os.geteuid() if uid is None else uid):
+        return {}
+    return {"GRADLE_USER_HOME": f"{home}/.gradle", "MAVEN_USER_HOME": f"{home}/.m2", "SBT_OPTS": f"-Duser.home={home}"}
+
+
+@functools.cache
+def _owns_home(uid: int) -> bool:
+    try:
+        return os.stat(pwd.getpwuid(uid).pw_dir).st_uid == uid
+    except (KeyError, OSError):
+        return False
