@@ -67,4 +67,4 @@ def adapt_scaling(
     demand = scaling.Signals(
         ready=signals.ready, running=taken, blocked=spares, starting=signals.starting, sure=signals.sure
     )
-    return demand, replace(rules, maximum=maximum)
+    return demand, replace(rules, maximum=maximum, memory=timedelta(0))  # The spares are its only headroom.
