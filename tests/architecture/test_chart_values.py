@@ -130,3 +130,22 @@ def test_single_use_pool_is_an_ephemeral_deployment_whose_pods_the_controller_ma
 def test_single_use_pool_refuses_other_autoscalers_and_volumes(values):
     with pytest.raises(helm_python.HelmError, match="pool java: singleUse"):
         render(SECRET | {"pools": {"java": {"singleUse": True, **values}}})
+
+
+def test_evaluation_stores_get_a_generated_secret_and_exclude_other_stores():
+    documents = render({"evaluation": {"enabled": True}})
+    secrets = {name: each["stringData"] for name, each in by_name(documents, "Secret").items()}
+    assert f":{secrets['oah-stores']['password']}@oah-postgres" in secrets["oah"]["OAH_DATABASE_URL"]
+    assert len(secrets["oah"]["OAH_SECRETS_KEY"]) >= 32
+    assert {"oah-postgres", "oah-valkey"} <= by_name(documents, "Service").keys()
+    with pytest.raises(helm_python.HelmError, match="starts its own stores"):
+        render(SECRET | {"evaluation": {"enabled": True}})
+
+
+def test_seccomp_profile_is_opt_in_and_yields_to_a_pools_own():
+    own = {"type": "RuntimeDefault"}
+    pods = worker_pods(seccomp={"enabled": True}, pools={"own": {"securityContext": {"seccompProfile": own}}})
+    profiles = {pool: pod["containers"][0]["securityContext"]["seccompProfile"] for pool, pod in pods.items()}
+    assert profiles == {"default": {"type": "Localhost", "localhostProfile": "oah/worker-v1.json"}, "own": own}
+    assert by_name(render(SECRET | {"seccomp": {"enabled": True}}), "DaemonSet")
+    assert not by_name(render(SECRET), "DaemonSet")

@@ -158,11 +158,10 @@ def follow_guide(oah, directory, model):
             '"Create hello.txt"': """'periwinkle [[use:Write {"file_path": "hello.txt", "content": "hi"}]]'""",
         },
     )
-    for command in guide.commands("Install"):
-        if not command.startswith("docker build"):
-            shell.run(command)
+    for command in guide.commands("Install with your own stores"):
+        shell.run(command)
     oah.await_rollout()
-    *_, output = map(shell.run, guide.commands("Run an agent"))
+    *_, output = map(shell.run, guide.commands("Continue a session after a restart"))
     assert "periwinkle" in output, "the last command prints the recording"
     return shell.variables["session"], shell.variables["run"]
 

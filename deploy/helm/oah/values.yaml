@@ -27,6 +27,22 @@ secret:
   redisUrl: ""
   extra: {}
 
+# NOT FOR PRODUCTION: start one PostgreSQL and one Valkey without backups, replicas or TLS, and generate the Secret.
+# Uninstalling the release deletes their data.
+evaluation:
+  enabled: false
+  postgresImage: postgres:17
+  valkeyImage: valkey/valkey:8
+  size: 8Gi
+  storageClass: ""
+
+# Give workers the profile in files/seccomp.json, which Codex's sandbox and allowed hosts need.
+seccomp:
+  enabled: false
+  install: true # a DaemonSet copies it to each node as seccomp/oah/worker-v1.json
+  namespace: "" # of the DaemonSet, which needs the Pod Security level `privileged`; defaults to the release's
+  kubeletDirectory: /var/lib/kubelet
+
 # Run `oah db upgrade` before an upgrade, so that a failed migration replaces no pod.
 migration:
   enabled: true

@@ -8,7 +8,7 @@ from pathlib import Path
 from tests.support.source import ROOT
 
 TEXT = (ROOT / "docs/how-to/kubernetes.md").read_text()
-VALUES = re.search(r"```yaml\n(.*?)```", TEXT, re.DOTALL)[1]
+EVALUATION_VALUES, VALUES, *_ = re.findall(r"```yaml\n(.*?)```", TEXT, re.DOTALL)
 
 
 def commands(section):

@@ -9,7 +9,7 @@ data:
   {{- range $name, $value := include "oah.config" . | fromJson }}
   {{ $name }}: {{ include "oah.text" $value | quote }}
   {{- end }}
-{{- if not .Values.secret.existing }}
+{{- if not (or .Values.secret.existing (.Values.evaluation).enabled) }}
 ---
 apiVersion: v1
 kind: Secret

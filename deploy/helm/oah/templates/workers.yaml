@@ -14,6 +14,13 @@ no preStop hook.
 {{- $image := include "oah.imageOf" (dict "root" $root "layers" $images) }}
 {{- $pullPolicy := default $root.Values.image.pullPolicy ($of.image).pullPolicy }}
 {{- $security := include "oah.workerSecurity" $of | fromYaml }}
+{{- if ($root.Values.seccomp).enabled }}
+{{- $_ := set $security.container "seccompProfile" (dict "type" "Localhost" "localhostProfile" "oah/worker-v1.json") }}
+{{- end }}
+{{- /* A pool's own profile replaces the default instead of being merged with it. */}}
+{{- if or ($of.securityContext).seccompProfile ($of.podSecurityContext).seccompProfile }}
+{{- $_ := unset $security.container "seccompProfile" }}
+{{- end }}
 {{- $ownsBlobs := and $root.Values.sharedStorage.enabled (not $of.restricted) }}
 {{- /* Such a pod may lack a sandbox, so it must not mount the homes of other pools' sessions. */}}
 {{- $onlyBlobs := and $ownsBlobs $of.singleUse }}
