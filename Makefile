@@ -45,7 +45,7 @@ DEV_OK := $(VENV)/.installed-dev
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo check test test-oldest-postgres system-packages test-system test-release test-full test-image agents test-agents chaos lint format reference docs coverage hooks bench clean
+.PHONY: help setup demo check test test-oldest-postgres system-packages test-system test-release test-full test-image test-pods agents test-agents chaos lint format reference docs coverage hooks bench clean
 
 help: ## List the targets
 	@grep -E '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /  make \1\t/' | expand -t 30
@@ -106,6 +106,9 @@ test-full: system-packages ## Run all tests at full size: thousands of runs, 200
 
 test-image: $(DEV_OK) ## Build both container images and complete a run in each (needs Docker, or root on Debian)
 	@tests/system/image.sh $(VENV)/bin/python
+
+test-pods: $(DEV_OK) ## Follow the Kubernetes guide in real pods (needs root on Debian; see tests/pods/README.md)
+	@tests/pods/run.sh $(VENV)/bin/python $(ARGS)
 
 agents: $(DEV_OK) ## Install the real agent programs below OAH_AGENTS_DIR (AGENTS="qwen pi" for some)
 	@$(VENV)/bin/python -m tests.support.real_agents $(AGENTS)

@@ -16,5 +16,7 @@ CMD ["postgres"]
 
 FROM oah-agents AS oah-java
 USER 0:0
-RUN apt-get update && apt-get install --yes --no-install-recommends maven postgresql-client
+RUN apt-get update \
+ && apt-get install --yes --no-install-recommends default-jdk-headless junit5 libmaven-compiler-plugin-java maven postgresql-client
+COPY settings.xml /home/agent/.m2/
 USER 10001:10001
