@@ -1,6 +1,5 @@
 """Follow the Kubernetes guide in real pods, then use shared and single-use pools with Claude Code and Codex."""
 
-import json
 import re
 import statistics
 import time
@@ -10,6 +9,7 @@ import pytest
 import yaml
 
 from oah.adapters.mock_model import Response
+from oah.worker.profile_checks import PENDING
 from tests.support import eventually
 from tests.support.cluster.real_pods import KEY, WAIT, Release, until
 from tests.support.source import ROOT
@@ -28,6 +28,7 @@ POOLS = {
         "persistence": {"size": "600Mi"},
         "resources": {"limits": {"memory": "1536Mi"}},
     },
+    "spare": {"scaling": {"maximum": 1}},
     "cold": {"scaling": ON_DEMAND | {"maximum": 1}, "env": {"OAH_WORKER__SLEEP_SECONDS": 2}},
     "unisolated": {"scaling": ON_DEMAND, "env": {"OAH_WORKER__ISOLATION": "off"}},
     "restricted": {"scaling": ON_DEMAND, "restricted": True},
@@ -123,6 +124,57 @@ def test_guide_reaches_a_pull_request(guided):
     release.shell("helm test oah -n oah")
 
 
+def test_two_teams_build_with_maven_and_have_their_own_files_and_database(oah):
+    url = f"{oah.forge_url}/bot/{oah.forge.create(PROJECT).name}.git"
+    sessions = {}
+    for team in oah.teams:
+        oah.shell(f"oah repo add shop {url} --secret GIT_TOKEN --pool java --workspace {team}")
+    for team, agent in zip(oah.teams, (CLAUDE, CODEX), strict=True):
+        sessions[team] = Conversation(oah, agent, team, repository="shop")
+        sessions[team].start(f"{MAVEN}; touch /tmp/team-{team}; {PSQL} 'create table {team} as select 1'")
+    for session in sessions.values():
+        assert {"Shop.class", "repository"} <= set(session.finish().split())
+
+    look = f"find /tmp -maxdepth 1 -name 'team-*'; {PSQL} 'select relname from pg_stat_user_tables'; echo end"
+    for team, session in sessions.items():
+        assert session.execute(look).split() == [f"/tmp/team-{team}", team, "end"]
+    for session in sessions.values():
+        session.close()
+    later = Conversation(oah, repository="shop")
+    assert later.execute(look) == "end"
+    later.close()
+    until(lambda: not {each.pod for each in (*sessions.values(), later)} & oah.pods("java").keys())
+
+
+def test_time_to_the_first_model_request_is_reported(oah, capsys):
+    """Each sample has an unused worker. `default` starts its next spare meanwhile, but `spare` cannot grow."""
+
+    def is_ready(pool):
+        workers = oah.workers(pool)
+        assert workers and workers.keys() == oah.pods(pool).keys()
+        return all(
+            each["use"] in (None, "fresh") and PENDING not in each["withdrawn"].values() for each in workers.values()
+        )
+
+    def measure(pool):
+        until(lambda: all(map(is_ready, ("shared", "spare", "default", "java"))) and not oah.pods("cold"))
+        session = Conversation(oah, pool=pool)
+        word = uuid.uuid4().hex
+        started = time.monotonic()
+        session.run = session.client.submit(session.id, word)["id"]
+        eventually(lambda: oah.model.requests_containing(word), within=WAIT, every=0.02)
+        seconds = time.monotonic() - started
+        assert session.result()["status"] == "completed"
+        session.close()
+        oah.shell(f"kubectl -n oah delete pod {session.pod} --ignore-not-found")
+        return round(seconds, 2)
+
+    rounds = [{pool: measure(pool) for pool in ("shared", "spare", "default", "cold")} for _ in range(3)]
+    medians = {pool: statistics.median(each[pool] for each in rounds) for pool in rounds[0]}
+    with capsys.disabled():
+        print(f"\nseconds to the first model request: {rounds}; medians: {medians}")
+
+
 def test_codex_sandbox_and_host_lists_work_with_the_profile_and_a_run_without_it_says_why(oah):
     with_profile = Conversation(oah, CODEX, permissions="edit", allowed_hosts=[])
     assert with_profile.execute("echo 'int main() {}' | g++ -xc++ - && ls a.out") == "a.out"
@@ -163,28 +215,6 @@ def test_growing_build_fails_alone_on_a_shared_pool(oah, code):
     build.close()
 
 
-def test_two_teams_build_with_maven_and_have_their_own_files_and_database(oah):
-    url = f"{oah.forge_url}/bot/{oah.forge.create(PROJECT).name}.git"
-    sessions = {}
-    for team in oah.teams:
-        oah.shell(f"oah repo add shop {url} --secret GIT_TOKEN --pool java --workspace {team}")
-    for team, agent in zip(oah.teams, (CLAUDE, CODEX), strict=True):
-        sessions[team] = Conversation(oah, agent, team, repository="shop")
-        sessions[team].start(f"{MAVEN}; touch /tmp/team-{team}; {PSQL} 'create table {team} as select 1'")
-    for session in sessions.values():
-        assert {"Shop.class", "repository"} <= set(session.finish().split())
-
-    look = f"find /tmp -maxdepth 1 -name 'team-*'; {PSQL} 'select relname from pg_stat_user_tables'; echo end"
-    for team, session in sessions.items():
-        assert session.execute(look).split() == [f"/tmp/team-{team}", team, "end"]
-    for session in sessions.values():
-        session.close()
-    later = Conversation(oah, repository="shop")
-    assert later.execute(look) == "end"
-    later.close()
-    until(lambda: not {each.pod for each in (*sessions.values(), later)} & oah.pods("java").keys())
-
-
 def test_sleeping_run_loses_its_pod_and_completes_in_a_new_one(oah):
     session = Conversation(oah, permissions="ask", pool="cold")
     command = "hostname > answered; cat answered"
@@ -221,34 +251,3 @@ def test_parent_that_fills_its_pool_gets_a_pod_for_its_child(oah):
     result = client.execute(f"PATH=$PATH:/opt/oah/bin; {script}", session=parent, timeout=WAIT)
     assert len(set(re.findall(r"oah-worker-cold-\S+", result["output"]))) == 2, result
     client.close_session(parent)
-
-
-def test_time_to_the_first_model_request_is_reported(oah, capsys):
-    """Each sample uses a worker that has served no session."""
-
-    def is_ready(pool):
-        pods = oah.pods(pool)
-        fresh = {
-            name for name, each in oah.workers(pool).items() if CLAUDE in each["profiles"] and not each["draining"]
-        }
-        return pods and all(name in fresh and oah.workers(pool)[name]["use"] in (None, "fresh") for name in pods)
-
-    def measure(pool):
-        until(lambda: is_ready("default") and is_ready("shared") and not oah.pods("cold"))
-        session = Conversation(oah, pool=pool)
-        word = uuid.uuid4().hex
-        started = time.monotonic()
-        session.run = session.client.submit(session.id, word)["id"]
-        eventually(lambda: oah.model.requests_containing(word), within=WAIT, every=0.02)
-        seconds = time.monotonic() - started
-        assert session.result()["status"] == "completed"
-        session.close()
-        oah.shell(f"kubectl -n oah delete pod {session.pod} --ignore-not-found")
-        return round(seconds, 2)
-
-    oah.set_pools({name: POOLS[name] for name in ("shared", "cold")})
-    oah.shell("kubectl -n oah delete pod oah-worker-shared-0")
-    rounds = [{pool: measure(pool) for pool in ("shared", "default", "cold")} for _ in range(3)]
-    medians = {pool: statistics.median(each[pool] for each in rounds) for pool in rounds[0]}
-    with capsys.disabled():
-        print(f"\nseconds to the first model request: {json.dumps(rounds)}; medians: {medians}")
