@@ -129,8 +129,8 @@ def test_two_teams_build_with_maven_and_have_their_own_files_and_database(oah):
     sessions = {}
     for team in oah.teams:
         oah.shell(f"oah repo add shop {url} --secret GIT_TOKEN --pool java --workspace {team}")
-    for team, agent in zip(oah.teams, (CLAUDE, CODEX), strict=True):
-        sessions[team] = Conversation(oah, agent, team, repository="shop")
+    for team in oah.teams:  # Codex would return after 30 seconds, even if the build has not finished.
+        sessions[team] = Conversation(oah, CLAUDE, team, repository="shop")
         sessions[team].start(f"{MAVEN}; touch /tmp/team-{team}; {PSQL} 'create table {team} as select 1'")
     for session in sessions.values():
         assert {"Shop.class", "repository"} <= set(session.finish().split())
@@ -140,7 +140,7 @@ def test_two_teams_build_with_maven_and_have_their_own_files_and_database(oah):
         assert session.execute(look).split() == [f"/tmp/team-{team}", team, "end"]
     for session in sessions.values():
         session.close()
-    later = Conversation(oah, repository="shop")
+    later = Conversation(oah, CODEX, repository="shop")
     assert later.execute(look) == "end"
     later.close()
     until(lambda: not {each.pod for each in (*sessions.values(), later)} & oah.pods("java").keys())
