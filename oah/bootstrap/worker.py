@@ -24,6 +24,7 @@ from oah.adapters.hooks.caller import HookExecutor
 from oah.adapters.inprocess.noop import AgentsByProfile, NoopAgentFactory
 from oah.adapters.sql.outcome_spool import SqliteOutcomeSpool
 from oah.adapters.system.cipher import sign_rs256
+from oah.adapters.system.container import CgroupContainer
 from oah.adapters.system.host_stats import HostStatsSampler
 from oah.adapters.system.process_stats import ProcessStatsSampler
 from oah.bootstrap.agent_path import agent_path
@@ -35,6 +36,7 @@ from oah.bootstrap.homes import build_disk_eviction, build_home_directories, bui
 from oah.bootstrap.preflight import build_worker_preflight
 from oah.bootstrap.prices import build_turn_pricer, read_model_prices
 from oah.bootstrap.program_gate import ProgramGate
+from oah.bootstrap.protection import probe_protection, require_private_credentials
 from oah.bootstrap.proxy import start_proxy
 from oah.bootstrap.resources import (
     ProcessResources,
@@ -68,6 +70,7 @@ from oah.worker.context import ProfileRules, RepositoryAdapters, WorkerContext, 
 from oah.worker.control.drain import resolve_shutdown_grace
 from oah.worker.identity import Identity, reserve_name
 from oah.worker.profile_checks import ProfileChecks
+from oah.worker.sole_session import SoleSession
 from oah.worker.worker import Worker
 
 _log = logging.getLogger(__name__)
@@ -100,6 +103,7 @@ def build_worker(
     settings = resources.settings
     section = settings.worker
     prepare_isolation(settings)
+    require_private_credentials(settings)
     identity = reserve_name(settings.data_dir, section.name or socket.gethostname(), exact=section.name is not None)
     harden_worker(settings, identity.directory)
     worker_id = identity.worker_id(resources.ids.nonce())
@@ -115,8 +119,13 @@ def build_worker(
     live_views = endpoint.terminals if endpoint is not None else LiveViewRegistry()
     agents, commands = _build_agent_factories(resources, blobs, identity, host, loaded.profiles, live_views)
     programs = Programs(catalogue=loaded, host=host, monitor=host.resources, agents=agents, commands=commands)
+    context = build_worker_context(replace(resources, blobs=blobs), identity, worker_id, programs)
+    serves_own_sandbox = any(context.profile(lane.profile).has_own_sandbox for lane in context.lanes)
+    disks = {settings.data_dir, settings.work_dir or settings.data_dir}
     context = replace(
-        build_worker_context(replace(resources, blobs=blobs), identity, worker_id, programs),
+        context,
+        protection=probe_protection(settings, serves_own_sandbox=serves_own_sandbox),
+        container=CgroupContainer(disks) if section.guard_limits else None,
         caller_secrets=caller_secrets,
         address=(lambda: None) if endpoint is None else endpoint.address,
         token=None if endpoint is None else endpoint.token,
@@ -144,7 +153,7 @@ def build_worker_context(
     gauge = ProcessStatsSampler()
     profile_rules = build_profile_rules(settings, catalogue)
     homes = DirectoryHomes(build_home_directories(settings), blobs, telemetry=resources.telemetry)
-    slots = section.slots
+    slots = 1 if section.single_use else section.slots
     return WorkerContext(
         worker_id=worker_id,
         name=identity.name,
@@ -172,6 +181,7 @@ def build_worker_context(
             cleanup=timedelta(seconds=settings.retention.every_seconds),
             checkpoint=timedelta(seconds=section.checkpoint_seconds),
             sleep=timedelta(seconds=section.sleep_seconds),
+            expects_isolation=section.isolation != "off",
             agent_uid=section.agent_uid,
             agent_gid=section.agent_gid,
         ),
@@ -218,6 +228,7 @@ def build_worker_context(
         nats_url=settings.gateway.url,
         workspace_answers=WorkspaceRuleCache(resources.store.access, resources.clock),
         message_attempts=settings.mail.max_attempts,
+        sole_session=SoleSession(settings.data_dir) if section.single_use else None,
         on_ready=identity.mark_ready,
     )
 
@@ -294,10 +305,17 @@ def build_profile_rules(settings: Settings, catalogue: Mapping[str, Profile]) ->
             takes_messages=profile.accepts_messages,
             takes_instructions="instructions" in profile.supported_options,
             has_model=profile.has_model,
+            has_own_sandbox=bool(profile.mount_points),
         )
         for name, profile in catalogue.items()
     }
+    if settings.worker.single_use:
+        rules = {name: _with_archived_home(each) for name, each in rules.items()}
     return lambda name: rules.get(name, defaults)
+
+
+def _with_archived_home(rules: ProfileRules) -> ProfileRules:
+    return rules if rules.home is None else replace(rules, home=replace(rules.home, mode=HomeMode.ARCHIVED))
 
 
 def build_pressure_rules(section: PressureSettings) -> pressure.Rules:

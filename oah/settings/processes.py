@@ -49,6 +49,8 @@ class WorkerSettings(Section):
     """Pool whose sessions the worker serves."""
     slots: int = Field(default=8, ge=1, le=512)
     """Maximum number of concurrent runs. Autoscaling counts this as the worker's capacity."""
+    single_use: bool = False
+    """Serve only one session, with one slot and archived homes. See docs/how-to/single-use-pools.md."""
     slots_min: int | None = Field(default=None, ge=1, le=512)
     """Minimum number of open slots. More open on demand, up to `slots`. None keeps all slots open."""
     slot_idle_seconds: float = Field(default=60, ge=0)
@@ -77,6 +79,8 @@ class WorkerSettings(Section):
     """Limit on the memory of each session's processes. Above it, the run fails with `memory_limit`."""
     session_processes: int | None = Field(default=None, gt=0)
     """Limit on the number of each session's processes. Above it, the run fails with `process_limit`."""
+    guard_limits: bool = True
+    """Stop the largest session when the worker's container is about to run out of memory, processes or disk space."""
     affinity_seconds: float = Field(default=2, ge=0)
     """How long a run waits for the worker that has its session's warm agent."""
     class_weights: ClassWeights = ClassWeights()

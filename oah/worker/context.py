@@ -13,11 +13,14 @@ from oah.core.model.home import HomeMode, HomeRules
 from oah.core.model.hook import Hook
 from oah.core.model.ids import SessionId, WorkerId, WorkspaceId
 from oah.core.model.lane import Lane
+from oah.core.model.protection import Protection
 from oah.core.model.provider_rules import ProviderRules
 from oah.core.model.session import Session
+from oah.core.model.worker import WorkerUse
 from oah.core.policy import auto_answer, claim_order, pressure
 from oah.core.policy.auto_answer import Rule
 from oah.core.policy.pressure import Usage
+from oah.core.policy.protection import list_run_warnings
 from oah.core.policy.retry import Rules as RetryRules
 from oah.ports.agent import AgentFactory, KillEscalation
 from oah.ports.broker.epochs import EpochSource
@@ -28,7 +31,7 @@ from oah.ports.hooks import HookCaller, NullHookCaller
 from oah.ports.outcome_spool import OutcomeSpool
 from oah.ports.proxy import Proxy, TicketOffice
 from oah.ports.repositories import Checkouts, Forge, SetupCaches
-from oah.ports.resources import NullResourceMonitor, ResourceMonitor
+from oah.ports.resources import Container, NullResourceMonitor, ResourceMonitor
 from oah.ports.secrets import NullSecrets, Secrets
 from oah.ports.store.protocol import Store
 from oah.ports.telemetry import Telemetry
@@ -37,6 +40,7 @@ from oah.ports.workdir import ChangeTracker, LocalDirectories
 from oah.services.recovery.recover import RecoverOwners
 from oah.worker.preflight import Preflight
 from oah.worker.profile_checks import ProfileChecks
+from oah.worker.sole_session import SoleSession
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -72,6 +76,8 @@ class WorkerRules:
     """Interval between the checkpoints of a turn, or zero for none."""
     sleep: timedelta = timedelta(minutes=10)
     """Wait for an approval after which a run falls asleep, or zero for never."""
+    expects_isolation: bool = True
+    """False if the operator has turned isolation off."""
     agent_uid: int | None = None
     agent_gid: int | None = None
     """Agents run with this user and group ID. None keeps the worker's own."""
@@ -117,6 +123,8 @@ class ProfileRules:
     """Whether it can add text to its agent's system prompt."""
     has_model: bool = False
     """Whether its program is known to pass its input to a model, instead of executing it."""
+    has_own_sandbox: bool = False
+    """Whether its program runs commands in new namespaces, unless it has all permissions."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -188,6 +196,8 @@ class WorkerContext:
     free_disk_space: Callable[[], bool] = lambda: True
     """Evicts idle directories if the disk is filling up, and returns whether it then has enough space."""
     resources: ResourceMonitor = field(default_factory=NullResourceMonitor)
+    container: Container | None = None
+    """The limits that the worker guards, or None to guard none."""
     read_blob: Callable[[str], bytes | None] = lambda key: None
     secrets: Secrets = field(default_factory=NullSecrets)
     key_ids: Callable[[], frozenset[str]] = frozenset
@@ -196,6 +206,8 @@ class WorkerContext:
     start_proxy: Callable[[TicketOffice], Proxy] | None = None
     has_private_networks: bool = False
     """Whether the sandbox can give a program a network of its own."""
+    protection: Protection | None = None
+    """None if the host was not probed."""
     single_dispatch_loop: bool
     """Whether the claimer and settler share a thread. Used for SQLite, which allows one writer."""
     address: Callable[[], str | None] = lambda: None
@@ -223,6 +235,18 @@ class WorkerContext:
     """Whether the worker shares its process with other components, so that a drain does not exit it."""
     place: str | None = None
     """Identifies this host's home storage. None disables host affinity."""
+    sole_session: SoleSession | None = None
+    """None for a shared worker."""
+
+    @property
+    def use(self) -> WorkerUse | None:
+        """The stage of a single-use worker."""
+        return None if self.sole_session is None else self.sole_session.use
+
+    @property
+    def takes_new_sessions(self) -> bool:
+        """Whether the worker is shared or still fresh."""
+        return self.use in (None, WorkerUse.FRESH)
 
     def slot_weight(self, profile: str) -> int:
         """Return the number of slots that a profile's agent occupies."""
@@ -234,6 +258,17 @@ class WorkerContext:
         profile = self.profile(session.lane.profile).answers
         return auto_answer.Rules(self.workspace_answers(session.workspace_id), profile + own)
 
+    def protection_warnings(self, session: Session) -> list[str]:
+        """Return a warning for each protection that the session needs and this worker lacks."""
+        if self.protection is None:
+            return []
+        has_own_sandbox = self.profile(session.lane.profile).has_own_sandbox
+        return list_run_warnings(
+            self.protection,
+            expects_isolation=self.rules.expects_isolation,
+            uses_own_sandbox=has_own_sandbox and session.options.get("permissions") != "all",
+        )
+
     @property
     def served_lanes(self) -> tuple[Lane, ...]:
         """The lanes whose profile has no pending or failed check."""
@@ -243,7 +278,7 @@ class WorkerContext:
     @property
     def home_lanes(self) -> tuple[Lane, ...]:
         """Host-specific lanes for sessions whose home is on this host."""
-        if self.place is None:
+        if self.place is None or self.use is WorkerUse.SPENT:
             return ()
         rules = ((lane, self.profile(lane.profile).home) for lane in self.served_lanes)
         return tuple(
@@ -253,4 +288,4 @@ class WorkerContext:
     @property
     def all_lanes(self) -> tuple[Lane, ...]:
         """All lanes from which this worker may claim."""
-        return (*self.served_lanes, *self.home_lanes)
+        return (*self.served_lanes, *self.home_lanes) if self.takes_new_sessions else self.home_lanes

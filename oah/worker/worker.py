@@ -21,6 +21,7 @@ from oah.ports.store.types import RunTransitionResult
 from oah.ports.terminal import HostLost
 from oah.runtime.component import Component, ThreadComponent
 from oah.runtime.loop import Backoff, Loop
+from oah.worker.capacity.container_guard import GUARD_INTERVAL, ContainerGuard, DiskGuard
 from oah.worker.capacity.lane_shares import LaneShares
 from oah.worker.capacity.memory_forecast import MemoryForecast
 from oah.worker.capacity.room_meter import RoomMeter
@@ -29,6 +30,7 @@ from oah.worker.context import WorkerContext
 from oah.worker.control.child_waits import ChildWaitHandler
 from oah.worker.control.commands import CommandHandler
 from oah.worker.control.cordons import CordonState
+from oah.worker.control.retirement import Retirement
 from oah.worker.control.rollout_membership import RolloutMembership
 from oah.worker.control.run_commands import RunCommandHandler
 from oah.worker.control.shutdown import TICK_SECONDS, WorkerShutdown
@@ -84,6 +86,7 @@ class Worker(ThreadComponent):
         self._build_dispatch()
         self._build_execution()
         self._build_control()
+        self._build_retirement()
         self._build_lease_renewal()
         self._loops = self._build_periodic_loops()
         self._configure_dispatch_loops()
@@ -179,6 +182,8 @@ class Worker(ThreadComponent):
         context = self._context
         self._unsaved = UnsavedFiles(context.store, context.homes, lambda name: context.profile(name).home)
         self._providers = ProviderAccess(context, self.table)
+        container = context.container
+        self._guard = None if container is None else ContainerGuard(context, container, self.table, self._warm_agents)
         self._executor = AttemptExecutor(
             context,
             self.table,
@@ -188,6 +193,7 @@ class Worker(ThreadComponent):
             draining=lambda: self._draining,
             refresh_deadlines=self._refresh_deadlines,
             hooks=self._hooks,
+            guard=self._guard,
             providers=self._providers,
             on_unsaved=self._unsaved.add,
             on_events=self._notifier.notify_events,
@@ -252,6 +258,24 @@ class Worker(ThreadComponent):
             stopping=lambda: self._phase is WorkerState.STOPPING,
         )
 
+    def _build_retirement(self) -> None:
+        self._retirement: Retirement | None = None
+        self._retirement_loops: list[Loop] = []
+        sole = self._context.sole_session
+        if sole is None:
+            return
+        if sole.id is not None:  # The container has restarted.
+            self._unsaved.add(sole.id)
+        self._retirement = Retirement(
+            self._context,
+            sole,
+            self.table,
+            self._slots,
+            is_leaving=lambda: self._draining or self._claim_gate.cordoned,
+            on_change=self._claim_gate.on_lanes_changed,
+        )
+        self._retirement_loops = [self._build_loop("retirement", self._retirement, timedelta(seconds=1))]
+
     def _build_periodic_loops(self) -> list[Loop]:
         rules, second = self._context.rules, timedelta(seconds=1)
         self._mark_loop = self._build_loop("mark", self._marker, rules.period)
@@ -267,6 +291,17 @@ class Worker(ThreadComponent):
             self._build_loop("tidy", self._clean_homes, rules.cleanup),
             self._build_loop("unsaved", self._unsaved.retry, rules.heartbeat),
             *self._build_check_loops(),
+            *self._build_guard_loops(),
+            *self._retirement_loops,
+        ]
+
+    def _build_guard_loops(self) -> list[Loop]:
+        container = self._context.container
+        if container is None or self._guard is None:
+            return []
+        return [
+            self._build_loop("guard", self._guard, GUARD_INTERVAL),
+            self._build_loop("disk-guard", DiskGuard(self._context, container), GUARD_INTERVAL),
         ]
 
     def _build_check_loops(self) -> list[Loop]:
@@ -388,7 +423,7 @@ class Worker(ThreadComponent):
     # --- component callbacks ---
 
     def _on_profile_checked(self) -> None:
-        self.slot_scaler.shares.set_lanes(self._context.all_lanes)
+        self.slot_scaler.shares.set_lanes((*self._context.served_lanes, *self._context.home_lanes))
         if self._phase is WorkerState.IDLE:
             self._heartbeat_loop.wake()
             self._listener.restart_wait()
@@ -451,6 +486,8 @@ class Worker(ThreadComponent):
 
     def _execute(self, assignment: Assignment) -> None:
         self._executor(assignment)
+        if self._retirement is not None:
+            self._retirement.record_activity()
         self._memory.record_peak(assignment)
         self._waiting.remove_child_wait(assignment)
 

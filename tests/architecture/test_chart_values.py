@@ -115,3 +115,51 @@ def test_chart_can_be_copied_on_its_own():
 def test_reused_values_of_an_older_chart_may_lack_new_keys():
     absent = dict.fromkeys(["image", "restricted", "securityContext", "podSecurityContext", "initContainers"])
     assert list(worker_pods(relay=None, worker=absent, networkPolicy={"enabled": True})) == ["default"]
+
+
+def test_single_use_pool_is_an_ephemeral_deployment_whose_pods_the_controller_may_delete():
+    def may_delete(documents):
+        return any("delete" in rule["verbs"] for rule in by_name(documents, "Role")["oah-controller"]["rules"])
+
+    assert not may_delete(render(SECRET | {"worker": {"kind": "Deployment", "scaling": {"by": "controller"}}}))
+    documents = render(SECRET | {"pools": {"java": {"singleUse": True, "scaling": {"spares": 0}}}})
+    assert may_delete(documents)
+    assert list(by_name(documents, "StatefulSet")) == ["oah-worker-default"]
+    pods = {name: each["spec"]["template"]["spec"] for name, each in by_name(documents, "Deployment").items()}
+    assert pods["oah-worker-java"]["volumes"] == [{"name": "data", "emptyDir": {}}]
+    assert settings(documents, pods["oah-worker-java"]["containers"][0]).worker.single_use
+    [pool] = settings(documents, pods["oah-controller"]["containers"][0]).scale.pools.values()
+    assert (pool.single_use, pool.spares, pool.slots) == (True, 0, 1)
+
+
+@pytest.mark.parametrize(
+    "values",
+    [
+        {"scaling": {"by": "keda"}},
+        {"scaling": {"by": "hpa"}},
+        {"persistence": {"enabled": True}},
+        {"kind": "StatefulSet"},
+    ],
+)
+def test_single_use_pool_refuses_other_autoscalers_and_volumes(values):
+    with pytest.raises(helm_python.HelmError, match="pool java: singleUse"):
+        render(SECRET | {"pools": {"java": {"singleUse": True, **values}}})
+
+
+def test_evaluation_stores_get_a_generated_secret_and_exclude_other_stores():
+    documents = render({"evaluation": {"enabled": True}})
+    secrets = {name: each["stringData"] for name, each in by_name(documents, "Secret").items()}
+    assert f":{secrets['oah-stores']['password']}@oah-postgres" in secrets["oah"]["OAH_DATABASE_URL"]
+    assert len(secrets["oah"]["OAH_SECRETS_KEY"]) >= 32
+    assert {"oah-postgres", "oah-valkey"} <= by_name(documents, "Service").keys()
+    with pytest.raises(helm_python.HelmError, match="starts its own stores"):
+        render(SECRET | {"evaluation": {"enabled": True}})
+
+
+def test_seccomp_profile_is_opt_in_and_yields_to_a_pools_own():
+    own = {"type": "RuntimeDefault"}
+    pods = worker_pods(seccomp={"enabled": True}, pools={"own": {"securityContext": {"seccompProfile": own}}})
+    profiles = {pool: pod["containers"][0]["securityContext"]["seccompProfile"] for pool, pod in pods.items()}
+    assert profiles == {"default": {"type": "Localhost", "localhostProfile": "oah/worker-v1.json"}, "own": own}
+    assert by_name(render(SECRET | {"seccomp": {"enabled": True}}), "DaemonSet")
+    assert not by_name(render(SECRET), "DaemonSet")

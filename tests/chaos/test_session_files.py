@@ -83,7 +83,9 @@ def test_faults_lose_no_settled_files(postgres_server):
     faults = ["move", "kill_during_save", "lose_disk", "fill_disk", "evict", "fork", "restore_database"]
     random.Random(int(os.environ.get("OAH_CHAOS_SEED", "2"))).shuffle(faults)
     # With such a short history, saves also collect garbage.
-    with small_disk_fleet(postgres_server, OAH_RETENTION__SNAPSHOTS_DAYS="1e-9") as arena:
+    # The guard would sometimes stop the turn that has to fill the disk.
+    settings = {"OAH_RETENTION__SNAPSHOTS_DAYS": "1e-9", "OAH_WORKER__GUARD_LIMITS": "false"}
+    with small_disk_fleet(postgres_server, **settings) as arena:
         scenario = Scenario(arena)
         scenario.turn()
         for fault in faults:

@@ -205,7 +205,7 @@ class Site(ExitStack):
             stale_run_recovery_strategy="requeue_running",
             api_host="127.0.0.1",
             api_port=0,
-            worker=worker,
+            worker=worker | fields.pop("worker", {}),
             **{"secrets_key": "dummy-key-" * 4} | fields,
         )
 

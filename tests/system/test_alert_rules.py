@@ -37,6 +37,8 @@ FAULTS = {
     "OahRepairs": {"oah_reconcile_repairs_total": "0+1"},
     "OahPressure": {"oah_worker_pressure": 1},
     "OahWorkerCheckFailed": {"oah_worker_check_failed": 1},
+    "OahWorkerUnisolated": {"oah_worker_unisolated": 1},
+    "OahPodHoldsUnsavedFiles": {"oah_worker_holds_unsaved": 1},
     "OahSessionsNotArchived": {"oah_session_archive_failures_total": "0+1"},
     "OahWorkUnsaved": {"oah_unsaved_sessions": 1},
     "OahOutcomesUnsettled": {"oah_outcomes_unsettled": 1},

@@ -27,6 +27,22 @@ secret:
   redisUrl: ""
   extra: {}
 
+# NOT FOR PRODUCTION: start one PostgreSQL and one Valkey without backups, replicas or TLS, and generate the Secret.
+# Uninstalling the release deletes their data.
+evaluation:
+  enabled: false
+  postgresImage: postgres:17
+  valkeyImage: valkey/valkey:8
+  size: 8Gi
+  storageClass: ""
+
+# Give workers the profile in files/seccomp.json, which Codex's sandbox and allowed hosts need.
+seccomp:
+  enabled: false
+  install: true # a DaemonSet copies it to each node as seccomp/oah/worker-v1.json
+  namespace: "" # of the DaemonSet, which needs the Pod Security level `privileged`; defaults to the release's
+  kubeletDirectory: /var/lib/kubelet
+
 # Run `oah db upgrade` before an upgrade, so that a failed migration replaces no pod.
 migration:
   enabled: true
@@ -146,6 +162,9 @@ relay:
 
 # Defaults for every pool.
 worker:
+  # One pod per session; see docs/how-to/single-use-pools.md. It implies a Deployment with one slot and no persistence,
+  # which the controller scales.
+  singleUse: false
   kind: StatefulSet # or Deployment, which has no persistent volume and recovers from a crash only after a lease period
   replicas: 2 # ignored unless scaling.by is none
   slots: 8
@@ -175,6 +194,7 @@ worker:
     by: none
     minimum: 1 # controller and keda allow 0
     maximum: 10
+    spares: 1 # singleUse: fresh pods that wait for a session
     perWorker: null # runs per worker; defaults to `slots`
     targetWaitSeconds: null # controller: target for the 95th percentile of queue time
     drainSeconds: null # controller: time limit for draining a worker; null means none

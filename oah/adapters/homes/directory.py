@@ -48,7 +48,7 @@ from oah.ports.telemetry import NullTelemetry, Telemetry
 log = logging.getLogger(__name__)
 TRAVERSABLE_MODE = 0o711
 """Directory mode that lets agents running as another user traverse to their own directories."""
-_FAILURES = (SnapshotDamaged, OSError, OahError, ValueError)
+_FAILURES = (SnapshotDamaged, OSError, OahError, ValueError, RuntimeError)  # The last: no thread could start.
 
 
 class DirectoryHomes:
@@ -185,6 +185,8 @@ class DirectoryHomes:
                 saved = trees.save(state.snapshot, empty, generation=state.generation + 1, partial=False)
         except (SnapshotDamaged, OSError, ValueError) as error:
             raise AgentError(str(error), code="home_unavailable") from error
+        except RuntimeError as error:  # No thread could start.
+            raise Unavailable(str(error), code="home_unavailable") from error
         outdated = (FileWarningCode.NOT_SAVED, FileWarningCode.OMITTED)
         warnings = tuple(each for each in state.warnings if each.code not in outdated)
         return self._apply_snapshot(session, replace(state, warnings=warnings), saved)

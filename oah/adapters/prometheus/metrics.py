@@ -322,6 +322,14 @@ _WORKERS = (
         check=of("spawn", "files", "blobs", "secrets"),
     ),
     counter("oah_checkout_share_failures_total", "New clones that could not be stored in a shared base"),
+    gauge("oah_worker_holds_unsaved", "1 while a single-use worker stays because its session's files are not saved"),
+    gauge("oah_worker_unisolated", "1 if the sessions of this worker can read and change each other's files"),
+    counter(
+        "oah_sessions_stopped_total",
+        "Sessions stopped because the worker's container was running out of the resource",
+        resource=of("memory", "processes", "disk"),
+    ),
+    counter("oah_worker_oom_kills_total", "Processes in the worker's cgroup that the kernel killed for lack of memory"),
     counter("oah_session_archive_failures_total", "Failed snapshots and series of failed checkpoints"),
     gauge(
         "oah_worker_usage",

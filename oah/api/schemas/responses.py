@@ -17,6 +17,7 @@ from oah.core import documents
 from oah.core.model.cordon import Cordon
 from oah.core.model.event import Event
 from oah.core.model.home import Worktree
+from oah.core.model.protection import Protection
 from oah.core.model.run import COMMAND_METADATA_KEY, Attempt, Run, RunStatus, Step
 from oah.core.model.session import Session
 from oah.core.model.worker import WorkerReport
@@ -373,8 +374,20 @@ def worker_document(worker: WorkerReport, *, sessions: bool) -> documents.Worker
         "memory_ratio": worker.memory_ratio,
         "load_ratio": worker.load_ratio,
         "disk_ratio": worker.disk_ratio,
+        "use": None if worker.use is None else worker.use.value,
+        "protection": None if worker.protection is None else _protection_document(worker.protection),
         "session_resources": _session_resources(worker) if sessions else None,
         "sessions": dict(worker.sessions) if sessions else None,
+    }
+
+
+def _protection_document(protection: Protection) -> documents.WorkerProtection:
+    return {
+        "isolation": protection.isolation,
+        "gap": protection.gap,
+        "allowed_hosts": protection.allowed_hosts,
+        "agent_sandbox": protection.agent_sandbox,
+        "single_use": protection.single_use,
     }
 
 

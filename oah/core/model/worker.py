@@ -11,6 +11,7 @@ from oah.core.model.capacity import Room
 from oah.core.model.cordon import Cordon
 from oah.core.model.ids import WorkerId
 from oah.core.model.lane import Lane
+from oah.core.model.protection import Protection
 from oah.core.model.resources import SessionLoad
 
 
@@ -21,6 +22,24 @@ class WorkerState(StrEnum):
     IDLE = "idle"
     BUSY = "busy"
     STOPPING = "stopping"
+
+
+class WorkerUse(StrEnum):
+    """The stage of a single-use worker, which serves one session and is then replaced."""
+
+    FRESH = "fresh"
+    SERVING = "serving"
+    DELEGATING = "delegating"
+    """Its run has unfinished child runs, which need other workers."""
+    UNSAVED = "unsaved"
+    """Its session is idle, but it has the only current copy of the files."""
+    SPENT = "spent"
+    """It accepts nothing any more, and can be deleted."""
+
+    @property
+    def has_session(self) -> bool:
+        """Whether a session still needs the worker."""
+        return self not in (WorkerUse.FRESH, WorkerUse.SPENT)
 
 
 class WorkerCheck(StrEnum):
@@ -107,6 +126,10 @@ class WorkerReport:
     """Idle slots that only subagents and resuming runs may use."""
     suspects: int = 0
     """Suspect runs on the worker. While it has one, it accepts no other."""
+    protection: Protection | None = None
+    """None for releases before 0.5.0."""
+    use: WorkerUse | None = None
+    """None for a shared worker."""
 
     @property
     def capacity(self) -> int:
@@ -145,7 +168,8 @@ class WorkerReport:
 
     @property
     def _idle_slots(self) -> int:
-        return max(self.capacity - self.used_slots, 0) if self.accepts_runs else 0
+        is_open = self.accepts_runs and self.use in (None, WorkerUse.FRESH)
+        return max(self.capacity - self.used_slots, 0) if is_open else 0
 
     @property
     def lanes(self) -> tuple[Lane, ...]:

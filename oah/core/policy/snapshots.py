@@ -30,7 +30,9 @@ REBUILDABLE_NAMES = frozenset(
 _REBUILDABLE_PATHS = frozenset({
     "target", "build", "dist", "venv", "logs", "tmp", "go/pkg", "go/bin", ".cargo/registry", ".cargo/git", ".rustup",
     ".m2/repository", ".gradle/caches", ".gradle/wrapper", ".nuget/packages", ".nvm", ".pyenv", ".local/lib",
-    ".local/share/pnpm", ".local/share/uv", ".bun",
+    ".local/share/pnpm", ".local/share/uv", ".bun", ".m2/wrapper", ".gradle/jdks", ".gradle/daemon", ".gradle/.tmp",
+    ".ivy2/cache", ".sbt/boot", ".konan", ".yarn/berry", ".pnpm-store", ".gem/ruby", ".local/share/gem",
+    ".bundle/cache", ".composer/cache", ".pub-cache", ".hex/packages", ".conda/pkgs", ".local/share/NuGet",
 })  # fmt: skip
 _AMBIGUOUS_PATHS = frozenset({"build", "dist", "logs", "tmp"})
 _REBUILDABLE_MARKERS = ("CACHEDIR.TAG", "pyvenv.cfg")

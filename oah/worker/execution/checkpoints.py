@@ -14,6 +14,7 @@ from oah.errors import OahError
 from oah.ports.agent import Agent
 from oah.ports.clock import Clock
 from oah.ports.telemetry import Telemetry
+from oah.runtime.threads import start_thread
 from oah.worker.execution.session_files import AttemptFiles
 from oah.worker.state.assignments import Assignment, SuspendedTurn
 
@@ -50,13 +51,12 @@ class TurnCheckpoints:
         self._clock = clock
         self._interval_seconds = interval.total_seconds()
         self._stopped = threading.Event()
-        self._thread = threading.Thread(target=self._repeat, name="checkpoints", daemon=True)
         self._failure: str | None = None
 
     def start(self) -> Self:
         """Take checkpoints until `stop` is called or the agent ends. An open question gets only one."""
         self._assignment.saved_at = self._clock.monotonic()
-        self._thread.start()
+        self._thread = start_thread(self._repeat, name="checkpoints")
         return self
 
     def stop(self) -> str | None:

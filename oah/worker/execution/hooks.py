@@ -19,6 +19,7 @@ from oah.core.model.run import Outcome, RunStatus
 from oah.errors import OahError, Unavailable
 from oah.ports.hooks import HookResult
 from oah.ports.store.protocol import RunTransitionResult
+from oah.runtime.threads import start_thread
 from oah.worker.context import WorkerContext
 from oah.worker.state.assignments import Assignment, FinishedAttempt
 
@@ -171,7 +172,7 @@ class HookRunner:
             begin = self._threads < THREADS
             self._threads += begin
         if begin:
-            threading.Thread(target=self._serve, name="hooks", daemon=True).start()
+            start_thread(self._serve, name="hooks")
         return True
 
     def _serve(self) -> None:

@@ -165,6 +165,20 @@ groups:
         annotations:
           summary: "Worker {{ $labels.instance }} accepts no runs because its {{ $labels.check }} check fails"
           runbook_url: docs/how-to/runbooks.md#oahworkercheckfailed
+      - alert: OahWorkerUnisolated
+        expr: max by (namespace, oah_deployment, instance) (oah_worker_unisolated) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "Worker {{ $labels.instance }} does not isolate its sessions from each other"
+          runbook_url: docs/how-to/runbooks.md#oahworkerunisolated
+      - alert: OahPodHoldsUnsavedFiles
+        expr: max by (namespace, oah_deployment, instance) (oah_worker_holds_unsaved) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Single-use worker {{ $labels.instance }} has the only copy of its session's files"
+          runbook_url: docs/how-to/runbooks.md#oahpodholdsunsavedfiles
       - alert: OahSessionsNotArchived
         expr: sum by (namespace, oah_deployment, instance) (increase(oah_session_archive_failures_total[1h])) > 0
         labels: {severity: warning}

@@ -40,8 +40,9 @@ class IdlePump:
         with self._changed:
             self._agents.add(agent)
             if self._thread is None:
-                self._thread = threading.Thread(target=self._run, name="attendant", daemon=True)
-                self._thread.start()
+                thread = threading.Thread(target=self._run, name="attendant", daemon=True)
+                thread.start()  # If this fails, the next agent tries again.
+                self._thread = thread
         agent.set_output_callback(lambda: self._schedule(agent))
         self._schedule(agent)
 

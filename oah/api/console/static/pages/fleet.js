@@ -44,7 +44,11 @@ function Pools() {
 }
 
 function workerState(/** @type {Doc<"Worker">} */ worker) {
+  const { protection } = worker;
   return html`<${Badge} state=${["draining", "cordoned"].find((flag) => worker[flag]) ?? worker.state} />
+    ${worker.use && html`<br /><small>Single use: ${worker.use}</small>`}
+    ${protection?.gap && !protection.single_use && html`<br /><small>Warning: ${protection.gap}</small>`}
+    ${protection?.agent_sandbox === false && html`<br /><small>Warning: agents' own sandboxes cannot start</small>`}
     ${worker.pressure.length > 0 && html`<br /><small>Blocked by ${worker.pressure.join(", ")}</small>`}`;
 }
 
