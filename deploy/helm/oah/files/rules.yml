@@ -185,6 +185,13 @@ groups:
         annotations:
           summary: "Worker {{ $labels.instance }} holds the only copy of a session's files"
           runbook_url: docs/how-to/runbooks.md#oahsessionsnotarchived
+      - alert: OahWorkUnsaved
+        expr: max by (namespace, oah_deployment) (oah_unsaved_sessions) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} session(s) have work that no snapshot or checkpoint holds"
+          runbook_url: docs/how-to/runbooks.md#oahworkunsaved
       - alert: OahOutcomesUnsettled
         expr: max by (namespace, oah_deployment, instance) (oah_outcomes_unsettled) > 0
         for: 5m
@@ -286,6 +293,13 @@ groups:
         annotations:
           summary: "More than 25% of the requests to {{ $labels.origin }} fail"
           runbook_url: docs/how-to/runbooks.md#oahproviderunavailable
+      - alert: OahProviderFailsRuns
+        expr: max by (namespace, oah_deployment, pool) (oah_recent_failed_runs{code="provider_unavailable"}) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Runs in pool {{ $labels.pool }} have failed because their model provider was unavailable"
+          runbook_url: docs/how-to/runbooks.md#oahproviderfailsruns
       - alert: OahProviderRateLimited
         expr: max by (namespace, oah_deployment) (avg_over_time(oah_long_waiting_runs{reason="provider_rate_limit"}[5m])) > 0.5
         for: 10m
@@ -294,7 +308,7 @@ groups:
           summary: "Runs keep waiting for a model provider's rate limit"
           runbook_url: docs/how-to/runbooks.md#oahproviderratelimited
       - alert: OahWatchFailing
-        expr: max by (namespace, oah_deployment) (oah_watches{state="failing"}) > 0
+        expr: max by (namespace, oah_deployment) (oah_watched_repositories{state="failing"}) > 0
         for: 10m
         labels: {severity: warning}
         annotations:
