@@ -5,9 +5,14 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import replace
 
-from oah.core.dialogue.config.profile import Profile, choose_fallback_permissions, list_recommended
+from oah.core.dialogue.config.profile import (
+    Profile,
+    build_provider_rules,
+    choose_fallback_permissions,
+    list_recommended,
+)
 from oah.core.policy.agent_offers import AgentNeeds
-from oah.core.policy.caller import is_endpoint, is_key
+from oah.core.policy.provider_resolution import resolve_provider
 
 
 def collect_agent_needs(profiles: Mapping[str, Profile]) -> dict[str, AgentNeeds]:
@@ -22,13 +27,15 @@ def collect_agent_needs(profiles: Mapping[str, Profile]) -> dict[str, AgentNeeds
 
 
 def _read_variables(profile: Profile) -> AgentNeeds:
-    keys = tuple(filter(is_key, profile.provider_env))
+    rules = build_provider_rules(profile)
+    provider = resolve_provider(rules, {})
+    keys = tuple(name for name in provider.credential_names if name in profile.provider_env)
     layout = profile.user_settings
-    selectors = layout.selectors if layout else ()
+    selectors = rules.selectors
     if any(name in profile.env for name in (*keys, *selectors)):
         return AgentNeeds()
     return AgentNeeds(
         keys=keys,
-        companions=tuple(filter(is_endpoint, profile.provider_env)),
+        companions=tuple(name for name in provider.destination_names if name in profile.provider_env),
         alternatives=(layout.variable, *selectors) if layout else (),
     )
