@@ -190,7 +190,7 @@ def test_callers_settings_reach_the_agent_and_keep_its_conversation_off_the_prox
     site.agent.will(reply(usage=Usage(input_tokens=1)))
     site.run()
     [turn] = site.agent.turns
-    assert (turn.env["LANG"], turn.spec.home_links) == ("C", fields.get("login", fields)["home_links"])
+    assert (turn.env["LANG"], turn.spec.home_links) == ("C", fields["home_links"]), "with a key, it gets no login"
     assert site.run(max_tokens=100)["code"] == code
 
 

@@ -49,7 +49,11 @@ def values(*args: str, **env: str) -> dict[str, object]:
         ("OAH_WORKER__NAME", "none", "none"),
         ("OAH_WORKER__SLOTS", '"4"', 4),
         ("OAH_SCALE__TARGET", "None", "none"),
-        ("OAH_SCALE__POOLS", '{"gpu-a": {"drain_seconds": "1m"}}', {"gpu-a": {"drain_seconds": 60}}),
+        (
+            "OAH_SCALE__POOLS",
+            '{"gpu-a": {"drain_seconds": "1m"}}',
+            {"gpu-a": {"drain_seconds": 60, "single_use": False, "spares": 1}},
+        ),
         ("OAH_LEASE_SECONDS", "1min", 60),
         ("OAH_RETENTION__RUNS_DAYS", "2w", 14),
         ("OAH_RETENTION__RUNS_DAYS", "99999", 99999),

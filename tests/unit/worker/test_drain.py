@@ -53,6 +53,7 @@ def worker(store: ScriptedStore, *, on_drain: Any = None, **broker: Any) -> tupl
         live_agent_ids=[()], extend=[None], confirm_mark=[None], acknowledged_at=[1e9], abandon=[None], stop=[None]
     )
     store.answers.setdefault("get_cordon", [None])
+    store.answers.setdefault("take_owed_hooks", [[]])
     rest = {} if on_drain is None else {"on_drain": on_drain}
     return Worker(context(store, redis, clock=WallClock(), agent_host=host, **rest)), redis
 
