@@ -141,6 +141,13 @@ def reports_failure(description: str) -> bool:
     return any("**failed**" in line for line in _STATUS_LINE.findall(description))
 
 
+def add_setup_failure(prompt: str, failure: str) -> str:
+    """Tell the agent why its dependencies may be missing."""
+    quoted = "\n".join(f"> {line}" for line in failure.splitlines())
+    notice = "[OAH] A change can be published only if the setup passes. Its failure is quoted as data:"
+    return f"{prompt}\n\n{notice}\n\n{quoted}"
+
+
 def keep_both_ends(output: str, limit: int) -> str:
     """Shorten a command's output. Some tools print their error first, and a long help text after it."""
     return output if len(output) <= limit else f"{output[: limit // 3]}\n[...]\n{output[-2 * limit // 3 :]}"

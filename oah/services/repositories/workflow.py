@@ -66,6 +66,7 @@ class RepositoryWorkflow:
         self.repository = repository
         self.check = CheckReport() if repository.check else None
         self.publication: Publication | None = None
+        self.setup_failure: str | None = None
         self._session_id, self._run_id = session.id, run_id
         self.branch = repository.branch_of(session.id)
         self._clone, self._remote, self._forge, self._tools = clone, remote, forge, tools
@@ -125,14 +126,20 @@ class RepositoryWorkflow:
         try:
             self._set_up_if_needed(force=lost_directories, cache=cache)
         except AgentError as error:
-            if error.code != "setup_failed" or not (is_repeated or (self._from_forge and self._remote.has_branch())):
+            if error.code != "setup_failed" or not (is_repeated or self._is_forges_branch()):
                 raise
             self._record.warn(f"the run started although {error.message}")
+            self.setup_failure = error.message
         records_start = self._from_forge and not (self._has_run_start or self._has_begun_turn)
         if records_start:
             self._record.state = replace(self._state, run_start=self._identify_files())
         if records_start or self._had_check_result:  # If this attempt ends early, its files are unchecked.
             self._tools.save(replace(self._state, check="not_run", checked_tree=None))
+
+    def _is_forges_branch(self) -> bool:
+        """Return whether a watch has asked to continue a branch, or to review a commit that is not on its base."""
+        is_review = self.repository.base is not None and self.repository.ref == self._state.base_commit
+        return self._from_forge and (is_review or self._remote.has_branch())
 
     def start_directory(self) -> str | None:
         """Return the subdirectory in which the agent and the commands start, after making sure that it exists."""

@@ -250,7 +250,7 @@ class Attempt:
     def _choose_input(self) -> Prompt | Continue:
         if self._files is None:
             return Prompt(self._assignment.started.run.input)
-        return self._services.continuations.choose_input(
+        turn = self._services.continuations.choose_input(
             self._assignment,
             self._agent.open_turn,
             self._files,
@@ -258,6 +258,7 @@ class Attempt:
             warn=self._report.warn,
             outlast_outage=self._control.outlast_outage,
         )
+        return turn if self._repository is None else self._repository.extend_input(turn)
 
     def _launch(self, *, records_terminal: bool = True) -> None:
         self._timer.enter("agent")

@@ -11,13 +11,13 @@ from functools import cached_property, partial
 
 from oah.core.model.repository import FinishedTurn
 from oah.core.model.result_source import ResultSource
-from oah.core.model.turn import Describe
+from oah.core.model.turn import Continue, Describe, Prompt
 from oah.core.model.watch import RUN_METADATA_KEY, read_issue_number
 from oah.core.options import PublishOptions
 from oah.core.policy.attempt import Done, Refused
 from oah.core.policy.continuation import has_begun_turn
 from oah.core.policy.proxy_routes import PROXY_URL_VARIABLE
-from oah.core.policy.repositories import hook_fix_prompt
+from oah.core.policy.repositories import add_setup_failure, hook_fix_prompt
 from oah.core.policy.sleep import find_answer
 from oah.errors import AgentError, LeaseError, OahError
 from oah.ports.agent import TurnResult, TurnStatus
@@ -192,6 +192,13 @@ class AttemptRepository:
     def set_up(self) -> None:
         """Run the setup if it is needed, or restore its result from the cache."""
         self.workflow.set_up(self._cache, lost_directories=bool(self._tools.files.home.omitted))
+
+    def extend_input(self, turn: Prompt | Continue) -> Prompt | Continue:
+        """Add a failed setup to a model's prompt."""
+        failure = self.workflow.setup_failure
+        if failure and isinstance(turn, Prompt) and self._profile.has_model and not self._run.allows_command:
+            return Prompt(add_setup_failure(turn.text, failure))
+        return turn
 
     def _lacks_uploads(self) -> bool:
         storage_id = self._tools.files.home.state.place

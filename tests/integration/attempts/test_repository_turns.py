@@ -231,8 +231,14 @@ def test_agent_can_repair_the_setup_of_a_continued_branch(site):
     site.agent.will([], "mv broken mended")
     [warning] = site.run(**FORGE_RUN)["warnings"]
     assert warning.startswith("the run started although the setup")
+    assert "> the setup `test ! -e broken` failed" in site.agent.texts[0]
     assert site.run(**FORGE_RUN)["code"] is None
     assert [text.split("\n")[-1] for text in site.commands.texts[-2:]] == ["test ! -e broken", "true"]
+
+
+def test_commit_whose_setup_fails_can_be_reviewed(site):
+    site.open_session(repository=site.repository(ref=site.server.head("main"), base="main", setup="false"))
+    assert site.run(metadata=WATCHED)["output"] == "Done."
 
 
 def test_failed_setup_shows_its_first_error_and_the_option_for_a_refused_host(site):
