@@ -441,3 +441,12 @@ def test_headers_reach_only_the_users_endpoint_and_are_not_stored(user):
     user.write(SETTINGS, {"env": exported})
     assert user.agent_env(session, {URL: A}) == exported
     assert user.agent_env(user.create({URL: B}), {URL: B}) == {URL: B}
+
+
+def test_second_address_is_reported_and_a_gateways_model_is_not_called_unused(user, capsys):
+    user.write(SETTINGS, {"env": {URL: A}, "model": "haiku"})
+    assert user.export({}).has_configured_provider() and not user.export({}, "codex").has_configured_provider()
+    user.serve(user.create({KEY: "a"}), {KEY: "a"})
+    assert capsys.readouterr().err.endswith("settings.json: env\n")
+    user.create({KEY: "a", URL: B})
+    assert f"uses the exported {B} instead of {A}" in capsys.readouterr().err

@@ -167,3 +167,9 @@ def test_another_shell_changes_a_workers_access_only_with_its_credentials():
         return WorkerRequest(session={}, secrets={USER_SECRET: user.encode()}).access
 
     assert access(TOKEN="a") == access(TOKEN="a", DISPLAY=":1") != access(TOKEN="b")
+
+
+def test_worktree_gets_the_checkouts_ignored_instructions(home):
+    write(home / "project/CLAUDE.local.md", "Use port 81.")
+    assert read(cwd=None, worktree={"repo": str(home / "project")})[0].instructions == "Use port 81."
+    assert read(cwd=str(home / "project"))[0].instructions == ""

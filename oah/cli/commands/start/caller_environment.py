@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Collection, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -15,8 +16,10 @@ from oah.cli.commands.start.user_settings import (
     read_git_identity,
     read_user_settings,
 )
+from oah.cli.errors import print_warning
 from oah.cli.notices import print_once
 from oah.core.model.provider_rules import ProviderRules
+from oah.core.parsing.masking import mask_text
 from oah.core.policy.caller import (
     CALLER_SECRET,
     EXPORTED_ENDPOINTS,
@@ -78,6 +81,7 @@ class CallerEnvironment:
         if chosen is None:
             return {}
         passed = dict(chosen.env)
+        self._warn_about_two_addresses(settings, passed)
         if not any(name in own and name not in passed for name in self._rules.keys):
             self._require_usable_provider(settings, own | passed)
         if passed:
@@ -97,6 +101,24 @@ class CallerEnvironment:
             facts[_SETTINGS_DIRECTORY] = os.path.abspath(variables.pop(self._layout.variable))
         metadata = {key: value for key, value in facts.items() if value and isinstance(value, str)}
         return {"env": variables, **({"metadata": spec.get("metadata", {}) | metadata} if metadata else {})}
+
+    def has_configured_provider(self) -> bool:
+        """Return whether the user's settings name a provider. Unreadable settings name none."""
+        with suppress(InvalidRequest):
+            settings = self._read_provider_settings(None, None)
+            return bool(UserProvider(self._rules, os.environ, settings.variables).choose().values)
+        return False
+
+    def _warn_about_two_addresses(self, settings: UserSettings, passed: Mapping[str, Any]) -> None:
+        name = self._rules.endpoint
+        configured = settings.variables.get(name, "").rstrip("/")
+        exported = str(passed.get(name, "")).rstrip("/")
+        if configured and exported and configured != exported:
+            runs = "runs with a limit use" if name in settings.loaded_variables else "this session uses"
+            print_warning(
+                mask_text(f"{runs} the exported {exported} instead of {configured} from your settings; unset {name}")
+                + " to follow the settings"
+            )
 
     def _read_provider_settings(self, checkout: Path | None, directory: object) -> UserSettings:
         """Read the settings that may select a provider. `directory` is the session's own for them, if it has one."""
@@ -130,7 +152,7 @@ class CallerEnvironment:
             checkout=checkout,
             level=session.get("permissions"),
             in_worktree=bool(session.get("worktree")),
-            inherited=inherited,
+            inherited=(*inherited, "model") if self._rules.model in session["env"] else inherited,
         )
         choice = UserProvider(self._rules, os.environ, settings.variables).choose_again(
             session["env"], list_exported_endpoints(session["metadata"]), settings.loaded_variables

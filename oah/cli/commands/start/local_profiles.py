@@ -78,7 +78,9 @@ class InstalledAgents:
         from oah.core.dialogue.config.profile import list_recommended
 
         own = [name for name, profile in self.profiles.items() if local and self.find_fault(profile) is None]
-        configured = [name for name, each in self.profiles.items() if local and CallerEnvironment(name, each).exported]
+        callers = {name: CallerEnvironment(name, each) for name, each in self.profiles.items() if local}
+        configured = [name for name, caller in callers.items() if caller.exported]
+        configured = configured or [name for name, caller in callers.items() if caller.has_configured_provider()]
         recommended = list_recommended(self.profiles)
         is_served = any(name in served for names in recommended for name in names)
         return choose_agent(recommended, served if is_served else {*served, *own}, configured)

@@ -123,7 +123,14 @@ class UserEnvironmentReader:
             # A program that is given its directory looks for its state there, instead of in the session's home.
             links={**links, state_file: f"../{state_file}"},
             mcp_servers=list_json_servers(state, list(self._list_projects())),
+            instructions=self._read_local_instructions(layout),
         )
+
+    def _read_local_instructions(self, layout: SettingsLayout) -> str:
+        """Return the user's instructions for this project, which git ignores and a worktree therefore lacks."""
+        worktree = self._session.get("worktree")
+        name = f"{layout.directory.lstrip('.').upper()}.local.md"
+        return self._read(Path(worktree["repo"], name)) if worktree else ""
 
     def _list_projects(self) -> Iterator[str]:
         """Yield the root of the session's checkout and its working directory."""
