@@ -18,6 +18,8 @@ class Credentials:
 
     url: str | None = None
     keys: dict[str, str] = field(default_factory=dict, repr=False)
+    workspaces: dict[str, str] = field(default_factory=dict)
+    """The workspace that a sign-in has named, by address."""
 
 
 def credentials_path() -> Path:
@@ -36,7 +38,8 @@ def load_credentials() -> Credentials:
         document = None
     match document:
         case {"url": str() | None as url, "keys": dict(keys)} if all(isinstance(key, str) for key in keys.values()):
-            return Credentials(url, keys)
+            workspaces = document.get("workspaces")
+            return Credentials(url, keys, workspaces if isinstance(workspaces, dict) else {})
     raise InvalidRequest(f"{path} is damaged", hint="delete it and run `oah login URL` again")
 
 

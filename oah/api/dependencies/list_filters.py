@@ -12,6 +12,7 @@ from oah.api.schemas.requests import Filter
 from oah.api.state import ApiStateDep
 from oah.core.model.actor import CALLER
 from oah.core.parsing.values import parse_timestamp
+from oah.core.policy.sign_in import normalize_actor
 from oah.errors import InvalidRequest
 from oah.ports.store.types import ListFilter
 
@@ -37,7 +38,7 @@ Actor = Annotated[
 
 async def parse_actor(caller: Caller, actor: Actor = None) -> str | None:
     """Return the actor to filter by."""
-    return caller.actor if actor == CALLER else actor
+    return caller.actor if actor == CALLER else actor and normalize_actor(actor)
 
 
 ActorFilter = Annotated[str | None, Depends(parse_actor)]

@@ -14,6 +14,7 @@ from oah.api.schemas.requests import Cursor, Filter, Limit, PathId
 from oah.api.schemas.responses import format_timestamp, json_response, page_response, parse_offset
 from oah.api.state import ApiStateDep
 from oah.core import documents
+from oah.core.model.actor import CALLER
 from oah.core.model.workspace import Scope
 from oah.core.policy import admission
 from oah.ports.store.audit import AuditFilter, AuditRow
@@ -134,7 +135,7 @@ def list_audit_records(
     found = store.audit_log.list_audit_entries(
         AuditFilter(
             workspace_id=workspace_id,
-            actor=actor,
+            actor=caller.actor if actor == CALLER else actor,
             action=action,
             subject=subject,
             since=since,

@@ -84,6 +84,8 @@ def requeue_run(run_id: PathId, state: ApiStateDep, caller: Caller, body: Reason
         restart = RestartRun(runs=context.store.runs, fork=build_fork(state), ids=context.ids)
         repeated, files = restart(run, session, by=caller.actor)
         accepted = state.submitter.submit(repeated)
+        details = {"workspace_id": run.workspace_id, "session_id": session.id, "new_run_id": repeated.id}
+        context.store.audit_log.record_action(caller.actor, "run.requeued", run.id, {**details, "reason": reason})
     else:
         files = describe_current_files(run, session)
         accepted = requeue.requeue(

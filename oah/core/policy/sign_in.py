@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
+from oah.core.model.actor import of_person
 from oah.core.model.person import AccessRule, Person
 from oah.core.model.workspace import Scope
 from oah.errors import Forbidden, Unauthorized
@@ -33,6 +34,13 @@ def normalize_name(name: str) -> str:
     if "@" not in name or name.startswith("id:"):
         return name
     return "".join(each.lower() if each.isascii() else each for each in name)
+
+
+def normalize_actor(actor: str) -> str:
+    """Spell a person's actor as it is recorded. A bare email address names a person too."""
+    name = actor.removeprefix(of_person(""))
+    is_person = name != actor or ("@" in actor and ":" not in actor)
+    return of_person(normalize_name(name)) if is_person else actor
 
 
 def match_rules(person: Person, rules: Iterable[AccessRule]) -> list[AccessRule]:

@@ -264,6 +264,19 @@ def test_terminal_key_works_only_after_its_code_was_entered(browser):
     assert browser.finish(body).json()["token"] is None
     assert refusal(browser.finish(body)) == (401, "sign_in_failed")
     assert terminal.identity()["actor"] == "person:dev@example.test"
+    session = terminal.create_session("shell")["id"]
+    for spelling in ("person:Dev@example.test", "dev@example.test"):
+        assert session in [each["id"] for each in terminal.sessions(actor=spelling)]
+
+
+def test_renewal_keeps_the_workspace(shared_api, tmp_path, monkeypatch):
+    asked = []
+    key = shared_api.secrets["runner"]
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    monkeypatch.setattr("oah.cli.commands.start.browser_login.fetch_key", lambda _, name: asked.append(name) or key)
+    for arguments in ([shared_api.url, "--workspace", "lab"], []):
+        assert CliRunner().invoke(oah, ["login", "--sso", *arguments]).exit_code == 0
+    assert asked == ["lab", "lab"]
 
 
 def test_login_without_single_sign_on_says_so(shared_api, tmp_path, monkeypatch):

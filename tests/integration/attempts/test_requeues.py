@@ -69,7 +69,8 @@ def test_restart_has_the_original_files_and_keeps_the_later_ones(site, earlier):
         site.run()
     run = lose_run(site)
     site.run()
-    receipt = site.client.requeue(run, start="original")
+    receipt = site.client.requeue(run, start="original", reason="clean")
+    assert [each["data"]["reason"] for each in site.client.audit(action="run.requeued")] == ["clean"]
     assert site.result(receipt["id"])["status"] == "completed"
     turn = site.agent.turns[-1]
     assert (turn.text, turn.files, turn.request.timeout is None) == ("Add a line.", earlier, False)

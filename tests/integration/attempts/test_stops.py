@@ -169,6 +169,7 @@ def test_refusal_reaches_the_agent_before_any_message(site):
     site.client.send_to_session(site.session, "Hello.")
     site.answer(run, "no")
     site.result(run)
+    assert [each["data"]["label"] for each in site.client.audit(action="run.answered", actor="me")] == ["No"]
     assert ("has refused" in site.agent.texts[1], site.agent.turns[1].request.approval) == (True, None)
 
 

@@ -101,6 +101,9 @@ class QuestionRepository(StepRepository):
                 transaction, run.id, number, {"data": {**step.data, "answer": answer_data}, "deadline_at": None}
             )
             details = {"workspace_id": run.workspace_id, "question": number, **_build_choice_data(step, answer)}
+            for choice in step.data.get("question", {}).get("choices", ()):
+                if str(choice.get("key")) == answer:
+                    details["label"] = choice.get("words")
             write_audit_entries(transaction.connection, [build_audit_entry(caller.by, "run.answered", run.id, details)])
             return run.worker_id
 

@@ -15,7 +15,7 @@ from oah.errors import NotFound
 @click.command()
 @click.argument("url", required=False)
 @click.option("--sso", is_flag=True, help="Get an expiring key by signing in with a browser, on any machine.")
-@click.option("--workspace", help="With --sso, the workspace to use if you have several.")
+@click.option("--workspace", help="With --sso, the workspace to use if you have several. Default: the last one.")
 def login(url: str | None, *, sso: bool, workspace: str | None) -> None:
     """Store the address and key of an API.
 
@@ -28,15 +28,19 @@ def login(url: str | None, *, sso: bool, workspace: str | None) -> None:
 
     if workspace is not None and not sso:
         raise click.UsageError("--workspace needs --sso")
-    if url is None and sso:
-        url = load_credentials().url
+    url = load_credentials().url if url is None and sso else url
     if url is None:
         raise click.UsageError("Missing argument 'URL'.")
     url = Connection(url=url).url
+    if sso:
+        workspace = workspace or load_credentials().workspaces.get(url)
     key = fetch_key(url, workspace) if sso else read_credential("API key")
     with Client(url, key, retries=RETRIES) as client:
         identity = client.identity()
-    save_credentials(Credentials(url, {**load_credentials().keys, url: key}))
+    stored = load_credentials()
+    save_credentials(
+        Credentials(url, {**stored.keys, url: key}, stored.workspaces | ({url: workspace} if workspace else {}))
+    )
     click.echo(f"logged in to {url} with the scope {identity['scopes'][-1]}; the key is in {credentials_path()}")
     if sso:
         click.echo(f"you are {identity['name']} until {str(identity['expires_at'])[:16].replace('T', ' ')} UTC")
@@ -59,5 +63,6 @@ def logout(url: str | None) -> None:
     if url not in stored.keys:
         raise NotFound(f"no key is stored for {url or 'a current login'}")
     keys = {address: key for address, key in stored.keys.items() if address != url}
-    save_credentials(Credentials(None if stored.url == url else stored.url, keys))
+    workspaces = {address: name for address, name in stored.workspaces.items() if address != url}
+    save_credentials(Credentials(None if stored.url == url else stored.url, keys, workspaces))
     click.echo(f"logged out of {url}; the key stays valid until it is revoked")

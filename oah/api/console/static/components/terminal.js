@@ -1,5 +1,5 @@
 // A run's live terminal. The frame format is described in oah/core/dialogue/frames.py.
-import { apiUrl, token } from "../lib/api.js";
+import { apiUrl, get, token } from "../lib/api.js";
 import { can } from "../lib/auth.js";
 import { isFinished, sentence } from "../lib/format.js";
 import { useResource } from "../lib/hooks.js";
@@ -33,6 +33,15 @@ function openTerminal(Terminal, element) {
   return terminal;
 }
 
+/** Draw a sleeping run's screen. Without a recording, the terminal stays as it is. */
+async function showLastScreen(terminal, runId) {
+  const screen = await get(`runs/${runId}/screen`).catch(() => null);
+  if (!screen || screen.alive) return;
+  terminal.reset();
+  terminal.resize(screen.cols, screen.rows);
+  terminal.write(screen.lines.join("\r\n"));
+}
+
 /** Connect a terminal to a run, and return a function that disconnects it. */
 function connect(terminal, runId, { write, onStatus, onControlLost }) {
   const url = apiUrl(`runs/${runId}/terminal`, { write, takeover: write });
@@ -43,7 +52,8 @@ function connect(terminal, runId, { write, onStatus, onControlLost }) {
     if (note.type === "size") terminal.resize(note.cols, note.rows);
     if (note.type === "waiting") {
       const text = note.asleep ? "Asleep until the question is answered." : "Waiting for the agent's terminal.";
-      onStatus({ state: "connecting", text });
+      onStatus({ state: note.asleep ? "waiting" : "connecting", text });
+      if (note.asleep) showLastScreen(terminal, runId);
     }
     if (note.type === "end") onStatus({ state: "ended", text: `${sentence(note.reason)}.` });
     if (note.type === "taken_over") onControlLost();

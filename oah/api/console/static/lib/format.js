@@ -38,7 +38,9 @@ export const sessionOutcome = (/** @type {Doc<"Session">} */ session) =>
 
 /** Return why a session is held or what went wrong in it, if anything. */
 export function sessionAttention(/** @type {Doc<"Session">} */ { activity, last_run, holds, checkout, file_warnings }) {
-  if (holds.length) return `Held: ${holds.map(({ reason }) => words(reason).toLowerCase()).join(", ")}`;
+  // A backoff without an end belongs to a sleeping run.
+  const held = holds.filter(({ reason, until }) => reason !== "backoff" || until !== null);
+  if (held.length) return `Held: ${held.map(({ reason }) => words(reason).toLowerCase()).join(", ")}`;
   if (activity !== "idle") return undefined;
   if (last_run?.error_code && last_run.status !== "cancelled") return words(last_run.error_code);
   if (checkout?.check === "failed") return "Check failed";
