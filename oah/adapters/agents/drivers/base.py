@@ -434,6 +434,8 @@ class PtyAgent:
             self.process.terminal.close()
         if self.live_view is not None:
             self.context.live_views.remove(self.live_view)
+        if self.spec.user is not None and self.profile.user_settings is not None:
+            user_home.remove_saved_variables(self.spec, self.profile.user_settings)
         self._mounts.close()
         self.remove_scratch()
 

@@ -6,6 +6,7 @@ Nothing here writes to the real home. The program's directory gets links to the 
 from __future__ import annotations
 
 import os
+import shutil
 from contextlib import suppress
 from pathlib import Path
 
@@ -15,6 +16,7 @@ from oah.ports.agent import AgentSpec
 
 _LIST = ".oah-links"
 """Names the links of the last start, so that the next start or a fork can remove them."""
+_SHELL_STATE = ("shell_snapshots", "shell-snapshots")
 _MAX_LIST_BYTES = 1 << 20
 
 
@@ -45,6 +47,17 @@ def _take_list(file: ConfinedFile) -> list[str]:
     except OSError:
         return []
     return [name for name in names if not {"", ".", ".."} & set(name.split("/"))]
+
+
+def remove_saved_variables(spec: AgentSpec, layout: SettingsLayout) -> None:
+    """Delete the copies of its environment that a program keeps for its shell, and leaves behind if it is killed."""
+    with suppress(OSError):
+        directory = os.open(Path(spec.home, layout.directory), os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
+        try:
+            for name in _SHELL_STATE:
+                shutil.rmtree(name, ignore_errors=True, dir_fd=directory)
+        finally:
+            os.close(directory)
 
 
 def build_variables(spec: AgentSpec, layout: SettingsLayout | None, worker_path: str) -> dict[str, str]:
