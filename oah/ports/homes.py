@@ -110,11 +110,13 @@ class Homes(Protocol):
         """
         ...
 
-    def save_again(self, session: Session, rules: HomeRules, *, is_idle: Callable[[], bool]) -> SessionHome | None:
-        """Repeat a failed snapshot without the session's lease. Return the state to record, or None if it is in use.
+    def save_again(
+        self, session: Session, rules: HomeRules, *, is_idle: Callable[[], bool], record: Callable[[SessionHome], bool]
+    ) -> bool:
+        """Repeat a failed snapshot without the session's lease. Return False if it is in use or `record` refuses.
 
-        `is_idle` is called under a lock that `prepare` waits for. No blob is deleted. Raises Unavailable during an
-        outage, or AgentError `home_unavailable` if another try would not help.
+        `is_idle` and `record` are called under a lock that `prepare` and the disk's other workers wait for. No blob is
+        deleted. Raises Unavailable during an outage, or AgentError `home_unavailable` if another try would not help.
         """
         ...
 

@@ -180,7 +180,13 @@ class Worker(ThreadComponent):
 
     def _build_execution(self) -> None:
         context = self._context
-        self._unsaved = UnsavedFiles(context.store, context.homes, lambda name: context.profile(name).home)
+        self._unsaved = UnsavedFiles(
+            context.store,
+            context.homes,
+            lambda name: context.profile(name).home,
+            warm_agents=self._warm_agents,
+            place=context.place if context.sole_session is None else None,
+        )
         self._providers = ProviderAccess(context, self.table)
         container = context.container
         self._guard = None if container is None else ContainerGuard(context, container, self.table, self._warm_agents)

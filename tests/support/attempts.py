@@ -80,6 +80,7 @@ class SiteWorker:
         self.clock = SkippingClock()
         self.store = SwitchablePort(_WrappedStore(site.store, wrap_store) if wrap_store else site.store)
         self._stopping = threading.Event()
+        self._is_closed = False
         self.broker = SwitchablePort(site.resources.broker)
         self.blobs = SwitchablePort(site.resources.blobs)
         resources = replace(
@@ -160,6 +161,9 @@ class SiteWorker:
         assert self.process.failure is None
 
     def close(self):
+        if self._is_closed:
+            return
+        self._is_closed = True
         self.stop()
         self.context.outcomes.close()
         self._identity.release()

@@ -166,12 +166,16 @@ class DirectoryHomes:
         except _FAILURES as error:
             return self._mark_unsaved(session, state, f"no snapshot was taken: {error}")
 
-    def save_again(self, session: Session, rules: HomeRules, *, is_idle: Callable[[], bool]) -> SessionHome | None:
+    def save_again(
+        self, session: Session, rules: HomeRules, *, is_idle: Callable[[], bool], record: Callable[[SessionHome], bool]
+    ) -> bool:
         """See ports.homes.Homes."""
         with self.pin(session.id):
-            return self._save_again(session, rules, is_idle)
+            return self._save_again(session, rules, is_idle, record)
 
-    def _save_again(self, session: Session, rules: HomeRules, is_idle: Callable[[], bool]) -> SessionHome | None:
+    def _save_again(
+        self, session: Session, rules: HomeRules, is_idle: Callable[[], bool], record: Callable[[SessionHome], bool]
+    ) -> bool:
         state = session.home
         trees = SessionTrees(self._directories, self._blobs, session, rules)
         try:
@@ -180,16 +184,18 @@ class DirectoryHomes:
             trees.store.last_generation()  # Meet an outage before taking the lock, for which a new run would wait.
             with _locked(trees.paths[HOME], fcntl.LOCK_EX):
                 if not is_idle():
-                    return None
+                    return False
+                if missing := [str(path) for name, path in trees.paths.items() if not trees.exists(name)]:
+                    raise AgentError(f"{missing[0]} has disappeared", code="home_unavailable")
                 empty = Snapshot({}, state.place, session.session_ref)
                 saved = trees.save(state.snapshot, empty, generation=state.generation + 1, partial=False)
+                outdated = (FileWarningCode.NOT_SAVED, FileWarningCode.OMITTED)
+                warnings = tuple(each for each in state.warnings if each.code not in outdated)
+                return record(self._apply_snapshot(session, replace(state, warnings=warnings), saved))
         except (SnapshotDamaged, OSError, ValueError) as error:
             raise AgentError(str(error), code="home_unavailable") from error
         except RuntimeError as error:  # No thread could start.
             raise Unavailable(str(error), code="home_unavailable") from error
-        outdated = (FileWarningCode.NOT_SAVED, FileWarningCode.OMITTED)
-        warnings = tuple(each for each in state.warnings if each.code not in outdated)
-        return self._apply_snapshot(session, replace(state, warnings=warnings), saved)
 
     def checkpoint(
         self, place: PreparedHome, session: Session, rules: HomeRules, position: TurnPosition, *, live: bool

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping
 from typing import TYPE_CHECKING
 
-from oah.cli.doctor.findings import Finding, ok, warn
+from oah.cli.doctor.findings import Finding, fail, ok, warn
 from oah.core.model.home import FileWarningCode
 from oah.core.model.session import SessionState
 
@@ -39,7 +39,7 @@ def examine_stored_files(store: Store) -> Iterator[Finding]:
 def _check(codes: Mapping[str, Collection[str]]) -> Iterator[Finding]:
     """Yield a finding per problem, given the warning codes of each session."""
     findings = [
-        warn(
+        (fail if code is FileWarningCode.NOT_SAVED else warn)(
             str(code),
             f"{len(sessions)} session(s) {problem}: {', '.join(sessions[:_MAX_LISTED])}",
             "oah session show SESSION prints the cause under 'file_warnings'",

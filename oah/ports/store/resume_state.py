@@ -8,7 +8,7 @@ from typing import Protocol
 
 from oah.core.model.checkpoint import Continuation
 from oah.core.model.home import FileWarning, SessionHome
-from oah.core.model.ids import SessionId
+from oah.core.model.ids import ClaimToken, SessionId
 from oah.core.model.usage import Usage
 from oah.ports.store.types import RunFence
 
@@ -64,8 +64,13 @@ class ConversationStore(Protocol):
         """
         ...
 
-    def replace_idle_home(self, session_id: SessionId, expected: SessionHome, home: SessionHome) -> bool:
-        """Store a home without a fence. Return False if the session has an owner, or another home than expected."""
+    def replace_idle_home(
+        self, session_id: SessionId, expected: SessionHome, home: SessionHome, *, parked: ClaimToken | None = None
+    ) -> bool:
+        """Store a home without a fence. Return False if the session has an owner, or another home than expected.
+
+        An owner with the token `parked` does not count while it only keeps a warm agent.
+        """
         ...
 
     def record_continuation(self, fence: RunFence, continuation: Continuation) -> bool:

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import threading
 from collections import OrderedDict
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
 from datetime import timedelta
 from typing import Protocol
 
@@ -62,6 +63,7 @@ class WarmAgents:
         self._lock = threading.Condition()
         self._warm: OrderedDict[SessionId, WarmAgent] = OrderedDict()
         self._evicting: set[SessionId] = set()
+        self._held: set[SessionId] = set()
 
     def put(self, session_id: SessionId, token: ClaimToken, agent: Agent) -> None:
         """Add an idle agent."""
@@ -69,12 +71,12 @@ class WarmAgents:
             self._warm[session_id] = WarmAgent(session_id, token, agent, self._clock.monotonic())
 
     def take(self, session_id: SessionId) -> Agent | None:
-        """Remove and return the session's warm agent, waiting for any eviction in progress.
+        """Remove and return the session's warm agent, waiting for any eviction or hold in progress.
 
         Raises `AgentError` (`agent_unkillable`) if the agent is unusable and cannot be killed.
         """
         with self._lock:
-            while session_id in self._evicting:
+            while session_id in self._evicting or session_id in self._held:
                 self._lock.wait(1.0)
             warm = self._warm.pop(session_id, None)
         if warm is None:
@@ -84,6 +86,20 @@ class WarmAgents:
         if not warm.agent.close(timedelta(0)):
             raise AgentError("the agent's process tree could not be killed", code="agent_unkillable")
         return None
+
+    @contextmanager
+    def hold(self, session_id: SessionId) -> Iterator[ClaimToken | None]:
+        """Keep the session's next run from taking its warm agent. Yield the agent's token, or None without an agent."""
+        with self._lock:
+            warm = self._warm.get(session_id)
+            if warm is not None:
+                self._held.add(session_id)
+        try:
+            yield None if warm is None else warm.token
+        finally:
+            with self._lock:
+                self._held.discard(session_id)
+                self._lock.notify_all()
 
     def sessions(self) -> list[SessionId]:
         """Return the cached sessions, least recently used first."""

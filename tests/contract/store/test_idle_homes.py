@@ -16,6 +16,7 @@ def test_home_is_replaced_only_while_it_is_unchanged_and_has_no_owner(store, sto
     fence = fence_of(driver.start(session))
     store.conversations.record_files(fence, UNSAVED, ())
     assert not store.conversations.replace_idle_home(session, UNSAVED, SAVED)
+    assert not store.conversations.replace_idle_home(session, UNSAVED, SAVED, parked=fence.token)
     store.attempts.release([fence])
     assert [store.conversations.replace_idle_home(session, UNSAVED, SAVED) for _ in range(2)] == [True, False]
     assert store.sessions.get_session(session, None).home == SAVED

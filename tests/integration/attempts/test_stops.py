@@ -1,6 +1,7 @@
 """Test what a cancel, a drain, a sleep and a lost lease do in each phase, and what the next attempt gets."""
 
 import re
+import shutil
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -228,7 +229,7 @@ def test_failed_checkpoint_shows_at_once_and_outlasts_the_worker(site, is_lost):
     worker.blobs.off()
     await_checkpoints(worker)
     assert codes(site.client.run(run)) == ["checkpoint_failed"]
-    assert [each.check for each in examine_files(site.client)] == ["files_not_saved"]
+    assert [(each.check, each.level) for each in examine_files(site.client)] == [("files_not_saved", "error")]
     assert "oah_session_archive_failures_total 1.0" in site.client.metrics()
     if is_lost:
         worker.lose_leases()
@@ -251,6 +252,46 @@ def test_files_that_an_outage_left_unsaved_are_saved_before_the_worker_exits(sit
     assert site.client.session(site.session)["file_warnings"] == []
     site.start_worker()
     assert (site.run()["file_warnings"], site.agent.turns[1].files) == ([], {"new"})
+
+
+def test_files_are_saved_after_an_outage_while_their_agent_stays_warm(site):
+    worker = site.start_worker()
+    site.agent.will([EDIT, lambda _: worker.blobs.off()], "echo > second")
+    assert [each["code"] for each in site.run()["file_warnings"]] == ["files_not_saved"]
+    worker.blobs.on()
+    eventually(lambda: not site.client.session(site.session)["file_warnings"])
+    assert site.run()["file_warnings"] == []
+    assert site.agent.turns[1].program is site.agent.turns[0].program
+    worker.stop()
+    site.start_worker()
+    assert (site.run()["file_warnings"], site.agent.turns[2].files) == ([], {"new", "second"})
+
+
+def leave_unsaved(site):
+    """Stop a worker while the blob store still refuses its session's files, and return that worker."""
+    worker = site.start_worker("kept")
+    site.agent.will([EDIT, lambda _: worker.blobs.off()])
+    assert [each["code"] for each in site.run()["file_warnings"]] == ["files_not_saved"]
+    worker.process.stop(timedelta(0))
+    assert worker.process.join(timedelta(seconds=90))
+    return worker
+
+
+def test_restarted_worker_saves_the_files_that_its_predecessor_left_unsaved(site):
+    leave_unsaved(site).close()
+    successor = site.start_worker("kept")
+    eventually(lambda: not site.client.session(site.session)["file_warnings"])
+    successor.stop()
+    site.start_worker()
+    assert (site.run()["file_warnings"], site.agent.turns[1].files) == ([], {"new"})
+
+
+def test_unsaved_directory_that_is_gone_is_not_saved_as_an_empty_one(site, caplog):
+    leave_unsaved(site).close()
+    shutil.rmtree(site.store.sessions.get_session(site.session, None).home.cwd)
+    site.start_worker("kept")
+    eventually(lambda: "stays unsaved" in caplog.text)
+    assert [each["code"] for each in site.client.session(site.session)["file_warnings"]] == ["files_not_saved"]
 
 
 def test_run_that_fell_asleep_during_an_outage_is_saved_in_the_background(site):

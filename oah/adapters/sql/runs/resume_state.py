@@ -23,7 +23,7 @@ from oah.adapters.sql.usage import record_attempt_usage
 from oah.core.model.checkpoint import CONTINUED_STEP, Continuation
 from oah.core.model.event import EventType
 from oah.core.model.home import FileWarning, SessionHome
-from oah.core.model.ids import RunId, SessionId
+from oah.core.model.ids import ClaimToken, RunId, SessionId
 from oah.core.model.report import report_from_dict
 from oah.core.model.session import HoldReason, SessionState
 from oah.core.model.usage import Usage
@@ -132,9 +132,13 @@ class ConversationRepository(Repository):
                 record_attempt_usage(transaction, fence, usage)
         return True
 
-    def replace_idle_home(self, session_id: SessionId, expected: SessionHome, home: SessionHome) -> bool:
+    def replace_idle_home(
+        self, session_id: SessionId, expected: SessionHome, home: SessionHome, *, parked: ClaimToken | None = None
+    ) -> bool:
         """See ports.store.resume_state.ConversationStore."""
         owner = select(session_owners.c.session_id).where(session_owners.c.session_id == session_id)
+        if parked is not None:
+            owner = owner.where(~(session_owners.c.parked & (session_owners.c.claim_token == parked)))
         with self._transaction([session_id]) as transaction:
             row = transaction.sessions.get(session_id)
             if row is None or session_from_row(row).home != expected or transaction.connection.execute(owner).first():
