@@ -49,7 +49,7 @@ from oah.cli.errors import Exit
 from oah.cli.output import STATUS_COLOURS, emit_json, json_option
 from oah.core.model.worker import describe_pressure
 from oah.core.parsing.masking import mask_text, mask_url
-from oah.errors import InvalidRequest, NotFound, OahError
+from oah.errors import InvalidRequest, NotFound, OahError, Unauthorized
 
 if TYPE_CHECKING:
     from oah.client import Client
@@ -139,8 +139,9 @@ def examine_api(connection: Connection) -> list[Finding]:
     found = run_check("api", alive)
     if found[-1].level is Level.ERROR:
         return found
+    found += run_check("ready", ready)
+    key = _examine_key(client)
     probes = {
-        "ready": ready,
         "fleet": fleet,
         "queue": queue,
         "scaling": scaling,
@@ -149,7 +150,25 @@ def examine_api(connection: Connection) -> list[Finding]:
         "secrets": lambda: examine_secrets(client),
         "watch": lambda: examine_watches(client),
     }
-    return [*found, *(finding for check, probe in probes.items() for finding in run_check(check, probe))]
+    usable = {} if any(each.level is Level.ERROR for each in key) else probes  # Each would repeat a refusal.
+    return [*found, *key, *(finding for check, probe in usable.items() for finding in run_check(check, probe))]
+
+
+def _examine_key(client: Client) -> list[Finding]:
+    """Report a key that the API refuses, or that sees only part of the deployment."""
+    try:
+        workspace_id = client.identity()["workspace_id"]
+    except Unauthorized as error:
+        return [fail("key", mask_text(error.message), error.hint)]
+    except OahError:  # An older API lacks the route, and the other checks report an outage.
+        return []
+    if workspace_id is None:
+        return []
+    message = (
+        f"this key sees only workspace {workspace_id}, so other workspaces' runs, files, secrets and watches, "
+        "and the database's connections, are not checked"
+    )
+    return [warn("key", message, "use a key with the admin scope")]
 
 
 def _examine_diagnosis(client: Client) -> Iterator[Finding]:
