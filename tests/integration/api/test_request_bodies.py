@@ -1,5 +1,6 @@
 """Test unfinished request bodies over real connections."""
 
+import re
 import socket
 from contextlib import ExitStack, closing
 
@@ -21,10 +22,10 @@ def api(sqlite_url, tmp_path, monkeypatch):
         yield deployment
 
 
-def send_half(api, request, key=""):
+def send_half(api, request, key="", length=LIMIT):
     connection = socket.create_connection(("127.0.0.1", httpx.URL(api.url).port), timeout=60)
-    head = f"{request} HTTP/1.1\r\nhost: x\r\nauthorization: Bearer {key}\r\ncontent-length: {LIMIT}\r\n\r\n"
-    connection.sendall(head.encode() + b"x" * (LIMIT // 2))
+    head = f"{request} HTTP/1.1\r\nhost: x\r\nauthorization: Bearer {key}\r\ncontent-length: {length}\r\n\r\n"
+    connection.sendall(head.encode() + b"x" * (length // 2))
     return connection
 
 
@@ -35,6 +36,29 @@ def test_interrupted_upload_keeps_the_earlier_file(api):
         send_half(api, f"PUT {path}", api.secrets["admin"]).close()
         eventually(lambda: 'method="PUT",route="other",status="400"' in http.get("/metrics").text)
         assert http.get(path).content == b"whole"
+
+
+def test_no_write_route_acts_on_a_body_that_is_cut_off(api):
+    session = api.client().create_session("shell")["id"]
+    with api.http() as http:
+
+        def count_refusals():
+            return sum(map(float, re.findall(r'requests_total.*route="other",status="400"} (.*)', read_metrics())))
+
+        def read_metrics():
+            return http.get("/metrics").text
+
+        requests = [
+            f"{method.upper()} {re.sub('{.*?}', session, path)}"
+            for path, operations in http.get("/openapi.json").json()["paths"].items()
+            for method in operations.keys() - {"get", "head"}
+        ]
+        assert len(requests) > 50
+        for request in requests:
+            send_half(api, request, api.secrets["admin"], length=100).close()
+        # The route's own label would appear if a request had reached it.
+        eventually(lambda: count_refusals() == len(requests))
+    assert api.client().session(session)["state"] == "open"
 
 
 def test_keyless_senders_fill_only_their_own_buffers(api):
