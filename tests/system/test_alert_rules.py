@@ -1,7 +1,9 @@
-"""Unit-test the alert rules with promtool."""
+"""Unit-test the alert rules and the cost panel with promtool."""
 
+import json
 from pathlib import Path
 
+import pytest
 import yaml
 
 from tests.support.prometheus import RULES, promtool
@@ -69,6 +71,7 @@ HARMLESS = {
     "client-errors": {'oah_http_requests_total{route="/v1/runs",status="404"}': "0+100"},
     "draining-api": {'oah_http_requests_total{route="/readyz",status="503"}': "0+100"},
     "busy-pool": {"oah_pool_oldest_wait_seconds": 5, "oah_pool_idle_slots": 0},
+    "saved-again": FAULTS["OahSessionsNotArchived"] | {"oah_unsaved_sessions": 0},
     "old-quarantine": {"oah_runs_quarantined_total": 3},
 }
 
@@ -113,3 +116,31 @@ def test_missing_controller_is_not_hidden_by_another_deployment(tmp_path: Path) 
 
 def test_absence_of_all_targets_fires_an_alert(tmp_path: Path) -> None:
     assert_alerts(tmp_path, {}, {"": "OahNoLeader"})
+
+
+@pytest.mark.release
+def test_cost_panel_shows_the_exact_total_across_restarts(tmp_path: Path) -> None:
+    # There is one sample a minute, and the panel covers the second hour.
+    histories = {
+        "steady": ("0+1x120", 60),
+        "idle": ("7+0x120", 0),
+        "new": ("_x90 3 5+0x29", 5),
+        "ended": ("_x70 3 5 stale", 5),
+        "missed-scrape": ("4+0x80 stale _ 6+0x37", 2),
+        "restarted": ("4+0x70 9 stale _x20 1 2+0x26", 7),
+        "new-and-restarted": ("_x70 3 5 stale _x20 1 2+0x26", 7),
+        "restarted-before": ("9+0x30 stale _x60 2+0x28", 2),
+    }
+    panels = json.loads((RULES.parents[2] / "grafana/dashboards/usage.json").read_text())["panels"]
+    [query] = [each["targets"][0]["expr"].replace("$__range", "1h") for each in panels if each["title"] == "Cost"]
+    inputs = [
+        {"series": f'oah_model_cost_usd_total{{oah_deployment="{name}"}}', "values": values}
+        for name, (values, _) in histories.items()
+    ]
+    checks = [
+        {"expr": query.replace("$deployment", name), "eval_time": "2h30s", "exp_samples": [{"value": total}]}
+        for name, (_, total) in histories.items()
+    ]
+    path = tmp_path / "test.yml"
+    path.write_text(yaml.safe_dump({"tests": [{"interval": "1m", "input_series": inputs, "promql_expr_test": checks}]}))
+    assert "SUCCESS" in promtool("test", "rules", path)

@@ -180,7 +180,9 @@ groups:
           summary: "Single-use worker {{ $labels.instance }} has the only copy of its session's files"
           runbook_url: docs/how-to/runbooks.md#oahpodholdsunsavedfiles
       - alert: OahSessionsNotArchived
-        expr: sum by (namespace, oah_deployment, instance) (increase(oah_session_archive_failures_total[1h])) > 0
+        expr: |
+          sum by (namespace, oah_deployment, instance) (increase(oah_session_archive_failures_total[1h])) > 0
+            unless on (namespace, oah_deployment) max by (namespace, oah_deployment) (oah_unsaved_sessions) == 0
         labels: {severity: warning}
         annotations:
           summary: "Worker {{ $labels.instance }} holds the only copy of a session's files"
