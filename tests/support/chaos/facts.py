@@ -29,7 +29,7 @@ from tests.support.chaos.users import ClientResults
 from tests.support.waiting import eventually
 
 Counts = dict[str, dict[str, float]]
-_WRONG_HERE = {"durability", "failures"}
+_WRONG_HERE = {"durability", "failures", "files_not_saved"}
 """Doctor findings that are expected on test servers, and after injected faults."""
 OPEN = "('queued', 'running', 'waiting_tool')"
 TABLES = ("runs", "run_attempts", "run_events", "sessions", "session_owners")
