@@ -16,6 +16,7 @@ from datetime import timedelta
 from pathlib import Path
 
 from oah.adapters.git.command import GIT, git_environment
+from oah.adapters.git.user_config import read_user_config
 from oah.adapters.homes.layout import discard, mark_for_deletion, sidecar
 from oah.adapters.homes.workdir.agent_user import AgentUser
 from oah.core.model.home import Worktree
@@ -95,7 +96,7 @@ class GitWorktrees:
             shutil.rmtree(at, ignore_errors=True)  # partially created or empty
             write_metadata(at, WorktreeMetadata(str(repo), branch, made=False))
             self._create(at, repo, branch, base)
-            warnings = self._run_script(at, "populate_worktree", str(repo))
+            warnings = self._run_script(at, "populate_worktree", str(repo), self._read_ignore_rules(repo))
             write_metadata(at, WorktreeMetadata(str(repo), branch, made=True, base=base))
         except OSError as error:
             raise AgentError(f"cannot create the worktree: {error}", code="worktree_failed") from error
@@ -190,6 +191,12 @@ class GitWorktrees:
         if not repo.is_dir():
             raise AgentError(f"repository {text} does not exist", code="repository_missing")
         return repo
+
+    def _read_ignore_rules(self, repo: Path) -> str:
+        """Return the user's global ignore rules if `.worktreeinclude` needs them. Git runs without the user's home."""
+        if not os.path.exists(repo / ".worktreeinclude"):
+            return ""
+        return os.fsdecode(read_user_config(self.path, repo).ignore_rules.replace(b"\0", b""))
 
     def _is_allowed(self, path: Path) -> bool:
         return any(path.is_relative_to(os.path.realpath(root)) for root in self.allowed)

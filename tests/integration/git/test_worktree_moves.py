@@ -149,3 +149,11 @@ def test_worktree_gets_the_ignored_files_in_worktreeinclude(moving, tmp_path, li
     (repository / ".worktreeinclude").write_text(listed.replace(" ", "\r\n"))
     found = moving.run("a", "git status -s; find . -name '*.env' -o -name '*.log' | sort")
     assert (found, moving.warnings) == (copied, [])
+
+
+def test_worktreeinclude_covers_files_that_the_user_ignores_globally(moving, tmp_path, monkeypatch):
+    shell(tmp_path, "mkdir -p config/git; echo .envrc > config/git/ignore; touch a/repo/.envrc a/repo/draft")
+    (tmp_path / "a/repo/.worktreeinclude").write_bytes(b".envrc\rdraft\r")
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "config"))
+    monkeypatch.setenv("GIT_CONFIG_GLOBAL", "/dev/null")
+    assert (moving.run("a", "LC_ALL=C ls -A"), moving.warnings) == ([".envrc", ".git", "app"], [])

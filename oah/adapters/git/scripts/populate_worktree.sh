@@ -1,5 +1,5 @@
 # Fill in a new worktree's LFS content and submodules from the repository's own copies, without using the network.
-# Runs in the worktree, as the agents' user. The argument is the checkout.
+# Runs in the worktree, as the agents' user. The arguments are the checkout and the user's global ignore rules.
 # Prints a line for anything that stays missing.
 set -eu
 common=$(git rev-parse --path-format=absolute --git-common-dir)
@@ -36,16 +36,22 @@ checkout_submodules() {
 }
 
 # Copy the ignored files, such as .env, that the checkout $1 lists in .worktreeinclude. Existing files are kept.
+# $2 has the global ignore rules.
 copy_included() {
     [ -f "$1/.worktreeinclude" ] || return 0
+    lists=$(git rev-parse --absolute-git-dir)/oah
     {
-        git -C "$1" ls-files -z --others --ignored --exclude-from="$1/.worktreeinclude" -- ':(exclude,glob)**/.oah/**' |
-            git check-ignore -z --stdin |
+        tr '\r' '\n' < "$1/.worktreeinclude" > "$lists-include" || :
+        printf '%s' "$2" > "$lists-ignore"
+        git -C "$1" ls-files -z --others --ignored --exclude-from="$lists-include" -- ':(exclude,glob)**/.oah/**' |
+            git -c core.excludesFile="$(git config --path core.excludesFile || echo "$lists-ignore")" \
+                check-ignore -z --stdin |
             tar -C "$1" --null --files-from=- -cf - |
             tar --skip-old-files -xf -
     } 2>&1 | sed -n '1s/^/some files in .worktreeinclude were not copied: /p'
+    rm -f "$lists-include" "$lists-ignore"
 }
 
 checkout_lfs
 checkout_submodules "$common"
-copy_included "$1"
+copy_included "$1" "$2"
