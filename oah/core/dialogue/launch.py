@@ -54,10 +54,12 @@ def plan_launch(
     user: UserEnvironment | None = None,
 ) -> Launch:
     """Map the options. Raises AgentError `spawn_failed` if an MCP server names a variable that `env` lacks."""
+    as_user = None if user is None else table.user_environment
     user = user or UserEnvironment()
     env = {**user.variables, **env}
     servers = options.get("mcp_servers", {})
     launch = Launch(mcp_servers={name: _expand_server(server, env) for name, server in servers.items()})
+    launch.add(as_user)
     for name in ("model", "effort"):
         if value := options.get(name):
             launch.add(getattr(table, name), str(value))

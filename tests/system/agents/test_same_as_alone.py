@@ -87,6 +87,7 @@ def laptop(agent, model):
             "NO_PROXY": "127.0.0.1",
             "PATH": search,
             "TMPDIR": "/tmp",  # SQLite prefers /var/tmp, which Landlock closes because this home is in it.
+            "SHELL": "/bin/bash",
             "JAVA_HOME": "/opt/jdk",
             "SSH_AUTH_SOCK": str(opened.home / "ssh.sock"),
             "DATABASE_URL": "sqlite:///app.db",
@@ -95,7 +96,8 @@ def laptop(agent, model):
         }
         server = {"command": sys.executable, "args": [mcp_server.__file__], "env": {"LOOKUP": "from-server"}}
         files = HOME | {
-            ".profile": f"PATH={search}\n",
+            ".profile": f"PATH={search}\nexport DEPLOY_TOKEN=dummy-deploy-token\n",
+            ".bashrc": "export DEPLOY_TOKEN=dummy-deploy-token\n",
             ".claude.json": json.dumps({"mcpServers": {"notes": server}}),
             ".codex/config.toml": CODEX_CONFIG % (model.url, sys.executable, mcp_server.__file__),
             "repo/probes.sh": PROBES % (node().parents[1] / "lib/node_modules/npm/bin/npm-cli.js", sys.executable),

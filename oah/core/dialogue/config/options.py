@@ -125,12 +125,14 @@ class OptionsTable(Schema):
     """Closes the ways around that hook, if there are deny rules."""
     user_rules: LaunchTable | None = None
     """Passes the `permissions` of the caller's `settings.json` as `{json}`, which stays a table in `config`."""
+    user_environment: LaunchTable | None = None
+    """Applies if the agent has [its user's variables](../how-to/drive-real-agents.md#use-your-own-settings)."""
     title: LaunchTable | None = None
     """Names the conversation, so that the program does not ask a model for a title."""
 
     @property
     def supported(self) -> frozenset[str]:
         """The names of the mapped options, with each permission level as `permissions=LEVEL`."""
-        internal = {"permissions", "tool_hook", "deny_rules", "user_rules", "title"}
+        internal = {"permissions", "tool_hook", "deny_rules", "user_rules", "user_environment", "title"}
         names = {name for name, value in self if value} - internal
         return frozenset(names | {f"permissions={level}" for level, value in self.permissions if value})
