@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 from collections.abc import Callable, Mapping
+from pathlib import Path
 
 import click
 
@@ -14,6 +15,7 @@ from oah.cli.supervisor.control import request_secrets
 from oah.cli.supervisor.session_workers import WorkerRequest
 from oah.cli.supervisor.stack import allow_repositories
 from oah.runtime.gc_tuning import pause_gc
+from oah.runtime.project_data import find_shared_git_dir
 
 
 @click.command(cls=ServeCommand)
@@ -56,4 +58,5 @@ def _apply(request: WorkerRequest) -> None:
         else:
             os.environ[name] = value
     worktree = request.session["worktree"]
-    os.environ.update(allow_repositories(load_settings(), *([worktree["repo"]] if worktree else [])))
+    allowed = [worktree["repo"], str(find_shared_git_dir(Path(worktree["repo"])))] if worktree else []
+    os.environ.update(allow_repositories(load_settings(), *allowed))

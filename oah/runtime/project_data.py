@@ -143,6 +143,15 @@ def find_checkout(path: Path) -> Path | None:
     return next((each for each in roots if each.stat().st_uid == os.geteuid()), None)
 
 
+def find_shared_git_dir(checkout: Path) -> Path:
+    """Return the directory with a checkout's branches. That of a worktree or a submodule lies outside the checkout."""
+    git_dir = checkout / ".git"
+    with suppress(OSError, ValueError):
+        git_dir = checkout / os.fsdecode(git_dir.read_bytes()).removeprefix("gitdir: ").strip()
+        git_dir /= os.fsdecode((git_dir / "commondir").read_bytes()).strip()
+    return Path(os.path.realpath(git_dir))
+
+
 def write_json(path: Path, document: object) -> None:
     """Replace a file so that a crash leaves its old or its new content. Raises OSError."""
     draft = path.with_name(f".{path.name}.{os.getpid()}")

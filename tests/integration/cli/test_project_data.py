@@ -237,3 +237,13 @@ def test_sandbox_hides_the_data_of_other_projects(tmp_path, monkeypatch):
     other = use()
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path / "app"))  # Landlock cannot hide a temporary directory.
     assert build_sandbox(Settings(data_dir=tmp_path / "own")).policy.hides(str(other / "admin.key"))
+
+
+@pytest.mark.parametrize("place", ["second", "notes/drafts"])
+def test_command_in_a_project_without_data_names_the_nearby_one(project, tmp_path, monkeypatch, place):
+    shell(project, "git commit -qm first --allow-empty; git worktree add -q ../second; mkdir -p ../notes/drafts")
+    used = project if place == "second" else tmp_path / "notes"
+    monkeypatch.chdir(used)
+    (data_dir() / "exec.lock").touch()
+    monkeypatch.chdir(tmp_path / place)
+    assert f"for the sessions of {used}, run the command there" in CliRunner().invoke(oah, ["down"]).stderr

@@ -63,6 +63,14 @@ def test_session_stays_in_the_default_pool_if_its_workers_can_run_it(up, spec, p
     assert ("private" if is_exec_pool(session["pool"]) else session["pool"], up.has_keys()) == (pool, has_keys)
 
 
+def test_worktree_of_a_subdirectory_is_of_its_checkout(up, tmp_path, monkeypatch):
+    for name in (".git", "src"):
+        (tmp_path / name).mkdir()
+    monkeypatch.chdir(tmp_path / "src")
+    session = up.run(agent="shell", worktree={"repo": str(tmp_path / "src"), "ref": "main"})
+    assert session["worktree"] == {"repo": str(tmp_path), "ref": "main"}
+
+
 @pytest.mark.parametrize("host", [socket.gethostname(), "elsewhere"], ids=["local", "remote"])
 def test_session_expects_no_keys_if_another_machine_may_run_it(up, host):
     up.published["redis_url"] = None

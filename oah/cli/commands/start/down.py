@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import click
 
+from oah.cli.commands.start.private_server import report_nearby_project
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.data.placement import find_private_data_dir
 from oah.cli.data.users import stop_server
@@ -22,6 +23,7 @@ def down(connection: Connection, /) -> None:
     link = SupervisorLink.connect(connection.data_dir) or SupervisorLink.connect(data_dir)
     if link is None:
         click.echo(f"found no server to stop in {data_dir}", err=True)
+        report_nearby_project()
         return
     click.echo(f"stopping the server at {link.url}", err=True)
     stop_server(link)

@@ -32,6 +32,7 @@ from oah.cli.supervisor.control import SupervisorLink
 from oah.core.policy.caller import POOL_PREFIX
 from oah.errors import Conflict, InvalidRequest, Unavailable
 from oah.runtime.exec_records import ExecRecords
+from oah.runtime.project_data import find_shared_git_dir
 from oah.runtime.running_stack import read_published_settings
 
 if TYPE_CHECKING:
@@ -289,7 +290,8 @@ class OwnServer(_UsersServer):
     def _shares_repository(self, repository: Path) -> bool:
         """Return whether the default pool's workers may create a worktree of the repository."""
         allowed = self._link.repositories if self._link else []
-        return any(repository.resolve().is_relative_to(each.resolve()) for each in allowed)
+        needed = (repository.resolve(), find_shared_git_dir(repository))
+        return all(any(path.is_relative_to(each.resolve()) for each in allowed) for path in needed)
 
     def serve(self, session: documents.Session) -> Service:
         """See `ExecServer`. Without a link, a private server on the same data provides a private pool's worker."""

@@ -15,6 +15,7 @@ from oah.cli.errors import print_warning
 from oah.cli.output import format_cell
 from oah.core.options import CHANGEABLE_OPTIONS
 from oah.errors import OahError
+from oah.runtime.project_data import find_checkout
 
 if TYPE_CHECKING:
     from oah.cli.commands.start.exec_options import ExecOptions
@@ -70,8 +71,10 @@ def _close_again(client: Client, session_id: str) -> None:
 
 def _create(server: ExecServer, options: ExecOptions) -> documents.Session:
     spec = options.session_spec | _choose_directory(options, local=server.local)
-    if server.local and "worktree" in spec and "ref" not in spec["worktree"]:
-        _warn_about_uncommitted(Path(spec["worktree"]["repo"]))
+    if server.local and "worktree" in spec:
+        spec["worktree"] = {**spec["worktree"], "repo": _find_repository(spec["worktree"]["repo"])}
+        if "ref" not in spec["worktree"]:
+            _warn_about_uncommitted(Path(spec["worktree"]["repo"]))
     needs_defaults = "agent" not in spec or server.takes_callers_keys()
     defaults = _get_workspace_defaults(server.client, options.workspace) if needs_defaults else {}
     agent = spec.get("agent") or defaults.get("agent")
@@ -79,6 +82,16 @@ def _create(server: ExecServer, options: ExecOptions) -> documents.Session:
         spec |= server.choose_agent(spec, defaults)
         agent = spec["agent"]
     return server.create_session(str(agent), spec | omit_unset(workspace=options.workspace), defaults)
+
+
+def _find_repository(named: str) -> str:
+    """Return the repository that `--worktree` means. In a subdirectory of a checkout, `.` means that checkout."""
+    here = Path.cwd()
+    top = find_checkout(here)
+    if named != str(here) or top is None or top == here or (here / "HEAD").is_file():  # The last is a bare repository.
+        return named
+    click.echo(f"the worktree is of {top}, and the agent starts at its top", err=True)
+    return str(top)
 
 
 def _warn_about_uncommitted(repository: Path) -> None:

@@ -25,6 +25,7 @@ from oah.cli.commands.start.local_profiles import find_profile, stamp_program
 from oah.cli.commands.start.user_environment import INHERITED_ENTRIES, UserEnvironmentReader
 from oah.cli.connection import Connection, load_settings, read_admin_key
 from oah.cli.data.placement import find_private_data_dir, open_private_data
+from oah.cli.errors import print_warning
 from oah.cli.notices import print_once
 from oah.cli.supervisor import idle_server
 from oah.cli.supervisor.control import SupervisorLink
@@ -37,7 +38,7 @@ from oah.core.policy.caller import POOL_PREFIX
 from oah.errors import OahError, Unavailable
 from oah.runtime.credentials import credentials_path
 from oah.runtime.exec_records import ExecRecords
-from oah.runtime.project_data import INSIDE, find_outside, find_project, locate_data
+from oah.runtime.project_data import INSIDE, find_outside, find_project, find_shared_git_dir, locate_data
 
 if TYPE_CHECKING:
     from oah.client import Client
@@ -88,6 +89,8 @@ def start_for_command(connection: Connection) -> Client | None:
         return None
     command = context.command_path.removeprefix(context.find_root().command_path).strip()
     if not (has_private_data() or command in (*_SETUP_COMMANDS, "console")):
+        if not connection.url_is_given and not is_port_in_use("127.0.0.1", connection.settings.api_port):
+            report_nearby_project()
         return None
     if not (_may_start(command) or _is_running()) or finds_server(connection):
         return None
@@ -102,6 +105,15 @@ def start_for_command(connection: Connection) -> Client | None:
             records.add(session["id"], session["pool"])
             server.serve(build_request(session, server.data_dir))
     return client
+
+
+def report_nearby_project() -> None:
+    """Name the project that the user may have meant: the main checkout of this worktree, or a parent directory."""
+    project = find_project()
+    for other in (find_shared_git_dir(project).parent, *project.parents):
+        if other != project and os.path.exists(locate_data(other) / EXEC_LOCK_FILE):
+            print_warning(f"{project} is a project of its own; for the sessions of {other}, run the command there")
+            return
 
 
 def _may_start(command: str) -> bool:
