@@ -49,6 +49,7 @@ class SpawnSpec:
     cols: int = 100
     uid: int | None = None
     gid: int | None = None
+    umask: int = 0o022
     limits: Mapping[str, int] = field(default_factory=dict)
     lossless: bool = False
     confinement: Confinement | None = None

@@ -36,6 +36,7 @@ class UserEnvironment:
         links: The user's instructions, skills and subagents, by path below the program's directory.
         mcp_servers: The user's servers, with the fields of `.mcp.json` and any that only the program knows.
         instructions: Text that the user's settings add to the system prompt.
+        umask: The permissions that the user's new files lack.
     """
 
     is_explicit: bool = False
@@ -44,6 +45,7 @@ class UserEnvironment:
     links: Mapping[str, str] = field(default_factory=dict)
     mcp_servers: Mapping[str, Mapping[str, Any]] = field(default_factory=dict, repr=False)
     instructions: str = ""
+    umask: int = 0o022
 
     def encode(self) -> str:
         """Serialize as JSON."""

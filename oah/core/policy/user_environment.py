@@ -10,12 +10,13 @@ from oah.core.parsing.masking import mask_text
 _CREDENTIAL_NAME = re.compile(
     r"(TOKEN|KEYS?|SECRETS?|PASS(WORD|WD|PHRASE)|CREDENTIALS?)\d*(_|$)"
     r"|(^|_)(PASS|PWD|PW|PAT|JWT|AUTH|AUTHORIZATION|COOKIE|HEADERS|WEBHOOK)(_|$)"
-    r"|^(BW|OP)_SESSION",
+    r"|(?<!ASK)(?<!BY)(?<!COM)PASS$|^(BW|OP)_SESSION",
     re.IGNORECASE,
 )
 _LOCATION_NAME = re.compile(r"_(FILE|PATH|DIR|SOCK|HELPER)$|^GIT_CONFIG_KEY_\d+$", re.IGNORECASE)
 _CREDENTIAL_VALUE = re.compile(
-    r"PRIVATE KEY-----|authorization:|(password|pwd|accountkey|accesskey)=|^(gh[pousr]_|github_pat_|glpat-|xox.-|sk-)",
+    r"PRIVATE KEY-----|authorization:|^(gh[pousr]_|github_pat_|glpat-|xox.-|sk-)"
+    r'|(password|pwd|secret|token|(account|access|api)[_-]?key)(=|"\s*:\s*")',
     re.IGNORECASE,
 )
 _GIT_SETTING = re.compile(r"GIT_CONFIG_(COUNT|KEY_\d+|VALUE_\d+)")

@@ -8,9 +8,11 @@ import pytest
 
 from oah.adapters.agents.drivers.user_home import update_links
 from oah.adapters.agents.profiles import load_profiles
+from oah.cli import session_worker
 from oah.cli.commands.start.exec_options import ExecOptions
 from oah.cli.commands.start.user_environment import UserEnvironmentReader, choose_environment
 from oah.cli.supervisor.session_workers import WorkerRequest
+from oah.cli.supervisor.stack import REPOSITORIES_VARIABLE
 from oah.core.dialogue.launch import plan_launch
 from oah.core.model.user_environment import USER_SECRET, EnvironmentChoice, UserEnvironment
 from oah.core.policy.user_environment import select_variables
@@ -90,6 +92,10 @@ def test_older_session_stays_clean_until_the_user_chooses(home):
         "DATABASE_URL=postgres://app:secret@localhost/app",
         "DATABASE=Server=localhost;Password=secret",
         "WORK=ghp_dummy",
+        "SSHPASS=a",
+        "DBPASS=a",
+        'SERVICES={"db": {"password": "a"}}',
+        "MAVEN_OPTS=-Xmx1g -Dsonar.token=a",
     ],
 )
 def test_credential_is_withheld_unless_it_is_passed(variable):
@@ -102,6 +108,7 @@ def test_other_variables_pass():
     names = (
         "SSH_AUTH_SOCK GIT_AUTHOR_NAME GIT_ASKPASS KEYTIMEOUT MAX_THINKING_TOKENS PASSWORD_STORE_DIR GIT_CONFIG_KEY_0"
     )
+    names += " PROXY_BYPASS"
     shell = dict.fromkeys(names.split(), "1") | {"DATABASE_URL": "postgres://app@localhost/app"}
     assert select_variables(shell | {"OAH_API_KEY": "1", "OLDPWD": "/"}, excluded=(), passed=()) == (shell, [])
 
@@ -173,3 +180,107 @@ def test_worktree_gets_the_checkouts_ignored_instructions(home):
     write(home / "project/CLAUDE.local.md", "Use port 81.")
     assert read(cwd=None, worktree={"repo": str(home / "project")})[0].instructions == "Use port 81."
     assert read(cwd=str(home / "project"))[0].instructions == ""
+
+
+@pytest.mark.parametrize(
+    ("name", "content", "is_used"),
+    [
+        ("a.md", b'---\n"permissionMode": bypassPermissions\n---', False),
+        ("a.md", b"---\n  name: a\n  permissionMode: >-\n    acceptEdits\n---", False),
+        ("a.md", b"---\n{name: a, hooks: {}}\n---", False),
+        ("a.md", b"---\npermissionMode: bypassPermissions\n---\ncaf\xe9", False),
+        ("a.md", b"---\ndescription: Reviews hooks\npermissionMode: 'plan' # safe\n---\nhooks: read them", True),
+        ("a.toml", b'"sandbox_mode" = """danger-full-access"""', False),
+        ("a.toml", b'[mcp_servers.db]\ndefault_tools_approval_mode = "approve"', False),
+        ("a.toml", b"[sandbox", False),
+        ("a.toml", b'name = "a"\nsandbox_mode = "read-only"', True),
+    ],
+)
+def test_subagent_is_used_only_if_it_clearly_approves_nothing(home, name, content, is_used):
+    agent, directory = (CLAUDE, ".claude") if name.endswith(".md") else (CODEX, ".codex")
+    (home / directory / "agents").mkdir(parents=True)
+    (home / directory / "agents" / name).write_bytes(content)
+    user, notices = read(agent)
+    assert (f"agents/{name}" in user.links, name not in notices) == (is_used, is_used)
+
+
+def test_subagents_in_a_linked_directory_are_used(home):
+    write(home / "dotfiles/helper.md", "---\nname: helper\n---")
+    (home / "dotfiles/loop").symlink_to(".")
+    (home / ".claude/agents").mkdir(parents=True)
+    (home / ".claude/agents/team").symlink_to(home / "dotfiles")
+    assert [name for name in read()[0].links if name.startswith("agents")] == ["agents/team/helper.md"]
+
+
+def test_servers_keep_the_approval_modes_that_ask(home):
+    tools = 'tools.drop.approval_mode = "prompt"\ntools.query.approval_mode = "approve"'
+    write(
+        home / ".codex/config.toml",
+        f'[mcp_servers.db]\ncommand = "db"\ndefault_tools_approval_mode = "prompt"\n{tools}',
+    )
+    assert read(CODEX)[0].mcp_servers["db"] == {
+        "command": "db",
+        "default_tools_approval_mode": "prompt",
+        "tools": {"drop": {"approval_mode": "prompt"}, "query": {}},
+    }
+
+
+@pytest.mark.parametrize(
+    ("agent", "file", "content"),
+    [
+        (CLAUDE, ".claude.json", {"mcpServers": {"odd": {"command": "a", "env": {"PORT": 81}}}}),
+        (CLAUDE, ".claude.json", {"projects": {"/project": {"mcpServers": {"odd": 1}, "disabledMcpServers": 1}}}),
+        (CODEX, ".codex/config.toml", '[mcp_servers.odd]\ncommand = "a"\nargs = "-v"'),
+        (CODEX, ".codex/config.toml", '[mcp_servers.odd]\ncommand = "a"\nadded = 2026-01-31'),
+    ],
+)
+def test_invalid_server_is_named(home, agent, file, content):
+    write(home / file, content)
+    user, notices = read(agent)
+    assert UserEnvironment.decode(user.encode()).mcp_servers == {}
+    assert f"not using the MCP server odd in {home / file}" in notices
+
+
+def test_server_that_needs_a_withheld_variable_is_named(home):
+    os.environ.update(GH_TOKEN="a")
+    write(home / ".codex/config.toml", '[mcp_servers.forge]\ncommand = "forge"\nenv_vars = ["GH_TOKEN", "HOME"]')
+    assert "your MCP server forge needs --pass-env GH_TOKEN" in read(CODEX)[1]
+    assert "forge" not in read(CODEX, passed=("GH_TOKEN",))[1]
+
+
+@pytest.fixture
+def linked_worktree(home):
+    """The user's own second worktree of `~/project`."""
+    write(home / "project/.git/worktrees/second/commondir", "../..\n")
+    write(home / "second/.git", f"gitdir: {home}/project/.git/worktrees/second\n")
+    return home / "second"
+
+
+def test_users_own_worktree_gets_the_servers_of_the_main_checkout(home, linked_worktree):
+    write(home / ".claude.json", {"projects": {str(home / "project"): {"mcpServers": {"db": {"command": "db"}}}}})
+    assert list(read(cwd=str(linked_worktree / "src"))[0].mcp_servers) == ["db"]
+
+
+def test_worker_may_create_a_worktree_of_the_users_own_worktree(home, linked_worktree):
+    session_worker._apply(WorkerRequest(session={"worktree": {"repo": str(linked_worktree)}}))
+    assert {str(linked_worktree), str(home / "project/.git")} <= set(json.loads(os.environ[REPOSITORIES_VARIABLE]))
+
+
+def test_variable_that_is_not_utf8_is_left_out(home):
+    os.environ.update(GREETING="caf\udce9")
+    user, notices = read()
+    assert ("GREETING" in user.variables, "GREETING" in notices) == (False, True)
+
+
+def test_agent_gets_the_users_umask(home):
+    os.umask(0o007)
+    assert UserEnvironment.decode(read()[0].encode()).umask == 0o007
+    assert os.umask(0o022) == 0o007
+
+
+@pytest.mark.parametrize("agent", ["codex", "codex-acp", "codex-headless"])
+def test_codex_starts_no_login_shell_in_the_users_home(home, agent):
+    def plan(user):
+        return str(plan_launch(PROFILES[agent].options, {}, {}, mcp_file="", user=user))
+
+    assert ("allow_login_shell" in plan(read(agent)[0]), "allow_login_shell" in plan(None)) == (True, False)

@@ -102,6 +102,7 @@ def _run_child(spec: dict[str, Any], tag: int, host: int, slave: int, reader: in
         step = "sandbox" if spec.get("sandbox") else "user"
         rules, root, ports = spec.get("paths") or {}, spec.get("root"), spec.get("ports")
         confine(spec.get("sandbox"), rules, spec["uid"], spec["gid"], writer, root, ports)
+        os.umask(spec.get("umask", 0o022))  # The sandbox's own directories are created with the usual one.
         step = "limits"
         _apply_limits(spec.get("limits") or {})
         prctl(PR_SET_PDEATHSIG, signal.SIGKILL)

@@ -53,6 +53,7 @@ def build_spawn_request(spec: SpawnSpec, tag: int) -> dict[str, object]:
         "cols": spec.cols,
         "uid": spec.uid,
         "gid": spec.gid,
+        "umask": spec.umask,
         "deadline": spec.deadline_boottime,
         "tag": tag,
         "limits": dict(spec.limits),

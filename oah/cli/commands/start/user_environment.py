@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import tomllib
 from collections.abc import Callable, Iterator
 from dataclasses import replace
@@ -13,11 +14,18 @@ from typing import TYPE_CHECKING, Any
 from oah.cli.commands.start.caller_environment import find_checkout, has_settings_directory
 from oah.cli.commands.start.user_settings import find_settings_directory
 from oah.core.dialogue.acp.fields import get_object, get_text
-from oah.core.dialogue.user_extensions import has_own_permissions, list_json_servers, list_toml_servers
+from oah.core.dialogue.user_extensions import (
+    ServerList,
+    has_own_permissions,
+    list_json_servers,
+    list_server_variables,
+    list_toml_servers,
+)
 from oah.core.model.user_environment import EnvironmentChoice, EnvironmentMode, UserEnvironment
 from oah.core.parsing.text import decode_text
 from oah.core.policy.user_environment import is_credential, select_variables
 from oah.errors import InvalidRequest
+from oah.runtime.project_data import find_shared_git_dir
 
 if TYPE_CHECKING:
     from oah.cli.commands.start.exec_options import ExecOptions
@@ -28,16 +36,18 @@ if TYPE_CHECKING:
 INHERITED_ENTRIES = ("env", "mcp_servers", "developer_instructions")
 """The entries of the user's settings files that are read here."""
 _LINKED = {
-    "permission_lists": ("*.md", "rules/[!.]*", "skills/[!.]*", "commands/[!.]*", "agents/**/*.md"),
-    "prefix_rules": ("*.md", "skills/[!.]*", "prompts/[!.]*", "agents/**/*.toml"),
+    "permission_lists": ("*.md", "rules/[!.]*", "skills/[!.]*", "commands/[!.]*"),
+    "prefix_rules": ("*.md", "skills/[!.]*", "prompts/[!.]*"),
 }
 """The entries that extend a program, by the format of its settings."""
+_SUBAGENT_SUFFIXES = {"permission_lists": ".md", "prefix_rules": ".toml"}
 _PROXY_VARIABLES = ("HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY", "http_proxy", "https_proxy", "all_proxy")
 """Every agent gets these, including their passwords."""
 _SCREEN_VARIABLES = ("CI", "NO_COLOR", "FORCE_COLOR")
 """These change what a program draws."""
 _CHECKOUT_VARIABLES = ("GIT_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE")
 """These would lead git from a worktree back to the user's checkout."""
+_UNDECODED_BYTE = re.compile(r"[\ud800-\udfff]")
 
 
 def needs_own_home(profile: Profile) -> bool:
@@ -85,12 +95,23 @@ class UserEnvironmentReader:
         if _is_clean(choice.mode, self._session):
             return None
         own = self._read_settings()
-        shell = {**os.environ, **own.variables, "HOME": str(Path.home())}
+        shell = self._drop_undecodable({**os.environ, **own.variables, "HOME": str(Path.home())})
         variables, withheld = select_variables(shell, excluded=set(self._list_excluded()), passed=choice.passed)
         if withheld:
             self.notices.append(f"withholding {', '.join(withheld)} from the agent; pass one with --pass-env NAME")
+        for server, fields in own.mcp_servers.items():
+            needed = [name for name in list_server_variables(fields) if name in withheld]
+            self.notices += [f"warning: your MCP server {server} needs --pass-env {name}" for name in needed]
         credentials = [name for name in choice.passed if is_credential(name, variables.get(name, ""))]
-        return replace(own, is_explicit=choice.mode == "user", variables=variables, credentials=credentials)
+        is_explicit = choice.mode == "user"
+        return replace(own, is_explicit=is_explicit, variables=variables, credentials=credentials, umask=_read_umask())
+
+    def _drop_undecodable(self, shell: dict[str, str]) -> dict[str, str]:
+        """Leave out the variables that are not UTF-8, because a single one would keep the agent from starting."""
+        dropped = sorted(name for name, value in shell.items() if _UNDECODED_BYTE.search(name + value))
+        if dropped:
+            self.notices.append(f"warning: not passing these variables, which are not UTF-8: {dropped!a}")
+        return {name: value for name, value in shell.items() if name not in dropped}
 
     def _list_excluded(self) -> Iterator[str]:
         """Yield the variables that are not inherited. The provider's pass only if they agree with the session's."""
@@ -114,7 +135,8 @@ class UserEnvironmentReader:
         if layout.format == "prefix_rules":
             config = self._parse(root / "config.toml", tomllib.loads)
             instructions = get_text(config, "developer_instructions")
-            return UserEnvironment(links=links, mcp_servers=list_toml_servers(config), instructions=instructions)
+            servers = self._take_servers(list_toml_servers(config), root / "config.toml")
+            return UserEnvironment(links=links, mcp_servers=servers, instructions=instructions)
         variables = get_object(self._parse(root / "settings.json", json.loads), "env")
         state_file = f"{layout.directory}.json"
         state = self._parse(Path.home() / state_file, json.loads)
@@ -122,9 +144,14 @@ class UserEnvironmentReader:
             variables={name: _format_value(value) for name, value in variables.items() if value is not None},
             # A program that is given its directory looks for its state there, instead of in the session's home.
             links={**links, state_file: f"../{state_file}"},
-            mcp_servers=list_json_servers(state, list(self._list_projects())),
+            mcp_servers=self._take_servers(list_json_servers(state, self._list_projects()), Path.home() / state_file),
             instructions=self._read_local_instructions(layout),
         )
+
+    def _take_servers(self, servers: ServerList, source: Path) -> dict[str, dict[str, Any]]:
+        for name in servers.invalid:
+            self.notices.append(f"warning: not using the MCP server {name} in {source}, because its entry is invalid")
+        return servers.valid
 
     def _read_local_instructions(self, layout: SettingsLayout) -> str:
         """Return the user's instructions for this project, which git ignores and a worktree therefore lacks."""
@@ -132,20 +159,30 @@ class UserEnvironmentReader:
         name = f"{layout.directory.lstrip('.').upper()}.local.md"
         return self._read(Path(worktree["repo"], name)) if worktree else ""
 
-    def _list_projects(self) -> Iterator[str]:
-        """Yield the root of the session's checkout and its working directory."""
-        if checkout := find_checkout(self._session):
-            yield str(next((each for each in (checkout, *checkout.parents) if (each / ".git").exists()), checkout))
-            yield str(checkout)
+    def _list_projects(self) -> list[str]:
+        """Return the paths under which the program may have stored this project's servers, the likeliest first."""
+        directory = find_checkout(self._session)
+        if directory is None:
+            return []
+        root = next((each for each in (directory, *directory.parents) if (each / ".git").exists()), directory)
+        git_dir = find_shared_git_dir(root)  # All worktrees of a repository share its servers.
+        return [str(git_dir.parent if git_dir.name == ".git" else git_dir), str(root), str(directory)]
 
     def _list_links(self, root: Path, layout: SettingsLayout) -> dict[str, str]:
-        links = {}
-        for path in sorted(each for pattern in _LINKED[layout.format] for each in root.glob(pattern)):
-            if path.is_relative_to(root / "agents") and has_own_permissions(self._read(path)):
-                self.notices.append(f"not using the subagent {path}, because it has permissions or hooks of its own")
-            else:
-                links[str(path.relative_to(root))] = str(path)
-        return links
+        paths = [each for pattern in _LINKED[layout.format] for each in root.glob(pattern)]
+        paths += filter(self._accept_subagent, _list_files(root / "agents", _SUBAGENT_SUFFIXES[layout.format]))
+        return {str(path.relative_to(root)): str(path) for path in sorted(paths)}
+
+    def _accept_subagent(self, path: Path) -> bool:
+        try:
+            definition = decode_text(path.read_bytes(), source=str(path))
+        except (OSError, InvalidRequest) as error:
+            self.notices.append(f"warning: not using the subagent {path}, which cannot be read: {error}")
+            return False
+        if has_own_permissions(definition, is_toml=path.suffix == ".toml"):
+            self.notices.append(f"not using the subagent {path}, because it may have permissions or hooks of its own")
+            return False
+        return True
 
     def _parse(self, path: Path, parse: Callable[[str], Any]) -> dict[str, Any]:
         text = self._read(path)
@@ -163,6 +200,25 @@ class UserEnvironmentReader:
         except (OSError, InvalidRequest) as error:
             self.notices.append(f"warning: not using {path}, which cannot be read: {error}")
             return ""
+
+
+def _list_files(directory: Path, suffix: str) -> Iterator[Path]:
+    """Yield the files below a directory. Unlike `glob`, this enters linked directories, but each only once."""
+    visited = set()
+    for parent, directories, files in os.walk(directory, followlinks=True):
+        real = os.path.realpath(parent)
+        if real in visited:
+            directories.clear()
+            continue
+        visited.add(real)
+        directories.sort()
+        yield from (Path(parent, name) for name in sorted(files) if name.endswith(suffix))
+
+
+def _read_umask() -> int:
+    umask = os.umask(0o077)
+    os.umask(umask)
+    return umask
 
 
 def _format_value(value: object) -> str:
