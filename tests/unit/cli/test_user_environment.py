@@ -2,11 +2,13 @@
 
 import json
 import os
+import socket
+import subprocess
 from types import SimpleNamespace
 
 import pytest
 
-from oah.adapters.agents.drivers.user_home import update_links
+from oah.adapters.agents.drivers.user_home import build_variables, update_links
 from oah.adapters.agents.profiles import load_profiles
 from oah.cli import session_worker
 from oah.cli.commands.start.exec_options import ExecOptions
@@ -284,3 +286,20 @@ def test_codex_starts_no_login_shell_in_the_users_home(home, agent):
         return str(plan_launch(PROFILES[agent].options, {}, {}, mcp_file="", user=user))
 
     assert ("allow_login_shell" in plan(read(agent)[0]), "allow_login_shell" in plan(None)) == (True, False)
+
+
+def test_worktree_gets_the_instructions_above_its_checkout(home):
+    write(home / "work/CLAUDE.md", "Company rules.")
+    write(home / "work/app/CLAUDE.md", "Tracked rules.")
+    write(home / "work/app/CLAUDE.local.md", "Own rules.")
+    user, _ = read(cwd=None, worktree={"repo": str(home / "work/app")})
+    assert user.instructions == "Company rules.\n\nOwn rules."
+
+
+def test_agents_bash_does_not_export_a_withheld_variable_again(home):
+    write(home / ".bashrc", "export GH_TOKEN=a")
+    os.environ.update(GH_TOKEN="a", SHLVL="1")
+    env = build_variables(SimpleNamespace(user=read()[0]), None, os.defpath)
+    ours, theirs = socket.socketpair()  # Node gives its children sockets instead of pipes.
+    with ours, theirs:
+        assert subprocess.check_output(["bash", "-c", "echo ${GH_TOKEN-unset}"], stdin=theirs, env=env) == b"unset\n"

@@ -67,6 +67,8 @@ def build_variables(spec: AgentSpec, layout: SettingsLayout | None, worker_path:
     variables = dict(spec.user.variables)
     directories = f"{variables.get('PATH', '')}:{worker_path}".split(":")
     variables["PATH"] = ":".join(dict.fromkeys(filter(None, directories)))
+    # At level 0, bash takes a socket on its input for a remote login, and runs ~/.bashrc with its withheld exports.
+    variables["SHLVL"] = "1"
     if layout is not None:
         variables[layout.variable] = f"{spec.home}/{layout.directory}"
     return variables

@@ -25,7 +25,7 @@ from oah.core.model.user_environment import EnvironmentChoice, EnvironmentMode, 
 from oah.core.parsing.text import decode_text
 from oah.core.policy.user_environment import is_credential, select_variables
 from oah.errors import InvalidRequest
-from oah.runtime.project_data import find_shared_git_dir
+from oah.runtime.project_data import find_shared_git_dir, projects_directory
 
 if TYPE_CHECKING:
     from oah.cli.commands.start.exec_options import ExecOptions
@@ -154,10 +154,16 @@ class UserEnvironmentReader:
         return servers.valid
 
     def _read_local_instructions(self, layout: SettingsLayout) -> str:
-        """Return the user's instructions for this project, which git ignores and a worktree therefore lacks."""
+        """Return the instructions that a worktree lacks: those that git ignores, and those above the checkout."""
         worktree = self._session.get("worktree")
-        name = f"{layout.directory.lstrip('.').upper()}.local.md"
-        return self._read(Path(worktree["repo"], name)) if worktree else ""
+        if not worktree:
+            return ""
+        checkout = Path(worktree["repo"])
+        stem = layout.directory.lstrip(".").upper()
+        # The program finds the files above its worktree itself.
+        parents = [each for each in reversed(checkout.parents) if not projects_directory().is_relative_to(each)]
+        files = [each / name for each in parents for name in (f"{stem}.md", f"{stem}.local.md")]
+        return "\n\n".join(filter(None, map(self._read, (*files, checkout / f"{stem}.local.md"))))
 
     def _list_projects(self) -> list[str]:
         """Return the paths under which the program may have stored this project's servers, the likeliest first."""
