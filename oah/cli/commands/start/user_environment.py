@@ -210,7 +210,7 @@ class UserEnvironmentReader:
 
 def _list_files(directory: Path, suffix: str) -> Iterator[Path]:
     """Yield the files below a directory. Unlike `glob`, this enters linked directories, but each only once."""
-    visited = set()
+    visited: set[str] = set()
     for parent, directories, files in os.walk(directory, followlinks=True):
         real = os.path.realpath(parent)
         if real in visited:
