@@ -52,6 +52,7 @@ def plan_launch(
     *,
     mcp_file: str,
     user: UserEnvironment | None = None,
+    unset_file: str = "",
 ) -> Launch:
     """Map the options. Raises AgentError `spawn_failed` if an MCP server names a variable that `env` lacks."""
     as_user = None if user is None else table.user_environment
@@ -59,7 +60,8 @@ def plan_launch(
     env = {**user.variables, **env}
     servers = options.get("mcp_servers", {})
     launch = Launch(mcp_servers={name: _expand_server(server, env) for name, server in servers.items()})
-    launch.add(as_user)
+    launch.add(as_user, unset_file)
+    launch.env = {name: value for name, value in launch.env.items() if name not in env}  # The user's own hook stays.
     for name in ("model", "effort"):
         if value := options.get(name):
             launch.add(getattr(table, name), str(value))

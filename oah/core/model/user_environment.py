@@ -33,6 +33,7 @@ class UserEnvironment:
         is_explicit: Whether the user has asked for it, so that it also applies with a host list or a bound key.
         variables: The inherited variables, including `HOME`.
         credentials: The names of the variables whose values are masked in the agent's output.
+        withheld: The names of the credentials that the agent does not get.
         links: The user's instructions, skills and subagents, by path below the program's directory.
         mcp_servers: The user's servers, with the fields of `.mcp.json` and any that only the program knows.
         instructions: Text that the user's settings add to the system prompt.
@@ -42,10 +43,15 @@ class UserEnvironment:
     is_explicit: bool = False
     variables: Mapping[str, str] = field(default_factory=dict, repr=False)
     credentials: list[str] = field(default_factory=list)
+    withheld: list[str] = field(default_factory=list)
     links: Mapping[str, str] = field(default_factory=dict)
     mcp_servers: Mapping[str, Mapping[str, Any]] = field(default_factory=dict, repr=False)
     instructions: str = ""
     umask: int = 0o022
+
+    def format_unset_script(self) -> str:
+        """Return a shell script that removes the withheld credentials, which a shell's own files may export again."""
+        return "".join(f"unset {name}\n" for name in self.withheld if name.isascii() and name.isidentifier())
 
     def encode(self) -> str:
         """Serialize as JSON."""

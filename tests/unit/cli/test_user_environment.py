@@ -303,3 +303,14 @@ def test_agents_bash_does_not_export_a_withheld_variable_again(home):
     ours, theirs = socket.socketpair()  # Node gives its children sockets instead of pipes.
     with ours, theirs:
         assert subprocess.check_output(["bash", "-c", "echo ${GH_TOKEN-unset}"], stdin=theirs, env=env) == b"unset\n"
+
+
+@pytest.mark.parametrize("agent", ["claude-code", "claude-code-acp", "claude-code-headless"])
+def test_claude_unsets_withheld_variables_unless_the_user_has_a_script(home, agent):
+    def plan():
+        return plan_launch(PROFILES[agent].options, {}, {}, mcp_file="", user=read(agent)[0], unset_file="unset.sh")
+
+    os.environ.update({"GH_TOKEN": "a", "npm_config_//host/:_authToken": "a"})
+    assert (plan().env, read(agent)[0].format_unset_script()) == ({"CLAUDE_ENV_FILE": "unset.sh"}, "unset GH_TOKEN\n")
+    os.environ.update(CLAUDE_ENV_FILE="own.sh")
+    assert plan().env == {}

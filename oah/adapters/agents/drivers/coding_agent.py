@@ -23,6 +23,7 @@ from oah.core.parsing.structured_output import format_instruction
 from oah.ports.agent import AgentSpec, TurnRequest, TurnResult, TurnStatus
 
 _MCP_FILE = "mcp.json"
+_UNSET_FILE = "unset.sh"
 BACKGROUND_WARNING = "a background command was still running when the run ended, and was stopped"
 
 
@@ -33,7 +34,10 @@ class CodingAgent(PtyAgent):
         super().__init__(spec, profile, context)
         parse_background_wait(spec)
         mcp_file = str(self.scratch / _MCP_FILE)
-        self.launch = plan_launch(profile.options, spec.options, spec.env, mcp_file=mcp_file, user=spec.user)
+        unset_file = str(self.scratch / _UNSET_FILE)
+        self.launch = plan_launch(
+            profile.options, spec.options, spec.env, mcp_file=mcp_file, user=spec.user, unset_file=unset_file
+        )
         self.launch.add(profile.options.title, spec.conversation_title)
         self._mount_points: list[Path] = []
         self.tool_hook = ToolHook(spec, self.scratch)
@@ -51,6 +55,8 @@ class CodingAgent(PtyAgent):
         files = self.tool_hook.build_files() if self.profile.options.tool_hook else {}
         if self.launch.mcp_servers and self.profile.options.mcp_servers:
             files[_MCP_FILE] = json.dumps({"mcpServers": self.launch.mcp_servers})
+        if self.spec.user is not None:
+            files[_UNSET_FILE] = self.spec.user.format_unset_script()
         for name, text in files.items():
             self.write_scratch_file(name, text)
 

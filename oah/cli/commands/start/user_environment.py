@@ -103,8 +103,14 @@ class UserEnvironmentReader:
             needed = [name for name in list_server_variables(fields) if name in withheld]
             self.notices += [f"warning: your MCP server {server} needs --pass-env {name}" for name in needed]
         credentials = [name for name in choice.passed if is_credential(name, variables.get(name, ""))]
-        is_explicit = choice.mode == "user"
-        return replace(own, is_explicit=is_explicit, variables=variables, credentials=credentials, umask=_read_umask())
+        return replace(
+            own,
+            is_explicit=choice.mode == "user",
+            variables=variables,
+            credentials=credentials,
+            withheld=withheld,
+            umask=_read_umask(),
+        )
 
     def _drop_undecodable(self, shell: dict[str, str]) -> dict[str, str]:
         """Leave out the variables that are not UTF-8, because a single one would keep the agent from starting."""

@@ -126,7 +126,7 @@ class OptionsTable(Schema):
     user_rules: LaunchTable | None = None
     """Passes the `permissions` of the caller's `settings.json` as `{json}`, which stays a table in `config`."""
     user_environment: LaunchTable | None = None
-    """Applies if the agent has [its user's variables](../how-to/drive-real-agents.md#use-your-own-settings)."""
+    """Applies if the agent runs as its user. `{value}` is a shell script that unsets the withheld credentials."""
     title: LaunchTable | None = None
     """Names the conversation, so that the program does not ask a model for a title."""
 
