@@ -22,8 +22,8 @@ _INSTRUCTIONS = (
     "You work in a git clone on the branch {branch}. You have no credentials for its server, so do not fetch, pull or"
     " push. OAH updates the origin/* branches before each request, and commits and pushes your work when the user asks"
     " it to. To rebase or merge, use origin/* as it is. End your turn on {branch}, with no merge or rebase unfinished."
-    f" If {REVIEW_FILE} exists at the top of the clone, it has the review comments on your pull request."
 )
+_REVIEW_NOTE = f" If {REVIEW_FILE} exists at the top of the clone, it has the review comments on your pull request."
 
 
 def check_credential_use(
@@ -72,9 +72,10 @@ def pushed_commits(checkout: Checkout) -> list[str]:
     return [each.split()[0] for each in checkout.pushes]
 
 
-def with_git_instructions(options: SessionOptions, branch: str) -> SessionOptions:
+def with_git_instructions(options: SessionOptions, branch: str, *, copies_review: bool) -> SessionOptions:
     """Tell the agent that OAH fetches and pushes for it, ahead of the session's own instructions."""
-    parts = (_INSTRUCTIONS.format(branch=branch), options.get("instructions"))
+    text = _INSTRUCTIONS.format(branch=branch) + (_REVIEW_NOTE if copies_review else "")
+    parts = (text, options.get("instructions"))
     return {**options, "instructions": "\n\n".join(filter(None, parts))}
 
 

@@ -86,6 +86,11 @@ class RepositoryWorkflow:
         self._fix_turns = 0
         self._own_commit: str | None = None
 
+    @property
+    def copies_review(self) -> bool:
+        """Whether the agent gets the review file. A watched run has a filtered copy of the discussion instead."""
+        return not self._from_forge
+
     def check_out(
         self, *, omitted: Sequence[str], requeues: int, may_resume: bool, mid_turn: bool
     ) -> tuple[FinishedTurn, str] | None:
@@ -364,7 +369,7 @@ class RepositoryWorkflow:
     def _copy_review(self) -> None:
         """Give the agent the comments on the session's latest pull request. Its turn can go ahead without them."""
         url, secret, text = self._state.pull_request_url, self.repository.token_secret, ""
-        if url is not None and secret is not None and not self._from_forge:
+        if url is not None and secret is not None and self.copies_review:
             try:
                 found = self._forge.list_comments(self.repository.web_address, read_token(self._tools, secret), url)
                 text = f"# Comments on {url}\n\n{policy.format_review(found)}" if found else ""

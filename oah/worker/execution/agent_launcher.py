@@ -243,7 +243,7 @@ class AttemptAgent:
         caller = access.caller
         options = session.options
         if workflow is not None and self._profile.takes_instructions:
-            options = with_git_instructions(options, workflow.branch)
+            options = with_git_instructions(options, workflow.branch, copies_review=workflow.copies_review)
         subdirectory = None if workflow is None else workflow.start_directory()
         spec = launcher.begin_spec(access, home)(
             profile=session.lane.profile,

@@ -89,6 +89,13 @@ def test_run_from_a_forge_closes_its_issue_notifies_nobody_and_gets_no_unfiltere
     assert (site.run(metadata=WATCHED)["code"], site.run()["code"]) == (None, None)
 
 
+@pytest.mark.parametrize(("metadata", "is_named"), [({}, True), (WATCHED, False)])
+def test_system_prompt_names_the_review_file_only_if_the_run_can_have_it(site, metadata, is_named):
+    site.open_session(repository=site.repository())
+    site.run(metadata=metadata)
+    assert (REVIEW_FILE in site.agent.programs[0].spec.options["instructions"]) == is_named
+
+
 @pytest.mark.parametrize(
     ("described", "warning"), [(ASK, "asked for an approval"), (TurnResult(status=TurnStatus.TIMED_OUT), "too long")]
 )
