@@ -148,7 +148,7 @@ def test_checks_have_a_state_a_description_and_any_log(forge, repo, project, acc
     description = "" if access == "github:fine-grained" else "2 failed"
     assert (checks["tests"].description, checks["tests"].finished_at) == (description, forge.clock.now())
     log = project.read_log(checks["tests"])  # GitHub's storage appends any token that it receives.
-    assert log == ("" if forge.kind == "gitea" else "x" * 100_000 + "the end")
+    assert log == "x" * 100_000 + "the end"
     assert (project.read_log(checks["lint"]), project.list_checks("main")) == ("", [])
 
 

@@ -31,6 +31,8 @@ APP_ID = "7"
 USERS = {"oah": 1, "ann": 2, "eve": 3, "robot": 4}
 """`oah` owns the token, `ann` is a writer, `eve` is a stranger and `robot` is a bot with write access."""
 HUNK = "@@ -1 +1 @@\n-old line\n+new line"
+JOB_OFFSET = 50
+"""The number in the address of a job's page on Gitea is not the job's ID."""
 ROOTS = {"github": "/api/v3", "gitea": "/api/v1", "gitlab": "/api/v4"}
 
 
@@ -40,7 +42,7 @@ class MockRepository:
     def __init__(self, forge, name):
         self.forge, self.name, self.id = forge, name, next(forge.ids)
         self.items, self.checks, self.logs = {}, {}, {}
-        self.files = {}
+        self.files, self.is_public = {}, False
         self.rights, self.writers = "admin", {"oah", "ann", "robot"}
 
     @property
@@ -179,6 +181,9 @@ class MockForge:
     def _route(self, method, path, query, headers, body):
         if found := re.fullmatch(r"/storage/(\w+)/(\d+)", path):
             return 200, self.repositories[found[1]].logs[int(found[2])].log + headers.get("Authorization", "")
+        if found := re.fullmatch(r"/team/(\w+)/actions/runs/1/jobs/(\d+)/logs", path):  # Gitea's pages take no token.
+            repo = self.repositories[found[1]]
+            return 200, repo.logs[int(found[2]) + JOB_OFFSET].log if repo.is_public else "<!DOCTYPE html>Sign in"
         if path.endswith("/installation"):
             return 200, {"id": 9}
         if path.endswith("/access_tokens"):
@@ -405,12 +410,15 @@ class GitHub(Api):
                 "context": c.name,
                 self.STATUS: states[c.state],
                 "description": c.text,
-                "target_url": None,
+                "target_url": self.job_page(c) if c.log else None,
                 "updated_at": c.at,
             }
             for c in self.checks(revision)
             if not c.log or isinstance(self, Gitea)
         ]
+
+    def job_page(self, check):
+        return f"/team/{self.repo.name}/actions/runs/1/jobs/{check.id - JOB_OFFSET}"
 
     def annotations(self, number):
         is_hung = self.repo.logs[number].state == "hung"
@@ -445,7 +453,7 @@ class Gitea(GitHub):
         shared = {
             path: handler
             for path, handler in super().routes().items()
-            if not re.search("events|check-|actions|POST pulls", path)
+            if not re.search("events|check-|POST pulls", path)
         }
         return shared | {
             r"GET issues/(\d+)/comments": lambda n: [self.comment(each) for each in items[n].comments],
@@ -458,7 +466,12 @@ class Gitea(GitHub):
                 if r.id == review
             ],
             r"POST pulls/(\d+)/reviews": self.post_review,
+            "GET actions/runs": lambda: {"workflow_runs": self.page(self.pipelines(self.query["head_sha"]))},
+            r"GET actions/jobs/(\d+)/logs": lambda n: self.repo.logs[n].log,
         }
+
+    def job(self, each):
+        return super().job(each) | {"html_url": self.repo.forge.origin + self.job_page(each)}
 
     def post_review(self, number):
         assert self.body["event"] == "COMMENT"

@@ -162,7 +162,7 @@ class Item:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Check:
-    """The latest result of one CI job on a commit. `job` is set if the forge may have its log."""
+    """The latest result of one CI job on a commit. `job`, or on Gitea `revision`, leads to its log."""
 
     name: str
     state: Literal["pending", "passed", "failed"]
@@ -170,3 +170,4 @@ class Check:
     url: str = ""
     finished_at: datetime | None = None
     job: int | None = None
+    revision: str = ""

@@ -9,13 +9,13 @@ from oah.core.parsing.forge_text import printable
 MAX_EXCERPT_CHARACTERS = 8_000
 _MAX_STEPS = 3
 _TIMESTAMP = re.compile(r"^\ufeff?\d{4}-\d\d-\d\dT[\d:.]+Z ", re.MULTILINE)
-_GITHUB_STEP = re.compile(r"^(?=##\[group\]Run |Post job cleanup\.)", re.MULTILINE)
-_GITHUB_ERROR = re.compile(r"^##\[error\].*", re.MULTILINE)
+_STEP = re.compile(r"^(?=##\[group\]Run |Post job cleanup\.|⭐ Run )", re.MULTILINE)
+_ERROR = re.compile(r"^(?:##\[error\]| *❌ +Failure - ).*", re.MULTILINE)
 _GITLAB_SCRIPT = re.compile(r"section_(?:start|end):\d+:step_script")
 
 
 def excerpt_failure(log: str) -> str:
-    """Return the failed steps of a GitHub job, the script of a GitLab job, or else the whole log, shortened."""
+    """Return the failed steps of a GitHub or Gitea job, the script of a GitLab job, or else the log, shortened."""
     log = _TIMESTAMP.sub("", log)
     steps = _list_failed_steps(log)[:_MAX_STEPS] or _GITLAB_SCRIPT.split(log)[1:2] or [log]
     return "\n\n".join(printable(_shorten(each, MAX_EXCERPT_CHARACTERS // len(steps))).strip() for each in steps)
@@ -23,7 +23,7 @@ def excerpt_failure(log: str) -> str:
 
 def _list_failed_steps(log: str) -> list[str]:
     """Return each step that reports an error, up to its last error."""
-    ends = ((step, [each.end() for each in _GITHUB_ERROR.finditer(step)]) for step in _GITHUB_STEP.split(log))
+    ends = ((step, [each.end() for each in _ERROR.finditer(step)]) for step in _STEP.split(log))
     return [step[: found[-1]] for step, found in ends if found]
 
 

@@ -97,11 +97,11 @@ class ProjectApi:
 
     def read_log(self, path: str) -> str:
         """Return a log. One that has expired, is too large or that the token may not read is empty."""
-        with contextlib.suppress(AgentError, ValueError):
-            return self.client.download(self.token, self._locate(path), max_bytes=_MAX_LOG_BYTES).decode(
-                errors="replace"
-            )
-        return ""
+        return self._download_log(self.token, self._locate(path))
+
+    def read_public_log(self, path: str) -> str:
+        """Return a log from below the repository's web address, without sending the token."""
+        return self._download_log(None, f"{self.page}{path}")
 
     def read_account(self) -> Any:
         """Return the document of the token's account."""
@@ -109,6 +109,11 @@ class ProjectApi:
         if key not in self.memory.accounts:
             self.memory.accounts[key] = self.get("/user")
         return self.memory.accounts[key]
+
+    def _download_log(self, token: str | None, url: str) -> str:
+        with contextlib.suppress(AgentError, ValueError):
+            return self.client.download(token, url, max_bytes=_MAX_LOG_BYTES).decode(errors="replace")
+        return ""
 
     def _locate(self, path: str) -> str:
         return f"{self.root}{path}" if path.startswith("/") else f"{self.url}/{path}"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import re
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
@@ -12,10 +13,13 @@ from oah.adapters.forge.client import ForgeRefusal
 from oah.adapters.forge.projects.api import checked, name_place, parse_time
 from oah.adapters.forge.projects.hub import HubProject, read_labelling, read_revision
 from oah.core.model.forge import Attachment, Check, Comment, Item, ItemRef, Labelling, Line, ProjectInfo, Revision
+from oah.errors import AgentError
 
 _SUBMITTED = ("APPROVED", "COMMENT", "REQUEST_CHANGES")
 _DRAFT_PREFIXES = ("wip:", "[wip]")
 _CLOCK_STEP = timedelta(seconds=1)
+_JOB_PAGE = re.compile(r"/actions/runs/[0-9]+/jobs/[0-9]+\Z")
+_LOG_START = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}T")
 
 
 class GiteaProject(HubProject):
@@ -53,11 +57,29 @@ class GiteaProject(HubProject):
     @checked
     def list_checks(self, revision: str) -> list[Check]:
         """Return the commit statuses, through which Gitea Actions report too."""
-        return list(self._list_statuses(revision))
+        return [replace(each, revision=revision) for each in self._list_statuses(revision)]
 
     def read_log(self, check: Check) -> str:
-        """Return no log, because a commit status does not name its job."""
-        return ""
+        """Return the log of a job of Gitea Actions, whose status has only the address of the job's page.
+
+        Only the repository's owners can list its jobs. The page needs no token, but only a public repository shows it.
+        """
+        page = _JOB_PAGE.search(check.url)
+        if page is None:
+            return ""
+        with contextlib.suppress(AgentError):
+            if (job := self._find_job(check)) is not None:
+                return self._api.read_log(f"actions/jobs/{job}/logs")
+        log = self._api.read_public_log(f"{page[0]}/logs")
+        return log if _LOG_START.match(log) else ""  # The site may have answered with its sign-in form.
+
+    @checked
+    def _find_job(self, check: Check) -> int | None:
+        for run in self._api.pages("actions/runs", within="workflow_runs", head_sha=check.revision):
+            for job in self._api.pages(f"actions/runs/{int(run['id'])}/jobs", within="jobs"):
+                if job["html_url"].endswith(check.url):
+                    return int(job["id"])
+        return None
 
     def find_attachment(self, link: str) -> Attachment | None:
         """Recognise an upload, whose link can be relative to the site or to the repository."""

@@ -15,6 +15,11 @@ def test_error_that_the_workflow_ignores_does_not_hide_a_later_one():
     assert excerpt_failure(log).endswith("##[error]broken")
 
 
+def test_gitea_excerpt_ends_with_the_failed_step():
+    failed = "⭐ Run Main pytest\nE 3 != 4\n  ❌  Failure - Main pytest"
+    assert excerpt_failure(f"⭐ Run Main pip install\nok\n{failed}\n" + "uploading\n" * 5000) == failed
+
+
 def test_gitlab_excerpt_is_the_script():
     log = "pull\nsection_start:1:step_script\r\x1b[0K$ make\nfailed\nsection_end:2:step_script\r" + "upload\n" * 5000
     assert excerpt_failure(log) == "$ make\nfailed"
