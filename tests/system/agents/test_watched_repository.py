@@ -181,5 +181,6 @@ def test_issue_reaches_a_merged_pull_request(gitea, fleet, tmp_path, kind):
     assert scene.repo.git("ls-tree", "--name-only", "origin/main") == "price"
     assert (scene.repo.git("show", "origin/main:price"), client.session(session)["state"]) == ("5", "closed")
     assert [len(scene.comments(2, marker)) for marker in ("oah:status", "oah:reply")] == [1, 4]
+    assert len(scene.comments(1, "oah:question")) == len(scene.comments(2, "OAH is cancelling")) == 1
     assert [each["error"] for each in client.watches()] == [None]
     assert len(client.runs()) == 7
