@@ -14,7 +14,7 @@ from typing import Literal
 
 from oah.core.model.forge import Attachment, Comment, Item, ItemKind, ItemRef, Person, Revision
 from oah.core.model.watch import Description
-from oah.core.parsing.forge_text import fence, one_line, printable, quote, read_visible
+from oah.core.parsing.forge_text import fence, one_line, printable, quote, read_visible, span
 from oah.core.policy import watch_requests
 
 _MAX_HUNK_LINES = 40
@@ -46,7 +46,7 @@ class Passage:
     @property
     def name(self) -> str:
         """Identifies the passage within its repository."""
-        return f"{self.ref.kind[0]}{self.ref.number}:{self.key}"
+        return name_passage(self.ref, self.key)
 
     @property
     def instructs(self) -> bool:
@@ -57,14 +57,21 @@ class Passage:
         """Write the passage for a prompt."""
         visible = read_visible(self.source)
         hunk = "\n".join(printable(self.hunk[-_MAX_HUNK_CHARACTERS:]).split("\n")[-_MAX_HUNK_LINES:])
+        attached = ", ".join(span(one_line(each.name)) for each in self.attachments if self.instructs)
         parts = (
             self.heading,
             visible.text and quote(visible.text),
+            attached and f"Attached: {attached}",
             "(OAH removed text that the page does not show.)" if visible.withheld else "",
             self.omission and f"({self.omission})",
             hunk and f"It refers to the end of this diff:\n\n{fence(hunk, 'diff')}",
         )
         return "\n\n".join(filter(None, parts))
+
+
+def name_passage(ref: ItemRef, key: str) -> str:
+    """Return the name under which a run records a passage."""
+    return f"{ref.kind[0]}{ref.number}:{key}"
 
 
 def read_description(item: Item, asked_at: datetime) -> Description:
@@ -89,15 +96,14 @@ def list_passages(
     """
     description = _describe(item, writers, approved)
     passages = [replace(description, origin="agent", omission="") if is_own else description]
-    withheld = 0
+    withheld: list[Person] = []
     for comment in item.comments:
         if (passage := _read_comment(item, comment, writers)) is not None:
             passages.append(passage)
         elif comment.author not in writers and comment.text and not watch_requests.read_own_key(comment):
-            withheld += 1
+            withheld.append(comment.author)
     if withheld:
-        heading = f"(OAH withheld {withheld} comment(s) by bots or by people who may not instruct you.)"
-        passages.append(Passage(ref=item.ref, key="withheld", origin="data", heading=heading))
+        passages.append(_count_withheld(item.ref, withheld))
     return [_note_cut(each) for each in passages]
 
 
@@ -113,6 +119,15 @@ def list_references(passages: Sequence[Passage], item_url: str) -> Iterator[Item
     for visible in (read_visible(each.source) for each in reversed(passages) if each.instructs):
         linked = (found[1] for link in visible.links if (found := address.match(link)))
         yield from (ItemRef(ItemKind.ISSUE, int(each)) for each in (*_NUMBER.findall(visible.prose), *linked))
+
+
+def _count_withheld(ref: ItemRef, authors: Sequence[Person]) -> Passage:
+    """Count the comments that stay out. The reply names only those of people, because bots comment all the time."""
+    bots = sum(each.is_bot for each in authors)
+    people = len(authors) - bots
+    heading = f"(OAH withheld {bots} comment(s) by bots.)" if bots else ""
+    omission = f"OAH withheld {people} comment(s) on {ref} by people who are not writers. A writer can quote them."
+    return Passage(ref=ref, key="withheld", origin="data", heading=heading, omission=omission if people else "")
 
 
 def _describe(item: Item, writers: Collection[Person], approved: Description | None) -> Passage:
@@ -171,8 +186,14 @@ def _read_own_comment(passage: Passage, key: str) -> Passage | None:
 
 
 def _note_cut(passage: Passage) -> Passage:
-    if not read_visible(passage.source).is_cut:
+    visible = read_visible(passage.source)
+    if not (visible.is_cut or visible.lost_words):
         return passage
     text = "the description" if passage.key == "description" else "a comment"
-    omission = f"OAH left out part of {text} of {passage.ref}, which is too long or has unclosed or ambiguous markup."
+    where = f"{text} of {passage.ref}"
+    if visible.is_cut:
+        omission = f"OAH left out part of {where}, which is too long or has unclosed or ambiguous markup."
+    else:
+        omission = f"OAH removed words in angle brackets from {where}, because the page hides them as HTML."
+    omission += " Markup between backticks arrives unchanged."
     return replace(passage, omission=f"{passage.omission} {omission}".strip())

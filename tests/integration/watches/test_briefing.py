@@ -60,6 +60,40 @@ def test_later_comments_and_edits_arrive_once(world, repo):
     assert all(each in everything(world) for each in ("Round down", "my answer", "or euros?"))
 
 
+@pytest.mark.parametrize("kind", KINDS)
+def test_deleted_comment_is_reported_once(world, repo):
+    issue = repo.open()
+    withdrawn = repo.comment(issue, "Upload it too")
+    world.say(repo, issue, "/oah go")
+    [session] = world.sessions()
+    world.finish(world.start(session))
+    issue.comments.remove(withdrawn)
+    world.say(repo, issue, "/oah more")
+    assert "1 comment(s) on issue 1 were deleted" in world.prompt() and "Upload it" not in everything(world)
+    world.finish(world.start(session))
+    world.say(repo, issue, "/oah again")
+    assert "deleted" not in world.prompt()
+
+
+@pytest.mark.parametrize(("author", "notices"), [("eve", [True, False]), ("robot", [False, False])])
+def test_reply_says_once_that_a_persons_comment_was_withheld(world, repo, author, notices):
+    issue = repo.open()
+    repo.comment(issue, "It also fails for 7 items", by=author)
+    for _ in range(2):
+        world.say(repo, issue, "/oah add that example")
+        world.finish(world.start(world.sessions()[0]))
+    world.poll()
+    assert ["withheld 1 comment(s)" in each for each in comments(issue, "reply")] == notices
+
+
+def test_agent_and_writer_learn_that_a_placeholder_was_taken_for_a_tag(world, repo):
+    issue, session = start_issue(world, repo, body="The subject is Order <number>")
+    assert "Order <...>" in world.prompt()
+    world.finish(world.start(session))
+    world.poll()
+    assert "angle brackets from the description of issue 1" in comments(issue, "reply")[0]
+
+
 def test_correction_on_the_issue_reaches_a_run_on_its_pull_request(world, repo):
     issue, _, pull = start_pull_request(world, repo)
     repo.comment(issue, "Also for refunds")
@@ -151,6 +185,7 @@ def test_gitea_attachment_without_a_link_arrives(world, repo):
     world.say(repo, issue, "/oah go")
     [path] = [path for path, content in files(world).items() if content == b"Traceback"]
     assert re.fullmatch(r"\.git/oah-files/[^/]+run\.log", path)
+    assert "It is broken\n\nAttached: `../../hooks/run.log`" in world.prompt()
 
 
 @pytest.mark.parametrize("kind", ["github"])
@@ -166,6 +201,19 @@ def test_long_ci_log_is_a_file_and_its_failed_step_is_quoted(world, repo):
     repo.check(pull.head, "tests", "failed", log=log)
     world.poll()
     assert "3 != 4" in world.prompt() and "uploading" not in world.prompt() and log.encode() in files(world).values()
+
+
+@pytest.mark.parametrize(
+    ("is_owner", "is_public", "has_log"), [(True, False, True), (False, True, True), (False, False, False)]
+)
+def test_gitea_gives_a_log_to_the_owner_or_for_a_public_repository(world, repo, is_owner, is_public, has_log):
+    *_, pull = start_pull_request(world, repo)
+    repo.is_public = is_public
+    world.forge.forbidden = None if is_owner else "actions/runs$"
+    repo.check(pull.head, "lint", "passed", log="2026-01-01T00:00:00.0000000Z clean")
+    repo.check(pull.head, "tests", "failed", log="2026-01-01T00:00:00.0000000Z 3 != 4")
+    world.poll()
+    assert ("3 != 4" in world.prompt(), "does not have its log" in world.prompt()) == (has_log, not has_log)
 
 
 def test_long_discussion_is_whole_in_the_file(world, repo):

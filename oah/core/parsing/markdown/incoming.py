@@ -38,6 +38,7 @@ class Visible:
         prose: All text outside code.
         links: The addresses of its links and images.
         withheld: Whether hidden text was removed.
+        lost_words: Whether words in angle brackets were removed, because the page takes them for a tag.
         is_cut: Whether visible text may be missing, because of the length or of unclosed or ambiguous markup.
     """
 
@@ -46,6 +47,7 @@ class Visible:
     prose: str
     links: tuple[str, ...]
     withheld: bool
+    lost_words: bool
     is_cut: bool
 
 
@@ -68,6 +70,7 @@ def read_visible(markdown: str) -> Visible:
         prose=prose,
         links=tuple(dict.fromkeys((*writer.links, *writer.html.links, *_BARE_ADDRESS.findall(prose)))),
         withheld=writer.withheld or writer.html.withheld,
+        lost_words=writer.html.lost_words,
         is_cut=is_long or writer.is_cut or writer.html.is_hiding,
     )
 
@@ -118,7 +121,7 @@ def _is_ambiguous(inline: Node) -> bool:
 
 class _VisibleWriter(Writer):
     def __init__(self, source: str, too_deep: Collection[str]) -> None:
-        self.html = RawHtml()
+        self.html = RawHtml(source)
         self.paragraphs: list[str] = []
         self.prose: list[str] = []
         self.links: list[str] = []

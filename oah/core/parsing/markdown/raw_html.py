@@ -29,6 +29,10 @@ _FORMATTING = (
     *("strong", "sub", "summary", "sup", "table", "tbody", "thead", "ul"),
 )
 _STRUCK = ("del", "s", "strike")
+_WITHOUT_END = ("a", "col", "dd", "dt", "hr", "img", "source", "tbody", "thead", "wbr", *_SEPARATORS, *_STRUCK)
+"""The elements that are used as HTML even without an end tag."""
+_END_TAG = re.compile(rf"</([A-Za-z][^{_SPACE}\r/<>]*+)")
+_LOST_WORDS = "<...>"
 _ADDRESS_ATTRIBUTES = {"a": "href", "img": "src"}
 
 
@@ -38,11 +42,14 @@ class RawHtml:
     Attributes:
         links: The addresses of the visible links and images.
         withheld: Whether anything but formatting was removed.
+        lost_words: Whether `_LOST_WORDS` has replaced a tag that was probably meant as text, such as `<date>`.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, document: str) -> None:
         self.links: list[str] = []
         self.withheld = False
+        self.lost_words = False
+        self._closed = {each.lower() for each in _END_TAG.findall(document)}
         self._open: list[str] = []
 
     @property
@@ -76,7 +83,16 @@ class RawHtml:
             return "~~"
         if found["end"]:
             return ""
+        if name and name not in self._closed and name not in _WITHOUT_END:
+            return self._read_unclosed(name)
         return self._read_link(name, found["attributes"]) if name in _ADDRESS_ATTRIBUTES else _SEPARATORS.get(name, "")
+
+    def _read_unclosed(self, name: str) -> str:
+        """Mark a tag that was probably meant as text. Only a name from a fixed list cannot carry a hidden message."""
+        if name in _FORMATTING:
+            return f"<{name}>"
+        self.lost_words = True
+        return _LOST_WORDS
 
     def _read_link(self, element: str, attributes: str) -> str:
         values = (value for name, value in _ATTRIBUTE.findall(attributes) if name == _ADDRESS_ATTRIBUTES[element])

@@ -43,6 +43,20 @@ def test_removal_is_reported(text, withheld, is_cut):
     assert (read_visible(text).withheld, read_visible(text).is_cut) == (withheld, is_cut)
 
 
+@pytest.mark.parametrize(
+    ("text", "visible", "lost_words"),
+    [
+        ("Order <number> for <customer name>", "Order <...> for <...>", True),
+        ("<details>\nline 1, in <module>\n</details>", "line 1, in <...>", True),
+        ('Use a <strong title="SECRET"> tag in a <table>.', "Use a <strong> tag in a <table>.", False),
+        ("<center><span>a</span><wbr> <STRONG>b</STRONG></center>", "a b", False),
+        ("a <!-- <number> -->", "a", False),
+    ],
+)
+def test_tag_that_is_never_closed_leaves_a_mark(text, visible, lost_words):
+    assert (visible_text(text), read_visible(text).lost_words) == (visible, lost_words)
+
+
 def test_only_visible_links_are_listed():
     text = '![a][x] <img src="/b"> http://c.test/d. `http://e.test` <!-- [f](g) -->\n\n[x]: /a'
     assert read_visible(text).links == ("/a", "/b", "http://c.test/d")
