@@ -71,7 +71,7 @@ def test_issue_goes_through_a_review_red_ci_and_a_conflict_to_a_merge(world, rep
     [request] = review.metadata["oah.watch"]["requests"]
     assert request["by"] == "ann" and request["url"].endswith(str(pull.reviews[0].lines[0].id))
     assert "2 failed" in fix.input and "flaky" not in fix.input
-    assert ("3 != 4" in fix.input) == (world.forge.kind != "gitea")
+    assert "3 != 4" in fix.input
     assert "Merge `origin/main`" in merge.input
     assert [each.state for each in world.sessions()] == [SessionState.CLOSED]
     [status] = comments(pull, "status")
