@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from oah.core.parsing.markdown.characters import printable
 from oah.core.parsing.markdown.incoming import read_visible
-from oah.core.parsing.markdown.outgoing import CUT_NOTE, defuse, defuse_title
+from oah.core.parsing.markdown.outgoing import CUT_NOTE, defuse, defuse_title, escape_quick_actions
 from oah.core.parsing.markdown.writer import fence, quote, span
 
 __all__ = [
     "CUT_NOTE",
     "defuse",
     "defuse_title",
+    "escape_quick_actions",
     "fence",
     "one_line",
     "printable",

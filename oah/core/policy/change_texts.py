@@ -11,6 +11,7 @@ import re
 from dataclasses import dataclass, replace
 
 from oah.core.model.repository import ChangeTexts
+from oah.core.parsing.forge_text import escape_quick_actions
 from oah.core.parsing.text import remove_controls
 from oah.core.policy.repositories import MAX_DESCRIPTION_CHARACTERS
 
@@ -148,5 +149,5 @@ def _without_tags(text: str) -> str:
 
 def _defuse(body: str) -> str:
     """Keep a description from imitating or hiding the status line, and from running GitLab's quick actions."""
-    body = re.sub(r"(?im)^([ \t]*)(/[a-z_]+(?:\s|$))", r"\1\\\2", body.replace("**OAH check:**", "OAH check:"))
+    body = escape_quick_actions(body.replace("**OAH check:**", "OAH check:"))
     return f"{body}\n```" if len(re.findall(r"(?m)^ {0,3}```", body)) % 2 else body

@@ -20,6 +20,7 @@ CUT_NOTE = "\n\n(The rest is left out.)"
 
 _MENTION = re.compile(r"(?<![A-Za-z0-9])@(?!\u200b)(?!\s)")
 _QUICK_ACTION = r"/[A-Za-z_]+(?:\s|$)"
+_QUICK_LINE = re.compile(rf"^([ \t]*)(?={_QUICK_ACTION})")
 _MARKUP = re.compile(r"[<`$\\]|!(?=\[)|&(?=#|commat)|(?<=\])[(:]|(?<=\[)\[")
 _BLOCK_START = re.compile(rf"^(?={_QUICK_ACTION}|~~~|>|:\s|[-|:][-|: \t]*$)", re.MULTILINE)
 _ADDRESS = re.compile(r"://|www\.", re.IGNORECASE)
@@ -37,6 +38,27 @@ def defuse(markdown: str, limit: int = MAX_CHARACTERS, *, escaped_limit: int = _
 def defuse_title(title: str) -> str:
     """Break the mentions in plain text. All are broken, because GitLab's groups look like its users."""
     return _MENTION.sub("@\u200b", title)
+
+
+def escape_quick_actions(markdown: str) -> str:
+    """Keep each line from running a quick action, and change nothing else that the page shows."""
+    lines = re.split(r"\r\n?|\n", markdown)
+    code: set[int] = set()
+    for token in _build_parser().parse(markdown):
+        if token.type in ("fence", "code_block") and token.map:
+            start, end = token.map
+            code.update(range(start, end))
+            lines[start:end] = _indent_quick_actions(lines[start:end], token.markup)
+    return "\n".join(line if number in code else _QUICK_LINE.sub(r"\1\\", line) for number, line in enumerate(lines))
+
+
+def _indent_quick_actions(block: list[str], marker: str) -> list[str]:
+    """Indent a code block's lines that look like quick actions. The page removes as much as the fence is indented."""
+    is_action = [re.match(_QUICK_ACTION, line) is not None for line in block]
+    if block[0].startswith(" ") or not any(is_action):
+        return [f" {line}" if indents else line for line, indents in zip(block, is_action, strict=True)]
+    is_closed = block[-1].lstrip(" ").startswith(marker)
+    return [*(f" {line}" for line in block[:-1]), block[-1] if is_closed else f" {block[-1]}"]
 
 
 @functools.cache

@@ -1,6 +1,9 @@
 """Read the agent's texts, and decide which texts of a pull request may be replaced."""
 
+import re
+
 import pytest
+from markdown_it import MarkdownIt
 
 from oah.adapters.git.summary import parse_summary
 from oah.core.model.repository import ChangeTexts
@@ -33,6 +36,27 @@ def test_description_cannot_imitate_the_status_run_commands_or_hide_the_rest():
     found = read_texts(f"<pr-title> A\n\x00title </pr-title><pr-description>{body}</pr-description>", ChangeTexts())
     assert (found.title, reports_failure(found.body)) == ("A title", False)
     assert found.body.splitlines()[1:] == ["\\/merge", "/usr/bin is a path", "```", "```"]
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        "```sh\n/tmp x\n  /data\n\nls\n```\n/merge",
+        "~~~\n/tmp x\n   ~~~\n/merge",
+        "   ```\n/tmp x\n   ```\n/merge",
+        "Mounts:\n\n    /tmp x\n\n/merge",
+        "- Mounts:\n  ```\n  /tmp x\n  ```\n\n/merge",
+        "/merge\n```\nls\n/tmp x",
+    ],
+)
+def test_code_in_a_description_is_shown_unchanged_and_runs_no_command(body):
+    def list_code(markdown):
+        return [each.content.rstrip("\n") for each in MarkdownIt().parse(markdown) if each.tag == "code"]
+
+    found = read_texts(f"<pr-description>Intro\n\n{body}</pr-description>", ChangeTexts()).body
+    assert list_code(found) == list_code(body)
+    assert "\\/merge" in found
+    assert not re.search("(?m)^/", found)
 
 
 @pytest.mark.parametrize(("written", "expected"), PROSE)
