@@ -14,6 +14,8 @@ def read_model_prices(settings: Settings) -> ModelPrices:
     """Return the administrator's prices. Raises InvalidRequest for an alias of a model without a list price."""
     prices: dict[str, TokenPrices | str] = {}
     for name, entry in settings.prices.items():
+        if not name or name != name.strip():
+            raise InvalidRequest(f"OAH_PRICES: invalid model name '{name}': it is empty or has spaces around it")
         if entry.like is not None and not _is_listed(entry.like):
             raise InvalidRequest(
                 f"OAH_PRICES: '{name}' stands for '{entry.like}', which has no list price",

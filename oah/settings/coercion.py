@@ -75,7 +75,9 @@ def _parse_by_type(kind: Any, text: str) -> object:
     if get_origin(kind) is dict or is_section(kind):
         try:
             return json.loads(text)
-        except ValueError:
+        except json.JSONDecodeError as error:
+            raise ValueError(f"expected a JSON object: {error}") from None
+        except ValueError:  # An integer is too long.
             raise ValueError("expected a JSON object") from None
     return text
 

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from typing import Annotated, Self
 
-from pydantic import Field, model_validator
+from pydantic import Field, field_validator, model_validator
 
 from oah.settings.section import Section
 
 _Rate = Annotated[float | None, Field(ge=0, le=10**6)]
+_MIN_RATE = 0.001
+"""Gateways state their prices per token. Such a number is below this, and would make cost limits ineffective."""
 
 
 class PriceSettings(Section):
@@ -28,11 +30,27 @@ class PriceSettings(Section):
     @model_validator(mode="before")
     @classmethod
     def _expand_short_forms(cls, value: object) -> object:
-        if value in (0, "0"):
+        if value in (0, "0") and value is not False:
             return {"input": 0, "output": 0}
-        if isinstance(value, int | float):
-            raise ValueError("a number must be 0; give other prices as input and output")
+        if value is None or isinstance(value, int | float):
+            raise ValueError("a price must be 0, the name of a listed model, or a table with input and output")
+        if isinstance(value, dict) and any(str(key)[:1].isdigit() for key in value):
+            raise ValueError('quote a model name that contains a dot, such as "gpt-4.1"')
         return {"like": value} if isinstance(value, str) else value
+
+    @field_validator("input", "output", "cache_read", "cache_write", mode="before")
+    @classmethod
+    def _refuse_boolean(cls, value: object) -> object:
+        if isinstance(value, bool):
+            raise ValueError("expected a number")
+        return value
+
+    @field_validator("input", "output")
+    @classmethod
+    def _refuse_price_per_token(cls, rate: float | None) -> float | None:
+        if rate and rate < _MIN_RATE:
+            raise ValueError(f"expected US dollars per million tokens, not per token: 0, or at least {_MIN_RATE}")
+        return rate
 
     @model_validator(mode="after")
     def _require_one_form(self) -> Self:

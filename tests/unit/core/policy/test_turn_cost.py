@@ -53,9 +53,21 @@ def test_cost_is_right_or_marked_as_incomplete(monkeypatch, calls, estimate, cos
         ('{"like": "gpt-5", "input": 1, "output": 1}', "either like"),
         ('{"input": -1, "output": 1}', "(?i)input"),
         ('{"input": NaN, "output": 1}', "(?i)input"),
+        ("false", "must be 0"),
+        ("null", "must be 0"),
+        ('{"input": true, "output": 1}', "expected a number"),
+        ('{"input": 3e-6, "output": 1.5e-5}', "per million tokens"),
+        ('{"1-mini": 0}', "quote a model name that contains a dot"),
     ],
 )
 def test_invalid_price_is_refused(monkeypatch, entry, reason):
     monkeypatch.setenv("OAH_PRICES", f'{{"team": {entry}}}')
     with pytest.raises(OahError, match=reason):
+        build_turn_pricer(load_settings())
+
+
+@pytest.mark.parametrize("name", ["", " team", "team "])
+def test_name_that_no_model_has_is_refused(monkeypatch, name):
+    monkeypatch.setenv("OAH_PRICES", f'{{"{name}": 0}}')
+    with pytest.raises(OahError, match="invalid model name"):
         build_turn_pricer(load_settings())
