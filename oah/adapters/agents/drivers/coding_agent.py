@@ -13,6 +13,7 @@ from oah.adapters.agents.drivers.agent_files import session_arguments
 from oah.adapters.agents.drivers.attachments import AttachedFile
 from oah.adapters.agents.drivers.base import DriverContext, PtyAgent
 from oah.adapters.agents.drivers.provider_launch import add_provider
+from oah.adapters.agents.drivers.settings_keys import isolate_from_settings
 from oah.adapters.agents.logs.reader import SignalReader, parse_background_wait
 from oah.adapters.agents.logs.tool_hook import TOOL_LOG, UNENFORCED_WARNING, ToolHook
 from oah.core.dialogue.config.profile import Profile
@@ -44,6 +45,7 @@ class CodingAgent(PtyAgent):
         if spec.user_rules:
             self.launch.add(profile.options.user_rules, data=spec.user_rules)
             self.launch.warnings += warn_of_replaced_rules(spec, profile)
+        isolate_from_settings(self.launch, profile, spec)
         add_provider(self.launch, profile, spec.options, spec.env, spec.proxy_url)
 
     def write_launch_files(self) -> None:

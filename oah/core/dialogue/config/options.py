@@ -80,6 +80,8 @@ class ProxyTable(LaunchTable):
     """Applies, with or without the proxy, if the session's key is for another host than that of `default_url`."""
     pin: LaunchTable | None = None
     """Gives the proxy's variables, `{json}`, priority over a repository's settings. Extends an `--option={JSON}`."""
+    isolate: LaunchTable | None = None
+    """Makes the program ignore the provider in its settings. Applies with the proxy if their `env` has a key."""
     query: LaunchTable | None = None
     """Passes the parameters in the session's `OAH_PROVIDER_QUERY` as a table, with or without the proxy."""
     headers: LaunchTable | None = None

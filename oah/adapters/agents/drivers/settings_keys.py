@@ -1,0 +1,75 @@
+"""Keep the keys in a program's own settings from replacing or accompanying the proxy's placeholder."""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Iterator
+from fnmatch import fnmatchcase
+from pathlib import Path
+
+from oah.adapters.agents.confined_files import ConfinedFile
+from oah.core.dialogue.acp.fields import Json, get_object
+from oah.core.dialogue.config.profile import Profile, build_provider_rules
+from oah.core.dialogue.launch import Launch
+from oah.core.policy.provider_resolution import resolve_provider
+from oah.ports.agent import AgentSpec
+
+_MAX_SETTINGS_BYTES = 4 * 1024 * 1024
+
+
+def isolate_from_settings(launch: Launch, profile: Profile, spec: AgentSpec) -> None:
+    """Apply `proxy.isolate` if the session uses the proxy and the settings that its program loads may have a key.
+
+    Such a key would hide the placeholder, or reach the session's provider although it is meant for another.
+    `proxy.pin` cannot override it, because the placeholder would then be on a command line.
+    """
+    if spec.proxy_url is None or profile.proxy is None or profile.proxy.isolate is None:
+        return
+    rules = build_provider_rules(profile)
+    keys = {*rules.keys, *resolve_provider(rules, spec.env).kind.keys}
+    variables: Json = {}
+    unreadable = []
+    for file in _list_files(profile, spec):
+        if (found := _read_variables(file)) is None:
+            unreadable.append(f"the provider variables in {file.name}")
+        else:
+            variables = {**variables, **found}
+    if not unreadable and keys.isdisjoint(variables):
+        return
+    launch.add(profile.proxy.isolate)
+    patterns = (rules.model, rules.headers, *rules.variables)
+    lost = [name for name in variables if name not in spec.env and any(fnmatchcase(name, each) for each in patterns)]
+    if lost or unreadable:
+        launch.warnings.append(
+            f"not using {', '.join((*lost, *unreadable))} from the program's settings, because a key there would "
+            "replace the session's; set them in the session"
+        )
+
+
+def _list_files(profile: Profile, spec: AgentSpec) -> Iterator[ConfinedFile]:
+    layout = profile.user_settings
+    if layout is None:
+        return
+    if directory := spec.env.get(layout.variable):
+        yield ConfinedFile(Path(directory), "settings.json", spec.uid)
+    for name in ("settings.json", "settings.local.json"):
+        yield ConfinedFile(Path(spec.cwd), f"{layout.directory}/{name}", spec.uid)
+
+
+def _read_variables(file: ConfinedFile) -> Json | None:
+    """Return the file's `env`, or None if the program may read a file that the worker must not, such as a link."""
+    try:
+        # An agent with the worker's own user can read the same files, so a link reveals nothing.
+        readable = file if file.uid is not None else _follow_links(file.path)
+        with readable.open() as opened:
+            return get_object(json.loads(opened.read(_MAX_SETTINGS_BYTES)), "env")
+    except (FileNotFoundError, ValueError, RecursionError):
+        return {}
+    except OSError:
+        return None
+
+
+def _follow_links(path: Path) -> ConfinedFile:
+    target = Path(os.path.realpath(path))
+    return ConfinedFile(target.parent, target.name)
