@@ -48,11 +48,18 @@ class PassedVariables:
 
 @dataclass(frozen=True, slots=True)
 class UserProvider:
-    """The sources of a user's choice: the environment, and the variables that the program's settings amount to."""
+    """The sources of a user's choice: the environment, and the variables that the program's settings amount to.
+
+    Attributes:
+        loaded: The variables in settings that the agent reads itself, where they override the environment.
+        prefers_settings: Whether the address in the settings overrides an exported one.
+    """
 
     rules: ProviderRules
     environment: Mapping[str, str] = field(repr=False)
     settings: Mapping[str, str] = field(default_factory=dict, repr=False)
+    loaded: Collection[str] = ()
+    prefers_settings: bool = False
 
     def choose(self, own: Collection[str] = ()) -> ProviderChoice:
         """Combine the sources for a session that sets the variables `own` itself.
@@ -63,21 +70,22 @@ class UserProvider:
         exported = self._select(self.environment)
         configured = self._select({**self.environment, **settings})
         if configured.destination == exported.destination:
-            return self._select({**settings, **exported.values})
+            loaded = {name: value for name, value in settings.items() if name in self.loaded}
+            return self._select({**settings, **exported.values, **loaded})
         are_addresses = configured.provider.is_default_kind and exported.provider.is_default_kind
-        return exported if are_addresses and self.rules.endpoint in (*own, *exported.values) else configured
+        overriding = own if self.prefers_settings else (*own, *exported.values)
+        return exported if are_addresses and self.rules.endpoint in overriding else configured
 
-    def choose_again(self, names: Iterable[str], passed: Collection[str], loaded: Collection[str]) -> ProviderChoice:
-        """Combine the sources for a session that exists.
+    def choose_again(self, names: Iterable[str], passed: Collection[str]) -> ProviderChoice:
+        """Combine the sources for a session that exists. It need not have the `loaded` variables.
 
         Args:
             names: The session's variables.
             passed: The `PassedVariables.destination` of its first command.
-            loaded: The variables in settings that its agent reads itself. The session need not have these.
         """
         choice = self.choose(set(names).difference(passed))
         configured = choice.destination.keys() & self.settings.keys()
-        if configured and configured.issubset(loaded) and configured.isdisjoint(passed):
+        if configured and configured.issubset(self.loaded) and configured.isdisjoint(passed):
             return self._select(self.environment)
         return choice
 

@@ -138,6 +138,14 @@ def test_claude_code_reaches_the_selected_provider(laptop, chosen, other, agent,
     assert compare(laptop, agent, chosen) == {"kind": kind, "origin": chosen.url}
 
 
+@pytest.mark.parametrize("agent", ["claude-code-acp", "claude-code", "claude-code-headless"])
+def test_claude_code_reaches_the_projects_gateway_with_its_key(laptop, chosen, other, agent):
+    laptop.env["ANTHROPIC_BASE_URL"] = other.url
+    variables = fill(CLAUDE["gateway"], chosen) | {"ANTHROPIC_CUSTOM_HEADERS": "X-Team: one"}
+    write(laptop.repository / ".claude/settings.local.json", json.dumps({"env": variables}))
+    assert compare(laptop, agent, chosen) == {"kind": "gateway", "origin": chosen.url}
+
+
 @pytest.mark.parametrize("agent", ["codex-acp", "codex", "codex-headless"])
 def test_codex_reaches_the_provider_in_its_settings(laptop, chosen, agent):
     laptop.env["AZURE_OPENAI_API_KEY"] = KEY
@@ -175,4 +183,14 @@ def test_repositorys_settings_do_not_bypass_the_proxy(stack, chosen, other, agen
     run = client.wait(client.submit(session, "prompt-0", max_tokens=1000), timeout=SECONDS)
     assert run["status"] == "completed"
     assert take_request(chosen, "prompt-0")[2] == {"x-api-key": KEY, "x-team": "one"}
+    client.close_session(session)
+
+
+def test_repositorys_keys_do_not_reach_the_sessions_provider(stack, chosen, other):
+    client = stack.fleet.client
+    session = create_bound_session(client, "claude-code-acp", CLAUDE["gateway"], chosen)
+    env = {"ANTHROPIC_BASE_URL": other.url, "ANTHROPIC_API_KEY": "dummy-one", "ANTHROPIC_AUTH_TOKEN": "dummy-two"}
+    client.upload_file(session, ".claude/settings.json", json.dumps({"env": env}).encode())
+    assert client.wait(client.submit(session, "prompt-0"), timeout=SECONDS)["status"] == "completed"
+    assert take_request(chosen, "prompt-0")[2] == {"x-api-key": KEY}
     client.close_session(session)

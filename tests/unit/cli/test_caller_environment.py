@@ -24,6 +24,7 @@ BEDROCK = "CLAUDE_CODE_USE_BEDROCK"
 HEADERS = "ANTHROPIC_CUSTOM_HEADERS"
 STORED = {"secret": "STORED"}
 SETTINGS, RULES = ".claude/settings.json", ".codex/rules/default.rules"
+LOCAL = "repo/.claude/settings.local.json"
 
 
 @pytest.fixture(scope="module")
@@ -210,6 +211,63 @@ def test_gateway_in_settings_is_followed_unless_another_is_given(user, agent, va
     for exported, own, expected in (({}, {}, A), ({variable: B}, {}, B), ({}, {variable: B}, B)):
         env = user.agent_env(user.create(keys | exported, agent=agent, env=own), keys | exported)
         assert env == {variable: expected, variable.replace("BASE_URL", "API_KEY"): "a"}
+
+
+@pytest.mark.parametrize("in_worktree", [False, True])
+def test_projects_address_overrides_the_exported_one(user, capsys, in_worktree):
+    user.write(LOCAL, {"env": {URL: B, KEY: "project"}})
+    exported = {URL: A, KEY: "personal"}
+    checkout = str(user.home / "repo")
+    session = user.create(exported, **({"worktree": {"repo": checkout}} if in_worktree else {"cwd": checkout}))
+    assert f"uses {B} from your settings instead of the exported {A}" in capsys.readouterr().err
+    assert user.agent_env(session, exported) == {URL: B, KEY: "project"}
+    user.write(LOCAL, {})
+    with pytest.raises(AgentError, match="was not sent"):
+        user.agent_env(session, exported)
+
+
+@pytest.mark.parametrize("address", [{}, {URL: A}])
+def test_projects_key_overrides_the_exported_one(user, address):
+    user.write(LOCAL, {"env": address | {KEY: "project"}})
+    exported = address | {KEY: "personal"}
+    session = user.create(exported, cwd=str(user.home / "repo"))
+    assert user.agent_env(session, exported) == address | {KEY: "project"}
+
+
+def test_earlier_session_keeps_its_exported_address_without_the_projects_key(user):
+    exported = {URL: A, KEY: "personal"}
+    session = user.create(exported, cwd=str(user.home / "repo"))
+    user.write(LOCAL, {"env": {URL: B, TOKEN: "project"}})
+    assert user.agent_env(session, exported) == exported
+
+
+def test_stored_key_does_not_follow_the_projects_address(user):
+    user.write(LOCAL, {"env": {URL: B}})
+    session = user.create({URL: A}, defaults={KEY: STORED}, cwd=str(user.home / "repo"))
+    assert user.agent_env(session, {URL: A}) == {URL: A, KEY: "stored"}
+
+
+def test_option_that_the_project_overrides_is_reported(user, capsys):
+    user.write(LOCAL, {"env": {URL: B}})
+    user.create({KEY: "a"}, env={URL: A}, cwd=str(user.home / "repo"))
+    assert f"only runs with a limit or a bound key use {A}" in capsys.readouterr().err
+
+
+def test_project_cannot_replace_the_exported_address_of_a_restricted_session(user):
+    user.write(LOCAL, {"env": {URL: B}})
+    assert user.create({URL: A}, cwd=str(user.home / "repo"), allowed_hosts=[])["env"] == {URL: A}
+
+
+@pytest.mark.parametrize("address", [{}, {URL: A}])
+def test_login_does_not_replace_a_key_helper(user, address):
+    user.write(".claude/.credentials.json", {})
+    user.write(SETTINGS, {"apiKeyHelper": "company-key"})
+    with pytest.raises(InvalidRequest, match="apiKeyHelper"):
+        user.create(address)
+    for alternative in ({TOKEN: "a"}, {BEDROCK: "1"}, {"CLAUDE_CONFIG_DIR": str(user.home / ".claude")}):
+        assert user.create(address | alternative)
+    user.write(LOCAL, {"apiKeyHelper": "project-key"})
+    assert user.create(address, cwd=str(user.home / "repo"))
 
 
 def test_proxy_and_certificates_are_current_and_not_stored(user):

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from oah.cli.commands.start.provider_settings import has_key_helper
 from oah.cli.commands.start.user_settings import (
     UserSettings,
     find_settings_directory,
@@ -50,6 +51,8 @@ _MAX_VARIABLE_BYTES = 130_000
 """Linux allows 128 KiB per variable."""
 _SETTINGS_DIRECTORY = "oah.settings_directory"
 """Metadata key for the configuration directory in a session's variables, whose values the API does not return."""
+_PREFERS_SETTINGS = "oah.prefers_settings"
+"""Metadata key that names the address variable for which a session follows the settings instead of the environment."""
 
 
 class CallerEnvironment:
@@ -75,22 +78,26 @@ class CallerEnvironment:
         env = spec.get("env", {})
         own = {**default_env, **env}
         settings = self._read_provider_settings(find_checkout(spec), own.get(self._directory_variable))
-        chosen = UserProvider(self._rules, os.environ, settings.variables).pass_to_session(
-            env, default_env, shared=shared
-        )
+        # The provider's host is always allowed, so a project must not replace the address of a restricted session.
+        overrides = self._rules.endpoint in settings.loaded_variables and spec.get("allowed_hosts") is None
+        user = UserProvider(self._rules, os.environ, settings.variables, settings.loaded_variables, overrides)
+        chosen = user.pass_to_session(env, default_env, shared=shared)
         if chosen is None:
             return {}
         passed = dict(chosen.env)
-        self._warn_about_two_addresses(settings, passed)
+        prefers_settings = self._report_two_addresses(settings, {**default_env, **passed, **env})
         if not any(name in own and name not in passed for name in self._rules.keys):
             self._require_usable_provider(settings, own | passed)
+            self._require_usable_key(settings, own | passed, find_checkout(spec))
         if passed:
-            click.echo(f"passing {', '.join(passed)} from your environment to {self._agent}", err=True)
+            source = "environment" if passed.keys() <= self.exported.keys() else "environment and settings"
+            click.echo(f"passing {', '.join(passed)} from your {source} to {self._agent}", err=True)
         elif self._names and not env and not read_user_settings(self._layout).login:
             names = ", ".join(self._names)
             click.echo(f"your environment has none of the variables for {self._agent}: {names}", err=True)
         directory, variables = (own | passed).get(self._directory_variable), passed | env
         facts = {EXPORTED_ENDPOINTS: " ".join(chosen.destination), _SETTINGS_DIRECTORY: directory}
+        facts[_PREFERS_SETTINGS] = self._rules.endpoint if prefers_settings else ""
         if (
             self._layout
             and self._layout.links
@@ -109,16 +116,26 @@ class CallerEnvironment:
             return bool(UserProvider(self._rules, os.environ, settings.variables).choose().values)
         return False
 
-    def _warn_about_two_addresses(self, settings: UserSettings, passed: Mapping[str, Any]) -> None:
+    def _report_two_addresses(self, settings: UserSettings, env: Mapping[str, Any]) -> bool:
+        """Warn if the settings and another source name different addresses. Return whether the settings won."""
         name = self._rules.endpoint
-        configured = settings.variables.get(name, "").rstrip("/")
-        exported = str(passed.get(name, "")).rstrip("/")
-        if configured and exported and configured != exported:
-            runs = "runs with a limit use" if name in settings.loaded_variables else "this session uses"
-            print_warning(
-                mask_text(f"{runs} the exported {exported} instead of {configured} from your settings; unset {name}")
-                + " to follow the settings"
-            )
+        sources = (settings.variables, self.exported, env)
+        configured, exported, used = (str(each.get(name, "")).rstrip("/") for each in sources)
+        if not (configured and used and isinstance(env[name], str)):
+            return False
+        if used == configured:
+            if exported in ("", used):
+                return False
+            warning = f"this session uses {used} from your settings instead of the exported {exported}"
+        elif name in settings.loaded_variables:
+            warning = f"only runs with a limit or a bound key use {used}; others use {configured} from your settings"
+        elif used == exported:
+            warning = f"this session uses the exported {used} instead of {configured} from your settings; "
+            warning += f"unset {name} to follow the settings"
+        else:
+            return False
+        print_warning(mask_text(warning))
+        return used == configured
 
     def _read_provider_settings(self, checkout: Path | None, directory: object) -> UserSettings:
         """Read the settings that may select a provider. `directory` is the session's own for them, if it has one."""
@@ -133,6 +150,19 @@ class CallerEnvironment:
                 f"the prompt was not sent: your settings for {self._agent} {settings.provider_fault}",
                 hint=f"export {self._layout.endpoint} and {self._layout.key} for that provider, "
                 f"or {self._layout.variable} to let the program load its settings",
+            )
+
+    def _require_usable_key(self, settings: UserSettings, env: Mapping[str, Any], checkout: Path | None) -> None:
+        """Refuse to use the stored login in place of a key helper that the agent would not load."""
+        layout = self._layout
+        provider = resolve_provider(self._rules, env)
+        if layout is None or layout.variable in env or provider.keys or not provider.is_default_kind:
+            return
+        project = (checkout / layout.directory).glob("settings*.json") if checkout else ()
+        if has_key_helper(Path(settings.source)) and not any(map(has_key_helper, project)):
+            raise InvalidRequest(
+                f"the prompt was not sent: {self._agent} would not run the apiKeyHelper in {settings.source}",
+                hint=f"export the helper's output as {layout.key}, or {layout.variable} to let the program run it",
             )
 
     def worker_secrets(
@@ -154,9 +184,9 @@ class CallerEnvironment:
             in_worktree=bool(session.get("worktree")),
             inherited=(*inherited, "model") if self._rules.model in session["env"] else inherited,
         )
-        choice = UserProvider(self._rules, os.environ, settings.variables).choose_again(
-            session["env"], list_exported_endpoints(session["metadata"]), settings.loaded_variables
-        )
+        prefers_settings = _PREFERS_SETTINGS in session["metadata"]
+        user = UserProvider(self._rules, os.environ, settings.variables, settings.loaded_variables, prefers_settings)
+        choice = user.choose_again(session["env"], list_exported_endpoints(session["metadata"]))
         credentials = {*choice.provider.credential_names, *self._rules.selectors}
         has_key = not credentials.isdisjoint((*choice.values, *session["env"]))
         notices = [f"using your stored login for {self._agent}"] if settings.login and not has_key else []

@@ -1,10 +1,12 @@
-"""Express the provider in a user's `config.toml` as the variables that a session needs to reach it."""
+"""Express the provider in a user's settings as the variables that a session needs to reach it."""
 
 from __future__ import annotations
 
+import json
 import tomllib
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from pathlib import Path
 from urllib.parse import urlencode
 
 from oah.core.dialogue.acp.fields import Json, get_object, get_text
@@ -29,6 +31,14 @@ class ConfiguredProvider:
     variables: Mapping[str, str] = field(default_factory=dict, repr=False)
     sources: tuple[str, ...] = ()
     fault: str = ""
+
+
+def has_key_helper(path: Path) -> bool:
+    """Return whether a `settings.json` names a command that prints the provider's key."""
+    try:
+        return bool(get_text(json.loads(path.read_bytes()), "apiKeyHelper"))
+    except (OSError, ValueError):
+        return False
 
 
 def parse_toml_provider(text: str, layout: SettingsLayout, environment: Mapping[str, str]) -> ConfiguredProvider:
