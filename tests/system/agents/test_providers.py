@@ -138,12 +138,21 @@ def test_claude_code_reaches_the_selected_provider(laptop, chosen, other, agent,
     assert compare(laptop, agent, chosen) == {"kind": kind, "origin": chosen.url}
 
 
-@pytest.mark.parametrize("agent", ["claude-code-acp", "claude-code", "claude-code-headless"])
-def test_claude_code_reaches_the_projects_gateway_with_its_key(laptop, chosen, other, agent):
+@pytest.mark.parametrize(
+    ("agent", "kind"),
+    [
+        ("claude-code-acp", "bedrock"),
+        ("claude-code-acp", "foundry"),
+        ("claude-code-acp", "gateway"),
+        ("claude-code", "gateway"),
+        ("claude-code-headless", "gateway"),
+    ],
+)
+def test_claude_code_reaches_the_projects_provider_with_its_key(laptop, chosen, other, agent, kind):
     laptop.env["ANTHROPIC_BASE_URL"] = other.url
-    variables = fill(CLAUDE["gateway"], chosen) | {"ANTHROPIC_CUSTOM_HEADERS": "X-Team: one"}
+    variables = fill(CLAUDE[kind], chosen) | {"ANTHROPIC_CUSTOM_HEADERS": "X-Team: one"}
     write(laptop.repository / ".claude/settings.local.json", json.dumps({"env": variables}))
-    assert compare(laptop, agent, chosen) == {"kind": "gateway", "origin": chosen.url}
+    assert compare(laptop, agent, chosen) == {"kind": kind, "origin": chosen.url}
 
 
 @pytest.mark.parametrize("agent", ["codex-acp", "codex", "codex-headless"])
