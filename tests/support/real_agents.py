@@ -209,7 +209,8 @@ def install(name: str) -> Path:
 
 def _pip(package: str, prefix: Path) -> None:
     _run(sys.executable, "-m", "venv", str(prefix))
-    _run(str(prefix / "bin" / "python"), "-m", "pip", "install", "--quiet", "--disable-pip-version-check", package)
+    install = ("-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--no-compile")
+    _run(str(prefix / "bin" / "python"), *install, package, seconds=1800)
 
 
 def _npm(package: str, prefix: Path) -> None:
