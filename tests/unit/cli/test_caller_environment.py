@@ -258,6 +258,18 @@ def test_project_cannot_replace_the_exported_address_of_a_restricted_session(use
     assert user.create({URL: A}, cwd=str(user.home / "repo"), allowed_hosts=[])["env"] == {URL: A}
 
 
+@pytest.mark.parametrize("settings", [{URL: B}, {BEDROCK: "1", "ANTHROPIC_BEDROCK_BASE_URL": B}])
+def test_project_cannot_add_its_provider_to_a_host_list(user, settings):
+    user.write(LOCAL, {"env": settings})
+    checkout = str(user.home / "repo")
+    with pytest.raises(InvalidRequest, match=r"not sent.*localhost:2"):
+        user.create({KEY: "a"}, cwd=checkout, allowed_hosts=[])
+    assert user.create({KEY: "a"}, cwd=checkout, allowed_hosts=["127.0.0.1:2"])["env"].items() >= settings.items()
+    assert user.create({KEY: "a", **settings}, cwd=checkout, allowed_hosts=[])["env"].items() >= settings.items()
+    user.write(SETTINGS, {"env": settings})
+    assert user.create({KEY: "a"}, cwd=checkout, allowed_hosts=[])["env"].items() >= settings.items()
+
+
 @pytest.mark.parametrize("address", [{}, {URL: A}])
 def test_login_does_not_replace_a_key_helper(user, address):
     user.write(".claude/.credentials.json", {})

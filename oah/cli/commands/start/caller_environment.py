@@ -20,6 +20,7 @@ from oah.cli.commands.start.user_settings import (
 from oah.cli.errors import print_warning
 from oah.cli.notices import print_once
 from oah.core.model.provider_rules import ProviderRules
+from oah.core.parsing.hosts import format_host
 from oah.core.parsing.masking import mask_text
 from oah.core.policy.caller import (
     CALLER_SECRET,
@@ -29,6 +30,7 @@ from oah.core.policy.caller import (
     list_exported_endpoints,
     refer_to,
 )
+from oah.core.policy.hosts import allows, expand, find_endpoint
 from oah.core.policy.provider_choice import UserProvider
 from oah.core.policy.provider_resolution import resolve_provider
 from oah.errors import InvalidRequest
@@ -85,6 +87,8 @@ class CallerEnvironment:
         if chosen is None:
             return {}
         passed = dict(chosen.env)
+        if spec.get("allowed_hosts") is not None:
+            self._require_listed_provider(spec, default_env, passed)
         prefers_settings = self._report_two_addresses(settings, {**default_env, **passed, **env})
         if not any(name in own and name not in passed for name in self._rules.keys):
             self._require_usable_provider(settings, own | passed)
@@ -150,6 +154,25 @@ class CallerEnvironment:
                 f"the prompt was not sent: your settings for {self._agent} {settings.provider_fault}",
                 hint=f"export {self._layout.endpoint} and {self._layout.key} for that provider, "
                 f"or {self._layout.variable} to let the program load its settings",
+            )
+
+    def _require_listed_provider(
+        self, spec: Mapping[str, Any], default_env: Mapping[str, Any], passed: Mapping[str, Any]
+    ) -> None:
+        """Refuse an unlisted provider that only the project's settings name, because a provider is always allowed."""
+        env = spec.get("env", {})
+        settings = self._read_provider_settings(None, {**default_env, **env}.get(self._directory_variable))
+        user = UserProvider(self._rules, os.environ, settings.variables)
+        chosen = user.pass_to_session(env, default_env, shared=False)
+        own = resolve_provider(self._rules, {**default_env, **(chosen.env if chosen else {}), **env})
+        endpoint = find_endpoint(resolve_provider(self._rules, {**default_env, **passed, **env}).url)
+        if endpoint is None or endpoint == find_endpoint(own.url or own.default_url):
+            return
+        if not allows(expand(spec["allowed_hosts"]), *endpoint):
+            host = format_host(*endpoint)
+            raise InvalidRequest(
+                f"the prompt was not sent: the project's settings choose the provider {host}, which is not allowed",
+                hint=f"add --allow-host {host}, or remove the provider from those settings",
             )
 
     def _require_usable_key(self, settings: UserSettings, env: Mapping[str, Any], checkout: Path | None) -> None:
