@@ -185,6 +185,9 @@ class Clone(Protocol):
     def head(self) -> str:
         """Return the current commit."""
 
+    def base_tree(self) -> str:
+        """Return the tree of the commit that the branch started from."""
+
     def base_commit(self) -> str:
         """Return the commit that the branch started from. After a restore, it may be older than the stored one."""
 

@@ -8,9 +8,10 @@ import json
 import os
 import re
 import shlex
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import timedelta
+from functools import partial
 from pathlib import Path
 from typing import IO
 
@@ -188,9 +189,15 @@ class GitClone:
         """Commit `tree`, or else the outstanding changes, and return the head. No change makes no commit."""
         script = 'prepare_commit "$1"; has_nothing_to_commit || g commit -q --no-gpg-sign -F - && g rev-parse HEAD'
         tree = tree or self._complete_tree()
-        head = self._object_id(script, tree, stdin=message.encode())
-        self._inspections.record_commit(tree)
-        return head
+        return self._inspections.commit(tree, partial(self._object_id, script, tree, stdin=message.encode()))
+
+    def replace_head(self, copy: Callable[[str], str]) -> str:
+        """Replace the head with the commit that `copy` makes of it, and return that commit."""
+        self._inspections.clear()
+        old = self.head()
+        new = copy(old)
+        self.shell('g update-ref -m sign HEAD "$1" "$2"', new, old)
+        return new
 
     def commit_alone(self, tree: str, message: str) -> str:
         """Create a commit without parents, on no branch."""
@@ -228,8 +235,13 @@ class GitClone:
         return self.call("restore", tree, head) or None
 
     def head(self) -> str:
-        """Return the current commit."""
-        return self._object_id("g rev-parse --verify HEAD")
+        """Return the current commit, which is that of the last inspection while that is valid."""
+        known = self._inspections.current
+        return (known and known.head) or self._object_id("g rev-parse --verify HEAD")
+
+    def base_tree(self) -> str:
+        """Return the tree of the commit that the branch started from."""
+        return self.tree(BASE_REF)
 
     def base_commit(self) -> str:
         """Return the commit that the branch started from."""

@@ -39,6 +39,7 @@ MAX_UNTRACKED_BYTES = 256 * 1024 * 1024
 _BLOCK_BYTES = 4096
 _HAS_UNTRACKED = 100
 _MAX_MESSAGE_CHARACTERS = 600
+_COMPARE = ("--cached", "--no-ext-diff", "--no-textconv", "--find-renames", "--end-of-options")
 _NESTED = re.compile(rb"^:(?:160000 \d+|\d+ 160000) [^\t]*\t(.*)", re.MULTILINE)
 
 
@@ -163,21 +164,12 @@ class GitBaseline:
         if summary.error is not None:
             return summary
         try:
-            if "..." in base:
-                base = self._find_merge_base(base.split("..."))
-            compare = (
-                "diff-index",
-                "--cached",
-                "--no-ext-diff",
-                "--no-textconv",
-                "--find-renames",
-                "--end-of-options",
-                base,
-            )
-            script = f"expand_lfs {shlex.quote(base)} && g -c core.quotePath=false diff-index --raw --numstat"
-            staged, listing = self._stage_once(then=f"{script} {shlex.join(compare[1:])}")
+            listed = f'g -c core.quotePath=false diff-index --raw --numstat {shlex.join(_COMPARE)} "$base"'
+            script = f'base=$({_resolve(base)}) && echo "$base" && expand_lfs "$base" && {listed}'
+            staged, output = self._stage_once(then=script)
+            resolved, _, listing = output.partition(b"\n")
             counts = [line.split(b"\t") for line in listing.splitlines() if not line.startswith(b":")]
-            blob = self._store_patch(key, compare[0], "--binary", *compare[1:]) if counts else None
+            blob = self._store_patch(key, "diff-index", "--binary", *_COMPARE, _message(resolved)) if counts else None
         except (OSError, OahError) as error:
             return replace(summary, error=str(error))
         warning = staged.warning
@@ -186,16 +178,9 @@ class GitBaseline:
         added, removed = (sum(int(row[column]) for row in counts if row[column].isdigit()) for column in (0, 1))
         return replace(summary, blob=blob, files=len(counts), insertions=added, deletions=removed, warning=warning)
 
-    def _find_merge_base(self, names: list[str]) -> str:
-        script = shlex.join(("g", "merge-base", *names))
-        if UPSTREAM_REF in names:  # A clone from release 0.3.0 has none until it fetches.
-            script += f" 2>/dev/null || g rev-parse --verify {BASE_REF}"
-        return _message(self._shell(script).stdout)
-
     def _redirect_writes(self) -> Path:
         """Point git at the private index and objects, and return the path of the user's index."""
-        paths = self._git("rev-parse", "--git-path", "index", "--git-path", "objects").stdout
-        index, _, objects = os.fsdecode(paths).rstrip("\n").partition("\n")
+        index, objects = self._find_git_paths()
         self._env |= {
             "GIT_CONFIG_GLOBAL": str(self._directory / "config"),
             "GIT_WORK_TREE": str(self._top),
@@ -205,6 +190,14 @@ class GitBaseline:
             "GIT_ALTERNATE_OBJECT_DIRECTORIES": json.dumps(str(self._top / objects), ensure_ascii=False),
         }
         return self._top / index
+
+    def _find_git_paths(self) -> tuple[str, str]:
+        """Return the paths of the index and the objects. Only a worktree or a submodule needs git to find them."""
+        if os.path.isdir(self._top / ".git/objects") and not os.path.lexists(self._top / ".git/commondir"):
+            return ".git/index", ".git/objects"
+        paths = self._git("rev-parse", "--git-path", "index", "--git-path", "objects").stdout
+        index, _, objects = os.fsdecode(paths).rstrip("\n").partition("\n")
+        return index, objects
 
     def _load(self) -> bool:
         try:
@@ -289,6 +282,17 @@ class GitBaseline:
         return self._config.user.run(
             argv, cwd=self._top, env=env, timeout=self._config.timeout, own=self._own, stdout=stdout
         )
+
+
+def _resolve(base: str) -> str:
+    """Return shell code that prints `base`, or the merge base of names that are joined with `...`."""
+    names = base.split("...")
+    if len(names) == 1:
+        return shlex.join(("printf", "%s", base))
+    script = shlex.join(("g", "merge-base", *names))
+    if UPSTREAM_REF in names:  # A clone from release 0.3.0 has none until it fetches.
+        script += f" 2>/dev/null || g rev-parse --verify {BASE_REF}"
+    return script
 
 
 def _is_repository(directory: Path) -> bool:

@@ -15,12 +15,14 @@ class Inspection:
 
     Attributes:
         tree: The ID of the tree that a commit would have.
+        head: The current commit, or None if the branch has no commit yet.
         is_complete: Whether git could read every file.
         added: The files that the head lacks, each with its line in `git ls-files --stage`.
         modified: The files that differ from the head's, in the same form.
     """
 
     tree: str
+    head: str | None
     is_complete: bool = True
     added: Mapping[str, str] = field(default_factory=dict)
     modified: Mapping[str, str] = field(default_factory=dict)
@@ -29,14 +31,15 @@ class Inspection:
 def parse_inspection(output: str) -> Inspection:
     """Parse the output of the shell function `inspect`. Raises AgentError."""
     header, _, listing = output.partition("\n")
-    status, _, tree = header.partition(" ")
-    if not OBJECT_ID.fullmatch(tree):
+    status, _, objects = header.partition(" ")
+    tree, _, head = objects.partition(" ")
+    if not OBJECT_ID.fullmatch(tree) or (head and not OBJECT_ID.fullmatch(head)):
         raise AgentError("git returned an invalid object ID", code="repository_failed")
     fields = listing.split("\0")
     files: dict[str, dict[str, str]] = {"A": {}, "M": {}}
     for (_, mode, _, blob, kind), path in zip(map(str.split, fields[::2]), fields[1::2], strict=False):
         files[kind][path] = f"{mode} {blob} 0\t{path}"
-    return Inspection(tree=tree, is_complete=status == "0", added=files["A"], modified=files["M"])
+    return Inspection(tree=tree, head=head or None, is_complete=status == "0", added=files["A"], modified=files["M"])
 
 
 class InspectionCache:
@@ -62,7 +65,11 @@ class InspectionCache:
             self.current = inspection
         return inspection
 
-    def record_commit(self, tree: str) -> None:
-        """Note that the head now has this tree."""
-        has_files = self.current is not None and self.current.is_complete and self.current.tree == tree
-        self.current = Inspection(tree=tree) if has_files else None
+    def commit(self, tree: str, create: Callable[[], str]) -> str:
+        """Call `create`, which moves the head to a commit of `tree`, and return the new head."""
+        before = self.current
+        self.clear()
+        head = create()
+        if before is not None and before.is_complete and before.tree == tree:
+            self.current = Inspection(tree=tree, head=head)
+        return head

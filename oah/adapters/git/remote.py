@@ -192,10 +192,7 @@ class GitRemote:
 
     def sign(self, key: str) -> str:
         """Replace the head's unpushed commits with signed copies that have the same files, and return the head."""
-        head = self.clone.head()
-        signed = sign_unpushed(self.clone, self.git, key, head)
-        self.clone.shell('g update-ref -m sign HEAD "$1" "$2"', signed, head)
-        return signed
+        return self.clone.replace_head(lambda head: sign_unpushed(self.clone, self.git, key, head))
 
     def push(self, commit: str, *, base: str, replaces: str | None, find_secret: SecretScanner) -> None:
         """Set the session's branch to a commit of the clone, if the branch is still at `replaces`."""

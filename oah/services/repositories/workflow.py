@@ -207,7 +207,7 @@ class RepositoryWorkflow:
             self.check = replace(self.check, status=status)
             return True
         self.check = CheckReport(fix_turns=self.check.fix_turns)
-        if self._state.checked_tree is None and tree == self._clone.tree(self._clone.base_commit()):
+        if self._state.checked_tree is None and tree == self._clone.base_tree():
             return True
         self._update(check="not_run", checked_tree=None)
         if self._saved_head is None:

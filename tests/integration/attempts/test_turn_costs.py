@@ -8,9 +8,9 @@ from oah.adapters.homes.snapshots import writer
 from tests.support.scripted_agent import reply
 
 BUDGETS = {
-    "unchanged": {"subprocesses": 21, "stagings": 3, "saves": 1},
-    "checked": {"subprocesses": 31, "stagings": 4, "saves": 2},
-    "pushed": {"subprocesses": 62, "stagings": 5, "saves": 4},
+    "unchanged": {"subprocesses": 17, "stagings": 3, "saves": 1},
+    "checked": {"subprocesses": 26, "stagings": 4, "saves": 2},
+    "pushed": {"subprocesses": 55, "stagings": 5, "saves": 4},
 }
 TEXTS = reply("<commit-message>Change the app</commit-message>")
 

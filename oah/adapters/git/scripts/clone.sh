@@ -12,12 +12,14 @@ stage_privately() {
   [ $staged -le 1 ] || exit 1
 }
 
-# Print the status of `stage` and the files' tree, and then the added and modified files. The head may be unborn.
+# Print the status of `stage`, the files' tree and the head, and then the added and modified files.
+# An unborn head is printed as an empty string.
 inspect() {
   stage_privately
   tree=$(g write-tree) || exit
-  echo "$staged $tree"
-  g diff-tree -r -z --diff-filter=AM HEAD "$tree" -- || ! g rev-parse -q --verify HEAD >/dev/null
+  head=$(g rev-parse -q --verify HEAD)
+  echo "$staged $tree $head"
+  [ -z "$head" ] || g diff-tree -r -z --diff-filter=AM "$head" "$tree" --
 }
 
 # Print the files' tree, which is $1 if that is not empty. Fail if a commit of it would leave out any work.

@@ -16,6 +16,7 @@ from oah.adapters.homes.layout import is_gathered
 from oah.adapters.homes.snapshots.format import CHUNK_BYTES
 
 GIT_OBJECTS = "objects"
+LOCK_SUFFIX = ".lock"
 _MAX_DEPTH = 64
 """Each level costs a file descriptor and a stack frame."""
 _MAX_PATH_BYTES = 3500
@@ -144,8 +145,9 @@ def _walk(directory: int, prefix: str, skip: Callable[[str, str], bool] | None) 
         except FileNotFoundError:
             continue
         path, kind = prefix + name, stat.S_IFMT(status.st_mode)
-        entry = Entry(path, name, directory, status, skip is not None and skip(path, name))
-        if kind != stat.S_IFDIR or entry.skipped:
+        skipped = skip is not None and skip(path, name)
+        entry = tuple.__new__(Entry, (path, name, directory, status, skipped, False))  # `Entry()` is much slower.
+        if kind != stat.S_IFDIR or skipped:
             if kind in _SAVED_TYPES:
                 yield entry
         elif not os.access(name, os.R_OK | os.X_OK, dir_fd=directory):
@@ -191,4 +193,4 @@ def read_chunks(entry: Entry, limit: int | None = None) -> Iterator[bytes]:
 
 def is_git_lock(entry: Entry) -> bool:
     """Return whether the entry is a lock file inside a git directory."""
-    return entry.name.endswith(".lock") and "/.git/" in f"/{entry.path}" and stat.S_ISREG(entry.status.st_mode)
+    return entry.name.endswith(LOCK_SUFFIX) and "/.git/" in f"/{entry.path}" and stat.S_ISREG(entry.status.st_mode)

@@ -29,6 +29,7 @@ from oah.adapters.homes.snapshots.index import (
 )
 from oah.adapters.homes.snapshots.scan import (
     GIT_OBJECTS,
+    LOCK_SUFFIX,
     Entry,
     ParentOpener,
     TreeRules,
@@ -340,17 +341,21 @@ class _Scanner:
         skipped = {*rules.ignore, *self.limit.dropped}
         is_growing = compile_globs(rules.growing).match
         is_unlisted = compile_globs(rules.unlisted).match
+        has_growing = bool(rules.growing)
         part: list[Entry] = []
         for entry in walk(self.directory, names=rules.exclude, paths=skipped):
-            path = entry.path
-            if entry.skipped and path not in skipped and not is_unlisted(f"~/{path}"):
-                self.excluded.append(path)
-            unmeasured = rules.growing and path not in rules.sizes and stat.S_ISREG(entry.status.st_mode)
-            if entry.skipped or is_git_lock(entry) or (unmeasured and is_growing(path)):
+            path, name = entry.path, entry.name
+            if entry.skipped:
+                if path not in skipped and not is_unlisted(f"~/{path}"):
+                    self.excluded.append(path)
+                continue
+            if LOCK_SUFFIX in name and is_git_lock(entry):  # The first test saves a call for nearly every file.
+                continue
+            if has_growing and path not in rules.sizes and stat.S_ISREG(entry.status.st_mode) and is_growing(path):
                 continue
             part.append(entry)
             checksum = zlib.crc32(path.encode("utf-8", "surrogateescape"))
-            if checksum % _ENTRIES_PER_PART == 0 or entry.name == GIT_OBJECTS:
+            if checksum % _ENTRIES_PER_PART == 0 or name == GIT_OBJECTS:
                 yield str(checksum), part
                 part = []
         yield "last", part
