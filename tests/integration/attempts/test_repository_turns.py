@@ -295,3 +295,48 @@ def test_fix_turn_resumes_the_conversation_that_replaced_a_lost_one(site):
     site.agent.will([EDIT, reply(tree_empty=True)], "echo > fixed")
     site.run()
     assert [turn.spec.fresh_because for turn in site.agent.turns[1:]] == ["home_lost", None]
+
+
+def test_fix_turn_that_changes_nothing_leaves_the_check_failed(site):
+    site.open_session(repository=site.repository(check="false", fix_turns=2))
+    site.agent.will(EDIT)
+    result = site.run()
+    assert (result["code"], result["check"]["fix_turns"], len(site.agent.turns)) == ("check_failed", 2, 3)
+
+
+def test_agent_that_starts_again_for_a_fix_gets_the_current_secret(site):
+    site.client.set_secret("DB", "first-password")
+    site.open_session(repository=site.repository(check="cat fixed"), env={"DB": {"secret": "DB"}})
+    site.agent.will(
+        [EDIT, lambda _: site.client.set_secret("DB", "second-password"), reply(tree_empty=True)], "echo > fixed"
+    )
+    assert site.run()["status"] == "completed"
+    assert [turn.env["DB"] for turn in site.agent.turns] == ["first-password", "second-password"]
+
+
+def test_setup_rebuilds_what_the_snapshot_left_out_and_only_that_run_is_warned(site):
+    settings = {"work_exclude": ("node_modules",)}
+    site.start_worker(settings=settings)
+    site.open_session(repository=site.repository(setup="mkdir -p node_modules && echo > node_modules/library"))
+    site.agent.default = "test -e node_modules/library"
+    site.run()
+    site.worker.stop()
+    site.start_worker(settings=settings)
+    moved, warm = site.run(), site.run()
+    assert (moved["status"], warm["status"], len(site.commands.turns)) == ("completed", "completed", 2)
+    assert ("node_modules" in str(moved["file_warnings"]), warm["file_warnings"]) == (True, [])
+
+
+def test_upload_that_is_written_again_does_not_undo_the_work_of_a_finished_turn(site):
+    site.open_session(repository=site.repository(check="true"))
+    site.run()
+    site.worker.stop()
+    site.client.upload_file(site.session, "notes", b"mine\n")
+    site.start_worker()
+    site.agent.default = "echo edited > notes"
+    site.commands.will(hold)
+    run = site.submit()
+    site.commands.await_hold()
+    site.worker.lose_leases()
+    site.start_worker()
+    assert (site.result(run)["status"], site.client.download_file(site.session, "notes")) == ("completed", b"edited\n")
