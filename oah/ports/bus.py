@@ -41,7 +41,10 @@ class StreamEntry(NamedTuple):
 
 
 class BusTransport(Protocol):
-    """A thread-safe broker connection. It never retries: it raises an `OahError` whose `retryable` flag is set."""
+    """A thread-safe connection to a broker.
+
+    Methods do not retry. A failure raises an `OahError` with the flag `retryable`, and the caller may try again.
+    """
 
     def inspect(self, stream: str) -> StreamState:
         """Return the state of a stream, creating it if necessary."""

@@ -15,7 +15,12 @@ from datetime import timedelta
 
 @dataclass(frozen=True, slots=True)
 class Rules:
-    """The lease duration, and the clock error (`margin`) tolerable within it before two agents could overlap."""
+    """The limits for detecting a jump.
+
+    Attributes:
+        lease: The duration of a session's lease.
+        margin: The largest clock error within one lease that cannot make two agents of a session overlap.
+    """
 
     lease: timedelta
     margin: timedelta

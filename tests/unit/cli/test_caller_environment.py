@@ -520,3 +520,11 @@ def test_second_address_is_reported_and_a_gateways_model_is_not_called_unused(us
     assert capsys.readouterr().err.endswith("settings.json: env\n")
     user.create({KEY: "a", URL: B})
     assert f"uses the exported {B} instead of {A}" in capsys.readouterr().err
+
+
+def test_codex_profile_that_selects_the_provider_is_not_called_unused(user, capsys):
+    profile = f'profile = "work"\n[profiles.work]\nopenai_base_url = "{A}"\nverbosity = "low"\n[profiles.other]\na = 1'
+    user.write(".codex/config.toml", profile)
+    exported = {"OPENAI_API_KEY": "a"}
+    assert user.agent_env(user.create(exported, agent="codex"), exported)["OPENAI_BASE_URL"] == A
+    assert "config.toml: profiles.work.verbosity\n" in capsys.readouterr().err

@@ -14,6 +14,7 @@ from pathlib import Path
 
 from oah.cli.commands.start.provider_settings import parse_toml_provider
 from oah.core.dialogue import profiles
+from oah.core.dialogue.acp.fields import get_object, get_text
 from oah.core.dialogue.user_settings import (
     format_login_provider,
     parse_json_settings,
@@ -197,11 +198,11 @@ def _read_prefix_rules(
     path = root / "config.toml"
     config = "" if linked else _read(path)
     provider = parse_toml_provider(config, layout, os.environ)
-    used = {*inherited, *(_PROVIDER_ENTRIES if provider.variables else ())}
+    used = set(_PROVIDER_ENTRIES if provider.variables else ())
     if MODEL_VARIABLE in provider.variables:
         used.add("model")
     unused = [f"the allow rules in {root}/rules"] * allows
-    if entries := [each for each in _list_entries(config) if each not in used]:
+    if entries := _list_unused(config, inherited, used):
         unused.append(f"these settings in {path}: {', '.join(entries)}")
     return UserSettings(
         source=str(root / "rules"),
@@ -214,11 +215,19 @@ def _read_prefix_rules(
     )
 
 
-def _list_entries(config: str) -> list[str]:
+def _list_unused(text: str, inherited: Collection[str], of_provider: Collection[str]) -> list[str]:
+    """Return the entries that have no effect. The selected profile counts only for the provider's entries."""
     try:
-        return list(tomllib.loads(config))
+        config = tomllib.loads(text)
     except tomllib.TOMLDecodeError:
         return ["all"]
+    name = get_text(config, "profile")
+    profile = get_object(config, "profiles", name)
+    used = {*inherited, *of_provider, *(("profile", "profiles") if profile else ())}
+    return [
+        *(each for each in config if each not in used),
+        *(f"profiles.{name}.{each}" for each in profile if each not in of_provider),
+    ]
 
 
 def _list_rules(directory: Path) -> list[Path]:
