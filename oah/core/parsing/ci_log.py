@@ -12,13 +12,37 @@ _TIMESTAMP = re.compile(r"^\ufeff?\d{4}-\d\d-\d\dT[\d:.]+Z ", re.MULTILINE)
 _STEP = re.compile(r"^(?=##\[group\]Run |Post job cleanup\.|⭐ Run )", re.MULTILINE)
 _ERROR = re.compile(r"^(?:##\[error\]| *❌ +Failure - ).*", re.MULTILINE)
 _GITLAB_SCRIPT = re.compile(r"section_(?:start|end):\d+:step_script")
+_TEST_REPORTS = (
+    r"=+ (?:FAILURES|ERRORS) =+$",  # pytest
+    r"(?:FAIL|ERROR): \w+ \([\w.]+\)",  # unittest
+    r" *--- FAIL: ",  # Go
+    r" *● (?!Console$)| FAIL  ",  # Jest and Vitest
+    r" *\d+ failing$",  # Mocha
+    r"---- \S+ stdout ----$",  # Cargo
+    r"Failures:$|There (?:was|were) \d+ (?:failure|error)",  # RSpec and PHPUnit
+    r" *not ok \d",  # TAP
+    r"\S+ > .* FAILED$|\[ERROR\] Tests run: ",  # Gradle and Maven
+    r" +Failed \S+ \[",  # .NET
+)
+_TOOL_ERRORS = (
+    r"(?:\S+ (?:- )?)?(?:fatal )?error(?:\[\w+\]| [A-Z]+\d+)?: ",  # Compilers and type checkers
+    r"\S+\.go:\d+:\d+: ",
+    r" +\d+:\d+ +error ",  # ESLint
+    r"\[ERROR\] |ERROR: |npm (?:error|ERR!) |fatal: |panic: ",
+    r"Traceback \(most recent call last\)|[\w.]*(?:Error|Exception): ",
+    r"##\[error\](?!Process completed)",
+)
+_FIRST_ERROR = tuple(
+    re.compile(f"^(?:{'|'.join(each)})", re.MULTILINE) for each in ((r"E {3}",), _TEST_REPORTS, _TOOL_ERRORS)
+)
+"""The patterns in order of preference. Tests that pass also log errors, and pytest's `E` can follow a long listing."""
 
 
 def excerpt_failure(log: str) -> str:
     """Return the failed steps of a GitHub or Gitea job, the script of a GitLab job, or else the log, shortened."""
     log = _TIMESTAMP.sub("", log)
     steps = _list_failed_steps(log)[:_MAX_STEPS] or _GITLAB_SCRIPT.split(log)[1:2] or [log]
-    return "\n\n".join(printable(_shorten(each, MAX_EXCERPT_CHARACTERS // len(steps))).strip() for each in steps)
+    return "\n\n".join(_shorten(printable(each).strip(), MAX_EXCERPT_CHARACTERS // len(steps)) for each in steps)
 
 
 def _list_failed_steps(log: str) -> list[str]:
@@ -28,8 +52,17 @@ def _list_failed_steps(log: str) -> list[str]:
 
 
 def _shorten(text: str, limit: int) -> str:
-    """Keep the start, which has the command and often the first error, and the end."""
+    """Keep the start with the command, the text around the first error, and the end with the summary."""
     if len(text) <= limit:
         return text
-    start = limit // 4
-    return f"{text[:start]}\n[{len(text) - limit} characters are left out]\n{text[start - limit :]}"
+    head = limit // 8
+    middle = limit * 5 // 8
+    end = len(text) - (limit - head - middle)
+    error = next((found.start() for each in _FIRST_ERROR if (found := each.search(text))), len(text))
+    start = max(head, min(error - middle // 4, end - middle))
+    parts = (text[:head], _mark_gap(start - head), text[start : start + middle], _mark_gap(end - start - middle))
+    return "".join((*parts, text[end:]))
+
+
+def _mark_gap(length: int) -> str:
+    return f"\n[{length} characters are left out]\n" if length else ""
