@@ -91,7 +91,7 @@ class MockRepository:
         """Submit a review. Each line is a path, a line number or a range, and a text."""
         review = self._add(item, item.reviews, text=text, by=by, state=state, lines=[])
         for path, line, remark in lines:
-            self._add(item, review.lines, text=remark, by=by, path=path, line=line, parent=None)
+            self._add(item, review.lines, text=remark, by=by, path=path, line=line, parent=None, resolved=False)
         return review
 
     def reply(self, item, parent, text, by="ann"):
@@ -156,6 +156,7 @@ class MockForge:
         self.forbidden = None
         """A pattern for the paths that no token may read."""
         self.is_limited = False
+        self.version = "1.25.5"
 
     def create(self, name="shop"):
         return self.repositories.setdefault(name, MockRepository(self, name))
@@ -212,6 +213,8 @@ class MockForge:
             issue = {"lastEditedAt": edits[-1].at if edits else None, "userContentEdits": {"nodes": nodes}}
             return 200, {"data": {"node": issue}}
         root = ROOTS[self.kind]
+        if self.kind == "gitea" and path == f"{root}/version":
+            return 200, {"version": self.version}
         if found := re.fullmatch(rf"{root}/users?(?:/(\d+))?", path):
             return 200, {"id": int(found[1] or 1), **({"bot": found[1] == str(USERS["robot"])} if found[1] else {})}
         found = re.fullmatch(rf"{root}/(?:repos/team/|projects/team%2F)(\w+)/?(.*)", path)
@@ -461,6 +464,7 @@ class Gitea(GitHub):
             r"GET pulls/(\d+)/reviews/(\d+)/comments": lambda n, review: [
                 self.comment(c)
                 | {"path": c.path, "position": ends(c.line)[1], "original_position": 0, "diff_hunk": HUNK}
+                | {"resolver": self.user("ann") if c.resolved else None}
                 for r in items[n].reviews
                 for c in r.lines
                 if r.id == review
@@ -599,7 +603,7 @@ class GitLab(Api):
         for each in (line for review in reviews for line in review.lines):
             start, line = ends(each.line)
             position = {"new_path": each.path, "new_line": line, "line_range": {"start": {"new_line": start or line}}}
-            yield note(each, each.text, position=position)
+            yield note(each, each.text, position=position, resolved=each.resolved)
 
     def status(self, each):
         state = "success" if each.state == "passed" else each.state

@@ -90,6 +90,8 @@ class Comment:
         hunk: The part of the diff that ends with those lines.
         discussion: Identifies the review thread that it opens or continues.
         attachments: The files that the forge lists below the text. The text can link to others.
+        is_resolved: Whether a person has marked it as resolved, so that it is no longer a request.
+        literal_tags: As in `Item`.
     """
 
     id: int
@@ -105,6 +107,8 @@ class Comment:
     discussion: str | None = None
     edited_at: datetime | None = None
     attachments: tuple[Attachment, ...] = ()
+    is_resolved: bool = False
+    literal_tags: frozenset[str] = frozenset()
 
     @property
     def key(self) -> str:
@@ -137,6 +141,7 @@ class Item:
         labelling: Set only while the item has OAH's label.
         head: The commit at the tip of a pull request's `branch`.
         conflicts: Whether the pull request conflicts with `base`, or None if the forge does not know yet.
+        literal_tags: The HTML tags that the forge shows as text. `?` stands for a processing instruction.
     """
 
     ref: ItemRef
@@ -158,6 +163,7 @@ class Item:
     head: str = ""
     from_fork: bool = False
     conflicts: bool | None = False
+    literal_tags: frozenset[str] = frozenset()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

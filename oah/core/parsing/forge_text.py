@@ -28,12 +28,12 @@ def one_line(text: str, limit: int = 200) -> str:
     return " ".join(printable(text[: limit * 4]).split())[:limit]
 
 
-def visible_text(markdown: str) -> str:
+def visible_text(markdown: str, literal_tags: frozenset[str] = frozenset()) -> str:
     """Return the text that a reader of the rendered page sees, and say so if a part is missing."""
-    visible = read_visible(markdown)
+    visible = read_visible(markdown, literal_tags)
     return visible.text + (CUT_NOTE if visible.is_cut else "")
 
 
-def prose_lines(markdown: str) -> list[str]:
+def prose_lines(markdown: str, literal_tags: frozenset[str] = frozenset()) -> list[str]:
     """Return the visible lines outside code blocks and quotes."""
-    return [line for each in read_visible(markdown).paragraphs for line in each.splitlines()]
+    return [line for each in read_visible(markdown, literal_tags).paragraphs for line in each.splitlines()]

@@ -12,8 +12,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from oah.core.model.forge import Attachment, Check, Item
 from oah.core.model.watch import LABEL
 from oah.core.parsing.ci_log import excerpt_failure
-from oah.core.parsing.forge_text import fence, one_line, printable, read_visible
-from oah.core.policy.watch_passages import Passage, name_passage
+from oah.core.parsing.forge_text import fence, one_line, printable
+from oah.core.policy.watch_passages import Passage, name_comment, name_passage
 from oah.core.policy.watch_view import Submit, digest
 
 THREAD_FILE = ".git/oah-thread.md"
@@ -42,9 +42,13 @@ _RETRY = "`/oah retry` asks you to finish the request that failed or was stopped
 
 
 def fingerprint(passage: Passage) -> str:
-    """Return a value that changes when a passage is edited. A comment's heading also changes when its lines move."""
+    """Return a value that changes when a passage is edited. A comment's heading also changes when its lines move.
+
+    The value ends with a comment's author, so that a later prompt can name the comment after its deletion.
+    """
     heading = passage.heading if passage.key in ("description", "withheld") else ""
-    return digest(heading, read_visible(passage.source).text, passage.attachments, passage.omission)[:8]
+    content = digest(heading, passage.visible.text, passage.attachments, passage.omission)[:8]
+    return f"{content} {passage.author}".strip()
 
 
 def is_news(passage: Passage, received: Mapping[str, str]) -> bool:
@@ -86,7 +90,7 @@ def write_passages(passages: Sequence[Passage], edited: Mapping[str, str] = {}) 
     parts = []
     for ref, group in itertools.groupby(passages, key=lambda each: each.ref):
         parts.append(f"## {str(ref).capitalize()}")
-        parts += (("[Replaces the earlier version] " if each.name in edited else "") + each.write() for each in group)
+        parts += ((_mark_edit(each) if each.name in edited else "") + each.write() for each in group)
     return "\n\n".join(parts)
 
 
@@ -115,11 +119,22 @@ def _describe_deletions(item: Item, passages: Sequence[Passage], received: Mappi
     """Yield a notice for each item that has lost comments which the conversation still has."""
     gone = received.keys() - {each.name for each in passages}
     for ref in dict.fromkeys((item.ref, *(each.ref for each in passages if each.instructs))):
-        if count := sum(each.startswith(name_passage(ref, "comment:")) for each in gone):
-            yield (
-                f"{count} comment(s) on {ref} were deleted since your last turn, and no longer apply."
-                f" Read `{THREAD_FILE}` to see which remain."
-            )
+        prefix = name_passage(ref, "")
+        names = [
+            f"{comment} by {value.partition(' ')[2]}"
+            for name, value in received.items()
+            if name in gone and name.startswith(prefix) and (comment := name_comment(name.removeprefix(prefix)))
+        ]
+        if names:
+            yield f"These texts were deleted or withdrawn from {ref}, and no longer apply: {', '.join(names)}."
+
+
+def _mark_edit(passage: Passage) -> str:
+    """Name the text that a passage replaces. The count of withheld comments needs no name."""
+    if passage.key == "description":
+        return f"[Replaces the earlier title and description of {passage.ref}] "
+    comment = name_comment(passage.key)
+    return f"[Replaces the earlier version of {comment}] " if comment else ""
 
 
 def _fit(passages: Sequence[Passage], item: Item) -> list[Passage]:

@@ -50,17 +50,19 @@ class Request:
 
 def read_command(comment: Comment) -> Command | None:
     """Return a comment's first command. `stop` counts on any line."""
-    found = (_CONTROL.match(each) for each in _list_command_lines(comment.text))
+    found = (_CONTROL.match(each) for each in _list_command_lines(comment.text, comment.literal_tags))
     names = [(each[1] or each[2]).lower() if each else "prompt" for each in found]
     return "stop" if "stop" in names else cast(Command | None, next(iter(names), None))
 
 
 def read_answer(comment: Comment) -> str:
     """Return `yes`, `no`, or all the text after `/oah answer`."""
-    line = _list_command_lines(comment.text)[0]
+    line = _list_command_lines(comment.text, comment.literal_tags)[0]
     found = _CONTROL.match(line)
     assert found is not None
-    return found[1] or (line[found.end() :] + visible_text(comment.text).rpartition(line)[2]).strip()
+    return (
+        found[1] or (line[found.end() :] + visible_text(comment.text, comment.literal_tags).rpartition(line)[2]).strip()
+    )
 
 
 def mark(key: str, text: str, digest: str = "") -> str:
@@ -90,10 +92,11 @@ def list_candidates(item: Item, thread: Thread, since: datetime) -> list[Request
 
     This only searches the raw text and parses no Markdown, so comments from outsiders cost little time.
     """
-    reviews = {each.review for each in item.comments if each.review is not None and _COMMAND.search(each.text)}
+    comments = [each for each in item.comments if not each.is_resolved]
+    reviews = {each.review for each in comments if each.review is not None and _COMMAND.search(each.text)}
     found = [
         Request(key=each.key, author=each.author, created_at=each.created_at, url=each.url, comment=each)
-        for each in item.comments
+        for each in comments
         if not _MARKER.match(each.text)
         and (_COMMAND.search(each.text) or each.review in reviews or (thread.takes_reviews and _is_review(each)))
     ]
@@ -114,7 +117,7 @@ def accept(candidates: Sequence[Request], item: Item, thread: Thread, writers: C
 
     def is_feedback(comment: Comment) -> bool:
         is_for_oah = thread.takes_reviews and _is_review(comment) and not _answers_colleague(item, comment, writers)
-        return (comment.review in reviews or is_for_oah) and bool(visible_text(comment.text))
+        return (comment.review in reviews or is_for_oah) and bool(visible_text(comment.text, comment.literal_tags))
 
     return [each for each in trusted if each.command or (each.comment and is_feedback(each.comment))]
 
@@ -134,7 +137,9 @@ def find_obstacle(request: Request, item: Item) -> str | None:
 
 def expects_response(request: Request, item: Item) -> bool:
     """Return whether the author of a candidate has addressed OAH."""
-    return bool(_list_command_lines(item.body) if request.key == DESCRIPTION_KEY else request.command)
+    return bool(
+        _list_command_lines(item.body, item.literal_tags) if request.key == DESCRIPTION_KEY else request.command
+    )
 
 
 def has_explicit(requests: Sequence[Request]) -> bool:
@@ -143,8 +148,15 @@ def has_explicit(requests: Sequence[Request]) -> bool:
 
 
 def list_discussion(item: Item, comment: Comment) -> list[Comment]:
-    """Return the review thread that has a comment, or nothing for a comment outside the diff."""
-    return [each for each in item.comments if each.discussion == comment.discussion] if comment.discussion else []
+    """Return the review thread that has a comment, or nothing for a comment outside the diff.
+
+    Gitea identifies a thread only by its line. Another review on the line of a resolved thread starts a new one.
+    """
+    if not comment.discussion:
+        return []
+    found = [each for each in item.comments if each.discussion == comment.discussion]
+    resolved = {each.review for each in found if each.is_resolved}
+    return [each for each in found if (each.review in resolved) == (comment.review in resolved)]
 
 
 def is_listed(person: Person, users: Collection[str]) -> bool:
@@ -171,7 +183,7 @@ def _answers_colleague(item: Item, comment: Comment, writers: Collection[Person]
     return previous.author in writers and previous.author != comment.author and read_own_key(previous) is None
 
 
-def _list_command_lines(text: str) -> list[str]:
+def _list_command_lines(text: str, literal_tags: frozenset[str]) -> list[str]:
     if _MARKER.match(text) or not _COMMAND.search(text):
         return []
-    return [each.strip() for each in prose_lines(text) if _COMMAND.match(each)]
+    return [each.strip() for each in prose_lines(text, literal_tags) if _COMMAND.match(each)]

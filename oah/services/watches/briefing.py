@@ -9,7 +9,7 @@ from datetime import datetime
 from oah.core.model.forge import Attachment, Check, Item
 from oah.core.model.session_file import Upload
 from oah.core.model.watch import Description, Thread
-from oah.core.parsing.forge_text import one_line, read_visible, span
+from oah.core.parsing.forge_text import one_line, span
 from oah.core.policy import watch_passages, watch_prompts
 from oah.core.policy.watch_passages import Passage
 from oah.core.policy.watch_view import Submit, digest
@@ -130,7 +130,7 @@ class BriefingBuilder:
         """Return the path of each attachment. Those that the session lacks are downloaded, newest first."""
         found: dict[str, tuple[Attachment, Passage]] = {}
         for passage in (each for each in reversed(passages) if each.instructs):
-            linked = map(self._project.find_attachment, read_visible(passage.source).links)
+            linked = map(self._project.find_attachment, passage.visible.links)
             for attachment in (*passage.attachments, *filter(None, linked)):
                 found.setdefault(_name(attachment), (attachment, passage))
         paths = {attachment: self._received[name] for name, (attachment, _) in found.items() if name in self._received}

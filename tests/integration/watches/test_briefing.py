@@ -55,7 +55,10 @@ def test_later_comments_and_edits_arrive_once(world, repo):
     world.finish(world.start(session))
     repo.edit_comment(issue, answer, "In yen")
     world.say(repo, issue, "/oah again")
-    assert "[Replaces the earlier version] ann wrote:\n\n> In yen" in world.prompt()
+    name = f"comment {answer.id}"
+    assert f"ann wrote in {name}:\n\n> In cents" in world.runs()[-2].input
+    assert "[Replaces the earlier title and description of issue 1]" in world.runs()[-2].input
+    assert f"[Replaces the earlier version of {name}] ann wrote in {name}:\n\n> In yen" in world.prompt()
     assert "Round down" not in world.prompt() and "my answer" not in world.prompt()
     assert all(each in everything(world) for each in ("Round down", "my answer", "or euros?"))
 
@@ -69,10 +72,66 @@ def test_deleted_comment_is_reported_once(world, repo):
     world.finish(world.start(session))
     issue.comments.remove(withdrawn)
     world.say(repo, issue, "/oah more")
-    assert "1 comment(s) on issue 1 were deleted" in world.prompt() and "Upload it" not in everything(world)
+    assert f"deleted or withdrawn from issue 1, and no longer apply: comment {withdrawn.id} by ann." in world.prompt()
+    assert "Upload it" not in everything(world)
     world.finish(world.start(session))
     world.say(repo, issue, "/oah again")
     assert "deleted" not in world.prompt()
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_deleted_review_comments_are_named(world, repo, kind):
+    _, session, pull = start_pull_request(world, repo)
+    review = repo.review(pull, "Split it", lines=[("a.py", 3, "Rename it")])
+    world.poll(2)
+    world.work(repo, session)
+    pull.reviews.remove(review)
+    world.say(repo, pull, "/oah more")
+    names = (f"{'comment' if kind == 'gitlab' else 'review'} {review.id}", f"line comment {review.lines[0].id}")
+    assert all(f"in {each}" in world.runs()[-2].input and f"{each} by ann" in world.prompt() for each in names)
+
+
+@pytest.mark.parametrize("kind", ["gitea", "gitlab"])
+def test_resolved_comment_is_background_and_no_request(world, repo):
+    _, session, pull = start_pull_request(world, repo)
+    [line] = repo.review(pull, lines=[("a.py", 3, "/oah keep the name")]).lines
+    line.resolved = True
+    world.poll(2)
+    assert len(world.runs()) == 1
+    world.say(repo, pull, "/oah more")
+    assert "on a.py:3 (marked as resolved):\n\n> /oah keep the name" in world.prompt().partition("Act on")[0]
+    assert b"keep the name" in files(world)[THREAD_FILE]
+
+
+def test_new_review_on_the_line_of_a_resolved_comment_is_a_request(world, repo):
+    *_, pull = start_pull_request(world, repo)
+    repo.writers.add("eve")
+    repo.review(pull, lines=[("a.py", 3, "Keep the name")], by="eve").lines[0].resolved = True
+    repo.review(pull, lines=[("a.py", 3, "Add a type")])
+    world.poll(2)
+    assert "on a.py:3:\n\n> Add a type" in world.prompt().partition("Act on")[2]
+
+
+@pytest.mark.parametrize(
+    ("kind", "version", "is_shown"),
+    [
+        ("github", "", True),
+        ("gitea", "1.25.5", True),
+        ("gitea", "1.26.0+dev-12-gabc", True),
+        ("gitea", "1.22.3", False),
+        ("gitea", "13.0.1+gitea-1.22.0", False),
+        ("gitlab", "", False),
+    ],
+)
+def test_text_after_a_style_tag_arrives_if_the_forge_shows_it(world, repo, version, is_shown):
+    world.forge.version = version
+    issue = repo.open(body="Use no <style> element.\n\nSet Reply-To.")
+    world.say(repo, issue, "/oah go")
+    assert ("Use no <style> element.\n> \n> Set Reply-To." in world.prompt()) == is_shown
+    assert ("Reply-To" in everything(world), "left out part" in world.prompt()) == (is_shown, not is_shown)
+    world.finish(world.start(world.sessions()[0]))
+    world.say(repo, issue, "Nor a <script>.\n\n/oah remove it")
+    assert ("remove it" in world.prompt()) == is_shown
 
 
 @pytest.mark.parametrize(("author", "notices"), [("eve", [True, False]), ("robot", [False, False])])
@@ -220,6 +279,6 @@ def test_long_discussion_is_whole_in_the_file(world, repo):
     issue = repo.open()
     for number in range(4):
         repo.comment(issue, f"Part {number} {'x' * 50_000}")
-    world.say(repo, issue, "/oah go\n\n<?php echo 1;")
+    world.say(repo, issue, "/oah go\n\n<object> a")
     assert all(each in world.prompt() for each in ("It is broken", "Part 3", "2 more texts", "left out part"))
     assert "Part 0" not in world.prompt() and "Part 0" in everything(world)

@@ -67,7 +67,7 @@ def test_issue_goes_through_a_review_red_ci_and_a_conflict_to_a_merge(world, rep
 
     first, review, fix, merge = world.runs()
     assert "> It is broken" in first.input and first.options["publish"] == {"pull_request": True}
-    assert "ann wrote, on a.py:3:\n\n> Rename this" in review.input
+    assert ", on a.py:3:\n\n> Rename this" in review.input
     [request] = review.metadata["oah.watch"]["requests"]
     assert request["by"] == "ann" and request["url"].endswith(str(pull.reviews[0].lines[0].id))
     assert "2 failed" in fix.input and "flaky" not in fix.input

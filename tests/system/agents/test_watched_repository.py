@@ -8,9 +8,12 @@ import json
 
 import pytest
 
+from oah.adapters.forge.client import ForgeClient
+from oah.adapters.forge.projects.factory import HttpProjects
 from oah.adapters.mock_model import Response
-from oah.core.model.forge import Attachment
+from oah.core.model.forge import Attachment, ItemKind, ItemRef
 from oah.core.parsing.forge_text import defuse, visible_text
+from oah.core.parsing.git_url import parse_git_url
 from oah.core.policy.watch_prompts import name_attachment
 from tests.support import eventually, real_agents
 from tests.support.gitea import gitea_server
@@ -63,6 +66,15 @@ def test_filters_agree_with_giteas_rendering(gitea):
         assert render(visible_text(issue.text)).code == page.code == issue.code, seed
         page = render(defuse(reply.text))
         assert page.code == reply.code and "img" not in page.tags and "@all" not in page.prose, seed
+    repo = gitea.create({"price": b"1\n"})
+    tags = ("<style>", "<script a=b>", "</style>", "<html>", "<head>", "<?php ?>", "<title>", "<object>", "<iframe>")
+    texts = [form.format(tag) for tag in tags for form in ("a {} ONE\n\nTWO", "{}\nONE <!-- SECRET -->\n\nTWO")]
+    gitea.call("POST", f"/repos/bot/{repo.name}/issues", title="Tags", body=texts[0])
+    projects = HttpProjects(ForgeClient(), sign=None)
+    item = projects.connect(parse_git_url(repo.url), gitea.token, None).read_item(ItemRef(ItemKind.ISSUE, 1))
+    for text in (*texts, 'a <style b="<!--"> SECRET -->'):
+        shown, received = render(text).prose, visible_text(text, item.literal_tags)
+        assert all((each in shown) == (each in received) for each in ("ONE", "TWO", "SECRET")), text
 
 
 class Scene:

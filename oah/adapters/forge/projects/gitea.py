@@ -20,6 +20,11 @@ _DRAFT_PREFIXES = ("wip:", "[wip]")
 _CLOCK_STEP = timedelta(seconds=1)
 _JOB_PAGE = re.compile(r"/actions/runs/[0-9]+/jobs/[0-9]+\Z")
 _LOG_START = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}T")
+_LITERAL_TAGS = frozenset(("?", "head", "html", "script", "style"))
+_LITERAL_TAG = re.compile(f"</?(?:{'|'.join(map(re.escape, _LITERAL_TAGS))})", re.IGNORECASE)
+_LITERAL_SINCE = (25, 5)
+"""The oldest release of Gitea 1 that is known to show these tags. Older ones hide the text after `<style>`."""
+_VERSION = re.compile(r"1\.([0-9]{1,4})\.([0-9]{1,4})")
 
 
 class GiteaProject(HubProject):
@@ -112,6 +117,13 @@ class GiteaProject(HubProject):
             if (found := self.find_attachment(f"/attachments/{each['uuid']}"))
         )
 
+    def _list_literal_tags(self, texts: Iterable[str]) -> frozenset[str]:
+        """Read the version only if a text needs it. Forgejo's versions are lower or do not start with 1."""
+        if not any(map(_LITERAL_TAG.search, texts)):
+            return frozenset()
+        found = _VERSION.match((self._api.find("/version") or {}).get("version", ""))
+        return _LITERAL_TAGS if found and (int(found[1]), int(found[2])) >= _LITERAL_SINCE else frozenset()
+
     def _list_comments(self, number: int) -> Iterable[Any]:
         return list(self._api.get(f"issues/{number}/comments") or ())
 
@@ -122,14 +134,14 @@ class GiteaProject(HubProject):
             yield self._read_comment(review, review)
             path = f"pulls/{number}/reviews/{int(review['id'])}/comments"
             for each in self._api.get(path) if review["comments_count"] else ():
-                if not each.get("resolver"):
-                    new = int(each["position"])
-                    old = int(each["original_position"])
-                    yield replace(
-                        self._read_comment(each, review),
-                        place=name_place(each["path"], new or old, is_old=not new),
-                        discussion=f"{new}:{old}:{each['path']}",
-                    )
+                new = int(each["position"])
+                old = int(each["original_position"])
+                yield replace(
+                    self._read_comment(each, review),
+                    place=name_place(each["path"], new or old, is_old=not new),
+                    discussion=f"{new}:{old}:{each['path']}",
+                    is_resolved=bool(each.get("resolver")),
+                )
 
     def _find_labelling(self, number: int) -> Labelling | None:
         events = self._api.pages(f"issues/{number}/timeline")

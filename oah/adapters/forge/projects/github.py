@@ -28,6 +28,8 @@ from oah.errors import AgentError
 
 _FILE = r"(?:assets/(?:\d+/)?(?P<image>[0-9a-f-]{36})|files/\d+/(?P<file>[\w%+-][\w%+.-]*))"
 _OLD_IMAGE = re.compile(r"https://user-images\.githubusercontent\.com/\d+/(\w[\w.-]*)")
+_LITERAL_TAGS = frozenset(("iframe", "noembed", "noframes", "plaintext", "script", "style", "textarea", "title", "xmp"))
+"""The tags that the tag filter of GitHub Flavored Markdown escapes."""
 _EDITS = """query($id: ID!) { node(id: $id) { ... on Issue {
   lastEditedAt
   userContentEdits(first: 100) { nodes { editedAt editor { login ... on User { databaseId } } } }
@@ -116,6 +118,9 @@ class GitHubProject(HubProject):
             return super()._is_by_token(comment)
         app = comment.get("performed_via_github_app") or {}
         return self._app_id in (str(app.get("id")), app.get("client_id"))
+
+    def _list_literal_tags(self, texts: Iterable[str]) -> frozenset[str]:
+        return _LITERAL_TAGS
 
     def _list_comments(self, number: int) -> Iterable[Any]:
         return self._api.pages(f"issues/{number}/comments")

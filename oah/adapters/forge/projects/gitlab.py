@@ -29,7 +29,7 @@ from oah.core.model.forge import (
 from oah.core.model.watch import LABEL
 
 _COLLECTIONS = {ItemKind.ISSUE: "issues", ItemKind.PULL_REQUEST: "merge_requests"}
-_LEFT_OUT = ("system", "resolved", "internal", "confidential")
+_LEFT_OUT = ("system", "internal", "confidential")
 _DEVELOPER = 30
 _BOT_NAME = re.compile(r"(?:project|group)_\d+_bot|service_account_")
 _EDIT_NOTE = re.compile(r"(?:<p>)?changed (?:the description|title)")
@@ -212,6 +212,7 @@ class GitLabProject:
             place=_read_place(position),
             discussion=str(note["discussion"]) if position else None,
             edited_at=read_edit_time(note, parse_time(note["created_at"])),
+            is_resolved=bool(note.get("resolved")),
         )
 
     def _find_labelling(self, ref: ItemRef) -> Labelling | None:

@@ -86,7 +86,9 @@ class HubProject(ABC):
                 from_fork=not branch or (found["head"]["repo"] or {}).get("id") != found["base"]["repo"]["id"],
                 conflicts=self._read_conflict(found),
             )
-        return replace(item, comments=tuple(sorted(comments, key=lambda each: each.created_at)))
+        comments.sort(key=lambda each: each.created_at)
+        tags = self._list_literal_tags([item.body, *(each.text for each in comments)])
+        return replace(item, literal_tags=tags, comments=tuple(replace(each, literal_tags=tags) for each in comments))
 
     @checked
     def is_writer(self, person: Person) -> bool:
@@ -145,6 +147,8 @@ class HubProject(ABC):
     def _is_by_token(self, comment: Any) -> bool:
         return bool(read_person(comment["user"]).id == self._api.read_account()["id"])
 
+    @abstractmethod
+    def _list_literal_tags(self, texts: Iterable[str]) -> frozenset[str]: ...
     @abstractmethod
     def _list_comments(self, number: int) -> Iterable[Any]: ...
     @abstractmethod

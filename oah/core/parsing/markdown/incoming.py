@@ -52,8 +52,11 @@ class Visible:
 
 
 @functools.lru_cache(maxsize=512)
-def read_visible(markdown: str) -> Visible:
-    """Remove HTML comments and tags, the descriptions of images, the titles of links, and unused definitions."""
+def read_visible(markdown: str, literal_tags: frozenset[str] = frozenset()) -> Visible:
+    """Remove HTML comments and tags, the descriptions of images, the titles of links, and unused definitions.
+
+    The forge shows the `literal_tags` as text, so they stay.
+    """
     source = _SURROGATE.sub("\u200b", markdown[:MAX_CHARACTERS])
     is_long = len(markdown) > MAX_CHARACTERS
     if is_long:  # The end of a tag or a link may be lost.
@@ -61,7 +64,7 @@ def read_visible(markdown: str) -> Visible:
         source = head + gap + _OPENING.split(last, maxsplit=1)[0]
     too_deep: set[str] = set()
     document = Node(_build_parser().parse(source, {"too_deep": too_deep}))
-    writer = _VisibleWriter(source, too_deep)
+    writer = _VisibleWriter(source, too_deep, literal_tags)
     text = writer.write_blocks(document).strip("\n")
     prose = " ".join(writer.prose)
     return Visible(
@@ -109,6 +112,12 @@ def _is_quoted(node: Node) -> bool:
     return node.parent is not None and (node.parent.type == "blockquote" or _is_quoted(node.parent))
 
 
+def _is_simple_paragraph(inline: Node) -> bool:
+    """Return whether every forge finds a top-level paragraph with one tag. A second tag could keep the first open."""
+    is_paragraph = inline.parent is not None and inline.parent.type == "paragraph" and inline.parent.level == 0
+    return is_paragraph and inline.content.count("<") == 1 and not _is_ambiguous(inline)
+
+
 def _is_ambiguous(inline: Node) -> bool:
     """Return whether a forge may find other code spans in a paragraph. On GitHub, an address can absorb a backtick."""
     return bool(_FORGE_BLOCK.search(inline.content)) or any(
@@ -120,8 +129,8 @@ def _is_ambiguous(inline: Node) -> bool:
 
 
 class _VisibleWriter(Writer):
-    def __init__(self, source: str, too_deep: Collection[str]) -> None:
-        self.html = RawHtml(source)
+    def __init__(self, source: str, too_deep: Collection[str], literal_tags: frozenset[str]) -> None:
+        self.html = RawHtml(source, literal_tags)
         self.paragraphs: list[str] = []
         self.prose: list[str] = []
         self.links: list[str] = []
@@ -173,7 +182,11 @@ class _VisibleWriter(Writer):
         if node.content in self._too_deep:
             self.is_cut = True
             return ""
+        was_hiding = self.html.is_hiding
         text = self._clean("".join(map(self._write_piece, node.children))).strip()
+        if self.html.is_hiding and not was_hiding and _is_simple_paragraph(node):
+            self.is_cut = True
+            self.html.end_paragraph()
         return self._drop_uncertain(text) if _is_ambiguous(node) else text
 
     def _drop_uncertain(self, text: str) -> str:

@@ -57,6 +57,38 @@ def test_tag_that_is_never_closed_leaves_a_mark(text, visible, lost_words):
     assert (visible_text(text), read_visible(text).lost_words) == (visible, lost_words)
 
 
+@pytest.mark.parametrize(
+    ("text", "visible"),
+    [
+        ("No <style> element.\n\nUse `Vec<u8>`.", "No <style> element.\n\nUse `Vec<u8>`."),
+        ('a <STYLE media="b"> c </style> <style/> d', 'a <STYLE media="b"> c </style> <style/> d'),
+        ("<style>\na <!-- SECRET -->b", "<style>\na b"),
+        ("<?php echo 1;\n\nKeep the API", "<?php echo 1;\n\nKeep the API"),
+        ('a <style b="<!--"> SECRET --> c', 'a <style b="'),
+        ("a <noscript> <style> SECRET </style> SECRET", "a"),
+        ("a <title> SECRET", "a"),
+        ("<div><style/b> SECRET </style> SECRET", ""),
+    ],
+)
+def test_tag_that_the_forge_escapes_is_text(text, visible):
+    assert read_visible(text, frozenset({"style", "?"})).text == visible
+
+
+@pytest.mark.parametrize(
+    ("text", "visible"),
+    [
+        ("Add a <video> SECRET\n\nb", "Add a\n\nb"),
+        ("Add an <svg> SECRET\n\nb", "Add an\n\nb"),
+        ("a <object> SECRET\n\nSECRET", "a"),
+        ("a <video> <button>\n\nSECRET", "a"),
+        ("<video>\n\na <video>\n\nSECRET", ""),
+        ("- a <video>\n  - SECRET", "- a\n  -"),
+    ],
+)
+def test_end_of_a_paragraph_closes_a_media_tag(text, visible):
+    assert (read_visible(text).text.strip(), read_visible(text).is_cut) == (visible, True)
+
+
 def test_only_visible_links_are_listed():
     text = '![a][x] <img src="/b"> http://c.test/d. `http://e.test` <!-- [f](g) -->\n\n[x]: /a'
     assert read_visible(text).links == ("/a", "/b", "http://c.test/d")
