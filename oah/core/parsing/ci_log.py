@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from oah.core.parsing.forge_text import printable
+from oah.core.parsing.markdown.characters import printable, split_plain_lines
 
 MAX_EXCERPT_CHARACTERS = 8_000
 _MAX_STEPS = 3
@@ -42,7 +42,8 @@ def excerpt_failure(log: str) -> str:
     """Return the failed steps of a GitHub or Gitea job, the script of a GitLab job, or else the log, shortened."""
     log = _TIMESTAMP.sub("", log)
     steps = _list_failed_steps(log)[:_MAX_STEPS] or _GITLAB_SCRIPT.split(log)[1:2] or [log]
-    return "\n\n".join(_shorten(printable(each).strip(), MAX_EXCERPT_CHARACTERS // len(steps)) for each in steps)
+    texts = ("\n".join(split_plain_lines(each)).strip() for each in steps)
+    return "\n\n".join(printable(_shorten(each, MAX_EXCERPT_CHARACTERS // len(steps))) for each in texts)
 
 
 def _list_failed_steps(log: str) -> list[str]:

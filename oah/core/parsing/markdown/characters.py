@@ -13,7 +13,12 @@ _UNUSUAL = re.compile("([^\t -~])(\ufe0f?[\u200c\u200d]?)")
 
 def printable(text: str) -> str:
     """Remove terminal codes, control characters and characters without a shape. Lines end in a line feed."""
-    return "\n".join(_UNUSUAL.sub(_keep_visible, line) for line in _TERMINAL_CODE.sub("", text).splitlines())
+    return "\n".join(_UNUSUAL.sub(_keep_visible, line) for line in split_plain_lines(text))
+
+
+def split_plain_lines(text: str) -> list[str]:
+    """Return the lines without their terminal codes. This is much faster than `printable` for a large log."""
+    return _TERMINAL_CODE.sub("", text).splitlines()
 
 
 def _keep_visible(found: re.Match[str]) -> str:
