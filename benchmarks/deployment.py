@@ -9,6 +9,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import datetime
 from itertools import cycle, islice
+from pathlib import Path
 
 import psutil
 
@@ -84,9 +85,9 @@ class Deployment:
 
 
 @contextmanager
-def deploy(**api_settings: str) -> Iterator[Deployment]:
-    """Start new servers, a controller and an API that requires keys."""
-    with benchmark_env("postgresql") as env:
+def deploy(source: Path | None = None, /, **api_settings: str) -> Iterator[Deployment]:
+    """Start new servers, a controller and an API that requires keys. `source` holds another release to run."""
+    with benchmark_env("postgresql", source) as env:
         data_dir, port, controller_port = env.directory / "data", free_port(), free_port()
         install_testing_agents(data_dir)
         pids = {

@@ -6,13 +6,15 @@ import statistics
 import subprocess
 import sys
 import tempfile
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 
 import pexpect
 
 from benchmarks.deployment import seconds
+from benchmarks.previous_release import previous_source
 from oah.cli.supervisor.stack import free_port
+from tests.compatibility.versions import PREVIOUS
 from tests.support.git_repos import create_repository
 
 OAH = Path(sys.executable).with_name("oah")
@@ -52,12 +54,21 @@ def time_project(prompt: str, variables: Mapping[str, str]) -> list[float]:
 def measure_prompts(
     rounds: int, prompt: str, variables: Mapping[str, str], baselines: Mapping[str, Callable[[], object]]
 ) -> list[list[object]]:
-    """Return a table row for each kind of prompt and each baseline."""
+    """Return a table row for each kind of prompt and each baseline. The previous release is one more baseline."""
     kinds = ("first prompt in a project", "follow-up with `-c`", "new conversation", "first prompt after `oah down`")
-    samples = [[*time_project(prompt, variables), *map(seconds, baselines.values())] for _ in range(rounds)]
-    medians = [statistics.median(column) for column in zip(*samples, strict=True)]
+    current, previous, direct = [], [], []
+    with previous_source() as source:
+        for _ in range(rounds):
+            current.append(time_project(prompt, variables))
+            previous.append(time_project(prompt, {**variables, "PYTHONPATH": str(source)}))
+            direct.append([seconds(each) for each in baselines.values()])
+    others = dict(zip(baselines, _medians(direct), strict=True))
     return [
         [f"`oah exec` without a server, {kind}", name, own, other, f"{own / other:.2f} ×"]
-        for kind, own in zip(kinds, medians, strict=False)
-        for name, other in zip(baselines, medians[len(kinds) :], strict=True)
+        for kind, own, before in zip(kinds, _medians(current), _medians(previous), strict=True)
+        for name, other in {**others, f"OAH {PREVIOUS}": before}.items()
     ]
+
+
+def _medians(rounds: Sequence[Sequence[float]]) -> list[float]:
+    return [statistics.median(column) for column in zip(*rounds, strict=True)]

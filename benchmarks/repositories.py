@@ -12,7 +12,6 @@ import random
 import resource
 import signal
 import statistics
-import subprocess
 import tempfile
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -20,11 +19,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from benchmarks.previous_release import PROJECT, previous_source
 from benchmarks.report import Report, describe_machine, progress, table
 from benchmarks.world import cpu_seconds
 from oah import __version__
 from oah.testing.fleet import Fleet
-from tests.compatibility.versions import COMMITS, PREVIOUS
+from tests.compatibility.versions import PREVIOUS
 from tests.support import real_agents
 from tests.support.git_repos import git
 from tests.support.git_server import SSH
@@ -184,18 +184,15 @@ def measure_release(trial: Trial, *, rounds: int, moves: bool) -> dict[str, str]
 def measure(*, quick: bool) -> Report:
     """Measure both releases at each size."""
     columns = {}
-    project = Path(__file__).parents[1]
-    with tempfile.TemporaryDirectory(dir="/var/tmp") as name:
-        previous = Path(name)
-        archive = subprocess.check_output(["git", "archive", COMMITS[PREVIOUS], "oah"], cwd=project)
-        subprocess.run(["tar", "x"], cwd=previous, input=archive, check=True)
+    machine = describe_machine()
+    with tempfile.TemporaryDirectory(dir="/var/tmp") as name, previous_source() as previous:
         for files in (500,) if quick else (5_000, 50_000):
             repository = Repository(Path(name, f"{files}.git"), files)
-            for version, source in ((__version__, project), (PREVIOUS, previous)):
+            for version, source in ((__version__, PROJECT), (PREVIOUS, previous)):
                 title = f"{files:,} files, {version}"
                 progress(title)
-                is_current = source == project
+                is_current = source == PROJECT
                 with deploy(repository, source) as trial:
-                    columns[title] = measure_release(trial, rounds=2 if is_current else 1, moves=is_current)
+                    columns[title] = measure_release(trial, rounds=3 if is_current else 1, moves=is_current)
     rows = [[row, *(column.get(row) for column in columns.values())] for row in next(iter(columns.values()))]
-    return Report("\n\n".join([table(["Measure", *columns], rows), describe_machine()]))
+    return Report("\n\n".join([table(["Measure", *columns], rows), machine]))

@@ -22,6 +22,7 @@ from tests.support.git_repos import create_repository
 from tests.support.mock_llm import mock_model
 
 PROMPT = "Say hello"
+IMPORTS = (sys.executable, "-c", "import httpx, click")
 
 
 def direct_commands(url: str) -> dict[str, list[str]]:
@@ -48,6 +49,18 @@ def compare(rounds: int, own: Callable[[], object], other: Callable[[], object])
     pairs = [(seconds(own), seconds(other)) for _ in range(rounds + 1)][1:]
     first, second = map(statistics.median, zip(*pairs, strict=True))
     return [first, second, f"{first / second:.2f} ×"]
+
+
+def measure_list_without_keys(rounds: int) -> list[object]:
+    """Time `oah run list` for a user who has no key, and has set only the API's address and the data directory."""
+    with (
+        tempfile.TemporaryDirectory() as name,
+        Fleet(Path(name, "data"), workers=1, lease_seconds=30, env={"OAH_AUTH": "off"}) as fleet,
+    ):
+        env = {"PATH": os.defpath, "HOME": name, "OAH_API_URL": fleet.url, "OAH_DATA_DIR": str(fleet.data_dir)}
+        run = partial(subprocess.run, cwd=name, env=env, input="", capture_output=True, check=True, text=True)
+        times = compare(rounds, partial(run, [OAH, "run", "list"]), partial(run, IMPORTS))
+    return ["`oah run list` with `OAH_AUTH=off`", "Importing httpx and click", *times]
 
 
 def measure_without_server(rounds: int) -> list[list[object]]:
@@ -117,7 +130,8 @@ def measure(*, quick: bool) -> Report:
                 [f"`oah exec` in a new session, `{agent}`", "A bare ACP client", *compare(rounds, execute, bare)]
             )
         listing = partial(run, [OAH, "run", "list"], env=caller)
-        imports = partial(run, [sys.executable, "-c", "import httpx, click"], env=caller)
+        imports = partial(run, IMPORTS, env=caller)
         rows.append(["`oah run list`", "Importing httpx and click", *compare(rounds, listing, imports)])
+    rows.append(measure_list_without_keys(rounds))
     rows += measure_without_server(rounds)
     return Report("\n\n".join([table(["Measure", "Baseline", "OAH, s", "Baseline, s", "Ratio"], rows), machine]))

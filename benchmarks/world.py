@@ -58,6 +58,8 @@ class BenchmarkEnv:
     store: Store
     broker: Broker
     client: Any
+    source: Path | None = None
+    """The `PYTHONPATH` of another release to run."""
     ids: SystemIds = field(default_factory=SystemIds)
     processes: list[subprocess.Popen[bytes]] = field(default_factory=list)
 
@@ -76,6 +78,7 @@ class BenchmarkEnv:
             "OAH_WORKER__PORT": "0",
             "OAH_CONTROLLER__PORT": "0",
             "OAH_AUTH": "off",
+            **({} if self.source is None else {"PYTHONPATH": str(self.source)}),
             **env,
         }
         clean = {name: value for name, value in os.environ.items() if not name.startswith("OAH_")}
@@ -147,7 +150,7 @@ class BenchmarkEnv:
 
 
 @contextmanager
-def benchmark_env(database: str) -> Iterator[BenchmarkEnv]:
+def benchmark_env(database: str, source: Path | None = None) -> Iterator[BenchmarkEnv]:
     """Start the servers for one benchmark. `database` is `postgresql` or `sqlite`."""
     directory = Path(tempfile.mkdtemp(prefix="oah-bench-"))
     directory.chmod(0o755)
@@ -159,11 +162,14 @@ def benchmark_env(database: str) -> Iterator[BenchmarkEnv]:
         else:
             url = f"sqlite:///{directory / 'oah.db'}"
         store = open_store(url)
-        store.migrate()
         redis_url = f"unix://{directory / 'v.sock'}"
         client = redis.Redis(unix_socket_path=str(directory / "v.sock"), protocol=2)
-        made = BenchmarkEnv(directory, url, redis_url, store, open_broker(redis_url), client)
+        made = BenchmarkEnv(directory, url, redis_url, store, open_broker(redis_url), client, source)
         try:
+            if source is None:
+                store.migrate()
+            elif made.start("db", "upgrade").wait():
+                raise RuntimeError(f"the release in {source} could not create its schema")
             yield made
         finally:
             made.stop()
