@@ -40,7 +40,7 @@ from oah.ports.repositories import Clone, CloneState, SetupTools
 _FORMAT = 1
 _SHARED_FORMAT = 2
 _BASE_LIFETIME = policy.MAX_AGE + timedelta(days=1)
-"""A session that restores an entry just before it expires still has time to pin its base."""
+"""A base outlives its cache entry by a day, so that a session that restores the entry late can still pin the base."""
 _SKIPPED = {
     WORK: tuple(f".git/{name}" for name in ("objects", "lfs", "logs", "modules")),
     HOME: (".npm/_cacache", ".npm/_logs", ".cache/pip", ".cache/uv"),  # Downloads of packages that are now installed.
@@ -51,7 +51,7 @@ _FAILURES = (AgentError, Unavailable, OSError, SnapshotDamaged, TreeTooLarge)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _State:
-    """A session's directories and the worker's programs at one time."""
+    """The file signatures, git state and digest of the worker's programs, read before or after a setup."""
 
     signatures: Mapping[str, Mapping[str, str]]
     git: CloneState
@@ -139,7 +139,11 @@ class BlobSetupCache:
 
     @property
     def _paths(self) -> list[str]:
-        """The texts that a restore replaces: each form of the session's directories, and the proxy's address."""
+        """The session-specific strings that a setup may write into its files.
+
+        These are the paths of the working directory and the home, with and without symbolic links resolved, and the
+        proxy's address. A restore replaces each string of the saving session with the one at the same position here.
+        """
         proxy = [] if self.proxy_url is None else [self.proxy_url.rpartition("/")[2]]
         return [str(each) for each in (*self._roots.values(), self.place.cwd, self.place.home, *proxy)]
 
@@ -168,7 +172,7 @@ class BlobSetupCache:
     # Restoring
 
     def _restore(self, key: str) -> bool:
-        """Return whether there was an entry. A restore that fails leaves the clone and the home as they were."""
+        """Restore the key's cache entry, and return whether it has one. A failure leaves all files as they were."""
         entry = policy.choose_entry(
             (entry for entry, name in self._list_blobs(key) if name == policy.RECORD), now=time.time()
         )
@@ -241,7 +245,7 @@ class BlobSetupCache:
         self._upload(key, writers, {"paths": self._paths, "mentions": mentions, "replaced": replaced, "config": config})
 
     def _find_secret(self, content: Iterator[bytes]) -> str | None:
-        """Read the content to its end, unless it has one of the session's secrets or placeholders."""
+        """Return the name of a secret or placeholder in the content. If there is none, the iterator is used up."""
         if secret_names(self.session) or self.proxy_url is not None:
             return self.tools.find_secret(content)
         for _ in content:
@@ -264,7 +268,7 @@ class BlobSetupCache:
         self._offer(snapshot)
 
     def _list_blobs(self, directory: str) -> list[tuple[str, str]]:
-        """Return the entry and the name of each blob below a directory."""
+        """List the blobs below a directory, each as the path of its cache entry and its name within that entry."""
         prefix = home_archive_prefix(directory)
         paths = (f"{directory}/{key.removeprefix(prefix)}".rpartition("/") for key in self.host.blobs.keys(prefix))
         return [(entry, name) for entry, _, name in paths]

@@ -25,7 +25,10 @@ _PRIVATE_IN_SUBMODULES = ("~/.git/modules/*/index", "~/.git/modules/*/logs")
 
 
 class SharedCheckouts:
-    """Thread-safe. Sessions of one repository take turns, so that a burst of them uploads it once."""
+    """Adds clones to their bases, and reads the history back.
+
+    Thread-safe. A lock for each repository keeps sessions that start together from uploading the same content.
+    """
 
     def __init__(self, blobs: Blobs) -> None:
         self._blobs = blobs

@@ -55,7 +55,10 @@ class BaseStore(PackStore):
 
 
 def offer_base(directory: Path, tree: Tree) -> None:
-    """Note that a directory has the files of a shared tree. On a full disk, the session stores its own copy."""
+    """Record beside a directory that it has the files of a shared tree, so that its next save can refer to them.
+
+    If the record cannot be written, the session stores its own copy.
+    """
     with contextlib.suppress(OSError), sidecar(directory, "bases").open("a", encoding="ascii") as file:
         file.write(f"{json.dumps(asdict(tree))}\n")
 

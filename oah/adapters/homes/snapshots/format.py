@@ -24,7 +24,7 @@ CHUNK_BYTES = 512 * 1024
 HOME, WORK, GIT_STATE, BASELINE = "home", "work", "git", "baseline"
 """The names of a snapshot's trees. Only a checkpoint has the baseline of its run's diff."""
 CHECKOUT_TIME = -1
-"""The `mtime_ns` of a file whose timestamp is its tree's `checkout_ns`."""
+"""A placeholder in `mtime_ns`, which means that the file's timestamp is its tree's `checkout_ns`."""
 _PRIVATE_VERSION = 1
 _SHARED_VERSION = 2
 _DECODER = json.JSONDecoder()
@@ -120,7 +120,7 @@ class Tree:
 
 @dataclass(frozen=True, slots=True)
 class CheckpointNote:
-    """What a checkpoint adds to a snapshot.
+    """The extra fields of a snapshot that is a checkpoint.
 
     Attributes:
         settled: The snapshot that the session's last settled run left, if any.

@@ -42,7 +42,7 @@ class OverlayWriter:
         self._root = root
         self._rules = replace(rules, ignore=(*rules.ignore, *list_untouched(paths, written)))
         self.mentions: list[str] = []
-        """The paths of the files and links in which `read` found one of its `texts`. A restore must `relocate` them."""
+        """The files and links that contain a string passed to `read`. A restore rewrites them with `relocate`."""
         self.current = ""
         """The path of the entry whose content `read` is yielding, for error messages."""
 

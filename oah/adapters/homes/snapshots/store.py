@@ -41,7 +41,7 @@ else:
 _CACHED_PACKS = 4
 _COPY_THREADS = 4
 _PIN_HOLDER = pack_name(0, "pins")
-"""An empty pack that keeps a session's pins valid until it has a snapshot."""
+"""An empty pack that is written before a pin, because the collector deletes the pins of a session without blobs."""
 
 
 class PackStore:
