@@ -136,6 +136,15 @@ def test_list_reports_truncation(call: Oah) -> None:
     assert api.requests[0].url.params["limit"] == "3"
 
 
+@pytest.mark.parametrize("flags", [(), ("--json",)])
+@pytest.mark.parametrize(("code", "warns"), [("files_not_saved", True), ("files_moved", False)])
+def test_closing_a_session_warns_about_unsaved_files(call: Oah, flags: tuple[str, ...], code: str, warns: bool) -> None:
+    closed = {"id": "ses_1", "state": "closed", "file_warnings": [{"code": code, "message": "the store is full"}]}
+    result, _ = call("session", "close", "ses_1", *flags, routes={"DELETE /v1/sessions/ses_1": closed})
+    assert (result.exit_code, "closed" in result.stdout) == (0, True)
+    assert ("the store is full" in result.stderr, "oah session reopen ses_1" in result.stderr) == (warns, warns)
+
+
 def test_title_control_characters_are_stripped(call: Oah) -> None:
     page = {"items": [{"id": "ses_1", "agent": "shell", "state": "open", "title": "\x1b[31mred\nline"}]}
     result, _ = call("session", "list", routes={"GET /v1/sessions": {**page, "next_cursor": None}})

@@ -19,6 +19,7 @@ from oah.cli.commands.work.changes import apply, discard, publish, session_diff
 from oah.cli.commands.work.files import discard_uploads, download, files, upload
 from oah.cli.commands.work.session_messages import messages, send, wake
 from oah.cli.connection import Connection, pass_connection
+from oah.cli.errors import print_warning
 from oah.cli.near_misses import AdvisingGroup
 from oah.cli.output import Column, emit_json, field, format_age, json_option, print_item, print_list
 from oah.cli.spec_options import (
@@ -134,7 +135,14 @@ def queue(connection: Connection, /, session_id: str, *, as_json: bool) -> None:
 @pass_connection
 def close(connection: Connection, /, session_id: str, *, cancel: bool, as_json: bool) -> None:
     """Close a session and stop its agent."""
-    _report(connection.client.close_session(session_id, cancel=cancel), as_json=as_json)
+    closed = connection.client.close_session(session_id, cancel=cancel)
+    _report(closed, as_json=as_json)
+    unsaved = [each["message"] for each in closed.get("file_warnings") or () if each["code"] == "files_not_saved"]
+    if unsaved:
+        print_warning(
+            f"session {closed['id']} has files that were not saved: {'; '.join(unsaved)}. Retention will delete their"
+            f" only copy (hint: keep them with `oah session reopen {closed['id']}`)"
+        )
 
 
 @session.command()
