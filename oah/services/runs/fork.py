@@ -73,6 +73,12 @@ class ForkSession:
             raise Conflict(f"run {run_id} has not finished", code="run_not_finished", hint="wait for it or cancel it")
         if source.home is None:
             return EMPTY_SNAPSHOT
+        if source.closed_at is not None and not source.home.place and source.home.snapshot is None:
+            raise Conflict(
+                f"session {source.id} was closed on {source.closed_at:%Y-%m-%d}, and retention has deleted its files",
+                code="snapshot_unavailable",
+                hint="start a new session",
+            )
         snapshot = run.report.snapshot if run is not None else None if source.home.unsaved else source.home.snapshot
         if snapshot is not None and is_checkpoint_key(snapshot):
             snapshot = self.snapshots.find_settled(snapshot, source.id)

@@ -320,7 +320,8 @@ class SubmitBatch:
         self, new: NewRun, state: SubmitSession, busy: set[str], *, queues: bool
     ) -> RequestError | None:
         if state.state is not SessionState.OPEN:
-            return Conflict(f"session {new.session_id} is {state.state}", code="session_closed")
+            hint = f"continue it with `oah session reopen {new.session_id}`, or start a new session"
+            return Conflict(f"session {new.session_id} is {state.state}", code="session_closed", hint=hint)
         if new.on_busy is OnBusy.REJECT and (state.queued or new.session_id in busy):
             return Conflict(f"session {new.session_id} has queued or active runs", code="session_busy")
         if not queues:
