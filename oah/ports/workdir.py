@@ -88,6 +88,13 @@ class Snapshots(Protocol):
         """Return the working directory as the last run left it, or None if it was not saved."""
         ...
 
+    def read_files(self, session: Session, prefixes: tuple[str, ...]) -> dict[str, bytes]:
+        """Return the saved working directory's files whose paths have one of these prefixes.
+
+        Raises Conflict `snapshot_unavailable` if the last run left no snapshot, or the files are too large.
+        """
+        ...
+
     def find_settled(self, key: str, session_id: SessionId) -> str | None:
         """Return the snapshot of the last run before a checkpoint, if any. Raises Conflict `snapshot_unavailable`."""
         ...

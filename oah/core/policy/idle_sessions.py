@@ -2,14 +2,21 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import datetime
 from enum import StrEnum
 
+from oah.core.model.artifact import is_checkpoint_key
 from oah.core.model.home import EMPTY_SNAPSHOT
 from oah.core.model.report import RunReport
 from oah.core.model.session import Session
 from oah.core.model.watch import REPOSITORY_LABEL
+
+REF_FILES = (".git/HEAD", ".git/packed-refs", ".git/refs/", ".git/logs/refs/heads/")
+"""The path prefixes of the files that `has_other_commits` needs."""
+_SERVER_REFS = ("refs/remotes/", "refs/oah/base", "refs/oah/synced", "refs/oah/retired")
+_COPIED_FROM_SERVER = ("clone:", "branch: Created from refs/remotes/", "branch: Created from origin/")
 
 
 class KeepReason(StrEnum):
@@ -31,7 +38,7 @@ class Activity:
 
     Attributes:
         last_at: When the last run ended, or else when the session was created.
-        secured_change: The size of the session's whole change, if that change is known to be empty or published.
+        secured_change: Set if the last run left no change, or published all of it. It is `empty` or the pushed commit.
     """
 
     last_at: datetime
@@ -42,13 +49,12 @@ class Activity:
         if report is None:
             return Activity(ended_at, self.secured_change)
         whole = report.session_diff
-        is_published = report.publication is not None and report.publication.commit is not None
-        if whole is None or whole.files is None or whole.warning:
-            return Activity(ended_at, "unknown" if is_published else None)
-        size = f"{whole.files} {whole.insertions} {whole.deletions}"
-        # An upload between two runs shows only in the size.
-        is_unchanged = report.diff is not None and report.diff.files == 0 and size == self.secured_change
-        return Activity(ended_at, size if is_published or is_unchanged or not whole.files else None)
+        if whole is not None and whole.warning:  # Git could not read some of the changed files.
+            return Activity(ended_at)
+        if whole is not None and whole.files == 0:
+            return Activity(ended_at, "empty")
+        # A run with an empty diff of its own proves nothing, because files can also change between runs.
+        return Activity(ended_at, None if report.publication is None else report.publication.commit)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -81,12 +87,44 @@ def find_use(idle: IdleSession) -> KeepReason | None:
 def find_work(idle: IdleSession) -> KeepReason | None:
     """Return the kind of work that may exist only in this session. `FILES` applies unless its directory is empty."""
     session = idle.session
+    home = session.home
     if session.has_uploads:
         return KeepReason.UNAPPLIED
-    if session.cwd is not None or session.home is None or session.home.snapshot == EMPTY_SNAPSHOT:
+    if session.cwd is not None or home is None or (home.snapshot == EMPTY_SNAPSHOT and not home.unsaved):
         return None
     if session.repository is None and session.worktree is None:
         return KeepReason.FILES
-    if idle.activity.secured_change is not None:
+    if idle.activity.secured_change is not None and not is_checkpoint_key(home.snapshot):
         return None
     return KeepReason.UNAPPLIED if session.repository is None else KeepReason.UNPUBLISHED
+
+
+def has_other_commits(files: Mapping[str, str]) -> bool:
+    """Return whether a clone may have a stash, or a branch with commits that its diff and its server both lack.
+
+    `files` holds the texts of its `REF_FILES` by path. Unreadable refs, such as those in a reftable, count too.
+    """
+    refs = _parse_refs(files)
+    head = files.get(".git/HEAD", "").strip()
+    current = refs.get(head.removeprefix("ref: ")) if head.startswith("ref: ") else head
+    if not current or "refs/stash" in refs:
+        return True
+    known = {current, *(commit for name, commit in refs.items() if name.startswith(_SERVER_REFS))}
+    return any(
+        name.startswith("refs/heads/") and commit not in known and not _is_server_copy(files, name, commit)
+        for name, commit in refs.items()
+    )
+
+
+def _parse_refs(files: Mapping[str, str]) -> dict[str, str]:
+    lines = (line.partition(" ") for line in files.get(".git/packed-refs", "").splitlines())
+    packed = {name: commit for commit, _, name in lines if name.startswith("refs/")}
+    loose = {path.removeprefix(".git/"): text.strip() for path, text in files.items() if path.startswith(".git/refs/")}
+    return packed | loose
+
+
+def _is_server_copy(files: Mapping[str, str], branch: str, commit: str) -> bool:
+    """Return whether the branch's log shows that it has not moved since it was created from a branch of the server."""
+    last_entry = files.get(f".git/logs/{branch}", "").rstrip().rpartition("\n")[2]
+    move, _, message = last_entry.partition("\t")
+    return move.split()[1:2] == [commit] and message.startswith(_COPIED_FROM_SERVER)

@@ -19,7 +19,7 @@ class SessionStorageStore(Protocol):
         ...
 
     def find_idle(self, age: timedelta, workspace_id: WorkspaceId | None) -> Iterator[IdleSession]:
-        """Yield the open sessions that are older than `age`, and in which no run has ended during that time."""
+        """Yield the open sessions that are older than `age`, and had no run or reopening during that time."""
         ...
 
     def close_unchanged(self, idle: IdleSession) -> bool:

@@ -9,8 +9,8 @@ from datetime import timedelta
 
 from oah.core.model.ids import WorkspaceId
 from oah.core.model.session import Session
-from oah.core.policy.idle_sessions import IdleSession, KeepReason, find_use, find_work
-from oah.errors import OahError
+from oah.core.policy.idle_sessions import REF_FILES, IdleSession, KeepReason, find_use, find_work, has_other_commits
+from oah.errors import Conflict, OahError
 from oah.ports.repositories import Forge
 from oah.ports.secrets import Secrets, require_secret
 from oah.ports.store.repositories import RepositoryStore
@@ -58,7 +58,19 @@ class IdleSessionCloser:
 
     def _find_work(self, idle: IdleSession) -> KeepReason | None:
         reason = find_work(idle)
+        if reason is None and self._has_other_commits(idle.session):
+            return KeepReason.UNPUBLISHED
         return None if reason is KeepReason.FILES and self._is_empty(idle.session) else reason
+
+    def _has_other_commits(self, session: Session) -> bool:
+        if session.repository is None or session.checkout is None:  # A worktree's branches outlive its session.
+            return False
+        try:
+            files = self.snapshots.read_files(session, REF_FILES)
+        except (Conflict, ValueError) as error:
+            log.warning("session %s stays open, because its branches cannot be read: %s", session.id, error)
+            return True
+        return has_other_commits({path: content.decode(errors="surrogateescape") for path, content in files.items()})
 
     def _is_empty(self, session: Session) -> bool:
         try:

@@ -15,7 +15,9 @@ from oah.bootstrap.storage import build_storage_upkeep, open_session_storage
 from oah.cli.doctor.work_health import check_work_health
 from oah.cli.main import oah
 from oah.core.policy.retention import RetentionKind
+from oah.errors import Conflict
 from oah.services.maintenance.base_collection import collect_base, list_expired_bases
+from tests.support import eventually
 
 FILES = {"app": b"1\n", "lock": b"1\n", "large": random.Random(1).randbytes(500_000)}
 SETUP = {"setup": "mkdir node_modules; head -c 500000 /dev/urandom > node_modules/a", "setup_inputs": ["lock"]}
@@ -66,6 +68,12 @@ def move(site):
 
 def decide(storage, age=NOW, **options):
     return {idle.session.id: reason for idle, reason in storage.idle_sessions.close(age, **options)}
+
+
+def drain_and_decide(site, storage):
+    site.worker.drain()
+    eventually(lambda: "busy" not in decide(storage, dry_run=True).values())
+    return decide(storage)
 
 
 def test_checkout_history_and_setup_are_stored_once_per_workspace(site, command):
@@ -147,8 +155,8 @@ def test_leader_exports_the_stored_bytes(site):
 
 def test_idle_sessions_are_closed_unless_they_hold_work(site, storage):
     start_session(site, "echo 2 > app", publish={**PUBLISH, "pull_request": True})
-    start_session(site, "echo 3 > app", publish=PUBLISH)
-    site.run()
+    start_session(site, "echo 3 > app")
+    site.run(publish=PUBLISH)
     start_session(site, "echo 4 > app", publish=PUBLISH)
     site.agent.will("echo 5 > app")
     site.run()
@@ -178,6 +186,34 @@ def test_idle_sessions_are_closed_unless_they_hold_work(site, storage):
     assert decide(storage, discard_work=True) == {"ses_3": None, "ses_4": None, "ses_6": "automated", "ses_7": "busy"}
 
 
+def test_other_change_of_the_published_size_keeps_the_session_open(site, storage):
+    start_session(site, "echo 2 > app", publish=PUBLISH)
+    site.client.upload_file(site.session, "app", b"3\n")
+    assert site.run()["diff"]["files"] == 0
+    assert drain_and_decide(site, storage) == {"ses_1": "unpublished_work"}
+
+
+def test_stash_or_commit_on_another_branch_keeps_the_session_open(site, storage):
+    start_session(site, "echo 2 > app; git stash -q")
+    start_session(site, "git switch -qc other; echo 2 > app; git commit -qam Two; git switch -q -; git pack-refs --all")
+    start_session(site, "git branch unused")
+    site.server.on("main", "echo 3 > app")
+    site.run()
+    assert drain_and_decide(site, storage) == {"ses_1": "unpublished_work", "ses_2": "unpublished_work", "ses_3": None}
+
+
+def test_closed_session_explains_its_refusals(site, storage, command):
+    start_session(site, "echo > file", repository=None)
+    assert drain_and_decide(site, storage) == {"ses_1": "has_files"}
+    site.client.close_session(site.session)
+    with pytest.raises(Conflict) as refused:
+        site.submit()
+    assert "oah session reopen ses_1" in refused.value.hint
+    command("db prune", OAH_RETENTION__HOMES_DAYS="1e-10")
+    with pytest.raises(Conflict, match="retention has deleted"):
+        site.client.fork_session(site.session)
+
+
 def test_rule_is_off_by_default_and_both_commands_have_a_dry_run(site, command):
     site.open_session()
     rule = {"OAH_RETENTION__IDLE_SESSIONS_DAYS": "1e-10"}
@@ -188,3 +224,5 @@ def test_rule_is_off_by_default_and_both_commands_have_a_dry_run(site, command):
     assert site.client.session(site.session)["state"] == "open"
     command("db prune", **rule)
     assert site.client.session(site.session)["state"] == "closed"
+    [entry] = site.client.audit(action="session.closed")
+    assert (entry["subject"], entry["data"]["reason"]) == (site.session, "idle")

@@ -9,6 +9,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import timedelta
+from itertools import islice
 from typing import IO
 
 from oah.adapters.homes.snapshots.format import WORK, Node, SnapshotDamaged, Tree
@@ -22,6 +23,8 @@ from oah.core.model.session_file import FileEntry
 from oah.errors import Conflict
 from oah.ports.blobs import Blobs
 from oah.ports.workdir import ReadableDirectory
+
+_MAX_BYTES_IN_MEMORY = 64 * 1024 * 1024
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,6 +43,20 @@ class BlobSnapshots:
             return _SnapshotDirectory(SnapshotStore(self.blobs, session.id), home.snapshot, self.limit)
         return ArchivedDirectory(self.blobs, home.work, self.limit) if home.archive and home.work else None
 
+    def read_files(self, session: Session, prefixes: tuple[str, ...]) -> dict[str, bytes]:
+        """Return the saved working directory's files whose paths have one of these prefixes."""
+        home = session.home
+        if home is None or home.unsaved or home.snapshot is None or not is_snapshot_key(home.snapshot):
+            raise Conflict("the last run has left no snapshot", code="snapshot_unavailable")
+        store = SnapshotStore(self.blobs, session.id)
+        with _translate_errors("snapshot_unavailable"):
+            nodes = map(Node.decode, store.read_manifest(_load_work(store, home.snapshot)))
+            files = [each for each in nodes if stat.S_ISREG(each.mode) and each.path.startswith(prefixes)]
+            if sum(each.size for each in files) > _MAX_BYTES_IN_MEMORY:
+                raise Conflict(f"the files exceed {_MAX_BYTES_IN_MEMORY >> 20} MiB", code="snapshot_unavailable")
+            chunks = store.read_chunks(reference for each in files for reference in each.chunks)
+            return {each.path: b"".join(islice(chunks, len(each.chunks))) for each in files}
+
     def find_settled(self, key: str, session_id: SessionId) -> str | None:
         """Return `key`, or if it is a checkpoint, the snapshot that the last settled run left, if any."""
         with _translate_errors("snapshot_unavailable"):
@@ -54,7 +71,7 @@ class BlobSnapshots:
             return store.copy_to(SnapshotStore(self.blobs, target), key), store.load(key).session_ref
 
     def collect(self, session: Session, window: timedelta | None, *, dry_run: bool = False) -> int:
-        """Delete what the session's next save would, and return the number of expired snapshots."""
+        """Delete the expired snapshots, replaced checkpoints and unused packs. Return the number of those snapshots."""
         home = session.home
         if home is None or home.snapshot is None or not is_snapshot_key(home.snapshot):
             return 0

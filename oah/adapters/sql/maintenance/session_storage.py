@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Any
 
-from sqlalchemy import Connection, exists, or_, select, text
+from sqlalchemy import Connection, exists, func, or_, select, text
 from sqlalchemy.dialects import postgresql, sqlite
 
 from oah.adapters.sql.columns import MICROSECOND, now_plus_us
@@ -16,13 +16,16 @@ from oah.adapters.sql.db.decoding import decode_readable, row_decoder, skip_unre
 from oah.adapters.sql.db.rows import SESSION_COLUMNS, decode_object, session_from_row
 from oah.adapters.sql.db.transaction import Repository, pick_columns
 from oah.adapters.sql.runs import transitions
+from oah.adapters.sql.runs.session_audit import audit_session
 from oah.adapters.sql.schema.blobs import session_activity
 from oah.adapters.sql.schema.bus import bus_routes
 from oah.adapters.sql.schema.fleet import schedules
+from oah.adapters.sql.schema.maintenance import audit
 from oah.adapters.sql.schema.runs import ACTIVE, runs, session_owners, sessions
 from oah.core.model.artifact import is_snapshot_key, snapshot_timestamp
 from oah.core.model.ids import WorkspaceId
-from oah.core.model.report import RunReport, report_from_dict
+from oah.core.model.report import EMPTY_REPORT, RunReport, report_from_dict
+from oah.core.model.run import RunStatus
 from oah.core.model.session import Session, SessionState
 from oah.core.policy.idle_sessions import Activity, IdleSession
 
@@ -42,7 +45,7 @@ class SessionStorageRepository(Repository):
             yield from page
 
     def find_idle(self, age: timedelta, workspace_id: WorkspaceId | None) -> Iterator[IdleSession]:
-        """Yield the open sessions that are older than `age`, and in which no run has ended during that time."""
+        """Yield the open sessions that are older than `age`, and had no run or reopening during that time."""
         with self._database.read() as connection:
             cutoff = connection.execute(select(now_plus_us(-(age // MICROSECOND)))).scalar_one()
         conditions = [_IS_OPEN, sessions.c.created_at < cutoff]
@@ -66,6 +69,7 @@ class SessionStorageRepository(Repository):
             if _describe_all(transaction.connection, [session_id]) != [idle]:
                 return False
             transitions.close_session(transaction, session_id)
+            audit_session(transaction, session_id, "session.closed", by="system", data={"reason": "idle"})
         return True
 
 
@@ -97,7 +101,11 @@ def _describe_all(connection: Connection, session_ids: Collection[str]) -> list[
 
 @row_decoder
 def _report_from_row(row: Any) -> RunReport | None:
-    return report_from_dict(decode_object(row.report)) if row.attempt else None
+    if not row.attempt:
+        return None
+    report = report_from_dict(decode_object(row.report))
+    # If the last attempt was lost, the report still has the diff of an earlier one.
+    return report if row.attempt == 1 or row.status == RunStatus.COMPLETED else EMPTY_REPORT
 
 
 def _describe(connection: Connection, session: Session) -> IdleSession:
@@ -111,6 +119,9 @@ def _describe(connection: Connection, session: Session) -> IdleSession:
     query = select(is_busy, sessions.c.held, is_automated).where(sessions.c.id == session.id)
     busy, held, automated = map(bool, connection.execute(query).one())
     activity = _read_activity(connection, session) or _guess_activity(session)
+    reopenings = select(func.max(audit.c.at)).where(audit.c.subject == session.id, audit.c.action == "session.reopened")
+    if (reopened_at := connection.scalar(reopenings)) is not None:
+        activity = replace(activity, last_at=max(activity.last_at, reopened_at))
     return IdleSession(session=session, activity=activity, is_busy=busy, is_held=held, is_automated=automated)
 
 
@@ -118,7 +129,8 @@ def _read_activity(connection: Connection, session: Session) -> Activity | None:
     """Add the session's latest runs to its stored summary."""
     stored = connection.execute(select(session_activity).where(session_activity.c.session_id == session.id)).first()
     activity = None if stored is None else Activity(stored.last_at, stored.secured_change)
-    query = select(runs.c.id, runs.c.ended_at, runs.c.attempt, runs.c.report).where(runs.c.session_id == session.id)
+    query = select(runs.c.id, runs.c.ended_at, runs.c.attempt, runs.c.status, runs.c.report)
+    query = query.where(runs.c.session_id == session.id)
     query = query.where(runs.c.ended_at.is_not(None) if activity is None else runs.c.ended_at > activity.last_at)
     recent = connection.execute(query.order_by(runs.c.ended_at.desc()).limit(_RECENT_RUNS)).all()
     if stored is not None and not recent and stored.snapshot != _get_snapshot(session):

@@ -30,6 +30,26 @@ def test_session_that_gets_a_run_meanwhile_stays_open(store_driver):
     assert not sessions.close_unchanged(idle)
 
 
+def test_reopened_session_is_not_idle(store_driver):
+    age(store_driver, timedelta(days=2), "sessions.created_at")
+    sessions = store_driver.store.retention.sessions
+    [idle] = sessions.find_idle(timedelta(days=1), None)
+    assert sessions.close_unchanged(idle)
+    store_driver.store.sessions.reopen_session("s1", None, within=None)
+    assert list(sessions.find_idle(timedelta(days=1), None)) == []
+
+
+@pytest.mark.parametrize(("status", "is_secured"), [("completed", True), ("failed", False)])
+def test_diff_that_may_be_from_an_earlier_attempt_secures_nothing(store_driver, status, is_secured):
+    done(store_driver, "r1")
+    report = '{"session_diff": {"files": 0}}'
+    store_driver.behind.query(f"UPDATE runs SET attempt = 2, status = '{status}', report = '{report}'")
+    age(store_driver, timedelta(days=400), "sessions.created_at")
+    age_all(store_driver, timedelta(days=100))
+    [idle] = store_driver.store.retention.sessions.find_idle(timedelta(days=1), None)
+    assert (idle.activity.secured_change is not None) is is_secured
+
+
 @pytest.mark.parametrize(("table", "column"), [("sessions", "home"), ("runs", "report")])
 def test_damaged_row_is_not_closed_and_does_not_stop_pruning(store_driver, tmp_path, table, column):
     done(store_driver, "r1")
