@@ -9,6 +9,7 @@ that have not changed.
 from __future__ import annotations
 
 import contextlib
+import hashlib
 import json
 import os
 import re
@@ -177,14 +178,16 @@ class GitBaseline:
             script = f"expand_lfs {shlex.quote(base)} && g -c core.quotePath=false diff-index --raw --numstat"
             staged, listing = self._stage_once(then=f"{script} {shlex.join(compare[1:])}")
             counts = [line.split(b"\t") for line in listing.splitlines() if not line.startswith(b":")]
-            blob = self._store_patch(key, compare[0], "--binary", *compare[1:]) if counts else None
+            if counts:
+                digest = self._store_patch(key, compare[0], "--binary", *compare[1:])
+                summary = replace(summary, blob=key, digest=digest)
         except (OSError, OahError) as error:
             return replace(summary, error=str(error))
         warning = staged.warning
         if nested := _message(b", ".join(sorted(set(_NESTED.findall(staged.nested + listing))))):
             warning = f"{warning or ''} changed files inside submodules or nested repositories: {nested}".strip()
         added, removed = (sum(int(row[column]) for row in counts if row[column].isdigit()) for column in (0, 1))
-        return replace(summary, blob=blob, files=len(counts), insertions=added, deletions=removed, warning=warning)
+        return replace(summary, files=len(counts), insertions=added, deletions=removed, warning=warning)
 
     def _find_merge_base(self, names: list[str]) -> str:
         script = shlex.join(("g", "merge-base", *names))
@@ -263,13 +266,15 @@ class GitBaseline:
                 raise OahError(f"untracked files exceed {MAX_UNTRACKED_BYTES >> 20} MiB; list them in .gitignore")
 
     def _store_patch(self, key: str, *arguments: str) -> str:
+        """Store git's output and return its digest."""
         with tempfile.TemporaryFile(dir=self._directory) as file:
             self._git(*arguments, stdout=file)
             if file.seek(0, os.SEEK_END) > self._config.limit:
                 raise OahError(f"the patch is larger than OAH_LIMITS__DIFF_BYTES ({self._config.limit})")
             file.seek(0)
-            self._config.blobs.put(key, file.read())
-        return key
+            patch = file.read()
+        self._config.blobs.put(key, patch)
+        return hashlib.sha256(patch).hexdigest()
 
     def _git(self, *arguments: str, stdout: IO[bytes] | None = None) -> CompletedProcess[bytes]:
         return self._shell(shlex.join(("g", *arguments)), stdout)

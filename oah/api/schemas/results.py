@@ -43,7 +43,8 @@ def report_fields(report: RunReport) -> ReportFields:
 def _diff_document(diff: DiffSummary | None) -> documents.DiffSummary | None:
     if diff is None:
         return None
-    return cast("documents.DiffSummary", {name: value for name, value in asdict(diff).items() if name != "blob"})
+    fields = {name: value for name, value in asdict(diff).items() if name not in ("blob", "digest")}
+    return cast("documents.DiffSummary", fields)
 
 
 def checkout_document(checkout: Checkout) -> documents.Checkout:

@@ -17,12 +17,14 @@ class DiffSummary:
 
     Attributes:
         blob: Blob key of the patch, or None if nothing changed or the capture failed.
+        digest: SHA-256 of the patch. It identifies the change after the blob has been deleted.
         since_attempt: The first attempt whose changes are included.
         error: Why there is no patch. The counts are None in this case.
         warning: Git's message about files that it could not read, which the patch omits.
     """
 
     blob: str | None = None
+    digest: str | None = None
     files: int | None = None
     insertions: int | None = None
     deletions: int | None = None

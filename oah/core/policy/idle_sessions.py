@@ -38,7 +38,7 @@ class Activity:
 
     Attributes:
         last_at: When the last run ended, or else when the session was created.
-        secured_change: Set if the last run left no change, or published all of it. It is `empty` or the pushed commit.
+        secured_change: Set if the whole change is empty or published. It is `empty`, the patch's digest or the commit.
     """
 
     last_at: datetime
@@ -53,8 +53,11 @@ class Activity:
             return Activity(ended_at)
         if whole is not None and whole.files == 0:
             return Activity(ended_at, "empty")
+        digest = None if whole is None else whole.digest
+        if report.publication is not None and report.publication.commit is not None:
+            return Activity(ended_at, digest or report.publication.commit)
         # A run with an empty diff of its own proves nothing, because files can also change between runs.
-        return Activity(ended_at, None if report.publication is None else report.publication.commit)
+        return Activity(ended_at, digest if digest == self.secured_change else None)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -155,8 +155,8 @@ def test_leader_exports_the_stored_bytes(site):
 
 def test_idle_sessions_are_closed_unless_they_hold_work(site, storage):
     start_session(site, "echo 2 > app", publish={**PUBLISH, "pull_request": True})
-    start_session(site, "echo 3 > app")
-    site.run(publish=PUBLISH)
+    start_session(site, "echo 3 > app", publish=PUBLISH)
+    site.run()
     start_session(site, "echo 4 > app", publish=PUBLISH)
     site.agent.will("echo 5 > app")
     site.run()
