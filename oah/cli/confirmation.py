@@ -23,4 +23,12 @@ def confirm(question: str, *, abort: bool = False) -> bool:
     """Ask for yes or no on standard error. With `abort`, a refusal raises click.Abort."""
     with suppress(OSError, ValueError, AttributeError):  # Standard input may be closed.
         discard_typed_input(sys.stdin.fileno())
-    return click.confirm(question, abort=abort, err=True)
+    try:
+        agreed = click.confirm(question, err=True)
+    except click.Abort:
+        if not (sys.stdin and sys.stdin.isatty()):
+            click.echo("\nstandard input has no answer (hint: confirm with --yes)", err=True)
+        raise
+    if abort and not agreed:
+        raise click.Abort
+    return agreed

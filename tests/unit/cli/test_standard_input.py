@@ -7,6 +7,7 @@ from types import SimpleNamespace
 
 import click
 import pytest
+from click.testing import CliRunner
 
 from oah.cli.commands.start import standard_input
 from oah.cli.commands.start.run_follower import RunFollower
@@ -211,3 +212,9 @@ def test_failed_call_shows_its_reason(capsys, output, reason):
     client = SimpleNamespace(stream=lambda run_id, after: [SimpleNamespace(type="run.step_finished", data=step)])
     RunFollower(client, "run_1", StandardInput("ignore"), approve=False, quiet=False, shared=False).follow()
     assert capsys.readouterr().err == f"> Bash: failed{reason}\n"
+
+
+@pytest.mark.parametrize(("typed", "has_hint"), [("", True), ("n\n", False)])
+def test_question_without_any_answer_names_the_option_that_skips_it(typed, has_hint):
+    result = CliRunner().invoke(click.command("ask")(lambda: confirm("Delete?", abort=True)), input=typed)
+    assert (result.exit_code, "--yes" in result.stderr) == (1, has_hint)
