@@ -100,6 +100,13 @@ def print_warning(message: object, *_location: object, **_details: object) -> No
     click.echo(f"warning: {one_line(mask_text(str(message)))}", err=True)
 
 
+def _choose_hint(error: OahError) -> str | None:
+    """Replace the API's advice about keys, which is meant for HTTP callers, unless it names a login command."""
+    if isinstance(error, Unauthorized) and "`oah login" not in (error.hint or ""):
+        return _KEY_HINT
+    return error.hint
+
+
 def _print_usage_error(error: click.ClickException) -> None:
     ctx = getattr(error, "ctx", None)
     print_error(error.format_message(), hint=f"{ctx.command_path} --help" if ctx is not None else None)
@@ -150,7 +157,7 @@ class OneLineErrors(click.Command):
             _print_usage_error(error)
             return Exit.USAGE
         except OahError as error:
-            print_error(error.message, hint=_KEY_HINT if isinstance(error, Unauthorized) else error.hint)
+            print_error(error.message, hint=_choose_hint(error))
             return exit_code(error)
         except (click.Abort, KeyboardInterrupt):
             return Exit.INTERRUPTED

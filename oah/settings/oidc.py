@@ -51,7 +51,7 @@ class OidcSettings(Section):
     scopes: tuple[str, ...] = ()
     """OAuth scopes to request. Defaults to `openid` and `email`, plus `profile` and `groups` if they are offered."""
     groups_claim: str = "groups"
-    """The claim that lists a person's groups or roles."""
+    """The claim that lists a person's groups or roles. Dots lead into a nested one, as in `realm_access.roles`."""
     name_claim: str | None = None
     """The claim that names a person, who must be unable to change it. Defaults to a verified `email`, or else `sub`."""
 

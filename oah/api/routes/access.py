@@ -28,7 +28,7 @@ from oah.core.model.ids import WorkspaceId
 from oah.core.model.workspace import Scope
 from oah.core.policy import admission
 from oah.core.policy.session_defaults import AGENT_FIELDS
-from oah.core.policy.sign_in import MAX_NAME_LENGTH, normalize_name
+from oah.core.policy.sign_in import MAX_NAME_LENGTH, parse_person
 from oah.core.specs.base import Body
 from oah.core.specs.session import SessionDefaults
 from oah.errors import Forbidden, InvalidRequest, NotFound
@@ -193,7 +193,7 @@ def revoke_key(key: PathId, state: ApiStateDep, caller: Caller) -> Response:
 def revoke_person(body: RevokePersonBody, state: ApiStateDep, caller: Caller) -> Response:
     """Revoke a person's sign-ins and the keys that they created, in the workspaces that the caller manages."""
     revoked = state.context.store.access.revoke_person(
-        normalize_name(body.person), caller.workspace_id, keep_keys=body.keep_keys, by=caller.actor
+        parse_person(body.person), caller.workspace_id, keep_keys=body.keep_keys, by=caller.actor
     )
     for key in revoked:
         state.keyring.evict(key.id)

@@ -22,7 +22,7 @@ def read_person(claims: Mapping[str, object], *, groups_claim: str, name_claim: 
         raise Unauthorized(
             f"the identity provider sent no valid name in the claim '{name_claim or 'email'}'", code="sign_in_failed"
         )
-    groups = claims.get(groups_claim)
+    groups = _find_claim(claims, groups_claim)
     listed = groups if isinstance(groups, list) else [groups]
     return Person(
         name=normalize_name(name), email=email, groups=frozenset(each for each in listed if isinstance(each, str))
@@ -34,6 +34,11 @@ def normalize_name(name: str) -> str:
     if "@" not in name or name.startswith("id:"):
         return name
     return "".join(each.lower() if each.isascii() else each for each in name)
+
+
+def parse_person(text: str) -> str:
+    """Return the recorded name of a person who is given by name or as an actor."""
+    return normalize_name(text.removeprefix(of_person("")))
 
 
 def normalize_actor(actor: str) -> str:
@@ -60,6 +65,15 @@ def match_rules(person: Person, rules: Iterable[AccessRule]) -> list[AccessRule]
 def highest_scope(scopes: Iterable[Scope]) -> Scope:
     """Return the scope that implies the others."""
     return max(scopes, key=list(Scope).index)
+
+
+def _find_claim(claims: Mapping[str, object], path: str) -> object:
+    """Return the claim of that exact name, which may be a URL, or else the one at a dotted path."""
+    if path in claims:
+        return claims[path]
+    name, _, rest = path.partition(".")
+    inner = claims.get(name)
+    return _find_claim(inner, rest) if isinstance(inner, dict) else None
 
 
 def _matches_address(rule: AccessRule, address: str | None) -> bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 
 import click
 
@@ -10,6 +11,8 @@ from oah.cli.arguments import read_credential
 from oah.cli.connection import RETRIES, Connection, is_local
 from oah.cli.errors import print_warning
 from oah.errors import NotFound
+
+_CONSOLE_PAGE = re.compile(r"(?<!/)/console/?(#.*)?$")
 
 
 @click.command()
@@ -31,7 +34,7 @@ def login(url: str | None, *, sso: bool, workspace: str | None) -> None:
     url = load_credentials().url if url is None and sso else url
     if url is None:
         raise click.UsageError("Missing argument 'URL'.")
-    url = Connection(url=url).url
+    url = _locate_api(url)
     if sso:
         workspace = workspace or load_credentials().workspaces.get(url)
     key = fetch_key(url, workspace) if sso else read_credential("API key")
@@ -59,10 +62,15 @@ def logout(url: str | None) -> None:
     from oah.runtime.credentials import Credentials, load_credentials, save_credentials
 
     stored = load_credentials()
-    url = Connection(url=url).url if url else stored.url
+    url = _locate_api(url) if url else stored.url
     if url not in stored.keys:
         raise NotFound(f"no key is stored for {url or 'a current login'}")
     keys = {address: key for address, key in stored.keys.items() if address != url}
     workspaces = {address: name for address, name in stored.workspaces.items() if address != url}
     save_credentials(Credentials(None if stored.url == url else stored.url, keys, workspaces))
     click.echo(f"logged out of {url}; the key stays valid until it is revoked")
+
+
+def _locate_api(address: str) -> str:
+    """Return the API's URL, also for an address that was copied from the console."""
+    return Connection(url=_CONSOLE_PAGE.sub("", address.strip())).url
