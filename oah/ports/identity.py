@@ -20,8 +20,8 @@ class AuthorizationRequest:
 class IdentityProvider(Protocol):
     """The authorization code flow. Methods raise `Unauthorized` (`sign_in_failed`) or `Unavailable`."""
 
-    def build_authorization_url(self, request: AuthorizationRequest) -> str:
-        """Return the address of the provider's sign-in page."""
+    def build_authorization_url(self, request: AuthorizationRequest, *, choose_account: bool) -> str:
+        """Return the address of the provider's sign-in page. With `choose_account`, it asks for the account again."""
         ...
 
     def fetch_claims(self, request: AuthorizationRequest, code: str) -> Mapping[str, object]:

@@ -40,7 +40,7 @@ class OidcProvider:
         self._tls = httpx2.create_ssl_context()
         self._calls = threading.BoundedSemaphore(MAX_CONCURRENT_CALLS)
 
-    def build_authorization_url(self, request: AuthorizationRequest) -> str:
+    def build_authorization_url(self, request: AuthorizationRequest, *, choose_account: bool) -> str:
         """See ports.identity.IdentityProvider."""
         with self._connect() as client:
             authorization = client.create_authorization_url(
@@ -49,6 +49,7 @@ class OidcProvider:
                 state=request.state,
                 nonce=request.nonce,
                 code_verifier=request.verifier,
+                prompt=_choose_prompt(client.server_metadata) if choose_account else None,
             )
         return str(authorization["url"])
 
@@ -106,6 +107,11 @@ class OidcProvider:
         if self._client_secret and "client_secret_basic" not in methods:
             client.client_kwargs["token_endpoint_auth_method"] = "client_secret_post"
         return client
+
+
+def _choose_prompt(metadata: Mapping[str, Any]) -> str:
+    """Prefer the provider's list of accounts. Every provider must support `login`, and some reject other values."""
+    return "select_account" if "select_account" in (metadata.get("prompt_values_supported") or ()) else "login"
 
 
 def _merge_claims(token: Mapping[str, object], userinfo: Mapping[str, object]) -> dict[str, object]:

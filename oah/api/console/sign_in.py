@@ -24,14 +24,16 @@ router = APIRouter(prefix="/console/sso", include_in_schema=False)
 
 
 class StartBody(Body):
-    """The page from which a person signs in."""
+    """The page from which a person signs in, and whether the provider should ask for the account again."""
 
     return_to: _Ascii
+    choose_account: bool = False
 
 
-class FinishBody(StartBody):
+class FinishBody(Body):
     """The provider's answer and the browser's flow secret. With `terminal_code`, only that terminal is signed in."""
 
+    return_to: _Ascii
     secret: _Ascii
     state: _Ascii
     code: _Ascii
@@ -49,7 +51,7 @@ async def describe_sign_in(state: ApiStateDep) -> Response:
 def start_sign_in(body: StartBody, state: ApiStateDep) -> Response:
     """Return the provider's page and the secret that the browser needs afterwards."""
     with _use_sign_on(state) as sign_on:
-        started = sign_on.start(body.return_to)
+        started = sign_on.start(body.return_to, choose_account=body.choose_account)
     return json_response({"url": started.url, "secret": started.secret}, 200, _NO_STORE)
 
 

@@ -74,12 +74,13 @@ class SingleSignOn:
     groups_claim: str
     name_claim: str | None
 
-    def start(self, return_to: str) -> StartedSignIn:
+    def start(self, return_to: str, *, choose_account: bool) -> StartedSignIn:
         """Start a browser's sign-in. Raises `InvalidRequest` unless `return_to` is a page of the console."""
         if return_to.partition("#")[0] != self.console_url:
             raise InvalidRequest(f"single sign-on works only at {self.console_url}", hint="open the console there")
         secret = self.ids.nonce()
-        return StartedSignIn(self.provider.build_authorization_url(self._derive_request(secret)), secret)
+        url = self.provider.build_authorization_url(self._derive_request(secret), choose_account=choose_account)
+        return StartedSignIn(url, secret)
 
     def start_terminal(self) -> tuple[StartedSignIn, str]:
         """Start a terminal's sign-in, and also return the code that the person must enter."""

@@ -189,6 +189,25 @@ def test_claims_can_have_other_names(browser):
     assert "'login'" in browser.finish(roles=["leads"]).json()["detail"]
 
 
+@pytest.mark.parametrize(
+    "claims", [{"realm_access": {"roles": ["leads"]}}, {"realm_access.roles": ["leads"], "realm_access": {"roles": []}}]
+)
+def test_groups_claim_can_be_nested(browser, claims):
+    browser.configure(groups_claim="realm_access.roles")
+    assert browser.sign_in(**claims).identity()["scopes"][-1] == "manage"
+    assert refusal(browser.finish(realm_access="leads")) == (403, "no_access")
+
+
+@pytest.mark.parametrize(("offered", "prompt"), [(None, "login"), (["login", "select_account"], "select_account")])
+def test_person_can_ask_for_another_account(browser, offered, prompt):
+    def read_prompt(**body):
+        return parse_qs(urlsplit(browser.post("start", **body).json()["url"]).query).get("prompt")
+
+    if offered:
+        browser.provider.metadata["prompt_values_supported"] = offered
+    assert (read_prompt(), read_prompt(choose_account=True)) == (None, [prompt])
+
+
 def test_link_opens_another_workspace_only_for_its_members(browser):
     session = browser.api.client("foreigner").create_session("shell")
     link = {"return_to": f"{CONSOLE}#/sessions/{session['id']}"}
@@ -227,6 +246,19 @@ def test_ending_access_revokes_sign_ins_and_the_keys_that_descend_from_them(brow
         with pytest.raises(Unauthorized):
             client.identity()
     assert (revoke("manager").exit_code, colleague.identity()["name"]) == (0, "dev@example.test")
+
+
+def test_person_can_be_revoked_by_their_actor(browser):
+    actor = browser.sign_in(email="listed@example.test").identity()["actor"]
+    assert [key["person"] for key in browser.api.client().revoke_person(actor)] == ["listed@example.test"]
+
+
+def test_command_says_how_to_renew_an_ended_sign_in(browser):
+    started = browser.post("terminal").json()
+    browser.finish({"terminal_code": started["code"]}, email="ended@example.test")
+    browser.api.client().revoke_person("ended@example.test")
+    result = CliRunner().invoke(oah, ["--url", browser.api.url, "run", "list"], env={"OAH_API_KEY": started["key"]})
+    assert result.stderr == "error: your sign-in was revoked (hint: run `oah login --sso` again)\n"
 
 
 def test_person_revoked_on_another_replica_cannot_create_a_key(browser):
@@ -277,6 +309,13 @@ def test_renewal_keeps_the_workspace(shared_api, tmp_path, monkeypatch):
     for arguments in ([shared_api.url, "--workspace", "lab"], []):
         assert CliRunner().invoke(oah, ["login", "--sso", *arguments]).exit_code == 0
     assert asked == ["lab", "lab"]
+
+
+@pytest.mark.parametrize("page", ["/console", "/console/", "/console/#/sessions/ses_1?tab=files"])
+def test_login_takes_the_address_of_a_console_page(shared_api, tmp_path, monkeypatch, page):
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    result = CliRunner().invoke(oah, ["login", shared_api.url + page], input=shared_api.secrets["runner"])
+    assert (result.exit_code, load_credentials().url) == (0, shared_api.url)
 
 
 def test_login_without_single_sign_on_says_so(shared_api, tmp_path, monkeypatch):

@@ -82,8 +82,11 @@ export const Notice = ({ tone, title, children }) =>
     <strong>${title}</strong><span>${children}</span>
   </div>`;
 
+/** The API's hints put commands between backticks. */
+const withCode = (text) => text.split(/`([^`]+)`/).map((part, index) => (index % 2 ? html`<code>${part}</code>` : part));
+
 export const ErrorNotice = ({ error }) =>
-  error && html`<${Notice} tone="bad" title=${sentence(error.message)}>${sentence(error.hint ?? "")}<//>`;
+  error && html`<${Notice} tone="bad" title=${sentence(error.message)}>${withCode(sentence(error.hint ?? ""))}<//>`;
 
 /** Render a resource with the child function, or its loading or error state. */
 export function Loaded({ resource: { data, error }, children }) {

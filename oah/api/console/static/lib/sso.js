@@ -1,5 +1,5 @@
 // Single sign-on. The flow's secret and the page to return to stay in this tab while it visits the identity provider.
-import { request, token } from "./api.js";
+import { apiUrl, request, token } from "./api.js";
 import { remember } from "./auth.js";
 
 const FLOW = "oah.sso";
@@ -8,10 +8,13 @@ const call = async (method, path, body) => (await request(method, path, { body, 
 
 export const describeSso = () => call("GET", "sso");
 
-/** Leave for the provider. `options` may name a `workspace`, or the `terminal_code` of `oah login --sso`. */
-export async function startSso(options = {}) {
+/**
+ * Leave for the provider. `options` may name a `workspace`, or the `terminal_code` of `oah login --sso`.
+ * With `choose_account`, the provider asks for the account even if one is signed in there.
+ */
+export async function startSso({ choose_account = false, ...options } = {}) {
   const return_to = new URL(`./${location.hash}`, location.href).href;
-  const { url, secret } = await call("POST", "sso/start", { return_to });
+  const { url, secret } = await call("POST", "sso/start", { return_to, choose_account });
   sessionStorage.setItem(FLOW, JSON.stringify({ ...options, secret, return_to }));
   location.assign(url);
 }
@@ -28,8 +31,11 @@ export async function finishSso() {
   if (!code) throw new Error(`The identity provider refused the sign-in: ${error_description ?? error}`);
   const result = await call("POST", "sso/finish", { ...flow, state, code });
   if (result.token) {
+    const replaced = token.get();
     remember({ workspaces: result.workspaces });
     token.set(result.token);
+    // The replaced sign-in may have ended already.
+    if (replaced) await request("DELETE", apiUrl("logins/current"), { secret: replaced }).catch(() => {});
   }
   return result.person;
 }

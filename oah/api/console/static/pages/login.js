@@ -1,5 +1,5 @@
 // The sign-in forms, for this browser and for a terminal.
-import { ActionButton, ErrorNotice, Notice } from "../components/basics.js";
+import { ErrorNotice, Notice } from "../components/basics.js";
 import { Field } from "../components/dialog.js";
 import { signIn } from "../lib/auth.js";
 import { useAction, useResource, withValues } from "../lib/hooks.js";
@@ -16,13 +16,19 @@ const Frame = ({ title, action, error, children }) =>
   </main>`;
 
 export function Login({ error, onSignedIn }) {
-  const login = useAction(({ key }) => signIn(key.trim()).then(onSignedIn));
-  const hasSso = useResource("sso", describeSso, 0).data?.enabled;
+  const login = useAction(({ key, choose_account }) =>
+    key === undefined ? startSso({ choose_account }) : signIn(key.trim()).then(onSignedIn),
+  );
+  const sso = useResource("sso", describeSso, 0);
+  if (!sso.data && !sso.error) return html`<main class="empty loading">Loading…</main>`;
+  const hasSso = sso.data?.enabled;
+  const ssoButton = (label, style, choose_account) =>
+    html`<button type="button" class=${style} disabled=${login.busy} onClick=${() => login.run({ choose_account })}>${label}</button>`;
   return html`<${Frame} title="Sign in to OAH" action=${login} error=${error}>
     ${error?.disconnected && html`<button type="button" onClick=${onSignedIn}>Try again</button>`}
-    ${hasSso && html`<${ActionButton} label="Continue with single sign-on" primary action=${startSso} />`}
+    ${hasSso && [ssoButton("Continue with single sign-on", "primary", false), ssoButton("Use another account", "", true)]}
     <p class="muted">${hasSso ? "You can also run" : "Run"} <code>oah console</code> in a terminal, or enter an API key.</p>
-    <${Field} label="API key" name="key" type="password" placeholder="oahk_…" autocomplete="current-password" required autofocus />
+    <${Field} label="API key" name="key" type="password" placeholder="oahk_…" autocomplete="current-password" required autofocus=${!hasSso} />
     <button class=${hasSso ? "" : "primary"} disabled=${login.busy}>Sign in</button>
   <//>`;
 }
