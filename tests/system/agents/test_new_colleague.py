@@ -110,9 +110,8 @@ class Colleague:
         expect(self.page.locator(".loading")).to_have_count(0)
         self.findings += check_accessibility(self.page, self.axe, picture=self.directory / name)
 
-    def sign_in(self, login):
-        self.page.context.clear_cookies()
-        self.click("Continue with single sign-on")
+    def sign_in(self, login, button):
+        self.click(button)
         self.page.locator("[name=login]").fill(login)
         self.page.locator("[name=password]").fill("dummy")
         self.click("Sign-in")
@@ -137,10 +136,10 @@ class Colleague:
     def follow_link_and_approve(self, link):
         page = self.page
         page.goto(link)
-        self.sign_in("guest")
+        self.sign_in("guest", "Continue with single sign-on")
         expect(page.get_by_role("alert")).to_contain_text("no access")
         self.inspect("login")
-        self.sign_in("dev")
+        self.sign_in("dev", "Use another account")
         expect(page.locator(".question")).to_contain_text("rm -rf build")
         assert page.url == link
         self.click("Yes")
@@ -181,6 +180,9 @@ class Colleague:
         self.inspect("conversation")
         assert "haiku" in [each for each in self.model.requests if each.tools][-1].body["model"]
         assert self.model.requests_containing("cart.py, line 6")
+        page.get_by_label("Model").fill("")
+        page.keyboard.press("Enter")
+        expect(page.get_by_text("The agent may stay on claude-haiku-4-5")).to_be_visible()
         self.click("Open pull request")
         link = page.get_by_role("link", name="View pull request").get_attribute("href")
         assert [each["html_url"] for each in self.repo.pull_requests()] == [link]
@@ -217,7 +219,8 @@ def test_colleague_signs_in_approves_and_opens_a_pull_request(colleague):
     with open_laptop() as laptop:
         colleague.sign_in_terminal(laptop)
         assert re.search(rf"{PERSON} +[1-9]", laptop.oah("usage", "--by", "actor"))
-    assert len(colleague.admin.revoke_person("dev@example.test")) == 3
+    revoked = colleague.admin.revoke_person("dev@example.test")
+    assert sorted(key["sign_in"] for key in revoked) == ["console", "terminal"]  # The switch ended the first sign-in.
     colleague.page.goto(f"{colleague.url}/console/")
     expect(colleague.page.get_by_role("alert")).to_contain_text("sign-in was revoked")
     assert (colleague.findings, colleague.page.page_errors()) == ([], [])

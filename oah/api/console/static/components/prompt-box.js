@@ -84,7 +84,8 @@ export function PromptBox(/** @type {Props} */ { session }) {
     add(target.files);
     target.value = "";
   }
-  const hint = command ? `Runs ${command} as a command` : "Ctrl+Enter to send";
+  // During a turn, the buttons need the room of the shortcut's hint.
+  const hint = command ? `Runs ${command} as a command` : !active && "Ctrl+Enter to send";
   return html`<form id="prompt" class="card padded stack" onSubmit=${onSubmit} onPaste=${onFiles}
     onDragOver=${allowFiles} onDrop=${onFiles}>
     ${comments.length + files.length > 0 && html`<div class="extras">${comments.map(pending)}${files.map(attached)}</div>`}

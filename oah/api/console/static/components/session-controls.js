@@ -2,7 +2,7 @@
 import { patch } from "../lib/api.js";
 import { useApi } from "../lib/hooks.js";
 import { html, useLayoutEffect, useRef, useState } from "../lib/preact.js";
-import { ErrorNotice } from "./basics.js";
+import { ErrorNotice, Notice } from "./basics.js";
 import { Field } from "./dialog.js";
 
 const LEVELS = { read_only: "Read only", ask: "Ask first", edit: "Allow edits", all: "Allow everything" };
@@ -18,6 +18,7 @@ export function useSessionControls(/** @type {Doc<"Session">} */ session) {
   const supported = useApi("agents", {}, 0).data?.items.find(({ name }) => name === session.agent)?.options ?? [];
   const [edits, setEdits] = useState({});
   const [error, setError] = useState();
+  const [removedModel, setRemovedModel] = useState();
   const saving = useRef(new Set()).current;
   const edit = (name, value) => setEdits((before) => ({ ...before, [name]: value }));
   useLayoutEffect(() => edit("model", undefined), [session.model]);
@@ -29,6 +30,7 @@ export function useSessionControls(/** @type {Doc<"Session">} */ session) {
     setError(undefined);
     try {
       await request;
+      if (name === "model") setRemovedModel(!value.trim() && session.last_run && session.model);
     } catch (error) {
       setError(error);
       edit(name, undefined);
@@ -44,11 +46,18 @@ export function useSessionControls(/** @type {Doc<"Session">} */ session) {
       onInput=${({ target }) => edit(name, target.value)} onChange=${save} ...${props} />`;
   const levels = Object.entries(LEVELS).filter(([level]) => supported.includes(`permissions=${level}`));
   const fields = [
-    supported.includes("model") && field("Model", "model", { placeholder: "Default", onKeyDown: blurOnEnter }),
+    supported.includes("model") && field("Model", "model", { placeholder: "Agent's choice", onKeyDown: blurOnEnter }),
     levels.length > 0 && field("Permissions", "permissions", { options: { "": "Default", ...Object.fromEntries(levels) } }),
   ];
+  // An agent that resumes a conversation, as Claude Code does, takes the model from its transcript.
+  const warning =
+    removedModel &&
+    !session.model &&
+    html`<${Notice} tone="warn" title="The agent may stay on ${removedModel}">
+      Enter another model, or <code>default</code> for Claude Code.
+    <//>`;
   return {
-    controls: fields.some(Boolean) && html`<div class="controls">${fields}</div><${ErrorNotice} error=${error} />`,
+    controls: fields.some(Boolean) && html`<div class="controls">${fields}</div>${warning}<${ErrorNotice} error=${error} />`,
     saved: async () => (await Promise.allSettled(saving)).every(({ status }) => status === "fulfilled"),
   };
 }

@@ -62,6 +62,14 @@ function PlaceField({ place: { options, value, choose }, elsewhere }) {
   </div>`;
 }
 
+/** The workspace decides the repositories and the keys, so an administrator who has several sees it first. */
+function WorkspaceField({ workspace, onChange }) {
+  if (workspaces().length === 1) return html`<input type="hidden" name="workspace" value=${workspace.id} />`;
+  return html`<${Field} label="Workspace" name="workspace" value=${workspace.id}
+    options=${Object.fromEntries(workspaces().map(({ id, name }) => [id, name]))}
+    onChange=${({ target }) => onChange(workspaces().find(({ id }) => id === target.value))} />`;
+}
+
 /** Hold the form back until the key is stored, or the user says that the agent has another login. */
 function MissingKey({ offer: { name, missing_key: variable }, workspace }) {
   const input = useRef();
@@ -103,7 +111,8 @@ export function SessionFields() {
   const stored = offer?.secrets.filter((name) => !entered.variables?.includes(`${name}=`)) ?? [];
   const secrets = entered.secrets ?? stored.join(" ");
   const lacksKey = offer?.missing_key && !`${secrets} ${entered.variables}`.includes(offer.missing_key);
-  return html`<div class="columns">
+  return html`<${WorkspaceField} workspace=${workspace} onChange=${setWorkspace} />
+    <div class="columns">
       <${PlaceField} place=${place} elsewhere=${entered.cwd || entered.worktree} />
       <${Field} label="Agent" name="agent" required options=${agents} value=${agent} onChange=${track} />
     </div>
@@ -111,11 +120,8 @@ export function SessionFields() {
     ${waits && html`<${Notice} tone="warn" title="No worker is running">Prompts wait until one with this agent starts.<//>`}
     ${lacksKey && html`<${MissingKey} key=${offer.name} offer=${offer} workspace=${workspace.id} />`}
     <details class="options">
-      <summary>More options${secrets && html`<small class="after">Uses ${secrets}</small>`}</summary>
+      <summary>More options${secrets && html`<small class="after">Uses ${secrets.trim().split(/[\s,]+/).join(", ")}</small>`}</summary>
       <div class="columns">
-        <${Field} label="Workspace" name="workspace" value=${workspace.id}
-          options=${Object.fromEntries(workspaces().map(({ id, name }) => [id, name]))}
-          onChange=${({ target }) => setWorkspace(workspaces().find(({ id }) => id === target.value))} />
         <${Field} label="Title" name="title" />
         <${Field} label="Branch, tag or commit" name="ref" />
         <${Field} label="Publish after each run" name="auto_publish" options=${{ "": "Default", ...stateOptions("branch", "pull_request") }} />
