@@ -330,6 +330,7 @@ def test_firing_handles_pause_new_session_and_closed_session(
     [run] = store_driver.store.runs.list_runs(RunFilter()).items
     session = store_driver.store.sessions.get_session(run.session_id, None)
     assert (session.id != S1, dict(session.labels), str(session.state)) == (True, {"by": "cron"}, "closing")
+    assert session.actor == run.actor == f"schedule:{made.name}"
     closed = scheduler().create(schedule_request(name="to-a-closed-one"), by="someone")
     store_driver.store.sessions.close_session(S1, None)
     overdue(store_driver, closed)

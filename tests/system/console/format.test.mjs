@@ -23,6 +23,16 @@ test("a repository is named by the end of its address", () => {
     assert.equal(format.repositoryName(url), "team/shop");
 });
 
+test("only an actor with a readable name is shown as an author", () => {
+  const actors = ["person:ann@example.test", "schedule:nightly", "key:key_1", null];
+  assert.deepEqual(actors.map(format.authorName), ["ann@example.test", "schedule:nightly", undefined, undefined]);
+});
+
+test("a change tells an empty host list from none", () => {
+  const changes = { permissions: { from: null, to: "all" }, allowed_hosts: { from: [], to: null } };
+  assert.deepEqual(format.describeChanges(changes), ["permissions: not set → all", "allowed_hosts: [] → not set"]);
+});
+
 test("durations use the two largest units", () => {
   assert.deepEqual([0.25, 9.5, 61, 3660, 90_000].map(format.duration), ["250ms", "9.5s", "1m 1s", "1h 1m", "1d 1h"]);
 });

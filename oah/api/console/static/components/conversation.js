@@ -2,7 +2,7 @@
 import { post } from "../lib/api.js";
 import { can } from "../lib/auth.js";
 import { useScrollMemory } from "../lib/drafts.js";
-import { actorName, count, isFinished } from "../lib/format.js";
+import { authorName, count, isFinished } from "../lib/format.js";
 import { useApi } from "../lib/hooks.js";
 import { html, useRef } from "../lib/preact.js";
 import { href, navigate, withQuery } from "../lib/router.js";
@@ -19,7 +19,7 @@ function Turn(/** @type {Props} */ { run, session, cursor }) {
   }
   return html`<article class="stack">
     <p class="bubble text">${full.input}</p>
-    ${/^(person|watch|schedule):/.test(run.actor) && html`<small class="author">${actorName(run.actor)}</small>`}
+    ${authorName(run.actor) && html`<small class="author">${authorName(run.actor)}</small>`}
     ${run.attachments?.length > 0 && html`<div class="row attached">${run.attachments.map(({ name }) => html`<span class="chip">${name}</span>`)}</div>`}
     <div class="card padded stack">
       <div class="row spread">

@@ -58,6 +58,15 @@ export function sessionPlace(/** @type {Doc<"Session">} */ session) {
 
 export const actorName = (actor) => actor?.replace(/^person:/, "");
 
+/** Return the name of a person, a forge user or a schedule. The ID of a key or a run would tell a reader nothing. */
+export const authorName = (actor) => (/^(person|watch|schedule):/.test(actor) ? actorName(actor) : undefined);
+
+/** Describe each `{from, to}` of an audit record. */
+export function describeChanges(changes) {
+  const show = (value) => (Array.isArray(value) ? `[${value.join(", ")}]` : (value ?? "not set"));
+  return Object.entries(changes).map(([name, { from, to }]) => `${name}: ${show(from)} → ${show(to)}`);
+}
+
 export function sessionTitle(/** @type {Partial<Doc<"Session">>} */ { title, first_prompt }) {
   const [line] = (first_prompt ?? "").trim().split("\n");
   return title || (line.length > 70 ? `${line.slice(0, 69)}…` : line);

@@ -9,6 +9,7 @@ import {
   Meter,
   PageHeader,
   RunLink,
+  SessionLink,
   Stat,
   Tabs,
   Time,
@@ -19,7 +20,7 @@ import { RUN_COLUMNS } from "../components/run-columns.js";
 import { Filters, PagedTable, stateOptions, workspaceFilter } from "../components/table.js";
 import { post } from "../lib/api.js";
 import { can } from "../lib/auth.js";
-import { number, shortId, words, workerName } from "../lib/format.js";
+import { describeChanges, number, shortId, words, workerName } from "../lib/format.js";
 import { useApi, useList, useSelectableList } from "../lib/hooks.js";
 import { html } from "../lib/preact.js";
 
@@ -111,6 +112,17 @@ function DeadLetters({ query }) {
   <//>`;
 }
 
+function AuditSubject({ subject }) {
+  if (subject.startsWith("run_")) return html`<${RunLink} id=${subject} />`;
+  if (/^ses_\w{26}$/.test(subject)) return html`<${SessionLink} id=${subject} />`;
+  return html`<span class="id">${workerName(subject)}</span>`;
+}
+
+const AuditDetails = ({ action, data }) =>
+  action === "session.changed"
+    ? describeChanges(data).map((change) => html`<span class="chip">${change}</span>`)
+    : html`<${Labels} values=${data} />`;
+
 function AuditLog({ query }) {
   const keys = useApi(can("admin") && "keys", {}, 0).data?.items ?? [];
   const fields = {
@@ -125,11 +137,8 @@ function AuditLog({ query }) {
     Action: (row) => html`<code>${row.action}</code>`,
     Actor: ({ actor }) =>
       html`<span title=${actor}>${keys.find(({ id }) => actor === `key:${id}`)?.name ?? workerName(actor)}</span>`,
-    Subject: ({ subject }) =>
-      subject.startsWith("run_")
-        ? html`<${RunLink} id=${subject} />`
-        : html`<span class="id">${workerName(subject)}</span>`,
-    Details: (row) => html`<div class="wrap"><${Labels} values=${row.data} /></div>`,
+    Subject: ({ subject }) => html`<${AuditSubject} subject=${subject} />`,
+    Details: (row) => html`<div class="wrap"><${AuditDetails} action=${row.action} data=${row.data} /></div>`,
   };
   return html`<${Card}>
     <${Filters} fields=${fields} />

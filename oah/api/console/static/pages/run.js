@@ -41,7 +41,7 @@ function Summary(/** @type {Props} */ { run }) {
     Session: html`<${SessionLink} id=${run.session_id} />`,
     Parent: run.parent_run_id && html`<${RunLink} id=${run.parent_run_id} />`,
     Agent: session?.agent,
-    "Submitted by": actorName(run.actor),
+    "Submitted by": actorName(run.actor)?.split(/(?=@)/).map((part) => html`${part}<wbr />`),
     Workspace: workspaceName(run.workspace_id),
     Class: words(run.class),
     Worker: workerName(run.worker_id),

@@ -12,6 +12,7 @@ import {
   workspaceFilter,
 } from "../components/table.js";
 import {
+  authorName,
   cost,
   repositoryName,
   repositoryOf,
@@ -25,9 +26,11 @@ import { html } from "../lib/preact.js";
 
 function Title(/** @type {Props} */ { session }) {
   const { id, labels } = session;
+  const author = authorName(session.actor);
   return html`<a class="clip" href="#/sessions/${id}">${sessionTitle(session) || "No prompts yet"}</a>
     <small class="clip">
       <${SessionLink} id=${id} /> · ${session.agent} ${Object.keys(labels).length > 0 && html`<${Labels} values=${labels} />`}
+      ${author && ` · ${author}`}
     </small>`;
 }
 
