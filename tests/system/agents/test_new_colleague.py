@@ -215,7 +215,7 @@ def test_colleague_signs_in_approves_and_opens_a_pull_request(colleague):
     colleague.take_prompt_to_pull_request()
     colleague.switch_to_a_workspace_without_a_key()
     actions = {record["action"] for record in colleague.admin.audit(actor=PERSON)}
-    assert actions == {"person.signed_in", "run.answered", "session.changed"}
+    assert actions == {"person.signed_in", "run.answered", "session.changed", "key.revoked"}
     with open_laptop() as laptop:
         colleague.sign_in_terminal(laptop)
         assert re.search(rf"{PERSON} +[1-9]", laptop.oah("usage", "--by", "actor"))
