@@ -11,6 +11,7 @@ export const describeSso = () => call("GET", "sso");
 /**
  * Leave for the provider. `options` may name a `workspace`, or the `terminal_code` of `oah login --sso`.
  * With `choose_account`, the provider asks for the account even if one is signed in there.
+ * @param {{workspace?: string, terminal_code?: string, choose_account?: boolean}} [options]
  */
 export async function startSso({ choose_account = false, ...options } = {}) {
   const return_to = new URL(`./${location.hash}`, location.href).href;
