@@ -327,16 +327,13 @@ def test_setup_rebuilds_what_the_snapshot_left_out_and_only_that_run_is_warned(s
     assert ("node_modules" in str(moved["file_warnings"]), warm["file_warnings"]) == (True, [])
 
 
-def test_upload_that_is_written_again_does_not_undo_the_work_of_a_finished_turn(site):
+def test_pending_upload_does_not_undo_the_work_of_a_finished_turn(site):
     site.open_session(repository=site.repository(check="true"))
-    site.run()
-    site.worker.stop()
-    site.client.upload_file(site.session, "notes", b"mine\n")
-    site.start_worker()
     site.agent.default = "echo edited > notes"
     site.commands.will(hold)
     run = site.submit()
     site.commands.await_hold()
-    site.worker.lose_leases()
+    site.client.upload_file(site.session, "notes", b"mine\n")
+    site.worker.drain()
     site.start_worker()
     assert (site.result(run)["status"], site.client.download_file(site.session, "notes")) == ("completed", b"edited\n")
