@@ -367,6 +367,14 @@ def test_authentication_advice_fits_the_server(user, private, exported, stored, 
 
 
 @pytest.mark.parametrize(
+    ("stored", "options"), [({TOKEN, "OTHER"}, f"--secret {TOKEN}"), ({URL, KEY}, f"--secret {KEY} --secret {URL}")]
+)
+def test_authentication_advice_names_a_stored_key_with_its_address(user, stored, options):
+    advice = user.export({}).explain_key({"env": {}, "metadata": {}}, private=False, stored=stored)
+    assert advice.endswith(f"start a new session with {options}") and "oah secret set" not in advice
+
+
+@pytest.mark.parametrize(
     ("arguments", "warned"), [("--settings mine.json", True), ("--settings={}", True), ("--verbose", False)]
 )
 def test_arguments_that_replace_the_rules_cause_a_warning(profiles, arguments, warned):

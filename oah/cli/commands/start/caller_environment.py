@@ -241,8 +241,11 @@ class CallerEnvironment:
         further = (self._layout.login_variable if self._layout else "", *provider, *settings.provider_sources)
         return {name: os.environ.get(name) for name in (*names, *further) if name}
 
-    def explain_key(self, session: documents.Session, *, private: bool) -> str | None:
-        """Say how to give the agent a valid key, or return None if its profile names no variable for one."""
+    def explain_key(self, session: documents.Session, *, private: bool, stored: Collection[str] = ()) -> str | None:
+        """Say how to give the agent a valid key, or return None if its profile names no variable for one.
+
+        `stored` has the names of the workspace's secrets.
+        """
         shown = session.get("provider")
         selection = {each.selector: "1" for each in self._rules.kinds if shown and each.name == shown["kind"]}
         names = resolve_provider(self._rules, selection).credential_names
@@ -258,6 +261,9 @@ class CallerEnvironment:
             return f"export {names[0]}{login}"
         if given:
             return f"check the session's {' and '.join(given)}; `oah secret set NAME` replaces a stored key"
+        if key := next((name for name in names if name in stored), None):
+            options = " ".join(f"--secret {name}" for name in (key, self._rules.endpoint) if name in stored)
+            return f"the workspace has a stored key; start a new session with {options}"
         return (
             f"this session does not get your environment; run `oah secret set {names[0]}`, "
             f"then start a new session with --secret {names[0]}"

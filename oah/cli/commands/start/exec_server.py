@@ -5,7 +5,7 @@ from __future__ import annotations
 import secrets
 import socket
 from abc import ABC, abstractmethod
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -30,7 +30,7 @@ from oah.cli.errors import print_warning
 from oah.cli.notices import print_once
 from oah.cli.supervisor.control import SupervisorLink
 from oah.core.policy.caller import POOL_PREFIX
-from oah.errors import Conflict, InvalidRequest, Unavailable
+from oah.errors import Conflict, InvalidRequest, OahError, Unavailable
 from oah.runtime.exec_records import ExecRecords
 from oah.runtime.project_data import find_shared_git_dir
 from oah.runtime.running_stack import read_published_settings
@@ -151,7 +151,11 @@ class ExecServer(ABC):
     def explain_key(self, session: documents.Session, service: Service) -> str | None:
         """Say how to supply the provider's key for this session."""
         caller = CallerEnvironment(session["agent"], find_profile(self._data_dir, session["agent"]))
-        return caller.explain_key(session, private=service.has_keys)
+        stored = []
+        if not service.has_keys:
+            with suppress(OahError):  # The run's own error matters more than a better hint.
+                stored = [each["name"] for each in self.client.secrets(workspace=session["workspace_id"])]
+        return caller.explain_key(session, private=service.has_keys, stored=stored)
 
     def _serve_without_keys(self, session: documents.Session) -> Service:
         if self.local and not is_inside_run() and (warning := describe_unapplied_rules(session["agent"])):
