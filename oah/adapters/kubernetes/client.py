@@ -9,10 +9,12 @@ from datetime import timedelta
 from itertools import islice
 from pathlib import Path
 from typing import Any, TypeVar
+from urllib.request import getproxies
 
 import httpx2
 import msgspec
 from lightkube import operators
+from lightkube.config.client_adapter import verify_cluster
 from lightkube.config.kubeconfig import KubeConfig, SingleConfig
 from lightkube.config.models import Cluster as ClusterConfig
 from lightkube.config.models import User
@@ -22,7 +24,7 @@ from lightkube.generic_resource import create_global_resource, create_namespaced
 from lightkube.types import PatchType
 
 from oah.adapters.http.deadline import Deadline
-from oah.adapters.kubernetes.network import install_deadline
+from oah.adapters.kubernetes.network import DeadlineTransport, choose_proxy
 from oah.errors import InvalidRequest, OahError, Unavailable
 
 Document = dict[str, Any]
@@ -110,13 +112,20 @@ class KubernetesClient:
         self._monotonic = monotonic
         self._backoff_until = 0.0
         self._max_backoff = options.longest_hold
+        self._deadline = Deadline(options.timeout.total_seconds(), monotonic)
+        trust_env = options.api_url is None
         try:
+            config = _load_config(options)
+            assert config is not None  # Without a default, `KubeConfig.get` raises instead.
+            tls = verify_cluster(config.cluster, config.user or User(), config.abs_file, trust_env=trust_env)
+            proxy = choose_proxy(config.cluster.server, getproxies()) if trust_env else None
             self._client = Client(
-                config=_load_config(options),
+                config=config,
                 namespace=options.namespace,
                 timeout=httpx2.Timeout(options.timeout.total_seconds()),
                 field_manager="oah",
-                trust_env=options.api_url is None,
+                trust_env=trust_env,
+                transport=DeadlineTransport(self._deadline, tls=tls, proxy=proxy),
             )
         except Exception as error:  # noqa: BLE001 - an invalid kubeconfig can raise any exception
             raise InvalidRequest(
@@ -124,8 +133,6 @@ class KubernetesClient:
                 code="invalid_settings",
                 hint="use a pod service account, or set OAH_KUBERNETES__KUBECONFIG or OAH_KUBERNETES__API_URL",
             ) from None
-        self._deadline = Deadline(options.timeout.total_seconds(), monotonic)
-        install_deadline(self._client._client._client, self._deadline)
         self.namespace = str(self._client.namespace)
         self.server = str(self._client.config.cluster.server)
 
