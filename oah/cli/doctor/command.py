@@ -39,7 +39,7 @@ from oah.cli.doctor.findings import (
 from oah.cli.doctor.kubernetes import check_cluster, check_election
 from oah.cli.doctor.probe import probe_deployment
 from oah.cli.doctor.protection import check_protection
-from oah.cli.doctor.scaling import check_scaling, is_scaled_to_zero
+from oah.cli.doctor.scaling import check_scaling, is_scaled_to_zero, omit_removed_pools
 from oah.cli.doctor.secrets import examine_secrets, examine_stored_secrets
 from oah.cli.doctor.servers import check_database_server, check_redis_server
 from oah.cli.doctor.stuck import check_diagnosis
@@ -119,7 +119,7 @@ def examine_api(connection: Connection) -> list[Finding]:
 
     def fleet() -> Iterator[Finding]:
         workers = client.workers()
-        is_idle = not workers and (connection.is_private or is_scaled_to_zero(client.scale_decisions(limit=100)))
+        is_idle = not workers and (connection.is_private or is_scaled_to_zero(_read_scaling(client)[1]))
         yield from [ok("workers", "scaled to zero until a run arrives")] if is_idle else check_workers(workers)
         yield from check_protection(workers)
         yield from check_cordons(client.cordons())
@@ -134,7 +134,7 @@ def examine_api(connection: Connection) -> list[Finding]:
             yield from check_bus_status(client.bus_status())
 
     def scaling() -> Iterator[Finding]:
-        yield from check_scaling(client.pools(), client.scale_decisions(limit=100))
+        yield from check_scaling(*_read_scaling(client))
 
     found = run_check("api", alive)
     if found[-1].level is Level.ERROR:
@@ -152,6 +152,14 @@ def examine_api(connection: Connection) -> list[Finding]:
     }
     usable = {} if any(each.level is Level.ERROR for each in key) else probes  # Each would repeat a refusal.
     return [*found, *key, *(finding for check, probe in usable.items() for finding in run_check(check, probe))]
+
+
+def _read_scaling(client: Client) -> tuple[list[documents.Pool], list[documents.ScaleDecision]]:
+    """Return the pools in use, and the recent decisions of the pools that still exist."""
+    pools = client.pools()
+    decisions = client.scale_decisions(limit=100)
+    leader = client.controller().get("leader") if decisions else None
+    return pools, omit_removed_pools(pools, decisions, leader=leader)
 
 
 def _examine_key(client: Client) -> list[Finding]:
@@ -257,8 +265,8 @@ def check_queue(queue: documents.QueueHealth) -> Iterator[Finding]:
     if waiting > schedulable:
         yield warn(
             "queue",
-            f"{waiting - schedulable} ready session(s) that no live worker can take: wrong pool or agent",
-            "oah session list, oah worker list",
+            f"{waiting - schedulable} ready session(s) that no live worker can take",
+            "check their pool and agent with oah session list and oah worker list; the pool may still be starting",
         )
     else:
         yield ok("queue", f"{waiting} ready session(s)")

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from oah.core import documents
 
 _HINT = "oah controller decisions"
-_MAXIMUM_HINT = "OAH_SCALE__MAXIMUM"
+_MAXIMUM_HINT = "raise OAH_SCALE__MAXIMUM, or the pool's scaling.maximum in the Helm chart"
 
 SLOW_DRAIN_THRESHOLD = timedelta(hours=1)
 """Drain duration that triggers a warning. By default, scale-down drains have no deadline."""
@@ -33,6 +33,24 @@ def check_scaling(
         for finding in _check_pool(pool, decision, ready.get(pool, 0), now or datetime.now(UTC))
     ]
     yield from found or [ok("scaling", f"{len(last)} pool(s) checked")]
+
+
+def omit_removed_pools(
+    pools: Sequence[documents.Pool], decisions: Sequence[documents.ScaleDecision], *, leader: str | None
+) -> list[documents.ScaleDecision]:
+    """Omit the decisions of pools that an upgrade has removed. `decisions` must be ordered newest first.
+
+    The previous leader records a failure when such a pool's workload disappears. A new leader records each lasting
+    failure again, so an unused pool without that second record is no longer scaled.
+    """
+    in_use = {pool["pool"] for pool in pools}
+    last = {each["pool"]: each for each in reversed(decisions)}
+    removed = {
+        pool
+        for pool, decision in last.items()
+        if leader and pool not in in_use and decision.get("outcome") == "failed" and decision.get("holder") != leader
+    }
+    return [each for each in decisions if each["pool"] not in removed]
 
 
 def is_scaled_to_zero(decisions: Sequence[documents.ScaleDecision]) -> bool:

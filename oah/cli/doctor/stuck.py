@@ -96,7 +96,8 @@ def _check_unserved_lanes(document: documents.Diagnosis) -> Iterator[Finding]:
         yield fail(
             "stuck_lanes",
             f"{len(lanes)} lane(s) with ready sessions and no available worker: {message}",
-            "start a worker for that pool and profile, or uncordon one; oah worker show lists disabled profiles",
+            "start a worker for that pool and profile, or uncordon one; oah worker show lists disabled profiles; "
+            "on Kubernetes, see kubectl get pods -l pool=POOL",
         )
 
 

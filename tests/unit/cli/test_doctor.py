@@ -236,6 +236,19 @@ def test_scaling_problems_are_reported(change: dict, level: str | None, words: s
     assert words in finding.message
 
 
+@pytest.mark.parametrize(
+    ("holder", "pools", "exit_code"), [("former", [], 0), ("former", [{"pool": "old"}], 1), ("current", [], 1)]
+)
+def test_scaling_failure_of_a_removed_pool_is_not_reported(holder: str, pools: list[dict], exit_code: int) -> None:
+    failure = {"pool": "old", "at": "2026-01-02T10:00:00Z", "outcome": "failed", "holder": holder}
+    routes = {
+        "/v1/controller": HEALTHY["/v1/controller"] | {"leader": "current"},
+        "/v1/pools": {"items": pools, "next_cursor": None},
+        "/v1/controller/decisions": {"items": [failure], "next_cursor": None},
+    }
+    assert _doctor(HEALTHY | routes).exit_code == exit_code
+
+
 def _one(run: str | None, session: str = "s1", seconds: float = 200.0) -> dict:
     return {"session_id": session, "run_id": run, "worker_id": "w.1", "seconds": seconds}
 
