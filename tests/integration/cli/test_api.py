@@ -326,3 +326,13 @@ def test_continue_reopens_the_directorys_last_conversation(monkeypatch: pytest.M
     assert document("session", "show", first)["state"] == "open"
     assert "does not support model" in call("exec", "-c", "--model", "large", "true").stderr
     assert "--title cannot be combined with --continue" in call("exec", "-c", "--title", "x", "true").stderr
+
+
+def test_repository_shows_its_pool_and_warns_if_nothing_serves_it() -> None:
+    add = ("repo", "add", "pooled", "https://git.example.test/shop.git", "--pool")
+    misspelled = call(*add, "defualt")
+    assert misspelled.exit_code == 0
+    assert "warning: pool 'defualt' has no worker" in misspelled.stderr
+    assert "defualt" in call("repo", "list").stdout
+    eventually(lambda: call(*add, "default").stderr == "")
+    call("repo", "delete", "pooled")

@@ -117,6 +117,7 @@ def add(
             connection.client.unwatch_repository(name, workspace=fields["workspace"])
     if fields["setup"] and not fields["setup_hosts"] and _allows_no_host(connection, name, fields["workspace"]):
         click.echo("warning: the setup can reach no host; if it downloads anything, pass --setup-host HOST", err=True)
+    _warn_of_unknown_pool(connection, fields.get("pool") or session_spec.get("pool"))
     if as_json:
         emit_json({**stored, **omit_unset(watch=watched)})
     elif watched is not None:
@@ -130,6 +131,20 @@ def _allows_no_host(connection: Connection, name: str, workspace: str | None) ->
         session = next((each["session"] for each in watches if each["repository"] == name), {})
         return bool({**connection.get_workspace(workspace)["defaults"], **session}.get("allowed_hosts") == [])
     return False
+
+
+def _warn_of_unknown_pool(connection: Connection, pool: str | None) -> None:
+    if pool and _is_unknown_pool(connection, pool):
+        click.echo(f"warning: pool '{pool}' has no worker or autoscaler, so runs will wait; check its name", err=True)
+
+
+def _is_unknown_pool(connection: Connection, name: str) -> bool:
+    """Return whether the pool has no worker and has never been scaled."""
+    try:
+        pool = connection.client.pool(name)
+    except RequestError as error:  # The key may lack the right to read pools.
+        return isinstance(error, NotFound)
+    return not pool["members"] and not pool["decisions"]
 
 
 def _print_watch(watch: documents.Watch, api_url: str) -> None:
@@ -150,7 +165,8 @@ def list_(connection: Connection, /, *, workspace: str | None, as_json: bool) ->
     with suppress(NotFound):  # Release 0.3.0 watches no repositories.
         watches = {each["repository"]: each for each in connection.client.watches(workspace=workspace)}
     rows: list[dict[str, Any]] = [{**each, **omit_unset(watch=watches.get(each["name"]))} for each in stored]
-    print_list(rows, (*_COLUMNS, ("WATCH", _describe_watch)) if watches else _COLUMNS, as_json=as_json)
+    columns = (*_COLUMNS, ("POOL", field("pool"))) if any(row.get("pool") for row in rows) else _COLUMNS
+    print_list(rows, (*columns, ("WATCH", _describe_watch)) if watches else columns, as_json=as_json)
 
 
 def _describe_watch(row: Mapping[str, Any]) -> str | None:
