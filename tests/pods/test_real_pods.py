@@ -1,5 +1,6 @@
 """Follow the Kubernetes guide in real pods, then use shared and single-use pools with Claude Code and Codex."""
 
+import os
 import re
 import statistics
 import time
@@ -11,6 +12,7 @@ import yaml
 from oah.adapters.mock_model import Response
 from oah.worker.profile_checks import PENDING
 from tests.support import eventually
+from tests.support.cluster import guide
 from tests.support.cluster.real_pods import KEY, WAIT, Release, until
 from tests.support.source import ROOT
 
@@ -18,6 +20,7 @@ pytestmark = pytest.mark.timeout(1500)
 
 CLAUDE = "claude-code-acp"
 CODEX = "codex-acp"
+SAMPLES = 5
 ON_DEMAND = {"minimum": 0, "spares": 0}
 DEFAULT_SECCOMP = {"seccompProfile": {"type": "RuntimeDefault"}}
 POOLS = {
@@ -34,8 +37,8 @@ POOLS = {
     "restricted": {"scaling": ON_DEMAND, "restricted": True},
 }
 GROWING_BUILDS = {
-    # 100 MB a second, in processes that are each smaller than an agent
-    "memory_limit": "for i in $(seq 60); do perl -e 'vec($x, 50e6, 8) = 1; sleep 300' & sleep 0.5; done; wait",
+    # Over 100 MB a second, in processes that are each smaller than an agent
+    "memory_limit": "for i in $(seq 60); do perl -e 'vec($x, 50e6, 8) = 1; sleep 300' & sleep 0.4; done; wait",
     "process_limit": "for i in $(seq 1500); do sleep 300 & sleep 0.01; done; wait",
     "disk_limit": "mkdir target; for i in $(seq 100); do head -c 10M /dev/zero > target/$i; sleep 0.1; done",
 }
@@ -118,6 +121,7 @@ class Conversation:
 
 def test_guide_reaches_a_pull_request(guided):
     release, repository = guided
+    assert len(guide.commands("Get a first pull request")) <= 8
     [pull_request] = repository.pull_requests()
     assert repository.changes(pull_request["head"]["ref"].removeprefix("oah/")) == {"hello.txt": "hi"}
     assert {each.key for each in release.model.requests if each.tools} == {KEY}
@@ -126,19 +130,30 @@ def test_guide_reaches_a_pull_request(guided):
 
 def test_two_teams_build_with_maven_and_have_their_own_files_and_database(oah):
     url = f"{oah.forge_url}/bot/{oah.forge.create(PROJECT).name}.git"
+    look = (
+        "find /tmp /home /var/lib/oah $PWD ~ -name 'team-*' 2>/dev/null | sort -u | xargs -rn1 basename; "
+        f"{PSQL} 'select relname from pg_stat_user_tables'; echo end"
+    )
     sessions = {}
     for team in oah.teams:
         oah.shell(f"oah repo add shop {url} --secret GIT_TOKEN --pool java --workspace {team}")
     for team in oah.teams:  # Codex would return after 30 seconds, even if the build has not finished.
         sessions[team] = Conversation(oah, CLAUDE, team, repository="shop")
-        sessions[team].start(f"{MAVEN}; touch /tmp/team-{team}; {PSQL} 'create table {team} as select 1'")
-    for session in sessions.values():
-        assert {"Shop.class", "repository"} <= set(session.finish().split())
+        sessions[team].start(
+            f"{MAVEN}; touch {{/tmp,~/.m2,.}}/team-{team}; {PSQL} 'create table {team} as select 1'; "
+            f"until {PSQL} 'select from both_built' 2>/dev/null; do sleep 1; done; echo seen:; {look}"
+        )
 
-    look = f"find /tmp -maxdepth 1 -name 'team-*'; {PSQL} 'select relname from pg_stat_user_tables'; echo end"
+    def query(team, statement):
+        return oah.shell(f"kubectl -n oah exec {sessions[team].pod} -c postgres -- {PSQL} '{statement}'")
+
+    until(lambda: all(query(team, f"select * from {team}") for team in sessions))
+    for team in sessions:
+        query(team, "create view both_built as select 1")
     for team, session in sessions.items():
-        assert session.execute(look).split() == [f"/tmp/team-{team}", team, "end"]
-    for session in sessions.values():
+        built, _, seen = session.finish().partition("seen:")
+        assert {"Shop.class", "repository"} <= set(built.split())
+        assert seen.split() == [f"team-{team}"] * 3 + [team, "end"]
         session.close()
     later = Conversation(oah, CODEX, repository="shop")
     assert later.execute(look) == "end"
@@ -169,10 +184,11 @@ def test_time_to_the_first_model_request_is_reported(oah, capsys):
         oah.shell(f"kubectl -n oah delete pod {session.pod} --ignore-not-found")
         return round(seconds, 2)
 
-    rounds = [{pool: measure(pool) for pool in ("shared", "spare", "default", "cold")} for _ in range(3)]
+    rounds = [{pool: measure(pool) for pool in ("shared", "spare", "default", "cold")} for _ in range(SAMPLES)]
     medians = {pool: statistics.median(each[pool] for each in rounds) for pool in rounds[0]}
     with capsys.disabled():
         print(f"\nseconds to the first model request: {rounds}; medians: {medians}")
+        print(f"spare / shared: {medians['spare'] / medians['shared']:.2f}; load average: {os.getloadavg()}")
 
 
 def test_codex_sandbox_and_host_lists_work_with_the_profile_and_a_run_without_it_says_why(oah):
@@ -211,6 +227,8 @@ def test_growing_build_fails_alone_on_a_shared_pool(oah, code):
     assert bystander.result()["warnings"] == []
     assert len(bystander.client.attempts(bystander.run)) == 1
     assert bystander.execute("echo again") == "again"
+    [container] = oah.pods("shared")[bystander.pod]["status"]["containerStatuses"]
+    assert container["restartCount"] == 0
     bystander.close()
     build.close()
 
@@ -231,15 +249,23 @@ def test_sleeping_run_loses_its_pod_and_completes_in_a_new_one(oah):
 def test_deleting_a_pod_and_the_controller_during_a_replacement_loses_nothing(oah):
     kept = Conversation(oah)
     ended = Conversation(oah, team="blue")
+    busy = Conversation(oah, team="blue")
     kept.execute("echo saved > file; echo done")
     ended.execute("echo done")
-    used = {kept.pod, ended.pod}
+    busy.execute("echo earlier > file; echo done")
+    busy.start(f"touch started; [ $(hostname) != {busy.pod} ] || sleep 300")
+    until(lambda: oah.shell(f"kubectl -n oah exec {busy.pod} -- find /var/lib/oah -name started"))
+    used = {kept.pod, ended.pod, busy.pod}
     ended.close()
     oah.shell("kubectl -n oah delete pod -l app.kubernetes.io/component=controller --now --wait=false")
-    oah.shell(f"kubectl -n oah delete pod {kept.pod} --now --ignore-not-found")
+    oah.shell(f"kubectl -n oah delete pod {kept.pod} {busy.pod} --now --ignore-not-found")
     assert kept.execute("cat file") == "saved"
-    used.add(kept.pod)
+    assert busy.result()["status"] == "completed"
+    assert len(busy.client.attempts(busy.run)) == 2
+    assert busy.execute("cat file") == "earlier"
+    used |= {kept.pod, busy.pod}
     kept.close()
+    busy.close()
     until(lambda: not used & oah.pods("default").keys())
     until(lambda: {each["use"] for each in oah.workers("default").values()} == {"fresh"})
 
