@@ -13,7 +13,8 @@ import resource
 import signal
 import statistics
 import tempfile
-from collections.abc import Iterator
+from collections import defaultdict
+from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -36,6 +37,10 @@ HISTORY_COMMITS = 2000
 FILES_PER_COMMIT = 3
 WORDS_PER_FILE = 333
 EDIT = f"Edit a file.\n\n[[use:Bash {json.dumps({'command': 'date +%N >> src/0/0/0.txt'})}]]"
+TURNS: tuple[tuple[str, str, dict[str, Any]], ...] = (
+    ("Unchanged turn", "Say hello", {}),
+    ("Edit, check and push", EDIT, {"publish": {}}),
+)
 
 
 class Repository:
@@ -87,14 +92,20 @@ class Trial:
             raise RuntimeError(f"the run did not complete cleanly: {result}")
         return used
 
-    def measure_turns(self, session: str, rounds: int, suffix: str = "") -> dict[str, float]:
-        """Return the median CPU seconds of both kinds of turn."""
-        unchanged = [self.turn(session) for _ in range(rounds)]
-        pushed = [self.turn(session, EDIT, publish={}) for _ in range(rounds)]
-        return {
-            f"Unchanged turn{suffix}": statistics.median(unchanged),
-            f"Edit, check and push{suffix}": statistics.median(pushed),
-        }
+    def measure_turns(self, sessions: Mapping[str, str], rounds: int) -> tuple[dict[str, float], float]:
+        """Return the median CPU seconds of both kinds of turn, and of `git status`.
+
+        The keys of `sessions` are suffixes for the rows' names. The sessions and `git status` alternate, because the
+        speed of a shared machine drifts.
+        """
+        samples = defaultdict(list)
+        status = []
+        for kind, prompt, options in TURNS:
+            for _ in range(rounds):
+                for suffix, session in sessions.items():
+                    samples[f"{kind}{suffix}"].append(self.turn(session, prompt, **options))
+                    status += [self._time_git_status(session) for _ in range(3)]
+        return {name: statistics.median(values) for name, values in samples.items()}, statistics.median(status)
 
     def start_session(self) -> tuple[str, float, int]:
         """Run a new session's first turn. Return its ID, its CPU seconds and the bytes that it stored."""
@@ -111,14 +122,10 @@ class Trial:
         (self.root / "worker").rename(self.root / "lost")
         self.fleet.restart(0)
 
-    def time_git_status(self, session: str) -> float:
-        """Return the median CPU seconds of `git status` in a session's clone."""
-        samples = []
-        for _ in range(7):
-            before = sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2])
-            git(self.root / "worker/work" / session, "--no-optional-locks", "status")
-            samples.append(sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2]) - before)
-        return statistics.median(samples)
+    def _time_git_status(self, session: str) -> float:
+        before = sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2])
+        git(self.root / "worker/work" / session, "--no-optional-locks", "status")
+        return sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2]) - before
 
     def _cpu_seconds(self) -> float:
         return cpu_seconds(list(self.fleet.pids.values())) - cpu_seconds([self.fleet.host_pid(0)])
@@ -161,19 +168,19 @@ def measure_release(trial: Trial, *, rounds: int, moves: bool) -> dict[str, str]
     _, second_seconds, second_bytes = trial.start_session()
     seconds = {"First turn": first_seconds, "First turn of a second session": second_seconds}
     stored = {"Stored by the first session": first_bytes, "Stored by a second session": second_bytes}
-    seconds |= trial.measure_turns(session, rounds)
-    status = trial.time_git_status(session)
+    sessions = {"": session}
     if moves:
-        fork = trial.fleet.client.fork_session(session)["id"]
-        trial.turn(fork)
-        seconds |= trial.measure_turns(fork, rounds, ", after a fork")
         trial.repository.move_main(trial.repository.later)
         stored["The same, ten commits later"] = trial.start_session()[2]
         trial.replace_worker()
         trial.fleet.wait_workers(within=120)
+        unmoved, _, stored["The same, on a new worker"] = trial.start_session()
+        fork = trial.fleet.client.fork_session(unmoved)["id"]
+        sessions = {"": unmoved, ", after a fork": fork, ", after a move": session}
+        trial.turn(fork)
         trial.turn(session)
-        seconds |= trial.measure_turns(session, rounds, ", after a move")
-        stored["The same, on a new worker"] = trial.start_session()[2]
+    turns, status = trial.measure_turns(sessions, rounds)
+    seconds |= turns
     return {
         "`git status`": f"{status:.3f} s",
         **{name: f"{value:.2f} s, {value / status:.1f} ×" for name, value in seconds.items()},
@@ -193,6 +200,6 @@ def measure(*, quick: bool) -> Report:
                 progress(title)
                 is_current = source == PROJECT
                 with deploy(repository, source) as trial:
-                    columns[title] = measure_release(trial, rounds=3 if is_current else 1, moves=is_current)
+                    columns[title] = measure_release(trial, rounds=5 if is_current else 1, moves=is_current)
     rows = [[row, *(column.get(row) for column in columns.values())] for row in next(iter(columns.values()))]
     return Report("\n\n".join([table(["Measure", *columns], rows), machine]))
