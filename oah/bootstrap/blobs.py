@@ -23,7 +23,10 @@ def open_blobs(settings: Settings, store: Store) -> Blobs:
 
 
 def retry_uploads(settings: Settings, blobs: Blobs, clock: Clock, *, stopping: Callable[[], bool]) -> Blobs:
-    """Make a worker's transfers outlast an outage, unless blobs are simply files in its data directory."""
+    """Wrap a worker's blob store so that it retries transfers during an outage.
+
+    The default store is a directory on the worker's own disk, and is returned unchanged.
+    """
     if not (settings.blobs_url or settings.blobs_dir):
         return blobs
     return RetryingBlobs(blobs, clock, wait=timedelta(seconds=settings.worker.upload_wait_seconds), stopping=stopping)

@@ -168,7 +168,12 @@ class Item:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Check:
-    """The latest result of one CI job on a commit. `job`, or on Gitea `revision`, leads to its log."""
+    """The latest result of one CI job on a commit.
+
+    Attributes:
+        job: The job's ID, with which GitHub and GitLab serve its log.
+        revision: The commit's ID. On Gitea, OAH finds the log through that commit's workflow runs.
+    """
 
     name: str
     state: Literal["pending", "passed", "failed"]

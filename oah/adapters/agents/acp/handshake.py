@@ -58,7 +58,11 @@ class Handshake:
         }
 
     def _load(self, session_id: str, settings: Json, *, replay: bool) -> ResumeInfo:
-        """Resume the conversation. A temporary error fails the attempt, because a refusal would discard it."""
+        """Resume the conversation, and try once more after an internal or provider error.
+
+        A temporary provider error keeps its own code. Other errors are raised as `RESUME_REFUSED`, which makes the
+        worker start a new conversation.
+        """
         self._client.session_id = session_id
         call, code = self._client.load_session(settings, replay=replay), RESUME_REFUSED
         if isinstance(error := self._wait(call), RpcError) and (error.code == _INTERNAL_ERROR or error.code > 0):
