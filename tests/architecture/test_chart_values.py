@@ -139,9 +139,11 @@ def test_single_use_pool_is_an_ephemeral_deployment_whose_pods_the_controller_ma
         {"scaling": {"by": "hpa"}},
         {"persistence": {"enabled": True}},
         {"kind": "StatefulSet"},
+        {"replicas": 5},
+        {"slots": 4},
     ],
 )
-def test_single_use_pool_refuses_other_autoscalers_and_volumes(values):
+def test_single_use_pool_refuses_values_that_it_cannot_apply(values):
     with pytest.raises(helm_python.HelmError, match="pool java: singleUse"):
         render(SECRET | {"pools": {"java": {"singleUse": True, **values}}})
 

@@ -206,6 +206,7 @@ spec:
 {{- if $of.singleUse -}}
 {{- if has $of.scaling.by (list "keda" "hpa") }}{{ fail (printf "pool %s: singleUse needs scaling.by: controller, because %s could remove a pod with unsaved files" .pool $of.scaling.by) }}{{ end -}}
 {{- if or (dig "persistence" "enabled" false $own) (eq (get $own "kind") "StatefulSet") }}{{ fail (printf "pool %s: singleUse allows neither persistence nor a StatefulSet, because a volume would outlive its session" .pool) }}{{ end -}}
+{{- if or (hasKey $own "replicas") (gt (int64 (dig "slots" 1 $own)) 1) }}{{ fail (printf "pool %s: singleUse gives each pod one session; set scaling.minimum and scaling.maximum instead of replicas and slots" .pool) }}{{ end -}}
 {{- $_ := mergeOverwrite $of (dict "kind" "Deployment" "slots" 1 "scaling" (dict "by" "controller" "perWorker" 1)) -}}
 {{- $_ := unset $of "slotsMin" -}}
 {{- end -}}
