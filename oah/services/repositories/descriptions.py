@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 
 from oah.core.model.branches import PLACEHOLDER_COMMIT
@@ -37,8 +38,11 @@ class PublishRequest:
 class Descriptions:
     """The agent's texts for one attempt. They are stored, so the agent describes the same files only once."""
 
-    def __init__(self, clone: Clone, record: CheckoutRecord, tools: AttemptTools) -> None:
+    def __init__(
+        self, clone: Clone, record: CheckoutRecord, tools: AttemptTools, *, save_files: Callable[[str], None]
+    ) -> None:
         self._clone, self._record, self._tools = clone, record, tools
+        self._save_files = save_files
         self._texts = ChangeTexts()
         self._head = ""
 
@@ -52,7 +56,8 @@ class Descriptions:
     def next_prompt(self, request: PublishRequest) -> str | None:
         """Return the prompt for the texts that the publication lacks, if any. Call `accept` after that turn.
 
-        The files are saved first, so that an attempt that follows a lost one resumes after the run's own turn.
+        The files are saved first, so that an attempt that follows a lost one resumes after the run's own turn. A save
+        before the check is enough, because that attempt repeats a check whose edits it lacks.
         """
         clone, state, prompt = self._clone, self._record.state, None
         has_pull_request = request.pull_request or state.pull_request_url is not None
@@ -73,7 +78,7 @@ class Descriptions:
                 prompt = self._tools.hide(ask_for_texts(summary, commit=for_commit, pull_request=for_pull_request))
         if prompt is not None:
             clone.write_description_note(f"{self._turn_digest} {self._texts.tree} {self._head}")
-            self._tools.save_files()
+            self._save_files(self._head)
         return prompt
 
     def accept(self, reply: str | None) -> None:

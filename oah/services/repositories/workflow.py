@@ -79,7 +79,7 @@ class RepositoryWorkflow:
             record=self._record,
             ask_forge=self._ask_forge,
         )
-        self.descriptions = Descriptions(clone, self._record, tools)
+        self.descriptions = Descriptions(clone, self._record, tools, save_files=self._save_files)
         self._saved_head: str | None = None
         self._had_check_result = self._state.check != "not_run"
         self._has_begun_turn = False

@@ -10,7 +10,7 @@ from tests.support.scripted_agent import reply
 BUDGETS = {
     "unchanged": {"subprocesses": 17, "stagings": 3, "saves": 1},
     "checked": {"subprocesses": 26, "stagings": 4, "saves": 2},
-    "pushed": {"subprocesses": 55, "stagings": 5, "saves": 4},
+    "pushed": {"subprocesses": 55, "stagings": 5, "saves": 3},
 }
 TEXTS = reply("<commit-message>Change the app</commit-message>")
 

@@ -48,9 +48,9 @@ def test_describing_changes_no_files_and_is_not_repeated_after_a_kill(published)
     assert session.shell("ls; cat app").stdout.split() == ["a", "app", "local"]
 
 
-@pytest.mark.parametrize("move", [False, True])
-def test_kill_while_describing_repeats_only_that_turn_and_publishes_none_of_its_edits(published, move):
-    session = published()
+@pytest.mark.parametrize(("move", "check"), [(False, None), (True, None), (True, "echo formatted > a")])
+def test_kill_while_describing_repeats_only_that_turn_and_publishes_none_of_its_edits(published, move, check):
+    session = published(check=check)
 
     def meddle():
         session.describe = texts("a")
@@ -60,6 +60,7 @@ def test_kill_while_describing_repeats_only_that_turn_and_publishes_none_of_its_
     session.describe = meddle
     result = session.run("echo a > a", move=move)
     assert (result.attempts, result.turns, result.warned("only in commit")) == (2, 1, not move)
+    assert git(session.server.path, "show", f"{BRANCH}:a").strip() == ("formatted" if check else "a")
     assert (session.server.changes(), session.server.subjects()) == ({"a"}, ["Add a"])
 
 
