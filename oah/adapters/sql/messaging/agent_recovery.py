@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from datetime import timedelta
+from functools import lru_cache
 from typing import Any
 
 from sqlalchemy import Connection, Select, and_, exists, func, or_, select, text, update
@@ -166,7 +167,13 @@ def select_overdue_sessions(longer_than: timedelta, *, stopped: bool) -> Select[
 
 
 def _find_sessions_to_sweep(connection: Connection, limit: int) -> list[SessionId]:
-    """Find sessions that need message recovery, using several queries on small indexes."""
+    found = {each for statement in _build_sweep_queries(limit) for each in connection.execute(statement).scalars()}
+    return [SessionId(each) for each in sorted(found)[:limit]]
+
+
+@lru_cache(maxsize=1)
+def _build_sweep_queries(limit: int) -> list[Select[Any]]:
+    """Build queries on small indexes for the sessions that need recovery. Building takes longer than running them."""
     by_message = select(message_columns.session_id).where(text(OPEN))
     has_pending = exists().where(
         message_columns.session_id == sessions.c.id,
@@ -180,8 +187,7 @@ def _find_sessions_to_sweep(connection: Connection, limit: int) -> list[SessionI
         runs.c.session_id == sessions.c.id, runs.c.status == RunStatus.QUEUED.value, ~runs.c.deferred
     )
     lost = and_(sessions.c.session_ref.is_(None), ~owned, HAS_COMPLETED_TURN)
-    found: set[str] = set()
-    for statement in (
+    statements = (
         by_message.where(
             message_columns.expires_at <= now(),
             ~CLAIMED_BY_ACTIVE_ATTEMPT,
@@ -206,9 +212,8 @@ def _find_sessions_to_sweep(connection: Connection, limit: int) -> list[SessionI
             or_(and_(~eligible, or_(owned, _EAGER)), lost),
             has_pending,
         ),
-    ):
-        found |= set(connection.execute(statement.distinct().limit(limit)).scalars())
-    return [SessionId(each) for each in sorted(found)[:limit]]
+    )
+    return [each.distinct().limit(limit) for each in statements]
 
 
 _SENDER_VOIDED = exists().where(runs.c.id == message_columns.sender["run_id"].as_string(), runs.c.voided)

@@ -31,6 +31,7 @@ from oah.core.model.mailbox import Mailbox
 from oah.core.model.message import Message, Priority
 from oah.errors import Conflict, NotFound
 
+_SELECT_NOW = select(now())
 MAILBOX_COLUMNS: tuple[ColumnElement[Any], ...] = tuple(
     pick_columns(
         mailboxes,
@@ -100,7 +101,7 @@ def decode_sender(value: Any) -> dict[str, Any]:
 
 def read_database_time(connection: Connection) -> datetime:
     """Read the database time as a value, which can bound an index scan and be shared by several writes."""
-    value: datetime = connection.execute(select(now())).scalar_one()
+    value: datetime = connection.execute(_SELECT_NOW).scalar_one()
     return value
 
 
