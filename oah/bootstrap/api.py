@@ -30,11 +30,11 @@ from oah.bootstrap.resources import (
     run_process,
 )
 from oah.bootstrap.secrets_key import list_unreadable_secrets, report_key_problems
+from oah.bootstrap.session_files import build_session_files
 from oah.bootstrap.sign_in import build_sign_on
 from oah.bootstrap.startup import build_startup_gate
 from oah.bootstrap.watches import build_forge_access
 from oah.bootstrap.webhooks import build_webhook_limits
-from oah.bootstrap.workdir import build_session_files
 from oah.controller.config import build_retention_rules
 from oah.core.dialogue.profiles import PROFILES_DIR
 from oah.core.model.ids import WorkerId

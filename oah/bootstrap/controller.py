@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from datetime import timedelta
 
-from oah.bootstrap.homes import build_shared_home_cleanup
 from oah.bootstrap.jobs import build_job_reenqueuer, build_job_runners, create_job_queue
 from oah.bootstrap.kubernetes import open_election
 from oah.bootstrap.resources import ProcessResources, open_resources, require_redis_server, run_process
@@ -20,6 +19,7 @@ from oah.controller.process import ControllerContext, ProbeConfig, create_contro
 from oah.ports.store.jobs import JobQueue
 from oah.runtime.component import Component
 from oah.runtime.group import ComponentGroup
+from oah.services.maintenance.home_cleanup import HomeCleanup
 from oah.settings import Settings
 
 
@@ -46,7 +46,7 @@ def build_controller(
         blobs=resources.blobs,
         storage=build_storage_upkeep(resources),
         weigh=resources.slot_weights(),
-        clean_homes=build_shared_home_cleanup(resources),
+        clean_homes=_build_home_cleanup(resources),
         scaling=build_autoscalers(resources, trust=rules.lease),
         traces=build_trace_exporter(resources.settings.tracing, resources.store),
         schedules=build_scheduler(resources),
@@ -81,3 +81,12 @@ def build_controller_service(resources: ProcessResources, *, jobs_on_demand: boo
     )
     startup_gate = build_startup_gate(resources, "controller-prelude", resources.store.migrate, lambda: components)
     return [probe, startup_gate]
+
+
+def _build_home_cleanup(resources: ProcessResources) -> HomeCleanup | None:
+    """Load the code for homes and sandboxes only if there are shared homes to clean."""
+    if resources.settings.homes_dir is None:
+        return None
+    from oah.bootstrap.homes import build_shared_home_cleanup
+
+    return build_shared_home_cleanup(resources)

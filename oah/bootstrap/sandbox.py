@@ -14,7 +14,7 @@ from urllib.parse import unquote, urlsplit
 import oah
 from oah.adapters.agents.host.sandbox import landlock, session_roots
 from oah.adapters.agents.host.sandbox.mechanisms import KernelSandbox, find_mechanism
-from oah.adapters.embedded.private import socket_path
+from oah.adapters.embedded.address import socket_path
 from oah.bootstrap.agent_path import agent_path
 from oah.core.dialogue.profiles import PROFILES_DIR
 from oah.core.policy.sandbox import PathPolicy, is_within

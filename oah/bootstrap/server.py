@@ -6,14 +6,15 @@ it does in a process of its own.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import ExitStack, closing
 from datetime import timedelta
 
 from oah.adapters.system.clock import SystemClock
 from oah.bootstrap.api import build_api_service
 from oah.bootstrap.controller import build_controller_service
-from oah.bootstrap.gateway import build_gateway_service
 from oah.bootstrap.resources import ProcessResources, open_adapters, prepare_process
+from oah.runtime.component import Component
 from oah.runtime.gc_tuning import freeze_gc
 from oah.runtime.group import ComponentGroup
 from oah.runtime.process import serve
@@ -29,9 +30,16 @@ def run_server(settings: Settings, *, gateway: bool) -> int:
             return stack.enter_context(closing(open_adapters(settings, env_secrets, process=service)))
 
         components = [
-            *(build_gateway_service(resources("gateway")) if gateway else ()),
+            *(_build_gateway(resources("gateway")) if gateway else ()),
             *build_api_service(resources("api"), api_only=True),
             *build_controller_service(resources("controller"), jobs_on_demand=True),
         ]
         freeze_gc()
         return serve(ComponentGroup(components, clock=SystemClock()), grace=timedelta(seconds=5))
+
+
+def _build_gateway(resources: ProcessResources) -> Sequence[Component]:
+    """Load the gateway only if it is used. A private server has none, and its first prompt waits for every import."""
+    from oah.bootstrap.gateway import build_gateway_service
+
+    return build_gateway_service(resources)

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
+from typing import TYPE_CHECKING
 
 from oah.adapters.forge.client import ForgeClient
 from oah.adapters.forge.projects.factory import HttpProjects
@@ -11,10 +13,10 @@ from oah.bootstrap.resources import ProcessResources, load_admission_rules
 from oah.ports.store.protocol import SubmitLimits
 from oah.services.monitoring.wait_reasons import read_dispatch_state
 from oah.services.watches.access import ForgeAccess
-from oah.services.watches.facts import SessionReader
 from oah.services.watches.poller import WatchPoller
-from oah.services.watches.reconciler import ThreadReconciler
-from oah.services.watches.sessions import WatchedSessions
+
+if TYPE_CHECKING:
+    from oah.services.watches.reconciler import ThreadReconciler
 
 
 def build_forge_access(resources: ProcessResources) -> ForgeAccess:
@@ -29,11 +31,28 @@ def build_forge_access(resources: ProcessResources) -> ForgeAccess:
 
 def build_watch_poller(resources: ProcessResources) -> WatchPoller:
     """Build the leader task that polls watched repositories."""
-    settings, store = resources.settings, resources.store
+    store = resources.store
 
     def database_now() -> datetime:
         return datetime.fromtimestamp(store.now(), UTC)
 
+    return WatchPoller(
+        watches=store.watches,
+        threads=store.watch_threads,
+        access=build_forge_access(resources),
+        build_reconciler=lambda: _build_reconciler(resources, database_now),
+        telemetry=resources.telemetry,
+        now=database_now,
+        interval=timedelta(seconds=resources.settings.watch.poll_seconds),
+    )
+
+
+def _build_reconciler(resources: ProcessResources, now: Callable[[], datetime]) -> ThreadReconciler:
+    from oah.services.watches.facts import SessionReader
+    from oah.services.watches.reconciler import ThreadReconciler
+    from oah.services.watches.sessions import WatchedSessions
+
+    settings, store = resources.settings, resources.store
     sessions = WatchedSessions(
         store=store,
         broker=resources.broker,
@@ -44,20 +63,10 @@ def build_watch_poller(resources: ProcessResources) -> WatchPoller:
         limits=SubmitLimits(settings.limits.queued_per_session, settings.limits.queued_per_workspace),
         reader=SessionReader(store=store, dispatch_state=lambda: read_dispatch_state(resources.broker)),
     )
-    reconciler = ThreadReconciler(
+    return ThreadReconciler(
         threads=store.watch_threads,
         sessions=sessions,
         telemetry=resources.telemetry,
-        now=database_now,
+        now=now,
         console_url=settings.watch.console_url or settings.api_url,
-    )
-    return WatchPoller(
-        watches=store.watches,
-        threads=store.watch_threads,
-        sessions=sessions,
-        access=build_forge_access(resources),
-        reconcile=reconciler,
-        telemetry=resources.telemetry,
-        now=database_now,
-        interval=timedelta(seconds=settings.watch.poll_seconds),
     )

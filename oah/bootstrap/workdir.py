@@ -1,4 +1,4 @@
-"""Assemble diff capture and file transfer for workers and the API."""
+"""Assemble a worker's checkouts, diff capture and file transfer."""
 
 from __future__ import annotations
 
@@ -8,18 +8,13 @@ from pathlib import Path
 from oah.adapters.git.checkouts import GitCheckouts
 from oah.adapters.git.diffs import GitChanges
 from oah.adapters.homes.setup_cache import BlobSetupCaches
-from oah.adapters.homes.snapshots.access import BlobSnapshots
 from oah.adapters.homes.workdir.agent_user import AgentUser
 from oah.adapters.homes.workdir.local import HostDirectories
-from oah.adapters.websocket.files import RemoteDirectory
 from oah.bootstrap.agent_path import agent_path
 from oah.bootstrap.homes import build_home_directories
 from oah.bootstrap.sandbox import list_hidden_paths
 from oah.ports.blobs import Blobs
-from oah.ports.broker.protocol import WorkerRegistry
-from oah.ports.store.protocol import Store
 from oah.runtime.project_data import projects_directory
-from oah.services.runs.files import SessionFiles
 from oah.settings import Settings
 
 
@@ -65,17 +60,6 @@ def build_setup_caches(settings: Settings, blobs: Blobs) -> BlobSetupCaches:
     """Build the cache of the results of repositories' setups."""
     roots = build_home_directories(settings)
     return BlobSetupCaches(blobs=blobs, limit=roots.work_limit, user=roots.user, search_path=agent_path(settings))
-
-
-def build_session_files(store: Store, registry: WorkerRegistry, blobs: Blobs, *, limit: int) -> SessionFiles:
-    """Build the API's access to session files. `limit` bounds a download from a snapshot."""
-    return SessionFiles(
-        uploads=store.uploads,
-        owners=store.owners,
-        registry=registry,
-        open_remote=RemoteDirectory,
-        snapshots=BlobSnapshots(blobs, limit),
-    )
 
 
 def _private_directories(settings: Settings) -> tuple[Path, ...]:

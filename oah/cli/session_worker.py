@@ -28,9 +28,11 @@ def session_worker_run(ctx: click.Context, /, name: str, lifeline: int) -> None:
     with pause_gc():
         from oah.adapters.agents.factory import preload_drivers
         from oah.adapters.agents.profiles import load_profiles
+        from oah.bootstrap.prices import preload_prices
         from oah.bootstrap.worker import run_worker
 
         preload_drivers(load_profiles().values())
+        preload_prices()
         with os.fdopen(lifeline, "rb", closefd=False) as pipe:
             line = pipe.readline()
         if not line.endswith(b"\n"):

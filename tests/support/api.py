@@ -26,7 +26,7 @@ from oah.adapters.system.ids import SystemIds
 from oah.api.app import create_app
 from oah.api.context import ApiContext
 from oah.api.server import Server
-from oah.bootstrap.workdir import build_session_files
+from oah.bootstrap.session_files import build_session_files
 from oah.client import Client
 from oah.core.model.ids import ClaimToken, EpochId, RunId, SessionId, WorkerId
 from oah.core.model.run import Outcome, RunError, RunStatus

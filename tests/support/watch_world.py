@@ -66,9 +66,8 @@ class WatchWorld:
         return WatchPoller(
             watches=store.watches,
             threads=store.watch_threads,
-            sessions=sessions,
             access=self._access(),
-            reconcile=reconcile,
+            build_reconciler=lambda: reconcile,
             interval=timedelta(seconds=30),
             **shared,
         )

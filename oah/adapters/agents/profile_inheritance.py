@@ -1,15 +1,29 @@
-"""Complete a profile with the tables that it takes from a built-in one."""
+"""Read a built-in profile, and complete a profile with the tables that it takes from a built-in one."""
 
 from __future__ import annotations
 
 import tomllib
 from dataclasses import replace
+from functools import cache
 from importlib import resources
 from typing import Any
 
 from oah.core.dialogue import profiles as builtin
 from oah.core.dialogue.config.options import ProviderKindTable
-from oah.core.dialogue.config.profile import Profile
+from oah.core.dialogue.config.profile import Profile, profile_from_table
+
+
+@cache
+def list_builtin_names() -> tuple[str, ...]:
+    """Return the names of the built-in profiles, in the order of their files."""
+    files = sorted(entry.name for entry in resources.files(builtin).iterdir())
+    return tuple(name.removesuffix(".toml") for name in files if name.endswith(".toml"))
+
+
+@cache
+def read_builtin_profile(name: str) -> Profile:
+    """Return one of the profiles that `list_builtin_names` names."""
+    return inherit_tables(profile_from_table(_decode_builtin(name), source=f"{name}.toml"))
 
 
 def inherit_tables(profile: Profile) -> Profile:
@@ -18,10 +32,14 @@ def inherit_tables(profile: Profile) -> Profile:
 
 
 def _read_builtin_table(name: str, *, key: str) -> dict[str, Any]:
-    files = {entry.name: entry for entry in resources.files(builtin).iterdir()}
-    if (file := files.get(f"{name}.toml")) is None:
+    if name not in list_builtin_names():
         raise ValueError(f"{key}: {name!r} is not a built-in profile")
-    return tomllib.loads(file.read_text(encoding="utf-8"))
+    return _decode_builtin(name)
+
+
+@cache
+def _decode_builtin(name: str) -> dict[str, Any]:
+    return tomllib.loads((resources.files(builtin) / f"{name}.toml").read_text(encoding="utf-8"))
 
 
 def _inherit_provider_kinds(profile: Profile) -> Profile:

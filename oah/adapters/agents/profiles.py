@@ -2,20 +2,17 @@
 
 from __future__ import annotations
 
-import functools
 import logging
 import re
 import tomllib
 from dataclasses import dataclass, field
-from importlib import resources
 from pathlib import Path
 from typing import Any
 
 from oah.adapters.agents.logs.expressions import compile_signal_rules
-from oah.adapters.agents.profile_inheritance import inherit_tables
+from oah.adapters.agents.profile_inheritance import inherit_tables, list_builtin_names, read_builtin_profile
 from oah.adapters.agents.terminal.matching import compile_re2
-from oah.core.dialogue import profiles as builtin
-from oah.core.dialogue.config.profile import Profile, derive_headless_profile, parse_profile, profile_from_table
+from oah.core.dialogue.config.profile import Profile, derive_headless_profile, profile_from_table
 from oah.core.parsing.names import normalize_name
 from oah.core.parsing.text import decode_text
 from oah.core.parsing.values import parse_duration
@@ -53,7 +50,7 @@ def read_catalogue(*directories: Path) -> ProfileCatalogue:
     An invalid file also disables the built-in profile that it was meant to replace. Otherwise, the agent would run
     without the file's hooks and permission rules.
     """
-    catalogue = ProfileCatalogue({profile.name: profile for profile in _read_builtin_profiles()})
+    catalogue = ProfileCatalogue({profile.name: profile for profile in map(read_builtin_profile, list_builtin_names())})
     for directory in directories:
         for path in sorted(directory.glob("*.toml")):
             _add_file(catalogue, path)
@@ -62,16 +59,6 @@ def read_catalogue(*directories: Path) -> ProfileCatalogue:
         if variant is not None and variant.name not in catalogue.invalid:
             catalogue.profiles.setdefault(variant.name, variant)
     return catalogue
-
-
-@functools.cache
-def _read_builtin_profiles() -> tuple[Profile, ...]:
-    files = sorted(resources.files(builtin).iterdir(), key=lambda file: file.name)
-    return tuple(
-        inherit_tables(parse_profile(file.read_text(encoding="utf-8"), source=file.name))
-        for file in files
-        if file.name.endswith(".toml")
-    )
 
 
 def read_profile(path: Path) -> Profile:

@@ -7,7 +7,6 @@ process that started it and stops one minute after its last client disconnects.
 from __future__ import annotations
 
 import fcntl
-import hashlib
 import importlib.util
 import os
 import platform
@@ -15,7 +14,6 @@ import shutil
 import socket
 import subprocess
 import sys
-import tempfile
 import threading
 import time
 from collections.abc import Callable, Mapping
@@ -27,13 +25,12 @@ import redis
 from redis.connection import UnixDomainSocketConnection
 
 from oah.adapters.embedded import supervisor
+from oah.adapters.embedded.address import socket_path
 from oah.errors import InvalidRequest, Unavailable
 
 IDLE_TIMEOUT = timedelta(seconds=60)
 """Time without clients after which the server is shut down."""
 START_TIMEOUT = timedelta(seconds=10)
-PATH_BYTES = 100
-"""sun_path holds 107 bytes on Linux and 103 on macOS."""
 INHERITED_ENV_VARS = ("PATH", "HOME", "LANG", "LC_ALL", "TMPDIR", "LD_LIBRARY_PATH")
 
 
@@ -212,22 +209,3 @@ def _find_bundled_binary() -> str | None:
         if binary.is_file():
             return str(binary)
     return None
-
-
-def socket_path(directory: Path) -> Path:
-    """Return the socket path in `directory`, or in a private runtime directory if that path is too long.
-
-    Raises Unavailable if the runtime directory is not private to this user.
-    """
-    path = directory / "redis.sock"
-    if len(os.fsencode(path)) <= PATH_BYTES:
-        return path
-    runtime = os.environ.get("XDG_RUNTIME_DIR")
-    base = Path(runtime) / "oah" if runtime else Path(tempfile.gettempdir()) / f"oah-{os.getuid()}"
-    for folder in (base, base / hashlib.sha256(os.fsencode(directory)).hexdigest()[:16]):
-        folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        status = folder.stat()
-        if status.st_uid != os.getuid() or status.st_mode & 0o077:
-            raise Unavailable(f"{folder} is not private to this user", code="redis_unreachable")
-        path = folder / "redis.sock"
-    return path

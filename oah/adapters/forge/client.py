@@ -17,14 +17,17 @@ from collections import OrderedDict
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from email.utils import parsedate_to_datetime
-from typing import Any
+from functools import cached_property
+from typing import TYPE_CHECKING, Any
 from urllib.parse import urljoin, urlsplit
 
-import httpx
-
-from oah.adapters.forge.connections import Connections
 from oah.errors import AgentError
 from oah.ports.repositories import RetryLater
+
+if TYPE_CHECKING:
+    import httpx
+
+    from oah.adapters.forge.connections import Connections
 
 _MAX_RESPONSE_BYTES = 16 * 1024 * 1024
 _MAX_REDIRECTS = 5
@@ -65,7 +68,12 @@ class ForgeClient:
         self._limited_until: dict[tuple[str, bytes], float] = {}
         self._backoff_seconds: dict[tuple[str, bytes], float] = {}
         self._cache = _ResponseCache()
-        self._connections = Connections()
+
+    @cached_property
+    def _connections(self) -> Connections:
+        from oah.adapters.forge.connections import Connections  # noqa: PLC0415 - many processes never need httpx
+
+        return Connections()
 
     def call(self, token: str, method: str, url: str, body: dict[str, Any] | None = None) -> Any:
         """Return the response's document."""
@@ -185,6 +193,8 @@ def _read_file(response: httpx.Response, max_bytes: int) -> bytes:
 
 
 def _read_detail(response: httpx.Response) -> str:
+    import httpx  # noqa: PLC0415 - see `ForgeClient._connections`
+
     if "json" in response.headers.get("Content-Type", ""):
         with contextlib.suppress(httpx.HTTPError):
             return _read(response, _MAX_ERROR_BYTES).decode(errors="replace")

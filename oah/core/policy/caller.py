@@ -7,7 +7,6 @@ rules. The command gives them to a worker of the same user, and none of them is 
 from __future__ import annotations
 
 import json
-import re
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field, replace
 
@@ -17,7 +16,6 @@ from oah.core.parsing.masking import mask_text
 from oah.core.policy.provider_resolution import Provider, resolve_provider
 from oah.errors import AgentError
 
-POOL_PREFIX = "private-"
 SECRET_PREFIX = "CALLER_"
 CALLER_SECRET = "CALLER_ENVIRONMENT"
 """The name of the caller's secret that holds the encoded `Caller`."""
@@ -26,11 +24,6 @@ EXPORTED_ENDPOINTS = "oah.exported_endpoints"
 
 These hold the provider's kind, address or region. Those that an option or a default set are not listed.
 """
-
-
-def is_exec_pool(pool: str) -> bool:
-    """Return whether a pool's name has the form that `oah exec` generates. A user's pool may have the same prefix."""
-    return re.fullmatch(POOL_PREFIX + "[0-9a-f]{12}", pool) is not None
 
 
 def refer_to(name: str) -> dict[str, str]:

@@ -17,7 +17,7 @@ from oah.core.model.run import COMMAND_METADATA_KEY, OnBusy
 from oah.core.model.session import Session
 from oah.core.policy import admission
 from oah.core.policy.agent_options import requested_options, require_support
-from oah.core.policy.caller import POOL_PREFIX
+from oah.core.policy.exec_pools import POOL_PREFIX
 from oah.core.policy.provider_resolution import resolve_provider
 from oah.core.policy.proxy_routes import explain_unmetered
 from oah.core.specs.run import RecoveryBody, RunSpec

@@ -10,6 +10,8 @@ import logging
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
+from functools import cache
+from typing import TYPE_CHECKING
 
 from oah.core.model.forge import Change, ItemKind, ItemRef
 from oah.core.model.watch import Proposal, Thread, Watch
@@ -19,8 +21,9 @@ from oah.ports.projects import Project
 from oah.ports.store.watches import ThreadStore, WatchStore
 from oah.ports.telemetry import Telemetry
 from oah.services.watches.access import ForgeAccess, identify
-from oah.services.watches.reconciler import ThreadReconciler
-from oah.services.watches.sessions import WatchedSessions
+
+if TYPE_CHECKING:
+    from oah.services.watches.reconciler import ThreadReconciler
 
 log = logging.getLogger(__name__)
 
@@ -53,23 +56,26 @@ class _Memory:
 
 
 class WatchPoller:
-    """Polls each watch once per `interval`. Not thread-safe, but several processes may poll at once."""
+    """Polls each watch once per `interval`. Not thread-safe, but several processes may poll at once.
+
+    `build_reconciler` is called at the first poll, so a deployment without watches does not load its code.
+    """
 
     def __init__(
         self,
         *,
         watches: WatchStore,
         threads: ThreadStore,
-        sessions: WatchedSessions,
         access: ForgeAccess,
-        reconcile: ThreadReconciler,
+        build_reconciler: Callable[[], ThreadReconciler],
         telemetry: Telemetry,
         now: Callable[[], datetime],
         interval: timedelta,
     ) -> None:
         self.interval = interval
-        self._watches, self._threads, self._access, self._reconcile = watches, threads, access, reconcile
-        self._sessions, self._telemetry, self._now = sessions, telemetry, now
+        self._watches, self._threads, self._access = watches, threads, access
+        self._get_reconciler = cache(build_reconciler)
+        self._telemetry, self._now = telemetry, now
         self._memories: dict[str, _Memory] = {}
 
     def __call__(self, should_continue: Callable[[], bool] = lambda: True) -> bool:
@@ -122,13 +128,14 @@ class WatchPoller:
         project, now = self._connect(watch, memory), self._now()
         changes = project.list_changes(watch.cursor - OVERLAP)
         threads = self._threads.list_active_threads(watch)
-        proposals = self._sessions.list_proposals(watch, threads)
+        reconcile = self._get_reconciler()
+        proposals = reconcile.sessions.list_proposals(watch, threads)
         unread, errors = _select(watch, memory, changes, threads, proposals, now), list[OahError]()
         for ref in sorted(unread, key=lambda each: (each in memory.failed, each)):
             if not should_continue() or sum(each.code == "repository_unreachable" for each in errors) >= _MAX_OUTAGES:
                 break
             try:
-                memory.next_read[ref] = now + self._reconcile(watch, project, ref, proposals)
+                memory.next_read[ref] = now + reconcile(watch, project, ref, proposals)
                 unread.remove(ref)
             except Unavailable:
                 raise

@@ -29,7 +29,7 @@ from oah.cli.connection import Connection, is_inside_run, is_local
 from oah.cli.errors import print_warning
 from oah.cli.notices import print_once
 from oah.cli.supervisor.control import SupervisorLink
-from oah.core.policy.caller import POOL_PREFIX
+from oah.core.policy.exec_pools import POOL_PREFIX
 from oah.errors import Conflict, InvalidRequest, OahError, Unavailable
 from oah.runtime.exec_records import ExecRecords
 from oah.runtime.project_data import find_shared_git_dir
@@ -70,7 +70,8 @@ def choose_server(connection: Connection, cleanup: ExitStack, *, continues: bool
 def _preload(agents: InstalledAgents) -> object:
     from oah.client import Client
 
-    return Client, agents.profiles
+    Client("http://127.0.0.1").close()  # httpx imports its transport on first use.
+    return agents.profiles
 
 
 def _connect(connection: Connection, cleanup: ExitStack) -> ExecServer:

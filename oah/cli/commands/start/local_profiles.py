@@ -33,10 +33,9 @@ def find_profile(data_dir: Path, name: str) -> Profile | None:
     """Return one profile. The others are loaded only if necessary, because that would slow down every prompt."""
     file = resources.files(builtin) / f"{name}.toml"
     if file.is_file() and not any((data_dir / builtin.PROFILES_DIR).glob("*.toml")):
-        from oah.adapters.agents.profile_inheritance import inherit_tables
-        from oah.core.dialogue.config.profile import parse_profile
+        from oah.adapters.agents.profile_inheritance import read_builtin_profile
 
-        return inherit_tables(parse_profile(file.read_text(encoding="utf-8"), source=file.name))
+        return read_builtin_profile(name)
     return _load_profiles(data_dir).get(name)
 
 
