@@ -158,6 +158,9 @@ class Clone(Protocol):
     def tree(self, commit: str | None = None) -> str:
         """Return the ID of a commit's tree, or of the tree that a commit would have now."""
 
+    def inspected_tree(self) -> str | None:
+        """Return the files' tree if the last inspection is complete and still valid. This runs no command."""
+
     def commit(self, message: str, tree: str | None = None) -> str:
         """Commit `tree`, or else the outstanding changes, and return the head. No change makes no commit."""
 

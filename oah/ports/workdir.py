@@ -45,6 +45,10 @@ class WritableDirectory(ReadableDirectory, Protocol):
 class Baseline(Protocol):
     """The state of a git working tree before a run. No method raises."""
 
+    def reuse_inspection(self, tree: str) -> None:
+        """Take the tree of the current files. If that is the baseline's, the diffs need not stage them again."""
+        ...
+
     def diff(self) -> DiffSummary:
         """Store a patch from the baseline to the current files, or to those of a `session_diff` just before."""
         ...

@@ -185,6 +185,11 @@ class GitClone:
             return self._object_id('g rev-parse --verify "$1^{tree}"', commit)
         return self._inspect().tree
 
+    def inspected_tree(self) -> str | None:
+        """Return the files' tree if the last inspection is complete and still valid. This runs no command."""
+        known = self._inspections.current
+        return known.tree if known and known.is_complete else None
+
     def commit(self, message: str, tree: str | None = None) -> str:
         """Commit `tree`, or else the outstanding changes, and return the head. No change makes no commit."""
         script = 'prepare_commit "$1"; has_nothing_to_commit || g commit -q --no-gpg-sign -F - && g rev-parse HEAD'
@@ -320,9 +325,8 @@ class GitClone:
         return self._inspections.get(lambda: parse_inspection(self.call("inspect")))
 
     def _complete_tree(self) -> str:
-        known = self._inspections.current
         try:
-            return self._object_id('complete_tree "$1"', known.tree if known and known.is_complete else "")
+            return self._object_id('complete_tree "$1"', self.inspected_tree() or "")
         except AgentError as error:
             raise AgentError(f"a commit would leave out work: {error.message}", code="publish_incomplete") from error
 

@@ -101,6 +101,8 @@ class GitBaseline:
         self._tree = ""
         self._branch: bytes | None = None
         self._staged: _Staged | None = None
+        self._copied_index: tuple[Path, tuple[int, int] | None] | None = None
+        self._is_unchanged = False
         self._summary = DiffSummary(since_attempt=run.attempt)
 
     def record(self, *, continues: bool) -> None:
@@ -116,10 +118,19 @@ class GitBaseline:
         except (OSError, OahError) as error:
             self._summary = replace(self._summary, error=str(error))
 
+    def reuse_inspection(self, tree: str) -> None:
+        """See `Baseline`. The inspection began with the agent's index, in which new flags could hide a change."""
+        if tree == self._tree and self._copied_index is not None:
+            index, stamp = self._copied_index
+            self._is_unchanged = _stamp(index) == stamp
+
     def diff(self) -> DiffSummary:
         """Store a patch from the baseline to the current files, or to those of a `session_diff` just before."""
-        summary = self._compare(self._tree, self._summary, diff_key(self._run.id, self._run.attempt))
-        self._staged = None
+        if self._is_unchanged and self._staged == _Staged(b"", None):
+            summary = replace(self._summary, files=0, insertions=0, deletions=0)
+        else:
+            summary = self._compare(self._tree, self._summary, diff_key(self._run.id, self._run.attempt))
+        self._staged, self._is_unchanged = None, False
         return summary
 
     def session_diff(self) -> DiffSummary:
@@ -151,11 +162,13 @@ class GitBaseline:
 
     def _stage_once(self, *, then: str) -> tuple[_Staged, bytes]:
         """Stage the files unless the index already has them, and return the output of the shell command `then`."""
-        if self._staged is not None and not os.path.lexists(f"{self._env['GIT_INDEX_FILE']}.expanded"):
+        is_expanded = os.path.lexists(f"{self._env['GIT_INDEX_FILE']}.expanded")
+        if self._staged is not None and not is_expanded:
             return self._staged, self._shell(then).stdout
         self._branch = None
         script = f"g branch --show-current; printf '\\0'; list_changed_nested; printf '\\0'; {then}"
-        output, warning = self._add_all(then=script)
+        is_current = self._is_unchanged and not is_expanded
+        output, warning = (self._shell(script).stdout, None) if is_current else self._add_all(then=script)
         self._branch, _, rest = output.partition(b"\0")
         nested, _, listing = rest.partition(b"\0")
         self._staged = _Staged(nested, warning)
@@ -219,6 +232,7 @@ class GitBaseline:
         self._write_configuration()
         # Git needs the original timestamp to notice files that changed in the same instant as the index.
         copy = shlex.join(("cp", "-p", str(index), self._env["GIT_INDEX_FILE"])) if index.exists() else ":"
+        self._copied_index = index, _stamp(index)
         self._tree = _message(self._add_all(first=copy, then="g write-tree --missing-ok")[0])
         (self._directory / "tree").write_text(f"{self._run.id} {self._run.attempt} {self._tree}", encoding="utf-8")
 
@@ -298,6 +312,15 @@ def _resolve(base: str) -> str:
     if UPSTREAM_REF in names:  # A clone from release 0.3.0 has none until it fetches.
         script += f" 2>/dev/null || g rev-parse --verify {BASE_REF}"
     return script
+
+
+def _stamp(path: Path) -> tuple[int, int] | None:
+    """Return a value that changes when git replaces the file."""
+    try:
+        status = path.lstat()
+    except OSError:
+        return None
+    return status.st_ino, status.st_ctime_ns
 
 
 def _is_repository(directory: Path) -> bool:

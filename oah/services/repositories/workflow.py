@@ -219,6 +219,10 @@ class RepositoryWorkflow:
         self.check = replace(self.check, status=self._state.check, output=output)
         return passed
 
+    def find_final_tree(self) -> str | None:
+        """Return the files' tree if the run's last step has inspected them. Files may change during a publication."""
+        return self._clone.inspected_tree() if self.publication is None else None
+
     def next_fix_prompt(self, *, agent_can_fix: bool) -> str:
         """Return the prompt for another turn after a failed check. Raises `check_failed` if no turn is left."""
         if not (agent_can_fix and self.take_fix_turn()):

@@ -475,6 +475,9 @@ class Attempt:
         if self._files is not None:
             outcome = self._files.finish(outcome, self._agent.session_ref, were_used=bool(self._agent.kind))
         workflow = None if self._repository is None else self._repository.workflow
+        # An agent that was closed may have written files since the last step.
+        if workflow is not None and stays_warm and outcome.status is RunStatus.COMPLETED:
+            self._report.reuse_inspection(workflow)
         outcome = self._report.finish(outcome, self._access, workflow)
         settlement = Settlement(assignment.fence, outcome, keep_owner=stays_warm, hold=hold)
         if outcome.status is not RunStatus.COMPLETED:

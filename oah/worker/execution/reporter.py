@@ -127,6 +127,11 @@ class AttemptReport:
         if usage is not UNKNOWN_USAGE:
             self.usage += usage.sanitized().mark_unpriced()
 
+    def reuse_inspection(self, workflow: RepositoryWorkflow) -> None:
+        """Let the diffs use the last inspection. Call this only if nothing has run since the last step."""
+        if self._baseline is not None and (tree := workflow.find_final_tree()) is not None:
+            self._baseline.reuse_inspection(tree)
+
     def finish(self, outcome: Outcome, access: Access, workflow: RepositoryWorkflow | None) -> Outcome:
         """Add everything that was collected to the attempt's outcome, whose files have been saved."""
         meter = self._assignment.meter

@@ -4,11 +4,13 @@ import shutil
 import subprocess
 from collections import Counter
 
+import pytest
+
 from oah.adapters.homes.snapshots import writer
 from tests.support.scripted_agent import reply
 
 BUDGETS = {
-    "unchanged": {"subprocesses": 17, "stagings": 3, "saves": 1},
+    "unchanged": {"subprocesses": 16, "stagings": 2, "saves": 1},
     "checked": {"subprocesses": 26, "stagings": 4, "saves": 2},
     "pushed": {"subprocesses": 55, "stagings": 5, "saves": 3},
 }
@@ -47,6 +49,31 @@ def test_turns_stay_within_their_budgets(site, monkeypatch):
         "checked": measure("echo >> app"),
         "pushed": measure("echo >> app", TEXTS, publish={}),
     } == BUDGETS
+
+
+def test_unchanged_turn_has_an_empty_diff_and_keeps_the_sessions_diff(site):
+    site.open_session(repository=site.repository(check="true"))
+    site.agent.will("echo earlier > work", reply())
+    site.run()
+    result = site.run()
+    assert (result["diff"]["files"], site.client.diff(result["id"])) == (0, b"")
+    assert b"+earlier" in site.client.session_diff(site.session)
+
+
+def write_at_exit(turn):
+    program, close = turn.program, turn.program.close
+    program.close = lambda grace: (program.shell("echo unseen >> app"), close(grace))[1]
+
+
+@pytest.mark.parametrize(
+    "actions",
+    [["git update-index --assume-unchanged app; echo unseen >> app"], [write_at_exit, reply(keep_warm=False)]],
+)
+def test_diff_has_a_change_that_the_inspection_missed(site, actions):
+    site.open_session(repository=site.repository(check="true"))
+    site.run()
+    site.agent.will(actions)
+    assert b"+unseen" in site.client.diff(site.run()["id"])
 
 
 def test_file_written_after_the_check_is_reported_and_left_for_the_next_push(site):
