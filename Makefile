@@ -45,7 +45,7 @@ DEV_OK := $(VENV)/.installed-dev
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo check test test-oldest-postgres system-packages test-system test-release test-full test-image test-pods agents test-agents chaos lint format reference docs coverage hooks bench clean
+.PHONY: help setup demo check test test-oldest-postgres system-packages system-programs test-system test-release test-full test-image test-pods agents test-agents chaos lint format reference docs coverage hooks bench clean
 
 help: ## List the targets
 	@grep -E '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /  make \1\t/' | expand -t 30
@@ -90,15 +90,16 @@ test-oldest-postgres: $(DEV_OK) ## Run the PostgreSQL tests of `make test` on th
 system-packages: $(DEV_OK)
 	@tests/system/install.sh
 
-test-system: system-packages ## Install servers and agent programs, then run the system tests (needs root)
-	@$(if $(filter chaos,$(PART)),:,$(VENV)/bin/python -m tests.support.real_agents quick)
+system-programs: system-packages
+	@$(VENV)/bin/python -m tests.support.real_agents quick
+
+test-system: $(if $(filter chaos,$(PART)),system-packages,system-programs) ## Install servers and agent programs, then run the system tests (needs root)
 	@status=0; \
 	  $(if $(filter chaos,$(PART)),,$(SYSTEM_TESTS) || status=1;) \
 	  $(if $(filter-out chaos,$(PART)),,$(CHAOS_TESTS) || status=1;) \
 	  exit $$status
 
-test-release: system-packages ## Run the matrices and long variants of the system tests, with all releases (needs root)
-	@$(VENV)/bin/python -m tests.support.real_agents quick
+test-release: system-programs ## Run the matrices and long variants of the system tests, with all releases (needs root)
 	@$(call PYTEST,$(SYSTEM_JOBS)) -m release $(ARGS)
 
 test-full: system-packages ## Run all tests at full size: thousands of runs, 200 MB of output (about twice as long)

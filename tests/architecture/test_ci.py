@@ -25,7 +25,7 @@ def ci(tmp_path):
         write_program(tmp_path / "make", f'shift; echo "made $*"; case "$*" in {failing}) exit 2;; esac')
         env = {"PATH": f"{tmp_path}:{os.environ['PATH']}"}
         done = subprocess.run([ROOT / ".ci/run", *groups], env=env, capture_output=True, text=True)
-        return done, re.findall(r"^made (.*)", done.stdout, re.MULTILINE)
+        return done, re.findall(r"^made (?!setup|system-programs)(.*)", done.stdout, re.MULTILINE)
 
     return run
 
@@ -46,9 +46,15 @@ def make(tmp_path):
 
 def test_failed_group_does_not_hide_the_others(ci):
     done, targets = ci(failing="lint|test-system")
-    assert (done.returncode, targets) == (1, ["lint", "test", "test-system"])
+    assert (done.returncode, targets) == (1, ["test", "lint", "test-system"])
     summary = [line.split()[:2] for line in done.stdout.partition("==> summary\n")[2].splitlines()]
-    assert summary == [["lint", "FAILED"], ["main", "ok"], ["system", "FAILED"]]
+    assert summary == [["main", "ok"], ["lint", "FAILED"], ["system", "FAILED"]]
+
+
+def test_programs_are_installed_after_the_main_suite_and_only_for_the_system_suite(ci):
+    output = ci()[0].stdout
+    assert output.index("made test\n") < output.index("made system-programs") < output.index("made test-system")
+    assert "system-programs" not in ci("lint", "main")[0].stdout
 
 
 def test_unknown_group_runs_nothing(ci):

@@ -247,7 +247,7 @@ def environment(agent: str, url: str, directory: Path, *, key: str = "dummy") ->
 def main(names: list[str]) -> int:
     """Install the programs and print a line for each. Return 1 if any fails."""
     failed = False
-    for name in QUICK if names == ["quick"] else names or list(PROGRAMS):
+    for name in (*QUICK, *ACP_ADAPTERS) if names == ["quick"] else names or list(PROGRAMS):
         begun = time.monotonic()
         try:
             where = install(name)
