@@ -58,9 +58,11 @@ def measure_prompts(
     kinds = ("first prompt in a project", "follow-up with `-c`", "new conversation", "first prompt after `oah down`")
     current, previous, direct = [], [], []
     with previous_source() as source:
+        releases = [(current, variables), (previous, {**variables, "PYTHONPATH": str(source)})]
         for _ in range(rounds):
-            current.append(time_project(prompt, variables))
-            previous.append(time_project(prompt, {**variables, "PYTHONPATH": str(source)}))
+            for samples, env in releases:
+                samples.append(time_project(prompt, env))
+            releases.reverse()  # The second release starts while the first one's server stops.
             direct.append([seconds(each) for each in baselines.values()])
     others = dict(zip(baselines, _medians(direct), strict=True))
     return [
