@@ -8,13 +8,15 @@ from __future__ import annotations
 from collections.abc import Mapping
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
-from oah.cli.data.placement import load_server_settings, warn_about_server_data
 from oah.cli.errors import OneLineErrors
 from oah.runtime.gc_tuning import pause_gc
+
+if TYPE_CHECKING:
+    from oah.settings import Settings
 
 _PORT = click.IntRange(0, 65535)
 
@@ -34,7 +36,9 @@ def api_run(ctx: click.Context, /, *, api_only: bool, **options: Any) -> None:
     By default, the process also runs an embedded worker and the leader's tasks.
     """
     with pause_gc():
-        settings = load_server_settings(**options)
+        from oah.cli.data.placement import warn_about_server_data
+
+        settings = _load_settings(**options)
         warn_about_server_data(settings)
         from oah.bootstrap.api import run_api
 
@@ -50,7 +54,7 @@ def api_run(ctx: click.Context, /, *, api_only: bool, **options: Any) -> None:
 def worker_run(ctx: click.Context, /, **options: Any) -> None:
     """Run a worker that claims sessions and executes runs."""
     with pause_gc():
-        settings = load_server_settings(worker=options)
+        settings = _load_settings(worker=options)
         from oah.bootstrap.worker import run_worker
 
         ctx.exit(run_worker(settings, caller_secrets=partial(_request_caller_secrets, settings.data_dir)))
@@ -70,7 +74,7 @@ def controller_run(ctx: click.Context, /) -> None:
     While it is the leader, it recovers lost runs, reconciles Redis with SQL and relays committed runs.
     """
     with pause_gc():
-        settings = load_server_settings()
+        settings = _load_settings()
         from oah.bootstrap.controller import run_controller
 
         ctx.exit(run_controller(settings))
@@ -83,7 +87,7 @@ def controller_run(ctx: click.Context, /) -> None:
 def gateway_run(ctx: click.Context, /, *, host: str | None, gateway_port: int | None) -> None:
     """Run the gateway that serves mailboxes over NATS."""
     with pause_gc():
-        settings = load_server_settings(gateway={"host": host}, gateway_port=gateway_port)
+        settings = _load_settings(gateway={"host": host}, gateway_port=gateway_port)
         from oah.bootstrap.gateway import run_gateway
 
         ctx.exit(run_gateway(settings))
@@ -95,7 +99,13 @@ def gateway_run(ctx: click.Context, /, *, host: str | None, gateway_port: int | 
 def server_run(ctx: click.Context, /, *, gateway: bool) -> None:
     """Run the API and a controller in one process. Only `oah up` starts this command."""
     with pause_gc():
-        settings = load_server_settings()
+        settings = _load_settings()
         from oah.bootstrap.server import run_server
 
         ctx.exit(run_server(settings, gateway=gateway))
+
+
+def _load_settings(**overrides: Any) -> Settings:
+    from oah.cli.data.placement import load_server_settings  # Every command imports this module.
+
+    return load_server_settings(**overrides)
