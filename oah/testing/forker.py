@@ -15,6 +15,7 @@ import sys
 from collections.abc import Sequence
 from typing import Any
 
+from oah.adapters.agents.profiles import read_catalogue
 from oah.cli import child
 from oah.testing.nursery import receive, send
 
@@ -85,6 +86,7 @@ def main() -> None:
     for name in LATER:
         with contextlib.suppress(ImportError):  # availability depends on the platform and version
             importlib.import_module(name)
+    read_catalogue()  # This caches the built-in profiles.
     gc.freeze()
     request = serve(socket.socket(fileno=int(sys.argv[1])))
     if request is not None:
