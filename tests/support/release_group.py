@@ -25,6 +25,7 @@ MOVED = (
     "system/agents/test_pull_requests.py::*[claude-code-acp]",
     "system/agents/test_quick_start.py::test_one_command_*[codex]",
     "system/agents/test_session_directories.py::*[claude-code-acp]",
+    "system/agents/test_same_as_alone.py::*[codex-acp-*",
     # test_continuation.py, test_sleep.py and test_watched_repository.py are the short forms.
     "system/agents/test_long_work.py::*",
     "system/test_watch_faults.py::*",
@@ -47,13 +48,15 @@ MOVED = (
     "system/test_damaged_json.py::*",
     # Another case of the same test stays.
     "system/test_isolation.py::*[root*",
+    "system/test_isolation.py::*[ordinary-user]",
+    "system/test_isolation.py::test_links_across_mounts_*",
     "system/test_memory_limit.py::*[ordinary-user]",
     "system/test_worker_capabilities.py::*[kustomize]",
     "system/test_worker_capabilities.py::*[compose]",
     # A single run that loses its worker stays.
     "system/test_repositories.py::test_batch_*",
     # Variants of git's rules, which tests/integration/repositories proves with local git. Gitea keeps a journey for
-    # publishing, a lost worker, credentials, submodules with LFS, forks, schedules and the bus.
+    # publishing, credentials, submodules with LFS, forks, schedules and the bus. test_pull_requests.py loses a worker.
     "system/test_repositories.py::test_each_pull_request_*",
     "system/test_repositories.py::test_rebase_*",
     "system/test_repositories.py::test_requeue_*",
@@ -65,7 +68,7 @@ MOVED = (
     "system/test_repositories.py::test_cancel_*",
     "system/test_repositories.py::test_unchanged_or_failing_*",
     "system/test_repositories.py::test_follow_up_after_*",
-    "system/test_repositories.py::test_run_resumes_*[kept]",
+    "system/test_repositories.py::test_run_resumes_*",
     "system/test_repositories.py::test_a_persons_*",
     "system/test_repositories.py::test_persons_pull_request_*",
     "system/test_repositories.py::test_each_failure_*",
@@ -103,6 +106,24 @@ MOVED = (
     "process/fleet/test_waiting.py::test_free_text_*",
     "process/fleet/test_waiting.py::test_requeue_all_*",
     "process/fleet/test_waiting.py::test_sigterm_*",
+    "process/fleet/test_baseline.py::test_redis_returns_*",
+    "process/fleet/test_cancel.py::test_children_are_cancelled_*",
+    "process/fleet/test_gateway_losses.py::test_graceful_shutdown_*",
+    "process/fleet/test_jobs_requeue.py::test_a_flush_*",
+    "process/fleet/test_jobs_requeue.py::test_inline_*",
+    "process/fleet/test_killers.py::*[host]",
+    "process/fleet/test_losses.py::test_all_workers_resume_*",
+    "process/fleet/test_readiness.py::test_warm_shell_*",
+    "process/fleet/test_readiness.py::test_run_that_meets_*",
+    "process/fleet/test_results.py::test_interrupting_*[1]",
+    "process/fleet/test_results.py::test_interrupting_*[15]",
+    "process/fleet/test_stops.py::test_only_worker_killing_*",
+    "process/fleet/test_waiting.py::test_drain_requeues_*",
+    "process/fleet/test_waiting.py::test_requeue_running_*",
+    "process/fleet/test_webhooks_fleet.py::test_single_process_*",
+    # Redis and PostgreSQL keep their failovers. `make test` refuses a second deployment on the same prefix.
+    "system/test_redis_operation.py::test_second_deployment_*",
+    "system/test_postgres_operation.py::test_first_calls_*",
     # The leak test with busy threads stays.
     "process/terminals/test_terminal_leaks.py::test_thousands_*",
     "process/terminals/test_terminal_leaks.py::test_programs_*",
