@@ -17,7 +17,7 @@ from psycopg.conninfo import conninfo_to_dict
 
 from oah.cli.supervisor.stack import free_port
 from tests.support.servers_redis import REDIS_7, RealServer
-from tests.support.shifted_clock import ShiftedPostgres, shifted_postgres
+from tests.support.servers_sql import PostgresServer, running_postgres
 from tests.support.waiting import eventually
 
 SLOT = redis.cluster.key_slot(b"{0}")
@@ -40,7 +40,7 @@ class PostgresPair:
 
     database = "oah_template"
 
-    def __init__(self, primary: ShiftedPostgres, standby: ShiftedPostgres) -> None:
+    def __init__(self, primary: PostgresServer, standby: PostgresServer) -> None:
         self.primary, self.standby = primary, standby
         self.url = f"postgresql://postgres@/{self.database}?host={primary.directory}/d,{standby.directory}/d"
 
@@ -68,12 +68,12 @@ class PostgresPair:
 
 @contextmanager
 def postgres_pair() -> Iterator[PostgresPair]:
-    with shifted_postgres() as primary, tempfile.TemporaryDirectory(prefix="oah-ps-") as name:
+    with running_postgres() as primary, tempfile.TemporaryDirectory(prefix="oah-ps-") as name:
         Path(name).chmod(0o755)
         primary.end(signal.SIGINT)
         subprocess.run(["cp", "-a", primary.directory / "d", name], check=True)
         primary.start()
-        standby = ShiftedPostgres(Path(name))
+        standby = PostgresServer(Path(name))
         try:
             pair = PostgresPair(primary, standby)
             pair.start_standby()

@@ -3,18 +3,12 @@
 from __future__ import annotations
 
 import os
-import shutil
-import signal
-import tempfile
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
 from pathlib import Path
+from unittest.mock import patch
 
-from oah.testing import processes
 from tests.support.servers_redis import RealServer, valkey_binary
-from tests.support.servers_sql import PostgresServer, create_handle
-from tests.support.waiting import eventually
+from tests.support.servers_sql import PostgresServer
 
 
 def faketime() -> str:
@@ -66,51 +60,21 @@ class ShiftedRedis(RealServer):
 
 
 class ShiftedPostgres(PostgresServer):
-    """Restartable PostgreSQL server with an adjustable clock offset."""
+    """PostgreSQL server with an adjustable clock offset.
+
+    Use it only where a crash of the server is one of the expected faults. PostgreSQL reads the clock in a signal
+    handler, where libfaketime allocates memory. That occasionally corrupts the heap.
+    """
 
     def __init__(self, directory: Path) -> None:
-        super().__init__(create_handle(directory), directory)
+        super().__init__(directory)
         self._shift = Shift(directory / "shift")
 
     def start(self) -> None:
         """Start the server under libfaketime."""
-        before = {name: os.environ.get(name) for name in self._shift.env}
-        os.environ.update(self._shift.env)
-        try:
-            self.handle.ensure_postgres_running()
-        finally:
-            for name, value in before.items():
-                os.environ.pop(name) if value is None else os.environ.update({name: value})
-
-    def end(self, number: signal.Signals) -> None:
-        """Signal the server and wait for it to exit. SIGINT is a fast shutdown, and SIGQUIT simulates a crash."""
-        pid = self.handle.get_pid()
-        os.kill(pid, number)
-        eventually(lambda: not processes.alive(pid), within=20, description="PostgreSQL is gone")
+        with patch.dict(os.environ, self._shift.env):
+            super().start()
 
     def shift(self, seconds: float) -> None:
         """Set the clock offset in seconds."""
         self._shift.set(seconds)
-
-    def end_sessions(self) -> None:
-        """Terminate every client but this one."""
-        with self.connect("postgres") as connection:
-            connection.execute(
-                "SELECT pg_terminate_backend(pid) FROM pg_stat_activity"
-                " WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()"
-            )
-
-
-@contextmanager
-def shifted_postgres() -> Iterator[ShiftedPostgres]:
-    """Run a temporary server with a migrated template database."""
-    directory = Path(tempfile.mkdtemp(prefix="oah-pf-"))
-    directory.chmod(0o755)
-    server = ShiftedPostgres(directory)
-    try:
-        server.initialize()
-        yield server
-    finally:
-        server.handle.cleanup()
-        with suppress(OSError):
-            shutil.rmtree(directory)

@@ -25,7 +25,8 @@ from tests.support import acp_agent
 from tests.support.chaos.plan import ASKING, CONTROLLERS, LEASE, NEAR, POOLS, Action, FaultKind, resource_of
 from tests.support.proxy import Loss, Proxy
 from tests.support.scenes import StoreProxies, create_store_proxies
-from tests.support.shifted_clock import ShiftedPostgres, ShiftedRedis, shifted_postgres
+from tests.support.servers_sql import running_postgres
+from tests.support.shifted_clock import ShiftedPostgres, ShiftedRedis
 from tests.support.warm import warm
 
 SETTINGS = {
@@ -237,7 +238,7 @@ def open_chaos_environment(**settings: str) -> Iterator[ChaosEnvironment]:
     with ExitStack() as stack:
         directory = Path(tempfile.mkdtemp(prefix="oah-c-", dir="/tmp"))
         stack.callback(shutil.rmtree, directory, ignore_errors=True)
-        postgres = stack.enter_context(shifted_postgres())
+        postgres = stack.enter_context(running_postgres(kind=ShiftedPostgres))
         database = postgres.create()
         redis = ShiftedRedis()
         stack.callback(redis.remove)
