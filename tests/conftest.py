@@ -36,6 +36,14 @@ def own_state_directory(tmp_path_factory: pytest.TempPathFactory) -> Iterator[No
         yield
 
 
+@pytest.fixture(autouse=True, scope="session")
+def fork_server_environment(no_stored_login: None, own_state_directory: None) -> None:
+    """Give the fork server the variables of the fixtures above, and none that a single test sets."""
+    from tests.support.warm import record_environment
+
+    record_environment()
+
+
 @pytest.fixture(autouse=True)
 def own_umask() -> Iterator[None]:
     """Restore the umask, which OAH's processes tighten when a test builds one inside pytest."""

@@ -7,10 +7,10 @@ import sys
 from functools import cache
 
 _ENVIRONMENT: dict[str, str] = {}
-"""The environment at session start, before any test changes it."""
 
 
-def pytest_sessionstart() -> None:
+def record_environment() -> None:
+    """Record the variables that all tests share. The server forks only processes that have the same ones."""
     _ENVIRONMENT.update(os.environ)
 
 
@@ -18,7 +18,7 @@ def pytest_sessionstart() -> None:
 def _nursery():
     from oah.testing.nursery import Nursery
 
-    return Nursery(_ENVIRONMENT)
+    return Nursery(_ENVIRONMENT or None)
 
 
 def warm():

@@ -7,6 +7,7 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
+import psutil
 import pytest
 
 from oah import __version__
@@ -15,6 +16,7 @@ from oah.errors import Unavailable
 from oah.testing.nursery import Nursery
 from oah.testing.processes import alive, descriptors
 from tests.support import eventually
+from tests.support.warm import warm
 
 pytestmark = pytest.mark.process
 
@@ -111,6 +113,12 @@ def test_another_environment_gets_a_fresh_interpreter(nursery: Nursery, tmp_path
     assert not isinstance(same.process, subprocess.Popen)
     assert isinstance(other.process, subprocess.Popen)
     assert same.end() == other.end()
+
+
+def test_fleets_of_this_suite_are_forked(start_fleet) -> None:
+    """A variable that only some fixture sets would silently cost every fleet several seconds per process."""
+    fleet = start_fleet(api_with_workers=True, redis_url="memory://", lease_seconds=30)
+    assert {psutil.Process(pid).ppid() for pid in fleet.pids.values()} == {warm().pid}
 
 
 def test_supervised_child_restarts_from_nursery(nursery: Nursery, tmp_path: Path) -> None:
