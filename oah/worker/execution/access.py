@@ -80,10 +80,13 @@ class SessionAccess:
         assignment: Assignment,
         *,
         previous: Access | None,
+        has_program: bool,
         outlast_outage: Callable[[Callable[[], Access]], Access],
         on_unreadable_secret: Callable[[], None],
     ) -> Access:
         """Return the session's current access. `previous` is that of its warm agent, or of this attempt's last agent.
+
+        Only a program can use the caller's keys and rules, so the search for them is skipped without one.
 
         Raises:
             AgentError: If a secret is missing, a limit is reached, or a limit or a host list cannot be enforced.
@@ -92,7 +95,7 @@ class SessionAccess:
         started = assignment.started
         caller = None
         links_settings = False
-        caller_secrets = dict(self.callers.find_secrets(started.session))
+        caller_secrets = dict(self.callers.find_secrets(started.session)) if has_program else {}
         user = caller_secrets.pop(USER_SECRET, None)  # No variable may refer to it.
         if caller_secrets:
             caller = Caller.decode(caller_secrets[CALLER_SECRET])

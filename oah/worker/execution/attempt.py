@@ -189,6 +189,7 @@ class Attempt:
         access = self._services.access.open(
             self._assignment,
             previous=self._agent.access,
+            has_program=self._profile.home is not None,
             outlast_outage=self._control.outlast_outage,
             on_unreadable_secret=self._agent.warn_about_unreadable_secret,
         )
