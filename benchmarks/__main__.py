@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import click
 
-from benchmarks import checkpoints, compare, density, fleet, growth, repositories, snapshots, turns
+from benchmarks import checkpoints, compare, density, fleet, growth, releases, repositories, snapshots, turns
 from benchmarks.report import publish
 
 BENCHMARKS = {
@@ -13,6 +13,7 @@ BENCHMARKS = {
     "density": density.measure,
     "fleet": fleet.measure,
     "growth": growth.measure,
+    "releases": releases.measure,
     "repositories": repositories.measure,
     "snapshots": snapshots.measure,
     "turns": turns.measure,

@@ -14,19 +14,16 @@ import httpx
 
 from benchmarks.deployment import Deployment, deploy, runs_per_second, seconds, timestamp, wait_until
 from benchmarks.peers.environment import ROOT, Peers
-from benchmarks.previous_release import previous_source
 from benchmarks.report import PLOT_NAME, Report, bar_chart, describe_machine, progress, table
 from benchmarks.workload import BATCH_SIZE, IDLE_GAP_SECONDS, PAYLOAD, RUNS_PER_SESSION
 from benchmarks.world import BenchmarkEnv
 from oah.cli.probe_client import responds_ok
 from oah.cli.supervisor.stack import free_port
-from tests.compatibility.versions import PREVIOUS
 
 Results = dict[str, float]
 
 RUNS = 8_000
 ROUNDS = 3
-PREVIOUS_OAH = f"OAH {PREVIOUS}"
 ROWS = (
     # The measure, its label, and the peer's measure that it is compared with.
     ("drain16", "Runs/s, 16 slots", "Dramatiq", "drain16"),
@@ -46,13 +43,11 @@ def measure(*, quick: bool) -> Report:
     peers.install()
     results, costs = [], []
     for _ in range(rounds):
-        with previous_source() as source, deploy(source) as deployment:
-            previous, _ = measure_oah(deployment, runs, samples)
         with deploy() as deployment:
             env = deployment.env
             oah, cpu = measure_oah(deployment, runs, samples)
             env.stop()
-            results.append({"OAH": oah, PREVIOUS_OAH: previous, **_measure_peers(env, peers, runs, samples)})
+            results.append({"OAH": oah, **_measure_peers(env, peers, runs, samples)})
             costs.append(cpu)
             postgres, valkey = env.query("SHOW server_version")[0][0], env.client.info("server")["valkey_version"]
     versions = f"Versions: PostgreSQL {postgres}, Valkey {valkey}, {peers.describe()}."
@@ -132,7 +127,7 @@ def render(results: Mapping[str, Results], cpu: Mapping[str, Results], versions:
         ratio = f"{results['OAH'][key] / results[peer][peer_key]:.2f} × {peer}"
         rows.append([label, *(system.get(key) for system in results.values()), ratio])
     components = ("API", "Worker", "Controller", "PostgreSQL", "Valkey")
-    plotted = {name: system for name, system in results.items() if "drain16" in system and name != PREVIOUS_OAH}
+    plotted = {name: system for name, system in results.items() if "drain16" in system}
     bars = {f"{name}, 16 slots": system["drain16"] for name, system in plotted.items()}
     sections = (
         table(["Measure", *results, "Ratio"], rows),
