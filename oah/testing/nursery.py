@@ -30,7 +30,7 @@ from oah.adapters.agents.host.pidfd import open_pidfd
 from oah.cli.supervisor.process import ProcessHandle, spawn_child
 from oah.errors import Unavailable
 
-OWN = ("OAH_", "PYTEST_")
+OWN = ("OAH_", "PYTEST_", "PATH")
 """Prefixes of variables that are not read at import time and so may differ from the fork server's."""
 HEAD = struct.Struct("!I")
 """Length prefix of each JSON message, in bytes."""
@@ -73,7 +73,7 @@ class Nursery:
     """Thread-safe process starter backed by a fork server.
 
     `env` is the server's environment and defaults to the current one. A child whose environment differs in more than
-    `OAH_*` and `PYTEST_*` variables gets a new interpreter, because the others may have been read at import time.
+    `PATH`, `OAH_*` and `PYTEST_*` gets a new interpreter, because other variables may have been read at import time.
 
     The server stops on `close` or when this process exits. Its children then run until their lifeline pipes close, but
     their exit codes are no longer available.

@@ -14,6 +14,8 @@ from pathlib import Path
 
 import pytest
 
+from oah.runtime.gc_tuning import freeze_gc
+
 DURATIONS = Path(__file__).with_name("durations.json")
 """The seconds that each slow file takes in each suite."""
 MIN_RECORDED_SECONDS = 10
@@ -73,8 +75,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 def pytest_collection_finish(session: pytest.Session) -> None:
     """Freeze collected objects so that the garbage collector skips them."""
     if not _only_distributes(session.config):
-        gc.freeze()
-        gc.enable()
+        freeze_gc()
 
 
 def _only_distributes(config: pytest.Config) -> bool:

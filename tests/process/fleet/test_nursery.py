@@ -109,7 +109,7 @@ def test_child_exits_with_supervisor(nursery: Nursery, short_tmp: Path) -> None:
 
 
 def test_another_environment_gets_a_fresh_interpreter(nursery: Nursery, tmp_path: Path) -> None:
-    same, other = (ChildHandle(nursery, tmp_path, "version", **env) for env in ({}, {"TZ": "Asia/Tokyo"}))
+    same, other = (ChildHandle(nursery, tmp_path, "version", **env) for env in ({"PATH": "/bin"}, {"TZ": "UTC+9"}))
     assert not isinstance(same.process, subprocess.Popen)
     assert isinstance(other.process, subprocess.Popen)
     assert same.end() == other.end()
