@@ -171,6 +171,13 @@ def test_cli_import_loads_no_heavy_dependencies() -> None:
     assert not heavy & set(done.stdout.split())
 
 
+def test_server_import_leaves_optional_features_unloaded() -> None:
+    """The first `oah exec` in a project waits for these imports."""
+    code = "import sys, oah.bootstrap.api; print(*sys.modules)"
+    loaded = subprocess.check_output([sys.executable, "-c", code], text=True, timeout=120).split()
+    assert not {"httpx", "markdown_it", "oah.gateway", "oah.bootstrap.homes"} & set(loaded)
+
+
 def test_plain_connection_needs_no_settings_models(tmp_path) -> None:
     code = "import sys, oah.cli.connection as c; print(c.Connection().data_dir, 'pydantic' in sys.modules)"
     env = {"HOME": str(tmp_path), "OAH_AUTH": "off", "OAH_API_URL": "http://127.0.0.1:9", "OAH_DATA_DIR": "a/../data"}
