@@ -27,6 +27,7 @@ MOVED = (
     "system/agents/test_session_directories.py::*[claude-code-acp]",
     "system/agents/test_same_as_alone.py::*[codex-acp-*",
     # test_continuation.py, test_sleep.py and test_watched_repository.py are the short forms.
+    "process/agents/test_real_homes.py::test_killed_agent_*",
     "system/agents/test_long_work.py::*",
     "system/test_watch_faults.py::*",
     # A bound key for Bedrock stays, and test_proxy.py has a gateway's compaction.
@@ -44,8 +45,18 @@ MOVED = (
     "system/test_routine_operations.py::test_suspend_*",
     # The wheel keeps its installation with the lowest versions.
     "system/test_wheel.py::test_demo_runs_on_the_newest_python",
-    # This is a matrix of every JSON column and every route.
+    # These are matrices of every route. `make test` checks the responses of its own API against their schemas.
     "system/test_damaged_json.py::*",
+    "system/test_openapi_conformance.py::*",
+    # The console keeps sign-in, prompts, approvals, reviews, steering, the operators' pages and hostile markup.
+    "system/test_console.py::test_comment_stays_*",
+    "system/test_console.py::test_new_schedule_keeps_*",
+    "system/test_console.py::test_prompt_reopens_*",
+    "system/test_console.py::test_prompt_survives_*",
+    "system/test_console.py::test_large_and_binary_*",
+    "system/test_console.py::test_phone_menu_*",
+    "system/test_console.py::test_search_results_*",
+    "system/test_console.py::test_adding_a_used_name_*",
     # Another case of the same test stays.
     "system/test_isolation.py::*[root*",
     "system/test_isolation.py::*[ordinary-user]",
@@ -78,6 +89,7 @@ MOVED = (
     "system/agents/test_quick_start.py::test_yes_approves_*",
     "system/agents/test_quick_start.py::test_wrong_key_*",
     "system/agents/test_quick_start.py::test_codex_home_*",
+    "system/agents/test_quick_start.py::test_codex_rules_*",
     "system/agents/test_quick_start.py::test_own_configuration_*",
     "system/test_private_server.py::test_later_commands_*",
     "system/test_private_server.py::test_failed_run_*",
