@@ -429,7 +429,7 @@ class MockModel:
         self._gates.update((word, threading.Event()) for word in words)
 
     def let_go(self) -> None:
-        """Release blocked requests and stop blocking."""
+        """Answer the requests that `hold` has blocked, and block no further ones."""
         gates, self._gates = self._gates, {}
         for gate in gates.values():
             gate.set()

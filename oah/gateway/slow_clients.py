@@ -36,7 +36,7 @@ class ClientWatchlist(Generic[ConnectionT]):
             self._added.set()
 
     def remove(self, connection: ConnectionT) -> None:
-        """Remove a connection from all sets."""
+        """Stop tracking a connection. It need not be tracked."""
         for group in (self.unsent, self.unauthenticated, self.keyed):
             group.discard(connection)
 

@@ -61,10 +61,10 @@ class CordonState:
         self()
 
     def end(self) -> None:
-        """Clear the transient cordon and reload the stored one.
+        """Apply an uncordon command: clear the transient cordon, and read the operator's cordon from SQL again.
 
-        The command may not come from an operator, so a stored cordon applies until its row is gone. It also stays in
-        effect if this raises `Unavailable`.
+        The worker stays cordoned while that row exists, because the command may not come from an operator. If the read
+        raises `Unavailable`, the last known row still applies.
         """
         with self._lock:
             self._transient, self._next_poll_at = False, 0.0

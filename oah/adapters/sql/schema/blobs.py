@@ -1,4 +1,4 @@
-"""The table behind `OAH_BLOBS_URL=database://`, and those that decide what the blob store keeps."""
+"""Define the tables for blobs in the database, enabled storage formats and the last activity of sessions."""
 
 from __future__ import annotations
 
