@@ -45,7 +45,8 @@ class Sandbox(Protocol):
     def wrap(
         self, argv: Sequence[str], cwd: Path, own: Sequence[Path], *, offline: bool = False
     ) -> Sequence[str] | None:
-        """Return a command that runs `argv` in such a sandbox as the agents' user, or None likewise.
+        """Return a command that runs `argv` as the agents' user, in a sandbox that includes the paths `own`.
 
-        With `offline`, the program has no network, if the mechanism can take it away.
+        Return None if this host cannot isolate programs. With `offline`, the program has no network, if the sandbox
+        mechanism supports that.
         """

@@ -215,7 +215,7 @@ class SessionTrees:
         return True
 
     def _may_evict_worktree(self) -> bool:
-        """Outside `archived` mode, uncommitted work outlasts the session's snapshots, so it stays on disk."""
+        """Return whether the worktree may be deleted. Outside `archived` mode, its work must be committed first."""
         if self.worktree is None or self._rules.mode is HomeMode.ARCHIVED:
             return True
         return self._config.worktrees.is_committed(self.paths[WORK])

@@ -1,4 +1,4 @@
-"""Keep the keys in a program's own settings from replacing or accompanying the proxy's placeholder."""
+"""Stop an agent program from sending an API key from its own settings when its session uses OAH's proxy."""
 
 from __future__ import annotations
 

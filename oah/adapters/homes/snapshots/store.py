@@ -117,7 +117,7 @@ class PackStore:
 
 
 class SnapshotStore(PackStore):
-    """A session's blobs, for the duration of one operation."""
+    """Reads and writes one session's snapshots in the blob store. Create a new instance for each operation."""
 
     def __init__(self, blobs: Blobs, session_id: str) -> None:
         super().__init__(blobs, home_archive_prefix(session_id))

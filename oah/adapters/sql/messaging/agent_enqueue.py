@@ -333,7 +333,7 @@ def record_steer_result(
 
 
 def withdraw_for_agent(transaction: Transaction, session_id: SessionId, message_id: str) -> bool:
-    """Withdraw a manually deleted message from a locked session.
+    """Cancel the delivery of a queued message that a user has deleted. The caller must hold the session's lock.
 
     Returns False if it is already settled or is being delivered.
     """
