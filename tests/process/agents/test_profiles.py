@@ -120,7 +120,7 @@ def test_cancel_by_key_leaves_the_shell_warm(harness: Bench) -> None:
     agent = harness.open("shell")
     result = harness.turn(
         agent,
-        f"echo go; sleep {sleep_argument(7301)}; echo not reached",
+        f"sh -c 'echo go; exec sleep {sleep_argument(7301)}'; echo not reached",
         control=HeldTurn(cancel_when="go"),
         ladder=KillEscalation(),
     )

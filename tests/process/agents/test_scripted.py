@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from oah.ports.agent import TurnRequest, TurnStatus
+from oah.testing import processes
 from oah.testing.ledger import LedgerRun, judge, read_ledger
 from oah.testing.turns import HeldTurn
 from tests.support import eventually
@@ -73,7 +74,13 @@ def test_signal_ignoring_process_tree_is_killed(harness: Bench) -> None:
 
 
 def test_a_stopped_program_is_killed_too(harness: Bench) -> None:
-    result = harness.turn(harness.open("scripted"), "[[say go]]\n[[stop]]", control=HeldTurn(cancel_when="go"))
+    agent = harness.open("scripted")
+
+    class CancelsOnceStopped(HeldTurn):
+        def cancel_requested(self) -> bool:
+            return processes.state(agent.started_process.pid) == "T"
+
+    result = harness.turn(agent, "[[stop]]", control=CancelsOnceStopped())
     assert (result.status, result.tree_empty) == (CANCELLED, True)
 
 
