@@ -27,6 +27,9 @@ KEEP    ?= /tmp/oah-chaos
 
 # Deferred variables: expanded only by the recipes that use them.
 PIP     = $(VENV)/bin/python -m pip install --quiet --disable-pip-version-check --constraint constraints.txt
+UV      = $(VENV)/bin/uv pip install --quiet --python $(VENV) --link-mode copy --compile-bytecode --constraint constraints.txt
+# $(call INSTALL,PACKAGES). uv is faster, but it ignores pip's configuration. pip takes over if that names an index, or if uv fails.
+INSTALL = { ! $(VENV)/bin/python -m pip config list | grep -q '\.index-url=' && $(PIP) uv && $(UV) $(1); } || $(PIP) $(1)
 # $(call PYTEST,JOBS). A single file needs no worker processes, which would only add their startup time.
 # Hypothesis's `ci` profile has fixed examples and no time limits, which a busy machine would exceed.
 PYTEST  = $(VENV)/bin/python -m pytest $(if $(ONE_FILE),,--numprocesses $(1) --dist loadfile --hypothesis-profile ci)
@@ -45,7 +48,7 @@ DEV_OK := $(VENV)/.installed-dev
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo check test test-oldest-postgres system-packages system-programs test-system test-release test-full test-image test-pods agents test-agents chaos lint format reference docs coverage hooks bench clean
+.PHONY: help setup demo check bytecode test test-oldest-postgres system-packages system-programs test-system test-release test-full test-image test-pods agents test-agents chaos lint format reference docs coverage hooks bench clean
 
 help: ## List the targets
 	@grep -E '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /  make \1\t/' | expand -t 30
@@ -63,11 +66,11 @@ $(RUN_OK): pyproject.toml constraints.txt | $(VENV)/bin/python
 
 $(DEV_OK): pyproject.toml constraints.txt | $(VENV)/bin/python
 	@echo "installing OAH and its test tools into $(VENV)"
-	@$(PIP) --editable '.[dev]'
+	@$(call INSTALL,--editable '.[dev]')
 	@touch $(RUN_OK) $@
 
 $(VENV)/.installed-docs: constraints.txt | $(VENV)/bin/python
-	@$(PIP) mkdocs-material
+	@$(call INSTALL,mkdocs-material)
 	@touch $@
 
 setup: $(DEV_OK) ## Create the environment with everything that tests and lint need
@@ -80,6 +83,10 @@ check: $(DEV_OK) ## Run ruff and the tests that need no server
 	@$(VENV)/bin/ruff check
 	@$(VENV)/bin/ruff format --check
 	@$(call PYTEST,$(CHECK_JOBS)) -m quick --hypothesis-profile quick -o testpaths="tests/unit tests/contract" $(ARGS)
+
+# Collecting the tests once caches their bytecode. In a fresh clone, every test process would otherwise compile all of them.
+bytecode: $(DEV_OK)
+	@$(VENV)/bin/python -m pytest --collect-only >/dev/null
 
 test: $(DEV_OK) ## Run the tests that need only Python (narrow them with ARGS="tests/unit -x")
 	@$(call PYTEST,$(JOBS)) -m "not system" $(ARGS)

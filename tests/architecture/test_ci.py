@@ -25,7 +25,7 @@ def ci(tmp_path):
         write_program(tmp_path / "make", f'shift; echo "made $*"; case "$*" in {failing}) exit 2;; esac')
         env = {"PATH": f"{tmp_path}:{os.environ['PATH']}"}
         done = subprocess.run([ROOT / ".ci/run", *groups], env=env, capture_output=True, text=True)
-        return done, re.findall(r"^made (?!setup|system-programs)(.*)", done.stdout, re.MULTILINE)
+        return done, re.findall(r"^made (?!setup|bytecode)(.*)", done.stdout, re.MULTILINE)
 
     return run
 
@@ -46,15 +46,32 @@ def make(tmp_path):
 
 def test_failed_group_does_not_hide_the_others(ci):
     done, targets = ci(failing="lint|test-system")
-    assert (done.returncode, targets) == (1, ["test", "lint", "test-system"])
+    assert (done.returncode, targets) == (1, ["lint", "test", "test-system"])
     summary = [line.split()[:2] for line in done.stdout.partition("==> summary\n")[2].splitlines()]
-    assert summary == [["main", "ok"], ["lint", "FAILED"], ["system", "FAILED"]]
+    assert summary == [["lint", "FAILED"], ["main", "ok"], ["system", "FAILED"]]
 
 
-def test_programs_are_installed_after_the_main_suite_and_only_for_the_system_suite(ci):
+def test_tests_are_compiled_after_the_installation_and_only_before_the_main_suite(ci):
     output = ci()[0].stdout
-    assert output.index("made test\n") < output.index("made system-programs") < output.index("made test-system")
-    assert "system-programs" not in ci("lint", "main")[0].stdout
+    assert output.index("made setup") < output.index("made bytecode") < output.index("made test\n")
+    assert "bytecode" not in ci("lint")[0].stdout
+
+
+@pytest.mark.parametrize(
+    ("pip_config", "uv_status", "installers"),
+    [
+        ("global.extra-index-url='http://127.0.0.1:1'", 0, ["uv"]),
+        ("", 1, ["uv", "pip"]),
+        ("global.index-url='http://127.0.0.1:1'", 0, ["pip"]),
+        (":env:.index-url='http://127.0.0.1:1'", 0, ["pip"]),
+    ],
+)
+def test_pip_installs_if_it_has_its_own_index_or_uv_fails(tmp_path, pip_config, uv_status, installers):
+    write_program(tmp_path / "bin/python", f'case "$*" in *config*) echo "{pip_config}";; *) echo "pip $*";; esac')
+    write_program(tmp_path / "bin/uv", f'echo "uv $*"; exit {uv_status}')
+    command, env = ["make", "setup", f"VENV={tmp_path}"], {"PATH": os.environ["PATH"]}
+    output = subprocess.check_output(command, cwd=ROOT, env=env, text=True)
+    assert re.findall(r"^(\w+) .* constraints.txt --editable \.\[dev]$", output, re.MULTILINE) == installers
 
 
 def test_unknown_group_runs_nothing(ci):
