@@ -116,11 +116,10 @@ def test_concurrent_leaders_recover_each_run_once(arena: FleetHarness) -> None:
     arena.fleet.kill("worker-1")
 
     def both_recover() -> bool:
-        take_away()
-        return all(arena.run(run)["recovery_attempts"] for run in runs)
+        """Which controller takes the lease is a matter of chance, so keep going until both have had it."""
+        return take_away() and all(arena.run(run)["recovery_attempts"] for run in runs)
 
-    eventually(both_recover, within=40, every=0.2, description="both runs are recovered")
-    assert seen >= {"controller", "controller-2"}, seen
+    eventually(both_recover, within=40, every=0.2, description="both controllers have led, and both runs are recovered")
     rows = arena.wait_done(*runs, within=30)
     assert [(row["status"], row["attempt"], row["recovery_attempts"]) for row in rows] == [("completed", 2, 1)] * 2
     assert [len(arena.events(run, "run.recovered")) for run in runs] == [1, 1], arena.story(*runs)
