@@ -61,13 +61,19 @@ MOVED = (
     "system/test_isolation.py::*[root*",
     "system/test_isolation.py::*[ordinary-user]",
     "system/test_isolation.py::test_links_across_mounts_*",
+    "system/test_isolation.py::test_landlock_exposes_*",
+    "contract/test_blobs.py::test_copy_without_metadata_*",
     "system/test_memory_limit.py::*[ordinary-user]",
     "system/test_worker_capabilities.py::*[kustomize]",
     "system/test_worker_capabilities.py::*[compose]",
     # A single run that loses its worker stays.
     "system/test_repositories.py::test_batch_*",
     # Variants of git's rules, which tests/integration/repositories proves with local git. Gitea keeps a journey for
-    # publishing, credentials, submodules with LFS, forks, schedules and the bus. test_pull_requests.py loses a worker.
+    # publishing, credentials and submodules with LFS. test_pull_requests.py loses a worker. Forks, schedules and the
+    # bus keep their journeys without a forge.
+    "system/test_repositories.py::test_fork_publishes_*",
+    "system/test_repositories.py::test_bus_request_*",
+    "system/test_repositories.py::test_schedule_opens_*",
     "system/test_repositories.py::test_each_pull_request_*",
     "system/test_repositories.py::test_rebase_*",
     "system/test_repositories.py::test_requeue_*",
@@ -91,6 +97,7 @@ MOVED = (
     "system/agents/test_quick_start.py::test_codex_home_*",
     "system/agents/test_quick_start.py::test_codex_rules_*",
     "system/agents/test_quick_start.py::test_own_configuration_*",
+    "system/test_private_server.py::test_commands_run_side_*",
     "system/test_private_server.py::test_later_commands_*",
     "system/test_private_server.py::test_failed_run_*",
     "system/test_private_server.py::test_answer_rules_*",
@@ -105,7 +112,6 @@ MOVED = (
     "process/fleet/test_leaders.py::test_run_starts_when_*",
     "process/fleet/test_leaders.py::test_concurrent_leaders_*",
     "process/fleet/test_retries.py::test_backoff_*",
-    "process/fleet/test_rollout.py::test_rollout_interrupts_*",
     "process/fleet/test_snapshots.py::test_session_prefers_*",
     "process/fleet/test_snapshots.py::test_worker_completes_*",
     "process/fleet/test_snapshots.py::test_temporary_file_*",
@@ -133,6 +139,14 @@ MOVED = (
     "process/fleet/test_waiting.py::test_drain_requeues_*",
     "process/fleet/test_waiting.py::test_requeue_running_*",
     "process/fleet/test_webhooks_fleet.py::test_single_process_*",
+    "process/fleet/test_crashes.py::test_crash_before_start_*",
+    "process/fleet/test_results.py::test_exec_shows_*",
+    "process/fleet/test_results.py::test_exec_reads_*",
+    # Load tests and traffic counts. Cancels and questions keep their short journeys, and the rolling upgrade stays.
+    "process/fleet/test_cancel.py::test_a_cancelled_run_*",
+    "process/fleet/test_waiting.py::test_waiting_runs_use_*",
+    "process/fleet/test_idle.py::*",
+    "process/fleet/test_rollout.py::*",
     # Redis and PostgreSQL keep their failovers. `make test` refuses a second deployment on the same prefix.
     "system/test_redis_operation.py::test_second_deployment_*",
     "system/test_postgres_operation.py::test_first_calls_*",
@@ -142,12 +156,14 @@ MOVED = (
 )
 KEPT = (
     f"compatibility/test_upgrade.py::*[{PREVIOUS}/*",
-    f"compatibility/test_upgrade_turns.py::*[{PREVIOUS}/postgresql]",
+    f"compatibility/test_upgrade_turns.py::test_bound_key_*[{PREVIOUS}/postgresql]",
+    f"compatibility/test_upgrade_turns.py::test_interrupted_turn_*[{PREVIOUS}/postgresql]",
+    f"compatibility/test_upgrade_turns.py::test_answer_wakes_*[{PREVIOUS}/postgresql]",
     f"compatibility/test_upgrade_work.py::*[{PREVIOUS}/sqlite]",
     f"system/test_upgrade.py::test_rolling_*[{PREVIOUS}-fresh]",
     f"system/test_upgrade.py::test_script_*[{PREVIOUS}-current]",
-    "system/test_upgrade.py::test_sleeping_*",
     "contract/broker/test_claim.py::*",
+    "contract/test_blobs.py::test_copy_without_metadata_*[.segments/*",
     "system/agents/test_conformance.py::*-acp:*",
     "system/agents/test_conformance.py::*[claude-code:exact_reply]",
     "system/agents/test_conformance.py::*[claude-code:approval]",
