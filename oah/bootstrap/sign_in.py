@@ -47,7 +47,7 @@ def build_sign_on(settings: Settings, store: Store, clock: Clock, ids: Ids) -> S
 
 
 def _locate_console(address: str) -> str:
-    """Return the console's address as a browser spells it."""
+    """Return the console's URL in normalized form, with a lowercase host and no default port."""
     url = urlsplit(address)
     host = url.netloc.lower().removesuffix(":443" if url.scheme == "https" else ":80")
     prefix = url.path.rstrip("/").removesuffix("/console")

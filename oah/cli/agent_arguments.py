@@ -25,7 +25,10 @@ def _read_start(path: Path) -> bytes:
 
 
 def parse_attachment(text: str) -> Attachment:
-    """Read a file to attach. A large one is referred to by its path. Raises ValueError."""
+    """Build an attachment from a file path. It holds a small file's content, or a large file's path and digest.
+
+    Raises ValueError if the file cannot be attached.
+    """
     path = Path(text).expanduser()
     data = _read_start(path)
     if len(data) <= MAX_INLINE_BYTES:

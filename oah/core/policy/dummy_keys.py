@@ -10,7 +10,7 @@ _COUNTING = "01234567890abcdefghijklmnopqrstuvwxyz"
 
 
 def is_ordinary_text(key: str) -> bool:
-    """Return whether a model could write a key without having seen it, as with `placeholder` or `sk-1234567890`."""
+    """Return whether a key is a guessable dummy value, such as `placeholder` or `sk-1234567890`."""
     parts = [part for part in re.split(r"[-_. <>]", key) if not _is_filler(part)]
     return sum(map(len, parts)) < _MAX_LENGTH and all(map(_WORD.fullmatch, parts))
 

@@ -59,7 +59,11 @@ class SessionReader:
         return replace(facts, unpushed=self._has_unpushed_work(session_id))
 
     def read_received(self, session_id: SessionId) -> Mapping[str, str]:
-        """Return what the last completed run has sent to the conversation, or nothing if that was lost since."""
+        """Return the passages and attachments that the agent has already received, so that a prompt can omit them.
+
+        Each name maps to a passage's fingerprint or an attachment's path. The result is empty if the agent has
+        started a new conversation since then.
+        """
         for run in self._list_recent(session_id):
             attempts = self.store.runs.list_attempts(run.id)
             if any(each.agent == "fresh" and each.agent_reason not in (None, "first") for each in attempts):

@@ -116,7 +116,10 @@ class Assignment:
         return isinstance(self._stop_request, LeaseLost)
 
     def time_until_deadline(self, clock: Clock) -> timedelta | None:
-        """Return the time until the run's deadline, from SQL's timestamps at the start and the local elapsed time."""
+        """Return the time until the run's deadline, or None if it has none.
+
+        It uses the database's timestamps and the elapsed time, so the worker's wall clock does not affect it.
+        """
         run = self.started.run
         if run.deadline_at is None or run.started_at is None:
             return None

@@ -22,7 +22,7 @@ _MAY_HAVE_TIMED_OUT = "The job was cancelled while it ran. GitHub reports an exc
 
 
 def list_jobs(api: ProjectApi, revision: str) -> list[Check]:
-    """Return the check runs of a commit or a branch, or else its jobs of GitHub Actions."""
+    """Return the check runs of a commit or branch. If the token cannot read them, return its GitHub Actions jobs."""
     commit = f"commits/{quote(revision, safe='')}"
     key = (api.url, api.token)
     if key not in api.memory.without_checks:
