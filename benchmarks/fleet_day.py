@@ -21,7 +21,11 @@ from oah.core.model.ids import WorkerId
 from oah.core.model.lane import Lane
 from oah.core.model.run import ReadyClass, RunStatus
 from oah.core.model.worker import WorkerReport, WorkerState
-from oah.core.policy import balance, capacity, pressure, recovery, scale_down, scaling, wait_reasons
+from oah.core.policy.dispatch import balance
+from oah.core.policy.fleet import capacity, pressure
+from oah.core.policy.monitoring import wait_reasons
+from oah.core.policy.recovery import lost_runs
+from oah.core.policy.scaling import scale_down, sizing
 from oah.ports.broker.types import LaneDepth
 from oah.ports.store.stats import LaneRunCounts
 from oah.services.monitoring.pool_load import build_pool_view
@@ -30,7 +34,7 @@ STEP, MINUTE, HOUR = 5, 60, 3600
 SLOTS, LEASE, GRACE, POD_START, PREEMPTION_NOTICE = 8, 30, 60, 45, 30
 WORKER_MIB, DECLARED_MIB = 150, 300
 LANE = Lane("default", "agent")
-RECOVERY = recovery.Rules(recovery.Strategy.REQUEUE_RUNNING)
+RECOVERY = lost_runs.Rules(lost_runs.Strategy.REQUEUE_RUNNING)
 PRESSURE = pressure.Rules()
 EPOCH = datetime(2030, 1, 1, tzinfo=UTC)
 
@@ -161,8 +165,8 @@ class Simulation:
 
     def __init__(self, day: Day) -> None:
         self._day, self._random, self._names = day, random.Random(day.seed), itertools.count()
-        self._rules = scaling.Rules(maximum=3 * day.workers, per_unit=SLOTS, slots_per_unit=SLOTS)
-        self._history = scaling.History()
+        self._rules = sizing.Rules(maximum=3 * day.workers, per_unit=SLOTS, slots_per_unit=SLOTS)
+        self._history = sizing.History()
         self._now = self._generation = 0
         self._workers: list[Worker] = []
         self._queue: list[Run] = []
@@ -277,7 +281,7 @@ class Simulation:
         self._lost = [(at, worker) for at, worker in self._lost if at > self._now]
         for worker in due:
             views = {
-                run: recovery.View(
+                run: lost_runs.View(
                     status,
                     run.recovery_attempts,
                     announced=worker.stopping_since is not None,
@@ -286,17 +290,17 @@ class Simulation:
                 for status, runs in ((RunStatus.RUNNING, worker.running), (RunStatus.WAITING_TOOL, worker.waiting))
                 for run in runs
             }
-            isolate = any(recovery.takes_last_attempt(view, RECOVERY) for view in views.values())
+            isolate = any(lost_runs.takes_last_attempt(view, RECOVERY) for view in views.values())
             for run, view in views.items():
-                self._apply(run, recovery.decide(view, RECOVERY), isolate=isolate)
+                self._apply(run, lost_runs.decide(view, RECOVERY), isolate=isolate)
 
-    def _apply(self, run: Run, decision: recovery.Decision, *, isolate: bool) -> None:
-        if not isinstance(decision, recovery.Requeue):
+    def _apply(self, run: Run, decision: lost_runs.Decision, *, isolate: bool) -> None:
+        if not isinstance(decision, lost_runs.Requeue):
             self._result.counts["quarantined"] += 1
             return
         if decision.counted:
             run.recovery_attempts += 1
-            run.suspect = recovery.becomes_suspect(run.recovery_attempts, last_attempt_taken=isolate)
+            run.suspect = lost_runs.becomes_suspect(run.recovery_attempts, last_attempt_taken=isolate)
         else:
             run.uncounted_losses += 1
         self._result.counts["recovered"] += 1
@@ -344,11 +348,11 @@ class Simulation:
         result.slot_steps += SLOTS * len(members)
         current = sum(not worker.cordoned for worker in members.values())
         signals = replace(self._read_signals(reports), starting=len(members) - len(reports))
-        decision = scaling.decide(signals, self._rules, current=current, history=self._history, now=self._now)
+        decision = sizing.decide(signals, self._rules, current=current, history=self._history, now=self._now)
         self._history = decision.history
         self._resize(members, reports, decision.desired - current)
 
-    def _read_signals(self, reports: list[WorkerReport]) -> scaling.Signals:
+    def _read_signals(self, reports: list[WorkerReport]) -> sizing.Signals:
         """Count as SQL does, which includes the runs of stopping and lost workers."""
         holders = [*self._workers, *(worker for _, worker in self._lost)]
         counts = LaneRunCounts(sum(len(each.running) for each in holders), sum(len(each.waiting) for each in holders))

@@ -18,7 +18,7 @@ from typing import Any
 import click
 
 from benchmarks.scaling_world import Fleet, Sample, Scenario, SimulationResult
-from oah.core.policy.scaling import Rules
+from oah.core.policy.scaling.sizing import Rules
 
 PODS = Rules(
     minimum=0,

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 from itertools import pairwise
 
-from oah.core.policy.scaling import History, Reason, Rules, Signals, decide
+from oah.core.policy.scaling.sizing import History, Reason, Rules, Signals, decide
 
 HOLDS = {Reason.STEADY, Reason.WINDOW_HOLD, Reason.COOLDOWN_HOLD, Reason.BLIND_HOLD}
 P95_OVER = 300.0

@@ -23,7 +23,7 @@ from oah.core.model.actor import of_run
 from oah.core.model.ids import KeyId, WorkspaceId
 from oah.core.model.workspace import ApiKey
 from oah.core.model.workspace import Scope as KeyScope
-from oah.core.policy.egress import is_loopback
+from oah.core.policy.isolation.egress import is_loopback
 from oah.errors import Forbidden, NotFound, OahError, Unauthorized
 from oah.ports.store.protocol import RunFence
 from oah.services.access import api_keys, logins, run_keys

@@ -9,8 +9,8 @@ from typing import Any
 
 from oah.core.dialogue.terminal.screen import Screen
 from oah.core.model.ids import EpochId, WorkerId
-from oah.core.policy.admission import Rules
-from oah.core.policy.agent_offers import AgentNeeds
+from oah.core.policy.access.admission import Rules
+from oah.core.policy.sessions.agent_offers import AgentNeeds
 from oah.ports.attach import NullWorkerConnector, WorkerConnector
 from oah.ports.blobs import Blobs
 from oah.ports.broker.protocol import Broker

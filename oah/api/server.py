@@ -15,7 +15,7 @@ from fastapi import FastAPI
 
 from oah.api.state import ApiState
 from oah.core.dialogue.frames import LONGEST_INPUT
-from oah.core.policy.egress import is_loopback
+from oah.core.policy.isolation.egress import is_loopback
 from oah.errors import InvalidRequest, Unavailable
 from oah.runtime.component import ThreadComponent
 from oah.settings import AuthMode

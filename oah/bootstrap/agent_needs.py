@@ -11,8 +11,8 @@ from oah.core.dialogue.config.profile import (
     choose_fallback_permissions,
     list_recommended,
 )
-from oah.core.policy.agent_offers import AgentNeeds
-from oah.core.policy.provider_resolution import resolve_provider
+from oah.core.policy.providers.resolution import resolve_provider
+from oah.core.policy.sessions.agent_offers import AgentNeeds
 
 
 def collect_agent_needs(profiles: Mapping[str, Profile]) -> dict[str, AgentNeeds]:

@@ -38,8 +38,8 @@ from oah.bootstrap.webhooks import build_webhook_limits
 from oah.controller.config import build_retention_rules
 from oah.core.dialogue.profiles import PROFILES_DIR
 from oah.core.model.ids import WorkerId
-from oah.core.policy.children import ChildAllowlist, ChildBounds
-from oah.core.policy.retention import get_home_retention
+from oah.core.policy.maintenance.retention import get_home_retention
+from oah.core.policy.runs.children import ChildAllowlist, ChildBounds
 from oah.errors import Unavailable
 from oah.ports.store.jobs import JobQueue, NullJobQueue
 from oah.ports.store.protocol import SubmitLimits

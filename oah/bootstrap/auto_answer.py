@@ -10,8 +10,8 @@ from typing import Any
 from oah.adapters.agents.terminal.matching import compile_re2
 from oah.core.dialogue.config.profile import Profile
 from oah.core.model.ids import WorkspaceId
-from oah.core.policy.answer_schema import parse_answer_rules
-from oah.core.policy.auto_answer import Action, Rule
+from oah.core.policy.runs.answer_schema import parse_answer_rules
+from oah.core.policy.runs.auto_answer import Action, Rule
 from oah.errors import InvalidRequest, OahError
 from oah.ports.clock import Clock
 from oah.ports.store.protocol import AccessStore

@@ -12,7 +12,7 @@ from oah.bootstrap.bus_url import resolve_bus_url
 from oah.bus import Caller, Response
 from oah.bus.transports import open_transport
 from oah.core.model.bus import REQUEST_STREAM
-from oah.core.policy.session_defaults import PROBE_LABEL
+from oah.core.policy.sessions.defaults import PROBE_LABEL
 from oah.settings import Settings
 
 

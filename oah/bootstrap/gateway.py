@@ -13,7 +13,7 @@ from oah.bootstrap.messaging import build_messaging
 from oah.bootstrap.resources import ProcessResources, open_resources, require_redis_server, run_process
 from oah.bootstrap.startup import build_startup_gate, list_store_failures
 from oah.core.model.ids import WorkspaceId
-from oah.core.policy.egress import is_loopback
+from oah.core.policy.isolation.egress import is_loopback
 from oah.gateway.auth import GatewayAuthenticator
 from oah.gateway.config import GatewayConfig
 from oah.gateway.mailboxes.async_service import AsyncMailboxService

@@ -14,8 +14,8 @@ from oah.bootstrap.resources import ProcessResources
 from oah.bootstrap.sandbox import build_sandbox
 from oah.controller.config import build_retention_rules
 from oah.core.model.home import HomeRules
-from oah.core.policy.retention import get_home_retention
-from oah.core.policy.snapshots import needs_disk_space
+from oah.core.policy.maintenance.retention import get_home_retention
+from oah.core.policy.storage.snapshots import needs_disk_space
 from oah.ports.homes import Homes
 from oah.services.maintenance.home_cleanup import HomeCleanup
 from oah.settings import Settings

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 
 from oah.core.model.prices import ModelCall, ModelPrices, TokenPrices
-from oah.core.policy.turn_cost import TurnPricer
+from oah.core.policy.providers.turn_cost import TurnPricer
 from oah.errors import InvalidRequest
 from oah.settings import Settings
 

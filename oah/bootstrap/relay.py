@@ -22,9 +22,9 @@ from oah.bus.transports import open_transport
 from oah.controller.config import build_retention_rules
 from oah.core.dialogue.profiles import PROFILES_DIR
 from oah.core.model.bus import AGENTS, RELAY, REQUEST_STREAM, RESPONSE_STREAM, delivery_stream
-from oah.core.policy import admission
-from oah.core.policy.bus import Signer
-from oah.core.policy.retention import RetentionKind, plan_pruning
+from oah.core.policy.access import admission
+from oah.core.policy.maintenance.retention import RetentionKind, plan_pruning
+from oah.core.policy.messaging.bus import Signer
 from oah.errors import InvalidRequest
 from oah.ports.store.types import SubmitLimits
 from oah.runtime.group import ComponentGroup

@@ -26,7 +26,8 @@ from oah.controller.config import build_recovery_rules
 from oah.core.dialogue.config.profile import collect_provider_rules
 from oah.core.dialogue.profiles import PROFILES_DIR
 from oah.core.model.ids import EpochId
-from oah.core.policy import admission, recovery
+from oah.core.policy.access import admission
+from oah.core.policy.recovery import lost_runs
 from oah.errors import InvalidRequest, OahError
 from oah.ports.blobs import Blobs
 from oah.ports.broker.protocol import Broker, BrokerOptions
@@ -99,7 +100,7 @@ class ProcessResources:
             profiles,
         )
 
-    def recovery_overrides(self) -> dict[str, recovery.Override]:
+    def recovery_overrides(self) -> dict[str, lost_runs.Override]:
         """Load the recovery overrides of the local profiles."""
         return load_recovery_overrides(self.settings.data_dir / PROFILES_DIR)
 
@@ -122,11 +123,11 @@ class ProcessResources:
             adapter.close()
 
 
-def load_recovery_overrides(directory: Path) -> dict[str, recovery.Override]:
+def load_recovery_overrides(directory: Path) -> dict[str, lost_runs.Override]:
     """Load the recovery overrides of the profiles that define any."""
     profiles = load_profiles(directory)
-    overrides = {p.name: recovery.Override(p.recovery_strategy, p.recovery_max_attempts) for p in profiles.values()}
-    return {name: override for name, override in overrides.items() if override != recovery.NO_OVERRIDE}
+    overrides = {p.name: lost_runs.Override(p.recovery_strategy, p.recovery_max_attempts) for p in profiles.values()}
+    return {name: override for name, override in overrides.items() if override != lost_runs.NO_OVERRIDE}
 
 
 def load_admission_rules(settings: Settings) -> admission.Rules:

@@ -17,7 +17,7 @@ from oah.adapters.agents.host.sandbox.mechanisms import KernelSandbox, find_mech
 from oah.adapters.embedded.address import socket_path
 from oah.bootstrap.agent_path import agent_path
 from oah.core.dialogue.profiles import PROFILES_DIR
-from oah.core.policy.sandbox import PathPolicy, is_within
+from oah.core.policy.isolation.sandbox import PathPolicy, is_within
 from oah.errors import InvalidRequest
 from oah.ports.sandbox import Mechanism
 from oah.runtime.credentials import credentials_path

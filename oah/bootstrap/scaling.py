@@ -12,7 +12,7 @@ from oah.adapters.processes.target import ProcessTarget
 from oah.bootstrap.kubernetes import apply_pool_overrides, build_kubernetes_target
 from oah.bootstrap.resources import ProcessResources
 from oah.core.model.drain import AtDeadline, DrainOptions
-from oah.core.policy import scale_down, scaling
+from oah.core.policy.scaling import scale_down, sizing
 from oah.errors import InvalidRequest
 from oah.ports.store.scaling import ScaleTarget
 from oah.services.monitoring.pool_load import PoolLoadReader
@@ -122,7 +122,7 @@ def build_scale_rules(settings: Settings, pool: str, own: PoolScaleSettings) -> 
     return ScaleRules(
         pool=pool,
         every=timedelta(seconds=section.every_seconds),
-        scaling=scaling.Rules(
+        scaling=sizing.Rules(
             minimum=setting("minimum"),
             maximum=setting("maximum"),
             per_unit=setting("per_worker") or slots,

@@ -6,7 +6,7 @@ from datetime import timedelta
 
 from oah.adapters.cron.times import CronSimTimes
 from oah.bootstrap.resources import ProcessResources, load_admission_rules
-from oah.core.policy import schedules
+from oah.core.policy.runs import schedules
 from oah.ports.store.protocol import SubmitLimits
 from oah.services.schedules.definitions import ScheduleService
 from oah.services.schedules.scheduler import CronScheduler

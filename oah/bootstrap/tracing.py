@@ -6,7 +6,7 @@ import logging
 import os
 
 from oah import __version__
-from oah.core.policy.tracing import Sampler, parse_sampler
+from oah.core.policy.monitoring.tracing import Sampler, parse_sampler
 from oah.errors import InvalidRequest
 from oah.ports.store.protocol import Store
 from oah.services.monitoring.traces import TraceExporter

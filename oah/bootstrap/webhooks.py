@@ -8,7 +8,8 @@ from functools import cached_property
 
 from oah import __version__
 from oah.bootstrap.resources import ProcessResources
-from oah.core.policy import egress, webhooks
+from oah.core.policy.isolation import egress
+from oah.core.policy.webhooks import delivery
 from oah.ports.http import HttpFailure, HttpRequest, HttpResponse, HttpSender
 from oah.services.webhooks.deliver import DeliverWebhook
 from oah.services.webhooks.endpoints import Limits
@@ -53,7 +54,7 @@ def build_webhook_limits(settings: Settings) -> Limits:
 def build_webhook_handler(resources: ProcessResources, *, should_continue: Callable[[], bool]) -> DeliverWebhook:
     """Build the handler for webhook delivery tasks."""
     section = resources.settings.webhooks
-    rules = webhooks.Rules(
+    rules = delivery.Rules(
         tries=section.tries,
         first=timedelta(seconds=section.retry_seconds),
         longest=timedelta(seconds=section.longest_retry_seconds),

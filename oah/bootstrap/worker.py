@@ -57,7 +57,9 @@ from oah.core.model.ids import WorkerId
 from oah.core.model.lane import Lane
 from oah.core.model.resources import ResourceLimits
 from oah.core.parsing.names import did_you_mean
-from oah.core.policy import claim_order, pressure, retry
+from oah.core.policy.dispatch import claim_order
+from oah.core.policy.fleet import pressure
+from oah.core.policy.runs import retry
 from oah.ports.agent import AgentFactory
 from oah.ports.blobs import Blobs
 from oah.ports.resources import ResourceMonitor

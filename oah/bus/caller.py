@@ -32,7 +32,7 @@ from oah.core.model.bus import (
     reply_stream,
     to_microseconds,
 )
-from oah.core.policy.bus import Signer, build_response, extract_trace_id, validate_envelope
+from oah.core.policy.messaging.bus import Signer, build_response, extract_trace_id, validate_envelope
 from oah.core.specs.base import Body
 from oah.core.specs.run import BusRun
 from oah.core.specs.session import BusSession

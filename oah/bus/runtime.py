@@ -26,7 +26,7 @@ from oah.core.model.bus import (
     delivery_stream,
     to_microseconds,
 )
-from oah.core.policy.bus import build_expiry, build_response, load_envelope, validate_field
+from oah.core.policy.messaging.bus import build_expiry, build_response, load_envelope, validate_field
 from oah.errors import InvalidRequest, Unavailable
 from oah.ports.bus import BusTransport
 from oah.ports.store.bus import Arrival, ClaimedBatch, Completion, InboxMessage, Outgoing

@@ -14,7 +14,7 @@ from typing import Any
 from oah.client.base import ClientBase, omit_none, quote_id, to_seconds
 from oah.client.encoding import Ref
 from oah.core import documents
-from oah.core.policy import webhook_signatures as signatures
+from oah.core.policy.webhooks import signatures
 from oah.errors import Unauthorized
 
 TOLERANCE = timedelta(minutes=5)

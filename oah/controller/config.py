@@ -6,10 +6,13 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import timedelta
 
-from oah.core.policy import clock_jumps as clocks
-from oah.core.policy import orphan, placement, recovery, wake
-from oah.core.policy.recovery import Override
-from oah.core.policy.retention import Rules as RetentionRules
+from oah.core.policy.dispatch import placement
+from oah.core.policy.maintenance.retention import Rules as RetentionRules
+from oah.core.policy.messaging import wake
+from oah.core.policy.recovery import clock_jumps as clocks
+from oah.core.policy.recovery import lost_runs as recovery
+from oah.core.policy.recovery import orphan
+from oah.core.policy.recovery.lost_runs import Override
 from oah.settings import Settings
 
 

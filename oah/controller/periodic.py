@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 
 from oah.core.model.ids import EpochId
-from oah.core.policy.epochs import Suspect, Trusted, Unfinished
+from oah.core.policy.dispatch.epochs import Suspect, Trusted, Unfinished
 from oah.errors import EpochMismatch, OahError
 from oah.ports.clock import Clock
 from oah.ports.telemetry import Telemetry

@@ -16,7 +16,7 @@ from oah.core.model.branches import Branches, PullRequestState, ReviewComment
 from oah.core.model.repository import GitRepository
 from oah.core.model.session import Session
 from oah.core.parsing.git_url import GitUrl
-from oah.core.policy.change_texts import ChangeSummary, Text
+from oah.core.policy.repositories.change_texts import ChangeSummary, Text
 from oah.errors import AgentError
 from oah.ports.homes import PreparedHome
 

@@ -8,7 +8,7 @@ from typing import Protocol
 
 from oah.core.model.resources import ResourceLimits, SessionLoad
 from oah.core.model.run import RunError
-from oah.core.policy.container_limits import Supply
+from oah.core.policy.fleet.container_limits import Supply
 
 
 @dataclass(eq=False)

@@ -12,7 +12,7 @@ from dataclasses import asdict
 from pathlib import Path
 
 from oah.core.model.user_environment import EnvironmentChoice
-from oah.core.policy.exec_pools import is_exec_pool
+from oah.core.policy.sessions.exec_pools import is_exec_pool
 
 
 class ExecRecords:

@@ -17,11 +17,13 @@ from oah.core.model.protection import Protection
 from oah.core.model.provider_rules import ProviderRules
 from oah.core.model.session import Session
 from oah.core.model.worker import WorkerUse
-from oah.core.policy import auto_answer, claim_order, pressure
-from oah.core.policy.auto_answer import Rule
-from oah.core.policy.pressure import Usage
-from oah.core.policy.protection import list_run_warnings
-from oah.core.policy.retry import Rules as RetryRules
+from oah.core.policy.dispatch import claim_order
+from oah.core.policy.fleet import pressure
+from oah.core.policy.fleet.pressure import Usage
+from oah.core.policy.isolation.protection import list_run_warnings
+from oah.core.policy.runs import auto_answer
+from oah.core.policy.runs.auto_answer import Rule
+from oah.core.policy.runs.retry import Rules as RetryRules
 from oah.ports.agent import AgentFactory, KillEscalation
 from oah.ports.broker.epochs import EpochSource
 from oah.ports.broker.protocol import Broker

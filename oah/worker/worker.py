@@ -15,7 +15,7 @@ from datetime import datetime, timedelta
 
 from oah.core.model.ids import SessionId, WorkerId
 from oah.core.model.worker import WorkerState, describe_pressure
-from oah.core.policy.pressure import Resource
+from oah.core.policy.fleet.pressure import Resource
 from oah.errors import Unavailable
 from oah.ports.store.types import RunTransitionResult
 from oah.ports.terminal import HostLost

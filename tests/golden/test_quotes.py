@@ -17,7 +17,7 @@ from oah.core.dialogue.screens import turn
 from oah.core.dialogue.screens.classify import ScreenClassification, ScreenState, classify_screen
 from oah.core.dialogue.terminal.screen import Screen
 from oah.core.model.question import DialogKind
-from oah.core.policy.auto_answer import Action, AskUser, Rule, Rules, decide
+from oah.core.policy.runs.auto_answer import Action, AskUser, Rule, Rules, decide
 from tests.golden.replay import Replay, names, recording, rules_of
 from tests.support.recorded_screens import SCREENS
 from tests.support.screens import pattern

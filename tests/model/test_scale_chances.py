@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from oah.core.policy.scaling import Rules
+from oah.core.policy.scaling.sizing import Rules
 from oah.errors import Unavailable
 from oah.services.scaling.autoscaler import Autoscaler
 from tests.support.scale_world import QUICK, ScaleWorld

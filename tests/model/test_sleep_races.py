@@ -11,7 +11,7 @@ import pytest
 from oah.core.model.checkpoint import Approval
 from oah.core.model.home import HomeMode, SessionHome
 from oah.core.model.session import HoldReason, Placement
-from oah.core.policy.sleep import find_answer
+from oah.core.policy.runs.sleep import find_answer
 from oah.errors import Conflict
 from oah.ports.store.questions import NewQuestion
 from oah.ports.store.steps import RunCaller

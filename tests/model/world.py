@@ -24,7 +24,8 @@ from oah.core.model.lane import Lane
 from oah.core.model.run import OrderMode, Outcome, ReadyClass, RunError, RunStatus
 from oah.core.model.session import Placement, Session, SessionState
 from oah.core.model.workspace import DEFAULT_WORKSPACE
-from oah.core.policy import claim_order, recovery
+from oah.core.policy.dispatch import claim_order
+from oah.core.policy.recovery import lost_runs
 from oah.errors import EpochMismatch, LeaseError, Unavailable
 from oah.ports.broker.protocol import (
     Broker,
@@ -378,14 +379,14 @@ class Leader:
     rota: PeriodicRunner
 
 
-class _Overrides(Mapping[str, recovery.Override]):
+class _Overrides(Mapping[str, lost_runs.Override]):
     """Live view of strategies as recovery overrides."""
 
-    def __init__(self, strategies: Mapping[str, recovery.Strategy]) -> None:
+    def __init__(self, strategies: Mapping[str, lost_runs.Strategy]) -> None:
         self._strategies = strategies
 
-    def __getitem__(self, name: str) -> recovery.Override:
-        return recovery.Override(self._strategies[name])
+    def __getitem__(self, name: str) -> lost_runs.Override:
+        return lost_runs.Override(self._strategies[name])
 
     def __iter__(self) -> Iterator[str]:
         return iter(self._strategies)
@@ -405,7 +406,7 @@ class World:
         redis: Any,
         *,
         sessions: int = 3,
-        strategy: recovery.Strategy = recovery.Strategy.REQUEUE_RUNNING,
+        strategy: lost_runs.Strategy = lost_runs.Strategy.REQUEUE_RUNNING,
         max_attempts: int = 50,
         second: timedelta = SECOND,
     ) -> None:
@@ -420,8 +421,8 @@ class World:
             self.open_session(session)
         self.accepted: dict[RunId, SessionId] = {}
         self.workers = {name: SimWorker(self, name) for name in ("w1", "w2")}
-        rules = recovery.Rules(strategy, max_attempts)
-        self.profiles: dict[str, recovery.Strategy] = {}
+        rules = lost_runs.Rules(strategy, max_attempts)
+        self.profiles: dict[str, lost_runs.Strategy] = {}
         """Recovery strategies by profile."""
         self.leaders = [self._leader(f"leader-{n}", rules) for n in range(2)]
         self.snapshots: list[tuple[Any, float]] = []
@@ -433,7 +434,7 @@ class World:
         """Create a per-process epoch tracker."""
         return EpochTracker(self.store.recovery, self.broker, self.ids, NullTelemetry())
 
-    def _leader(self, holder: str, rules: recovery.Rules) -> Leader:
+    def _leader(self, holder: str, rules: lost_runs.Rules) -> Leader:
         store, broker = FaultyPort(self.store, self), FaultyPort(self.broker, self)
         epochs = EpochTracker(store.recovery, broker, self.ids, NullTelemetry())  # type: ignore[arg-type]
         context = ControllerContext(

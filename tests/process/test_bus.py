@@ -23,7 +23,7 @@ from oah.cli.main import oah
 from oah.cli.supervisor.stack import free_port
 from oah.client import Client
 from oah.core.model.bus import MessageKind, ResponseStatus
-from oah.core.policy.bus import Signer, encode_frame
+from oah.core.policy.messaging.bus import Signer, encode_frame
 from oah.errors import NotFound
 from tests.support.bus import make_envelope, open_engine, send
 from tests.support.source import ROOT

@@ -11,7 +11,7 @@ from oah.core.model.ids import MessageId, SessionId
 from oah.core.model.message import AgentMessage, MessageMode, MessageState, Sender, WakeMode
 from oah.core.model.run import Outcome, Run, RunError, RunStatus
 from oah.core.model.workspace import DEFAULT_WORKSPACE
-from oah.core.policy.wake import Rules
+from oah.core.policy.messaging.wake import Rules
 from oah.errors import RequestError
 from oah.ports.store.agent_messages import AgentMessageSweepResult, InjectionReport, MessageFilter
 from oah.ports.store.mailboxes import AgentDeliveryOptions, NewMessage, SendReceipt

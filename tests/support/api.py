@@ -32,7 +32,7 @@ from oah.core.model.ids import ClaimToken, EpochId, RunId, SessionId, WorkerId
 from oah.core.model.run import Outcome, RunError, RunStatus
 from oah.core.model.worker import WorkerReport, WorkerState
 from oah.core.model.workspace import DEFAULT_WORKSPACE, Scope
-from oah.core.policy.admission import Rules
+from oah.core.policy.access.admission import Rules
 from oah.errors import Unavailable
 from oah.ports.secrets import NullSecrets
 from oah.ports.store.protocol import OutputChunk, RunFence, Settlement, StartClaim, StartedRun

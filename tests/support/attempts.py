@@ -21,7 +21,7 @@ from oah.bootstrap.preflight import build_worker_preflight
 from oah.bootstrap.resources import build_cipher, open_adapters
 from oah.bootstrap.worker import Programs, build_worker_context
 from oah.client import Client
-from oah.core.policy.pressure import Usage
+from oah.core.policy.fleet.pressure import Usage
 from oah.errors import LeaseError
 from oah.ports.resources import NullResourceMonitor
 from oah.ports.terminal import SweepReport

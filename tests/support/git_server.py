@@ -6,7 +6,7 @@ from dataclasses import asdict
 from types import SimpleNamespace
 
 from oah.core.model.branches import PullRequestState
-from oah.core.policy.change_texts import revise
+from oah.core.policy.repositories.change_texts import revise
 from tests.support.git_repos import create_repository, git
 
 BRANCH = "oah/ses_1"

@@ -11,7 +11,7 @@ from typing import Any
 from oah.adapters.kubernetes.client import ClusterOptions, KubernetesClient
 from oah.adapters.kubernetes.target import KubernetesTarget
 from oah.adapters.kubernetes.workload import WorkloadSelector
-from oah.core.policy import scaling
+from oah.core.policy.scaling import sizing
 from oah.services.scaling.autoscaler import Autoscaler
 from tests.support.kube_api import NAMESPACE, KubeApi
 from tests.support.scale_world import QUICK, STARTS, ScaleWorld
@@ -63,7 +63,7 @@ class KubeWorld(ScaleWorld):
             unit.born -= 1000 - number
             unit.busy = 1 if number < busy else 0
 
-    def leader(self, rules: scaling.Rules = QUICK, holder: str = "one", **more: Any) -> Autoscaler:
+    def leader(self, rules: sizing.Rules = QUICK, holder: str = "one", **more: Any) -> Autoscaler:
         return super().leader(rules, holder, target=self.target, **more)
 
     def tick(self, seconds: float) -> None:

@@ -14,7 +14,7 @@ from oah.core.dialogue.config.program import CheckTable, StartFile, VersionTable
 from oah.core.dialogue.config.screen_tables import HeadlessTable, ScreenTable
 from oah.core.dialogue.config.signals import EVENTS, SignalsTable
 from oah.core.parsing.validation import describe_type, nested_schema
-from oah.core.policy.answer_schema import AnswerTable
+from oah.core.policy.runs.answer_schema import AnswerTable
 
 PARSED_BY_DRIVERS = {
     "hooks": HookTable,

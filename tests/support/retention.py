@@ -8,7 +8,7 @@ from typing import Any
 from oah.adapters.blobs.directory import DirectoryBlobs
 from oah.adapters.sql.columns import MICROSECOND
 from oah.adapters.system.clock import SystemClock
-from oah.core.policy.retention import RetentionKind, Rules
+from oah.core.policy.maintenance.retention import RetentionKind, Rules
 from oah.ports.telemetry import NullTelemetry
 from oah.services.maintenance.retention import RetentionPruner
 from tests.support.store_driver import StoreDriver

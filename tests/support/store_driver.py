@@ -21,7 +21,7 @@ from oah.core.model.lane import Lane
 from oah.core.model.run import Outcome, Run, RunClass, RunError, RunStatus
 from oah.core.model.session import Session, SessionState
 from oah.core.model.workspace import DEFAULT_WORKSPACE
-from oah.core.policy.recovery import SUSPECT_AFTER_LOSSES
+from oah.core.policy.recovery.lost_runs import SUSPECT_AFTER_LOSSES
 from oah.errors import RequestError
 from oah.ports.store.protocol import (
     AcceptedRun,

@@ -13,7 +13,7 @@ from oah.core.model.repository import Checkout, Publication
 from oah.core.model.run import Outcome, RunError, RunStatus
 from oah.core.model.usage import Usage
 from oah.core.model.workspace import DEFAULT_WORKSPACE
-from oah.core.policy.admission import Rules
+from oah.core.policy.access.admission import Rules
 from oah.core.specs.watch import WatchSpec
 from oah.ports.store.protocol import RunFence, RunFilter, Settlement, StartClaim, StartedRun, SubmitLimits
 from oah.services.monitoring.wait_reasons import DispatchState

@@ -12,7 +12,7 @@ from oah.core.model.ids import ClaimToken, EpochId, RunId, SessionId, WorkerId, 
 from oah.core.model.lane import Lane
 from oah.core.model.run import Outcome, ReadyClass, Run, RunClass, RunStatus, StartReason
 from oah.core.model.session import Session, SessionState
-from oah.core.policy import claim_order
+from oah.core.policy.dispatch import claim_order
 from oah.errors import OahError
 from oah.ports.agent import Agent, ResumeInfo, TurnControl, TurnRequest, TurnResult
 from oah.ports.broker.offers import Demand

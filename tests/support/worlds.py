@@ -11,7 +11,7 @@ import psycopg
 import pytest
 
 from oah.adapters.sql.store import open_store
-from oah.core.policy.recovery import Strategy
+from oah.core.policy.recovery.lost_runs import Strategy
 from tests.model.stores import RawPostgres, RawRedis, RawSqlite
 from tests.model.world import SECOND, World
 from tests.support.servers_redis import FakeServer

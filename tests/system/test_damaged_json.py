@@ -17,7 +17,7 @@ from oah.controller.process import ControllerContext, create_services
 from oah.core.model.forge import ItemKind, ItemRef
 from oah.core.model.rollout import RolloutRules
 from oah.core.model.watch import Thread, Watch
-from oah.core.policy.tracing import build_spans
+from oah.core.policy.monitoring.tracing import build_spans
 from oah.ports.store.commands import CommandKind
 from oah.ports.store.protocol import RecoveryAction
 from oah.ports.store.run_history import HistoryCursor

@@ -13,7 +13,7 @@ import pytest
 from oah.adapters.forge.pull_requests import HttpForge, list_candidate_apis
 from oah.adapters.system.cipher import sign_rs256
 from oah.core.parsing.git_url import parse_git_url
-from oah.core.policy.change_texts import Text
+from oah.core.policy.repositories.change_texts import Text
 from oah.ports.repositories import PullRequest
 from tests.support.github_description import load_description
 

@@ -9,7 +9,7 @@ from contextlib import closing
 import pytest
 from hypothesis import HealthCheck, Phase, given, seed, settings
 
-from oah.core.policy import egress
+from oah.core.policy.isolation import egress
 from oah.services.webhooks.endpoints import Limits
 from tests.support.api import deploy
 from tests.support.servers_redis import FakeServer

@@ -13,8 +13,8 @@ from oah.core.model.run import Outcome, RunStatus
 from oah.core.model.step import StepKind, StepOutcome, StepReport
 from oah.core.model.timeout import TimeoutReason
 from oah.core.model.usage import Usage
-from oah.core.policy import retry
-from oah.core.policy.step_tracker import MAX_VALUE_CHARACTERS, StepTracker
+from oah.core.policy.runs import retry
+from oah.core.policy.runs.step_tracker import MAX_VALUE_CHARACTERS, StepTracker
 from oah.errors import Unavailable
 from oah.ports.store.results import AgentStep
 from oah.ports.store.types import Settlement

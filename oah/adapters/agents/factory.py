@@ -11,7 +11,7 @@ from oah.adapters.agents.drivers.command import CommandAgent
 from oah.adapters.agents.drivers.headless import HeadlessAgent
 from oah.adapters.agents.drivers.marker import MarkerAgent
 from oah.core.dialogue.config.profile import Kind, Profile
-from oah.core.policy.agent_options import require_support
+from oah.core.policy.sessions.agent_options import require_support
 from oah.errors import NotFound
 from oah.ports.agent import AgentSpec
 

@@ -16,7 +16,7 @@ from oah.core.dialogue.config.profile import Profile, derive_headless_profile, p
 from oah.core.parsing.names import normalize_name
 from oah.core.parsing.text import decode_text
 from oah.core.parsing.values import parse_duration
-from oah.core.policy.answer_schema import normalize_answer_rule, parse_answer_rules
+from oah.core.policy.runs.answer_schema import normalize_answer_rule, parse_answer_rules
 from oah.errors import InvalidRequest
 
 log = logging.getLogger(__name__)

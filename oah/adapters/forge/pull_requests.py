@@ -18,8 +18,8 @@ from oah.adapters.forge.client import ForgeClient, ForgeRefusal
 from oah.adapters.forge.github_app import AppTokens, Signer
 from oah.core.model.branches import PullRequestState, ReviewComment
 from oah.core.parsing.git_url import GitUrl
-from oah.core.policy.change_texts import revise
-from oah.core.policy.repositories import reports_failure, with_status
+from oah.core.policy.repositories.change_texts import revise
+from oah.core.policy.repositories.publishing import reports_failure, with_status
 from oah.errors import AgentError
 from oah.ports.repositories import ExistingPullRequest, PullRequest, RetryLater
 

@@ -19,9 +19,9 @@ from oah.adapters.git.command import BASE_REF, OBJECT_ID, RETIRED_REF, SYNCED_RE
 from oah.adapters.git.inspection import Inspection, InspectionCache, parse_inspection
 from oah.adapters.git.summary import parse_summary
 from oah.adapters.homes.workdir.agent_user import AgentUser
-from oah.core.policy.change_texts import ChangeSummary
-from oah.core.policy.repositories import REVIEW_FILE
-from oah.core.policy.snapshots import REBUILDABLE_NAMES
+from oah.core.policy.repositories.change_texts import ChangeSummary
+from oah.core.policy.repositories.publishing import REVIEW_FILE
+from oah.core.policy.storage.snapshots import REBUILDABLE_NAMES
 from oah.errors import AgentError
 from oah.ports.repositories import CloneState
 

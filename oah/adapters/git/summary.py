@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from oah.core.parsing.text import remove_controls
-from oah.core.policy.change_texts import ChangeSummary
+from oah.core.policy.repositories.change_texts import ChangeSummary
 
 
 def parse_summary(output: str) -> ChangeSummary:

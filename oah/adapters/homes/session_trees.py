@@ -23,7 +23,7 @@ from oah.adapters.homes.snapshots.writer import save_tree
 from oah.core.model.artifact import is_checkpoint_key
 from oah.core.model.home import FileWarning, FileWarningCode, HomeMode, HomeRules, Worktree
 from oah.core.model.session import Session, SessionState
-from oah.core.policy.snapshots import HOME_CACHES, HOME_SECRETS, may_hold_work
+from oah.core.policy.storage.snapshots import HOME_CACHES, HOME_SECRETS, may_hold_work
 from oah.errors import AgentError
 from oah.ports.blobs import Blobs
 from oah.ports.worktrees import Worktrees

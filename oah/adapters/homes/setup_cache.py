@@ -30,8 +30,8 @@ from oah.adapters.homes.workdir.agent_user import AgentUser
 from oah.core.model.artifact import home_archive_prefix
 from oah.core.model.repository import GitRepository
 from oah.core.model.session import Session, secret_names
-from oah.core.policy import bases
-from oah.core.policy import setup_cache as policy
+from oah.core.policy.storage import bases
+from oah.core.policy.storage import setup_cache as policy
 from oah.errors import AgentError, Unavailable
 from oah.ports.blobs import Blobs
 from oah.ports.homes import PreparedHome

@@ -16,7 +16,7 @@ from oah.adapters.homes.snapshots.format import Chunk, Node, Tree
 from oah.adapters.homes.snapshots.index import IndexWriter, index_path
 from oah.adapters.homes.snapshots.scan import TreeRules, walk
 from oah.adapters.homes.snapshots.writer import measure_tree, save_tree
-from oah.core.policy import bases as policy
+from oah.core.policy.storage import bases as policy
 from oah.ports.blobs import Blobs
 
 _SHARED_IN_GIT = ("objects", "lfs", "modules", "packed-refs")

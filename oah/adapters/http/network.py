@@ -9,7 +9,7 @@ from __future__ import annotations
 import httpcore
 
 from oah.adapters.http.deadline import Deadline, DeadlineBackend
-from oah.core.policy import egress
+from oah.core.policy.isolation import egress
 
 
 class EgressDenied(Exception):

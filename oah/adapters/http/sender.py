@@ -17,7 +17,7 @@ import httpcore
 
 from oah.adapters.http.deadline import Deadline
 from oah.adapters.http.network import EgressCheckedBackend, EgressDenied, HostNotResolved
-from oah.core.policy import egress
+from oah.core.policy.isolation import egress
 from oah.errors import InvalidRequest
 from oah.ports.http import HttpFailure, HttpFault, HttpRequest, HttpResponse
 

@@ -15,9 +15,9 @@ from enum import StrEnum
 
 from oah.core.model.provider_error import ProviderError
 from oah.core.model.question import DialogKind
-from oah.core.policy.retention import RetentionKind, StorageKind
-from oah.core.policy.retry import ERROR_CODE_LABELS
-from oah.core.policy.wait_reasons import WaitCode
+from oah.core.policy.maintenance.retention import RetentionKind, StorageKind
+from oah.core.policy.monitoring.wait_reasons import WaitCode
+from oah.core.policy.runs.retry import ERROR_CODE_LABELS
 
 
 class Kind(StrEnum):

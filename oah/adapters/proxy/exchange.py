@@ -26,8 +26,8 @@ from oah.adapters.proxy.price_list import PriceList
 from oah.adapters.proxy.response_body import ResponseBody
 from oah.core.model.provider_error import ProviderError, ProviderFailure
 from oah.core.model.usage import Usage
-from oah.core.policy.dummy_keys import is_ordinary_text
-from oah.core.policy.provider_waits import choose_wait
+from oah.core.policy.providers.dummy_keys import is_ordinary_text
+from oah.core.policy.providers.waits import choose_wait
 from oah.ports.proxy import Forward, Hold, Refuse, Ticket
 
 MAX_REQUEST_BYTES = 64 * 1024 * 1024

@@ -15,8 +15,8 @@ import h11
 
 from oah.adapters.proxy.connection import CHUNK_BYTES, AgentConnection, Headers
 from oah.core.parsing.hosts import LOCALHOST, format_host
-from oah.core.policy.egress import PORTS
-from oah.core.policy.hosts import explain_refused_address, find_endpoint
+from oah.core.policy.isolation.egress import PORTS
+from oah.core.policy.isolation.hosts import explain_refused_address, find_endpoint
 from oah.ports.network import Gate
 from oah.ports.proxy import Refuse
 

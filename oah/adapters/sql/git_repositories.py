@@ -15,7 +15,7 @@ from oah.adapters.sql.schema.runs import runs, sessions
 from oah.core.model.ids import SessionId, WorkspaceId
 from oah.core.model.report import DiffSummary, report_from_dict
 from oah.core.model.repository import Checkout, decode_repository, encode_repository
-from oah.core.policy.repository_definitions import follow
+from oah.core.policy.repositories.definitions import follow
 from oah.errors import NotFound
 from oah.ports.store.types import RunFence
 

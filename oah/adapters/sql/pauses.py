@@ -21,7 +21,7 @@ from oah.adapters.sql.schema.runs import runs, sessions, workspaces
 from oah.core.model.group import Cap, Group, GroupKind, Pause
 from oah.core.model.ids import WorkspaceId
 from oah.core.model.lane import Lane
-from oah.core.policy import wait_reasons
+from oah.core.policy.monitoring import wait_reasons
 from oah.errors import InvalidRequest, NotFound
 
 WRITE_LOCK = 0x0A4_9A05

@@ -19,7 +19,7 @@ from oah.core.model.actor import find_run
 from oah.core.model.ids import RunId, WorkspaceId
 from oah.core.model.report import usage_from_dict
 from oah.core.model.usage import Usage, UsageChange
-from oah.core.policy.children import MAX_TREE_DEPTH
+from oah.core.policy.runs.children import MAX_TREE_DEPTH
 
 _AMOUNTS = ("input_tokens", "output_tokens", "cached_tokens", "cost_usd")
 _COMPANION = "{}/unpriced"

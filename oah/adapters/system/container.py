@@ -12,7 +12,7 @@ import psutil
 
 from oah.adapters.system.hidden_task_limit import HiddenTaskLimit
 from oah.adapters.system.host_stats import CGROUPS, MEMBERSHIP, list_cgroups, read_counters, read_used_memory
-from oah.core.policy.container_limits import Limited, Supply
+from oah.core.policy.fleet.container_limits import Limited, Supply
 
 
 class CgroupContainer:

@@ -12,7 +12,7 @@ import threading
 import time
 from collections.abc import Callable
 
-from oah.core.policy.container_limits import TASK_RESERVE
+from oah.core.policy.fleet.container_limits import TASK_RESERVE
 
 _ASSUMED_TASKS = 256
 _PROBE_THREADS = 4 * TASK_RESERVE

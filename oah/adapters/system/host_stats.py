@@ -16,7 +16,7 @@ from pathlib import Path
 import psutil
 
 from oah.adapters.system.load import AgentLoad, usable_cpus
-from oah.core.policy.pressure import Usage
+from oah.core.policy.fleet.pressure import Usage
 
 CGROUPS = Path("/sys/fs/cgroup")
 MEMBERSHIP = Path("/proc/self/cgroup")

@@ -12,7 +12,7 @@ from oah.api.schemas.requests import Filter
 from oah.api.state import ApiStateDep
 from oah.core.model.actor import CALLER
 from oah.core.parsing.values import parse_timestamp
-from oah.core.policy.sign_in import normalize_actor
+from oah.core.policy.access.sign_in import normalize_actor
 from oah.errors import InvalidRequest
 from oah.ports.store.types import ListFilter
 

@@ -26,9 +26,9 @@ from oah.api.state import ApiState, ApiStateDep
 from oah.core import documents
 from oah.core.model.ids import WorkspaceId
 from oah.core.model.workspace import Scope
-from oah.core.policy import admission
-from oah.core.policy.session_defaults import AGENT_FIELDS
-from oah.core.policy.sign_in import MAX_NAME_LENGTH, parse_person
+from oah.core.policy.access import admission
+from oah.core.policy.access.sign_in import MAX_NAME_LENGTH, parse_person
+from oah.core.policy.sessions.defaults import AGENT_FIELDS
 from oah.core.specs.base import Body
 from oah.core.specs.session import SessionDefaults
 from oah.errors import Forbidden, InvalidRequest, NotFound

@@ -16,7 +16,7 @@ from oah.api.state import ApiStateDep
 from oah.core import documents
 from oah.core.model.actor import CALLER
 from oah.core.model.workspace import Scope
-from oah.core.policy import admission
+from oah.core.policy.access import admission
 from oah.ports.store.audit import AuditFilter, AuditRow
 from oah.ports.store.jobs import Job, JobItem, JobState
 from oah.services.access import workspaces

@@ -15,7 +15,7 @@ from oah.api.state import ApiStateDep
 from oah.core import documents
 from oah.core.model.repository import SESSION_PLACEHOLDER
 from oah.core.model.workspace import Scope
-from oah.core.policy import admission
+from oah.core.policy.access import admission
 from oah.core.specs.repository import RepositorySpec
 from oah.errors import InvalidRequest
 from oah.services.access import workspaces

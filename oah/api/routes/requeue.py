@@ -19,8 +19,8 @@ from oah.core import documents
 from oah.core.model.ids import RunId, SessionId
 from oah.core.model.run import RecoveryState, RunStatus
 from oah.core.model.workspace import Scope
-from oah.core.policy import admission
-from oah.core.policy.requeue import describe_current_files
+from oah.core.policy.access import admission
+from oah.core.policy.maintenance.requeue import describe_current_files
 from oah.core.specs.base import Body
 from oah.errors import InvalidRequest
 from oah.ports.store.jobs import Job

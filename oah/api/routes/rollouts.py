@@ -18,7 +18,7 @@ from oah.core import documents
 from oah.core.model.drain import AtDeadline, DrainOptions
 from oah.core.model.rollout import Member, Rollout, RolloutRules, Stage
 from oah.core.model.workspace import Scope
-from oah.core.policy import admission
+from oah.core.policy.access import admission
 from oah.core.specs.base import Body, Number
 from oah.services.fleet import rollouts as service
 

@@ -40,8 +40,8 @@ from oah.core.dialogue.screens.reply import TRUNCATION_NOTICE
 from oah.core.model.ids import RunId, SessionId
 from oah.core.model.run import RecoveryState, Run, RunClass, RunStatus
 from oah.core.model.workspace import Scope
-from oah.core.policy import admission
-from oah.core.policy.children import resolve_parent
+from oah.core.policy.access import admission
+from oah.core.policy.runs.children import resolve_parent
 from oah.errors import NotFound
 from oah.ports.store.protocol import CancelReply, RunFilter
 from oah.ports.store.short_ids import IdKind

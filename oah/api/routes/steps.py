@@ -24,7 +24,7 @@ from oah.core.model.run import Run
 from oah.core.model.step import StepKind
 from oah.core.model.workspace import Scope
 from oah.core.parsing.secret_mask import SecretMask
-from oah.core.policy import admission
+from oah.core.policy.access import admission
 from oah.core.specs.base import Body, Number
 from oah.errors import InvalidRequest
 from oah.ports.store.steps import RunCaller

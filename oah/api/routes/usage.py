@@ -20,7 +20,7 @@ from oah.core import documents
 from oah.core.model.budget import Budget, BudgetPeriod, BudgetStatus
 from oah.core.model.usage import sum_usage
 from oah.core.model.workspace import Scope
-from oah.core.policy.attribution import add_unattributed
+from oah.core.policy.monitoring.attribution import add_unattributed
 from oah.core.specs.base import Body
 from oah.errors import InvalidRequest
 from oah.services.access import workspaces

@@ -15,7 +15,7 @@ from oah.api.state import ApiState, ApiStateDep
 from oah.core import documents
 from oah.core.model.watch import Watch
 from oah.core.model.workspace import Scope
-from oah.core.policy import admission
+from oah.core.policy.access import admission
 from oah.core.specs.watch import WatchSpec
 from oah.services.access import workspaces
 from oah.services.watches.definitions import WatchService

@@ -1,4 +1,4 @@
-"""Schemas for request bodies and parameters. Admission rules are in `oah.core.policy.admission`."""
+"""Schemas for request bodies and parameters. Admission rules are in `oah.core.policy.access.admission`."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from oah.core.model.message import WakeMode
 from oah.core.model.workspace import Scope
 from oah.core.options import Permissions
 from oah.core.parsing.names import normalize_name
-from oah.core.policy.recovery import Strategy
+from oah.core.policy.recovery.lost_runs import Strategy
 from oah.core.specs.base import Body, Number
 from oah.core.specs.hosts import HostList
 from oah.core.specs.run import RunSpec

@@ -22,7 +22,7 @@ from oah.core.model.run import COMMAND_METADATA_KEY, Attempt, Run, RunStatus, St
 from oah.core.model.session import Session
 from oah.core.model.worker import WorkerReport
 from oah.core.model.workspace import ApiKey, Workspace
-from oah.core.policy.wait_reasons import WaitReason
+from oah.core.policy.monitoring.wait_reasons import WaitReason
 from oah.errors import InvalidRequest
 from oah.ports.store.protocol import INPUT_EXCERPT_CHARS, AcceptedRun
 from oah.ports.store.types import SessionOverview

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from oah.cli.doctor.findings import Finding, fail, ok, warn
 from oah.core.model.ids import EpochId, SessionId
-from oah.core.policy.ready_faults import FAULT_DESCRIPTIONS, Fault
+from oah.core.policy.recovery.ready_faults import FAULT_DESCRIPTIONS, Fault
 
 if TYPE_CHECKING:
     from oah.ports.broker.protocol import Broker

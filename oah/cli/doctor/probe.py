@@ -11,7 +11,7 @@ from oah.cli.connection import Connection, resolve_api_key
 from oah.cli.doctor.bus import is_bus_used
 from oah.cli.doctor.findings import Finding, Level, fail, ok, warn
 from oah.core.parsing.masking import mask_text
-from oah.core.policy.session_defaults import PROBE_LABEL
+from oah.core.policy.sessions.defaults import PROBE_LABEL
 from oah.errors import Forbidden, NotFound, OahError
 
 if TYPE_CHECKING:

@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from oah.cli.doctor.findings import Finding, ok, warn
-from oah.core.policy.protection import AGENT_SANDBOX_REMEDY
+from oah.core.policy.isolation.protection import AGENT_SANDBOX_REMEDY
 
 if TYPE_CHECKING:
     from oah.core import documents

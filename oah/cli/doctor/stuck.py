@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Literal
 
 from oah.cli.doctor.findings import Finding, fail, ok, warn
 from oah.cli.output import format_duration
-from oah.core.policy.wait_reasons import format_withdrawals
+from oah.core.policy.monitoring.wait_reasons import format_withdrawals
 
 if TYPE_CHECKING:
     from oah.core import documents

@@ -22,7 +22,7 @@ from oah.cli.supervisor.control import ControlServer, listen, read_token
 from oah.cli.supervisor.local_api import LocalApi
 from oah.cli.supervisor.session_workers import SessionWorker, SessionWorkers, WorkerRequest
 from oah.cli.supervisor.stack import EXEC_LOCK_FILE, REPOSITORIES_VARIABLE, StackPlan
-from oah.core.policy.exec_pools import POOL_PREFIX, is_exec_pool
+from oah.core.policy.sessions.exec_pools import POOL_PREFIX, is_exec_pool
 from oah.errors import Unavailable
 from oah.runtime.exec_records import ExecRecords
 

@@ -27,7 +27,7 @@ from oah.cli.supervisor.private_stack import PrivateStack
 from oah.cli.supervisor.session_workers import IDLE_SECONDS, SessionWorker, WorkerRequest
 from oah.cli.supervisor.stack import StackPlan
 from oah.cli.supervisor.unattended_work import UnattendedWork
-from oah.core.policy.exec_pools import POOL_PREFIX
+from oah.core.policy.sessions.exec_pools import POOL_PREFIX
 from oah.errors import Unavailable
 from oah.runtime.exec_records import ExecRecords
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, cast
 from oah.cli.supervisor.caller_cache import CallerCache
 from oah.cli.supervisor.local_api import LocalApi
 from oah.cli.supervisor.session_workers import SessionWorker, SessionWorkers, WorkerRequest
-from oah.core.policy.exec_pools import POOL_PREFIX
+from oah.core.policy.sessions.exec_pools import POOL_PREFIX
 from oah.errors import AgentError, Unavailable
 from oah.runtime.exec_records import ExecRecords
 

@@ -20,7 +20,7 @@ class TurnPosition:
     """How much of a turn a checkpoint holds.
 
     Attributes:
-        turn: Identifies the execution of the run's input. See `oah.core.policy.continuation.turn_key`.
+        turn: Identifies the execution of the run's input. See `oah.core.policy.runs.continuation.turn_key`.
         attempt: The attempt that `at` refers to.
         at: The checkpoint has the result of every call that this attempt ended by this time, on the database's clock.
         cwd: The working directory of that attempt.

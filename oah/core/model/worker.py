@@ -86,7 +86,10 @@ class WorkerReport:
     withdrawn: Mapping[str, str] = field(default_factory=dict)
     """Disabled profiles and their reasons, such as a missing program or an unsupported version."""
     waits: Mapping[str, Mapping[int, int]] = field(default_factory=dict)
-    """Queue wait histograms by class, for runs started in the last five minutes. See `core/policy/quantiles.py`."""
+    """Queue wait histograms by class, for runs started in the last five minutes.
+
+    See `core/policy/monitoring/quantiles.py`.
+    """
     waits_now: Mapping[str, Mapping[int, int]] = field(default_factory=dict)
     """Queue wait histograms for the last minute."""
     embedded: bool = False

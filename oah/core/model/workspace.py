@@ -47,7 +47,7 @@ class Workspace:
     recovery_max_attempts: int | None = None
     """Recovery limit for this workspace. None uses the deployment's setting."""
     answers: tuple[Mapping[str, Any], ...] = ()
-    """Rules for answering agent questions automatically. See `core/policy/auto_answer.py`."""
+    """Rules for answering agent questions automatically. See `core/policy/runs/auto_answer.py`."""
     worktree: Worktree | None = None
     """Default worktree for sessions created without a working directory."""
     defaults: Mapping[str, Any] = field(default_factory=dict)

@@ -7,7 +7,7 @@ from datetime import datetime, timedelta
 from typing import Protocol
 
 from oah.core.model.ids import WorkspaceId
-from oah.core.policy.failure_rates import PoolOutcomes
+from oah.core.policy.monitoring.failure_rates import PoolOutcomes
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,7 +9,7 @@ from typing import Protocol
 
 from oah.core.model.ids import DeliveryId, MessageId, RunId, SessionId, WorkspaceId
 from oah.core.model.message import AgentMessage, Cursors, MessageState, WakeMode
-from oah.core.policy.wake import Rules
+from oah.core.policy.messaging.wake import Rules
 from oah.ports.store.types import AcceptedRun, Page, RunFence
 
 
@@ -62,7 +62,7 @@ class MessageFilter:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WakeResult:
-    """Result of a manual wake. If no run was created, `why_not` is a reason from `oah.core.policy.wake`."""
+    """Result of a manual wake. If no run was created, `why_not` is a reason from `oah.core.policy.messaging.wake`."""
 
     session_id: SessionId
     mode: WakeMode

@@ -10,7 +10,7 @@ from typing import NamedTuple, Protocol
 from oah.core.model.bus import Envelope, InboxState
 from oah.core.model.ids import SessionId
 from oah.core.model.session import Session
-from oah.core.policy.bus import Signer, sign_frame, signer_of
+from oah.core.policy.messaging.bus import Signer, sign_frame, signer_of
 from oah.errors import OahError
 from oah.ports.bus import StreamState
 from oah.ports.store.types import AcceptedRun, NewRun, SubmitLimits

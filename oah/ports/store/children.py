@@ -8,7 +8,7 @@ from typing import Protocol
 
 from oah.core.model.ids import ClaimToken, RunId, SessionId
 from oah.core.model.session import Session
-from oah.core.policy.children import ChildBounds
+from oah.core.policy.runs.children import ChildBounds
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,7 +11,7 @@ from oah.core.model.ids import ClaimToken, RunId, SessionId, WorkerId, Workspace
 from oah.core.model.lane import Lane
 from oah.core.model.run import ReadyClass, RunStatus
 from oah.core.model.session import HoldReason
-from oah.core.policy.recovery import NO_OVERRIDE, Override
+from oah.core.policy.recovery.lost_runs import NO_OVERRIDE, Override
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,7 +12,7 @@ from datetime import datetime, timedelta
 from typing import Protocol
 
 from oah.core.model.ids import RunId, SessionId
-from oah.core.policy.retention import RetentionKind
+from oah.core.policy.maintenance.retention import RetentionKind
 from oah.ports.store.session_storage import SessionStorageStore
 
 

@@ -8,7 +8,7 @@ from typing import Protocol
 
 from oah.core.model.ids import WorkspaceId
 from oah.core.model.session import Session
-from oah.core.policy.idle_sessions import IdleSession
+from oah.core.policy.maintenance.idle_sessions import IdleSession
 
 
 class SessionStorageStore(Protocol):

@@ -12,7 +12,7 @@ from oah.core.model.home import SessionHome
 from oah.core.model.ids import RunId, SessionId, WorkerId, WorkspaceId
 from oah.core.model.lane import Lane
 from oah.core.model.session import HoldReason
-from oah.core.policy.wait_reasons import BlockingRun, CapUsage
+from oah.core.policy.monitoring.wait_reasons import BlockingRun, CapUsage
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,7 +13,7 @@ from enum import StrEnum
 from typing import Any, Protocol
 
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
-from oah.core.policy.webhooks import DeliveryDecision
+from oah.core.policy.webhooks.delivery import DeliveryDecision
 from oah.ports.store.types import Page
 
 MAX_LOGGED_ATTEMPTS = 32

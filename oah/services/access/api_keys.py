@@ -9,7 +9,7 @@ from datetime import datetime
 
 from oah.core.model.ids import KeyId, WorkspaceId
 from oah.core.model.workspace import ApiKey, Scope, SignInKind
-from oah.core.policy import admission
+from oah.core.policy.access import admission
 from oah.errors import InvalidRequest, NotFound, Unauthorized
 from oah.ports.clock import Clock, Ids
 from oah.ports.store.protocol import AccessStore

@@ -21,7 +21,7 @@ from oah.core.model.actor import of_person
 from oah.core.model.ids import KeyId, RunId, SessionId, WorkspaceId
 from oah.core.model.person import AccessRule, Person
 from oah.core.model.workspace import ApiKey, Scope, SignInKind
-from oah.core.policy.sign_in import highest_scope, match_rules, read_person
+from oah.core.policy.access.sign_in import highest_scope, match_rules, read_person
 from oah.errors import Forbidden, InvalidRequest, NotFound, Unauthorized, Unavailable
 from oah.ports.clock import Clock, Ids
 from oah.ports.identity import AuthorizationRequest, IdentityProvider

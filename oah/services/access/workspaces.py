@@ -9,7 +9,7 @@ from oah.core.model.home import worktree_from_dict
 from oah.core.model.ids import WorkspaceId
 from oah.core.model.run import RecoveryStrategy
 from oah.core.model.workspace import DEFAULT_WORKSPACE, Workspace
-from oah.core.policy import admission
+from oah.core.policy.access import admission
 from oah.errors import InvalidRequest, NotFound
 from oah.ports.clock import Ids
 from oah.ports.store.protocol import AccessStore

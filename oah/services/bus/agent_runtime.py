@@ -21,8 +21,8 @@ from oah.core.model.bus import (
 )
 from oah.core.model.ids import EpochId, RunId, SessionId, WorkspaceId
 from oah.core.model.session import Session
-from oah.core.policy import admission
-from oah.core.policy.bus import Signer, build_expiry, build_response, encode_frame
+from oah.core.policy.access import admission
+from oah.core.policy.messaging.bus import Signer, build_expiry, build_response, encode_frame
 from oah.core.specs.run import BusRun
 from oah.core.specs.session import BusSession
 from oah.errors import Conflict, LeaseError, OahError, RequestError, Unauthorized, Unavailable

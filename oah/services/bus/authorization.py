@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import cache
 
 from oah.core.model.workspace import DEFAULT_WORKSPACE, ApiKey, Scope
-from oah.core.policy.bus import Frame, Signer
+from oah.core.policy.messaging.bus import Frame, Signer
 from oah.errors import Forbidden, NotFound, RequestError, Unauthorized
 from oah.ports.clock import Clock
 from oah.ports.store.bus import BusStore

@@ -9,7 +9,7 @@ from itertools import groupby
 from typing import NamedTuple
 
 from oah.core.model.bus import BATCH_SIZE, InboxState, MessageKind
-from oah.core.policy.bus import Frame, decode_frame, split_entry
+from oah.core.policy.messaging.bus import Frame, decode_frame, split_entry
 from oah.errors import OahError, RequestError
 from oah.ports.bus import BusTransport
 from oah.ports.store.bus import Arrival, Inbox

@@ -18,7 +18,7 @@ from oah.core.model.bus import (
     reply_stream,
     to_microseconds,
 )
-from oah.core.policy.bus import Signer, build_expiry, build_response, encode_frame
+from oah.core.policy.messaging.bus import Signer, build_expiry, build_response, encode_frame
 from oah.errors import Forbidden, InvalidRequest, NotFound, RequestError, Unauthorized
 from oah.ports.clock import Clock
 from oah.ports.store.bus import Arrival, BusStore, Inbox, InboxMessage, Outgoing

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 
 from oah.core.model.epoch import EpochView
 from oah.core.model.ids import EpochId
-from oah.core.policy.epochs import Decision, Suspect, evaluate_epoch
+from oah.core.policy.dispatch.epochs import Decision, Suspect, evaluate_epoch
 from oah.errors import Rebuilding, Unavailable
 from oah.ports.broker.protocol import Broker, BrokerEpochs
 from oah.ports.clock import Ids

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 from oah.core.model.group import ALL, Cap, Group, GroupKind, Pause, group_for_workspace
 from oah.core.model.ids import EpochId, WorkspaceId
-from oah.core.policy import admission
+from oah.core.policy.access import admission
 from oah.errors import Forbidden, InvalidRequest
 from oah.ports.broker.protocol import Broker
 from oah.ports.store.pauses import PauseStore

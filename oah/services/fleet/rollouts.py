@@ -13,7 +13,7 @@ from typing import Protocol
 
 from oah.core.model.rollout import Rollout, RolloutRules, RolloutState, Stage
 from oah.core.model.worker import WorkerReport
-from oah.core.policy import rollout as policy
+from oah.core.policy.fleet import rollout as policy
 from oah.errors import Conflict, NotFound
 from oah.ports.broker.protocol import Broker
 from oah.ports.clock import Ids

@@ -9,7 +9,14 @@ from datetime import timedelta
 
 from oah.core.model.ids import WorkspaceId
 from oah.core.model.session import Session
-from oah.core.policy.idle_sessions import REF_FILES, IdleSession, KeepReason, find_use, find_work, has_other_commits
+from oah.core.policy.maintenance.idle_sessions import (
+    REF_FILES,
+    IdleSession,
+    KeepReason,
+    find_use,
+    find_work,
+    has_other_commits,
+)
 from oah.errors import Conflict, OahError
 from oah.ports.repositories import Forge
 from oah.ports.secrets import Secrets, require_secret

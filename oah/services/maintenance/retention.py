@@ -13,8 +13,8 @@ from datetime import timedelta
 
 from oah.core.model.artifact import home_archive_prefix, run_blob_prefixes
 from oah.core.model.ids import RunId
-from oah.core.policy import setup_cache
-from oah.core.policy.retention import PruneStep, RetentionKind, Rules, plan_pruning
+from oah.core.policy.maintenance.retention import PruneStep, RetentionKind, Rules, plan_pruning
+from oah.core.policy.storage import setup_cache
 from oah.ports.blobs import Blobs
 from oah.ports.broker.protocol import WorkerRegistry
 from oah.ports.clock import Clock

@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from datetime import timedelta
 
 from oah.core.model.artifact import HOMES_ROOT, is_snapshot_key
-from oah.core.policy import bases
-from oah.core.policy.retention import StorageKind
+from oah.core.policy.maintenance.retention import StorageKind
+from oah.core.policy.storage import bases
 from oah.errors import Conflict
 from oah.ports.blobs import Blobs
 from oah.ports.clock import Clock

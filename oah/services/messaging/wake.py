@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 
 from oah.core.model.ids import EpochId, SessionId, WorkspaceId
-from oah.core.policy.wake import Rules
+from oah.core.policy.messaging.wake import Rules
 from oah.errors import LeaseError, Unavailable
 from oah.ports.broker.protocol import Broker
 from oah.ports.store.agent_messages import AgentMessageSweepResult, WakeResult

@@ -8,8 +8,8 @@ from datetime import timedelta
 
 from oah.core.model.run import ReadyClass, RunStatus
 from oah.core.model.worker import WorkerReport, WorkerState
-from oah.core.policy.quantiles import merge_histograms, quantile
-from oah.core.policy.wait_reasons import WaitCode
+from oah.core.policy.monitoring.quantiles import merge_histograms, quantile
+from oah.core.policy.monitoring.wait_reasons import WaitCode
 from oah.ports.broker.protocol import Broker, BrokerQueueStats
 from oah.ports.clock import Clock
 from oah.ports.store.protocol import Store

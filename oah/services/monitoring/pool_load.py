@@ -18,10 +18,10 @@ from oah.core.model.ids import WorkerId
 from oah.core.model.lane import Lane
 from oah.core.model.run import ReadyClass
 from oah.core.model.worker import WorkerReport, WorkerState, WorkerUse
-from oah.core.policy.pool_capacity import Needs, count_missing_suspect_slots, sum_capacity
-from oah.core.policy.quantiles import merge_histograms, quantile
-from oah.core.policy.scaling import Signals
-from oah.core.policy.single_use import BEGUN_CLASSES
+from oah.core.policy.monitoring.quantiles import merge_histograms, quantile
+from oah.core.policy.scaling.pool_capacity import Needs, count_missing_suspect_slots, sum_capacity
+from oah.core.policy.scaling.single_use import BEGUN_CLASSES
+from oah.core.policy.scaling.sizing import Signals
 from oah.errors import Unavailable
 from oah.ports.broker.protocol import Broker
 from oah.ports.broker.types import BrokerQueueStats, LaneDepth

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 
 from oah.core.model.worker import WorkerReport
-from oah.core.policy.quantiles import merge_histograms, quantile
+from oah.core.policy.monitoring.quantiles import merge_histograms, quantile
 from oah.errors import NotFound, Unavailable
 from oah.ports.broker.protocol import Broker
 from oah.ports.clock import Clock

@@ -14,7 +14,7 @@ from oah.core.model.epoch import EpochView
 from oah.core.model.ids import EpochId, WorkerId, WorkspaceId
 from oah.core.model.run import ReadyClass, RecoveryState, Run, RunClass
 from oah.core.model.worker import WorkerReport, WorkerState
-from oah.core.policy.quantiles import merge_histograms, quantile
+from oah.core.policy.monitoring.quantiles import merge_histograms, quantile
 from oah.errors import Unavailable
 from oah.ports.broker.protocol import Broker, BrokerQueueStats, LaneDepth
 from oah.ports.store.protocol import RecoveryStore, RunFilter, RunStore, StatsStore, StoreCounts

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 
-from oah.core.policy.tracing import build_spans
+from oah.core.policy.monitoring.tracing import build_spans
 from oah.ports.store.run_history import HistoryCursor, RunHistoryStore
 from oah.ports.tracing import SpanSink
 

@@ -15,8 +15,8 @@ from oah.core.model.lane import Lane
 from oah.core.model.run import Run, RunStatus, Step
 from oah.core.model.session import Placement
 from oah.core.model.worker import WorkerReport, WorkerState
-from oah.core.policy import wait_reasons as waiting
-from oah.core.policy.wait_reasons import WaitCode, WaitReason
+from oah.core.policy.monitoring import wait_reasons as waiting
+from oah.core.policy.monitoring.wait_reasons import WaitCode, WaitReason
 from oah.errors import LeaseError, OahError, Unavailable
 from oah.ports.broker.protocol import Broker
 from oah.ports.broker.types import BrokerQueueStats

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import replace
 
-from oah.core.policy import clock_jumps
+from oah.core.policy.recovery import clock_jumps
 from oah.ports.broker.protocol import Broker
 from oah.ports.clock import Clock
 from oah.ports.store.protocol import Store

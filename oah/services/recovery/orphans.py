@@ -13,8 +13,8 @@ from datetime import timedelta
 
 from oah.core.model.epoch import EpochState
 from oah.core.model.ids import ClaimToken, EpochId, SessionId
-from oah.core.policy import orphan
-from oah.core.policy.orphan import Orphan, Restore
+from oah.core.policy.recovery import orphan
+from oah.core.policy.recovery.orphan import Orphan, Restore
 from oah.ports.broker.protocol import Broker, LeaseView
 from oah.ports.store.protocol import OwnerRow
 from oah.services.decision_log import DecisionLog
@@ -33,7 +33,7 @@ class OwnerCheckResult:
 
 @dataclass(frozen=True, slots=True)
 class OwnerChecker:
-    """Applies `oah/core/policy/orphan.py` to owner rows, then restores leases or recovers runs."""
+    """Applies `oah/core/policy/recovery/orphan.py` to owner rows, then restores leases or recovers runs."""
 
     broker: Broker
     places: SessionPlacement

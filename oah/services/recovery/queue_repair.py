@@ -15,8 +15,8 @@ from enum import StrEnum
 from oah.core.model.ids import EpochId, SessionId, WorkspaceId
 from oah.core.model.lane import Lane
 from oah.core.model.run import ReadyClass
-from oah.core.policy import ready_faults
-from oah.core.policy.ready_faults import Fault, OwnershipView
+from oah.core.policy.recovery import ready_faults
+from oah.core.policy.recovery.ready_faults import Fault, OwnershipView
 from oah.errors import InvalidRequest, NotFound
 from oah.ports.broker.protocol import Broker, LeaseView
 from oah.ports.broker.ready_sets import ALL_WORKSPACES, EntryConsistency, ReadyEntry, ReadySet

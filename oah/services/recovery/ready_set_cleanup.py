@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from datetime import timedelta
 
-from oah.core.policy.ready_faults import LEADER_ONLY_FAULTS
+from oah.core.policy.recovery.ready_faults import LEADER_ONLY_FAULTS
 from oah.ports.broker.protocol import Broker
 from oah.ports.clock import Clock
 from oah.ports.store.protocol import Store

@@ -12,8 +12,8 @@ from dataclasses import dataclass
 from datetime import timedelta
 
 from oah.core.model.ids import EpochId, RunId, SessionId
-from oah.core.policy import placement
-from oah.core.policy.placement import InPlace, PutHeld, PutLeased, PutReady
+from oah.core.policy.dispatch import placement
+from oah.core.policy.dispatch.placement import InPlace, PutHeld, PutLeased, PutReady
 from oah.ports.broker.protocol import Broker, EnqueueRequest, LeaseView
 from oah.ports.clock import Clock
 from oah.ports.store.protocol import QueuedSession, QueueStore, StatsStore

@@ -10,8 +10,8 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from oah.core.model.ids import WorkerId
-from oah.core.policy import recovery
-from oah.core.policy.recovery import Cancel, DropOwner, Fail, Quarantine, Requeue
+from oah.core.policy.recovery import lost_runs
+from oah.core.policy.recovery.lost_runs import Cancel, DropOwner, Fail, Quarantine, Requeue
 from oah.errors import EpochMismatch, LeaseError, OahError, Unavailable
 from oah.ports.broker.epochs import EpochSource
 from oah.ports.store.protocol import (
@@ -26,7 +26,7 @@ from oah.ports.telemetry import Telemetry
 from oah.services.decision_log import DecisionLog
 from oah.services.dispatch.placement import DeadLease, SessionPlacement
 
-_ACTIONS: dict[type[recovery.Decision], RecoveryAction] = {
+_ACTIONS: dict[type[lost_runs.Decision], RecoveryAction] = {
     Requeue: RecoveryAction.REQUEUE,
     Fail: RecoveryAction.FAIL,
     Quarantine: RecoveryAction.QUARANTINE,
@@ -66,9 +66,9 @@ class RecoverOwners:
     places: SessionPlacement
     epochs: EpochSource
     telemetry: Telemetry
-    rules: recovery.Rules
+    rules: lost_runs.Rules
     decisions: DecisionLog
-    profiles: Mapping[str, recovery.Override] = field(default_factory=dict)
+    profiles: Mapping[str, lost_runs.Override] = field(default_factory=dict)
 
     def __call__(self, orphans: Sequence[OwnerRow], *, cause: str, by: str) -> list[RecoveryResult]:
         """Recover the sessions and release their leases. `cause` is a reason such as `worker_lost`."""
@@ -96,13 +96,13 @@ class RecoverOwners:
 
     def fails_lost_runs(self, owner: OwnerRow) -> bool:
         """Return whether the strategy of the owner's run is `fail`."""
-        return self._resolve_rules(owner).rules.strategy is recovery.Strategy.FAIL
+        return self._resolve_rules(owner).rules.strategy is lost_runs.Strategy.FAIL
 
-    def _resolve_rules(self, owner: OwnerRow) -> recovery.ResolvedRecoveryRules:
-        return recovery.resolve(
+    def _resolve_rules(self, owner: OwnerRow) -> lost_runs.ResolvedRecoveryRules:
+        return lost_runs.resolve(
             self.rules,
             run=owner.run_policy,
-            profile=self.profiles.get(owner.lane.profile, recovery.NO_OVERRIDE),
+            profile=self.profiles.get(owner.lane.profile, lost_runs.NO_OVERRIDE),
             workspace=owner.workspace_policy,
         )
 
@@ -116,7 +116,7 @@ class RecoverOwners:
         found = {
             owner.worker_id
             for owner in self.owner_store.list_owners_by_worker(list(workers))
-            if recovery.takes_last_attempt(
+            if lost_runs.takes_last_attempt(
                 _build_view(owner, announced=owner.worker_id in draining), self._resolve_rules(owner).rules
             )
         }
@@ -124,7 +124,7 @@ class RecoverOwners:
 
     def _decide(self, owner: OwnerRow, *, cause: str, by: str, announced: bool, isolate: bool) -> RecoveryWrite:
         resolved = self._resolve_rules(owner)
-        decision = recovery.decide(_build_view(owner, announced=announced), resolved.rules)
+        decision = lost_runs.decide(_build_view(owner, announced=announced), resolved.rules)
         return RecoveryWrite(
             owner=owner,
             action=_ACTIONS[type(decision)],
@@ -134,7 +134,7 @@ class RecoverOwners:
             by=by,
             policy_from=resolved.sources,
             counted=not isinstance(decision, Requeue) or decision.counted,
-            suspect=recovery.becomes_suspect(owner.recovery_attempts + 1, last_attempt_taken=isolate),
+            suspect=lost_runs.becomes_suspect(owner.recovery_attempts + 1, last_attempt_taken=isolate),
         )
 
     def _apply(self, writes: Sequence[RecoveryWrite]) -> list[RunTransitionResult | OahError]:
@@ -185,13 +185,13 @@ class RecoverOwners:
             self.telemetry.count("oah_redis_errors_total", kind="other")
 
 
-def _build_view(owner: OwnerRow, *, announced: bool) -> recovery.View:
-    return recovery.View(
+def _build_view(owner: OwnerRow, *, announced: bool) -> lost_runs.View:
+    return lost_runs.View(
         owner.run_status, owner.recovery_attempts, owner.cancel_requested, announced, owner.uncounted_losses
     )
 
 
-def _reason(decision: recovery.Decision, cause: str) -> str:
+def _reason(decision: lost_runs.Decision, cause: str) -> str:
     """Return the policy's specific reason if it gave one, otherwise `cause`."""
     match decision:
         case Quarantine(reason=reason) | Cancel(reason=reason):

@@ -8,8 +8,8 @@ from dataclasses import dataclass, replace
 from typing import assert_never
 
 from oah.core.model.branches import PLACEHOLDER_COMMIT, Branches, PullRequestState
-from oah.core.policy import branches as policy
-from oah.core.policy.repositories import name_commits, pushed_commits
+from oah.core.policy.repositories import branches as policy
+from oah.core.policy.repositories.publishing import name_commits, pushed_commits
 from oah.errors import AgentError
 from oah.ports.repositories import Clone, Remote
 from oah.services.repositories.attempt import CheckoutRecord

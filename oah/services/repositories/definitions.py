@@ -7,8 +7,8 @@ from dataclasses import replace
 from oah.core.model.ids import WorkspaceId
 from oah.core.model.repository import GitRepository, decode_repository, from_stored
 from oah.core.model.session import Session, secret_names
-from oah.core.policy.repositories import check_credential_use
-from oah.core.policy.repository_definitions import combine, follow
+from oah.core.policy.repositories.definitions import combine, follow
+from oah.core.policy.repositories.publishing import check_credential_use
 from oah.core.specs.session import SessionSpec
 from oah.errors import InvalidRequest
 from oah.ports.store.repositories import RepositoryStore

@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 
 from oah.core.model.branches import PLACEHOLDER_COMMIT
 from oah.core.model.repository import ChangeTexts
-from oah.core.policy.change_texts import ask_for_texts, read_texts
+from oah.core.policy.repositories.change_texts import ask_for_texts, read_texts
 from oah.errors import AgentError
 from oah.ports.repositories import Clone
 from oah.services.repositories.attempt import AttemptTools, CheckoutRecord

@@ -20,9 +20,9 @@ from oah.core.model.branches import PLACEHOLDER_COMMIT, Branches, PullRequestSta
 from oah.core.model.repository import Checkout, CheckReport, FinishedTurn, GitRepository, Publication
 from oah.core.model.session import Session
 from oah.core.parsing.forge_text import CUT_NOTE, defuse, defuse_title, visible_text
-from oah.core.policy import repositories as policy
-from oah.core.policy.branches import Proceed, find_rejected, list_repeated, protect
-from oah.core.policy.change_texts import Text, enclose
+from oah.core.policy.repositories import publishing as policy
+from oah.core.policy.repositories.branches import Proceed, find_rejected, list_repeated, protect
+from oah.core.policy.repositories.change_texts import Text, enclose
 from oah.errors import AgentError
 from oah.ports.repositories import Clone, Forge, PullRequest, Remote, SetupCache
 from oah.services.repositories.attempt import AttemptTools, CheckoutRecord, read_token, retry

@@ -16,9 +16,10 @@ from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.run import Run
 from oah.core.model.session import Session, secret_names
 from oah.core.options import INHERITED_HOSTS, SessionOptions
-from oah.core.policy import admission, children
-from oah.core.policy.agent_options import child_permissions
-from oah.core.policy.hosts import require_within
+from oah.core.policy.access import admission
+from oah.core.policy.isolation.hosts import require_within
+from oah.core.policy.runs import children
+from oah.core.policy.sessions.agent_options import child_permissions
 from oah.core.specs.run import RunSpec
 from oah.core.specs.session import SessionSpec
 from oah.errors import Forbidden, NotFound

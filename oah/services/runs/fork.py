@@ -9,7 +9,7 @@ from oah.core.model.artifact import blob_generation, is_checkpoint_key
 from oah.core.model.home import EMPTY_SNAPSHOT, SessionHome
 from oah.core.model.ids import RunId, SessionId
 from oah.core.model.session import Session
-from oah.core.policy.repository_definitions import for_fork
+from oah.core.policy.repositories.definitions import for_fork
 from oah.errors import Conflict, InDoubt, NotFound, OahError
 from oah.ports.clock import Ids
 from oah.ports.store.protocol import RunStore, SessionStore

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 from oah.core.model.question import Question, question_from_dict
 from oah.core.model.run import Run, Step
-from oah.core.policy import admission
+from oah.core.policy.access import admission
 from oah.errors import InvalidRequest, Unavailable
 from oah.ports.broker.protocol import Broker
 from oah.ports.store.protocol import RunStore

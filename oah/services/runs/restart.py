@@ -12,7 +12,7 @@ from oah.core.model.ids import RunId
 from oah.core.model.run import Run, RunKind
 from oah.core.model.session import Session
 from oah.core.model.watch import RUN_METADATA_KEY
-from oah.core.policy.requeue import describe_original_files, find_predecessor
+from oah.core.policy.maintenance.requeue import describe_original_files, find_predecessor
 from oah.errors import Conflict
 from oah.ports.clock import Ids
 from oah.ports.store.protocol import RunStore

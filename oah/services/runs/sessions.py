@@ -15,10 +15,10 @@ from oah.core.model.lane import Lane
 from oah.core.model.message import WakeMode
 from oah.core.model.session import HoldReason, Session, SessionState
 from oah.core.options import CHANGEABLE_OPTIONS
-from oah.core.policy import admission
-from oah.core.policy.agent_options import require_support
-from oah.core.policy.hosts import require_within
-from oah.core.policy.session_defaults import PROBE_LABEL, apply_defaults
+from oah.core.policy.access import admission
+from oah.core.policy.isolation.hosts import require_within
+from oah.core.policy.sessions.agent_options import require_support
+from oah.core.policy.sessions.defaults import PROBE_LABEL, apply_defaults
 from oah.core.specs.session import SessionSpec
 from oah.errors import Forbidden, InvalidRequest, LeaseError, Unavailable
 from oah.ports.broker.protocol import Broker, HoldRequest

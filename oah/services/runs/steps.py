@@ -15,7 +15,7 @@ from typing import Any
 from oah.core.model.ids import RunId
 from oah.core.model.run import Run, Step
 from oah.core.model.step import StepKind, StepOutcome
-from oah.core.policy import admission
+from oah.core.policy.access import admission
 from oah.errors import Conflict, InDoubt, InvalidRequest, Unavailable
 from oah.ports.broker.protocol import Broker
 from oah.ports.store.commands import InputDelivery

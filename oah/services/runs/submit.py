@@ -15,11 +15,11 @@ from oah.core.model.provider_rules import ProviderRules
 from oah.core.model.retry_schema import parse_retry_options
 from oah.core.model.run import COMMAND_METADATA_KEY, OnBusy
 from oah.core.model.session import Session
-from oah.core.policy import admission
-from oah.core.policy.agent_options import requested_options, require_support
-from oah.core.policy.exec_pools import POOL_PREFIX
-from oah.core.policy.provider_resolution import resolve_provider
-from oah.core.policy.proxy_routes import explain_unmetered
+from oah.core.policy.access import admission
+from oah.core.policy.providers.proxy_routes import explain_unmetered
+from oah.core.policy.providers.resolution import resolve_provider
+from oah.core.policy.sessions.agent_options import requested_options, require_support
+from oah.core.policy.sessions.exec_pools import POOL_PREFIX
 from oah.core.specs.run import RecoveryBody, RunSpec
 from oah.errors import EpochMismatch, InvalidRequest, RequestError
 from oah.ports.broker.protocol import Broker

@@ -1,8 +1,8 @@
 """Resize a pool to match its load, draining workers before removing them.
 
-Each pass observes the target and load, applies `oah/core/policy/scaling.py`, records the decision and executes it.
-Workers chosen by `oah/core/policy/scale_down.py` are drained and removed by name once empty. They return to service if
-load rises first.
+Each pass observes the target and load, applies `oah/core/policy/scaling/sizing.py`, records the decision and executes
+it. Workers chosen by `oah/core/policy/scaling/scale_down.py` are drained and removed by name once empty. They return to
+service if load rises first.
 
 The open decision and worker commands are in SQL, so another leader can continue. Overlapping leaders are safe: a pool
 has one open decision, updated by compare-and-set, and targets reject changes based on stale state.
@@ -20,9 +20,10 @@ from typing import Any
 from oah.core.model.drain import DrainOptions
 from oah.core.model.ids import WorkerId
 from oah.core.model.scaling import PendingRemoval
-from oah.core.policy import scale_down, scaling, single_use
-from oah.core.policy.scale_down import Member
-from oah.core.policy.scaling import Decision, History
+from oah.core.policy.scaling import scale_down, single_use
+from oah.core.policy.scaling import sizing as scaling
+from oah.core.policy.scaling.scale_down import Member
+from oah.core.policy.scaling.sizing import Decision, History
 from oah.errors import Conflict, Unavailable
 from oah.ports.broker.protocol import Broker
 from oah.ports.clock import Clock, Ids

@@ -8,7 +8,7 @@ from dataclasses import asdict, replace
 from datetime import timedelta
 from typing import Any
 
-from oah.core.policy.scaling import Decision, History, Reason, Rules, Signals
+from oah.core.policy.scaling.sizing import Decision, History, Reason, Rules, Signals
 from oah.errors import OahError
 from oah.ports.clock import Ids
 from oah.ports.store.scaling import DecisionFilter, NewDecision, ScaleDecision, ScaleOutcome, ScalingStore

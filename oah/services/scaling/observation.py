@@ -10,8 +10,8 @@ from datetime import UTC, datetime, timedelta
 from oah.core.model.ids import WorkerId, worker_name
 from oah.core.model.scaling import PendingRemoval
 from oah.core.model.worker import WorkerReport
-from oah.core.policy.pool_capacity import sum_capacity
-from oah.core.policy.scale_down import Member
+from oah.core.policy.scaling.pool_capacity import sum_capacity
+from oah.core.policy.scaling.scale_down import Member
 from oah.errors import Broken, Conflict, OahError, Unavailable
 from oah.ports.clock import Clock
 from oah.ports.store.protocol import Store

@@ -12,7 +12,7 @@ from typing import Any
 from oah.core.model.ids import EpochId, SessionId, WorkspaceId
 from oah.core.model.schedule import Firing, FiringOutcome, Overlap, Schedule
 from oah.core.model.session import Session, SessionState
-from oah.core.policy import admission
+from oah.core.policy.access import admission
 from oah.core.specs.run import ScheduledRun
 from oah.core.specs.session import ScheduledSession
 from oah.errors import Conflict, InvalidRequest, LeaseError, Unavailable

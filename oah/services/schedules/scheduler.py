@@ -11,7 +11,7 @@ from itertools import count
 
 from oah.core.model.run import RunStatus
 from oah.core.model.schedule import Firing, FiringOutcome, Schedule, build_refused_firing
-from oah.core.policy.schedules import FiringPlan, Rules, View, plan_firing
+from oah.core.policy.runs.schedules import FiringPlan, Rules, View, plan_firing
 from oah.errors import InvalidRequest, NotFound, RequestError
 from oah.ports.store.schedules import DueRun, DueSchedule
 from oah.ports.telemetry import Telemetry

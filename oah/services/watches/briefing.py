@@ -10,9 +10,10 @@ from oah.core.model.forge import Attachment, Check, Item
 from oah.core.model.session_file import Upload
 from oah.core.model.watch import Description, Thread
 from oah.core.parsing.forge_text import one_line, span
-from oah.core.policy import watch_passages, watch_prompts
-from oah.core.policy.watch_passages import Passage
-from oah.core.policy.watch_view import Submit, digest
+from oah.core.policy.watches import passages as watch_passages
+from oah.core.policy.watches import prompts
+from oah.core.policy.watches.passages import Passage
+from oah.core.policy.watches.view import Submit, digest
 from oah.errors import AgentError
 from oah.ports.projects import Project
 from oah.services.watches.observer import Observer
@@ -59,17 +60,17 @@ class BriefingBuilder:
         thread = replace(action.thread, approved=self._approve(item, action.thread.approved, asked_at))
         passages = self._list_passages(item, thread, linked)
         paths = self._save_attachments(passages)
-        whole = (watch_prompts.write_passages(passages), watch_prompts.describe_attachments(paths))
-        self._files.append(Upload(watch_prompts.THREAD_FILE, "\n\n".join(whole).encode()))
+        whole = (prompts.write_passages(passages), prompts.describe_attachments(paths))
+        self._files.append(Upload(prompts.THREAD_FILE, "\n\n".join(whole).encode()))
         omissions = [each.omission for each in passages if each.omission and self._is_news(each)]
         action = replace(action, thread=replace(thread, omissions=(*omissions, *self._failed_downloads)))
         parts = (
-            watch_prompts.write_prompt(item, action, passages, self._received),
-            watch_prompts.describe_attachments({a: p for a, p in paths.items() if _name(a) not in self._received}),
+            prompts.write_prompt(item, action, passages, self._received),
+            prompts.describe_attachments({a: p for a, p in paths.items() if _name(a) not in self._received}),
             *self._failed_downloads,
             *(self._save_log(number, each) for number, each in enumerate(action.failures[:_MAX_FAILURES], 1)),
         )
-        sent = {each.name: watch_prompts.fingerprint(each) for each in passages}
+        sent = {each.name: prompts.fingerprint(each) for each in passages}
         sent |= {_name(attachment): path for attachment, path in paths.items()}
         return Briefing(
             action=action,
@@ -80,7 +81,7 @@ class BriefingBuilder:
         )
 
     def _is_news(self, passage: Passage) -> bool:
-        return watch_prompts.is_news(passage, self._received)
+        return prompts.is_news(passage, self._received)
 
     def _approve(self, item: Item, approved: Description | None, asked_at: datetime | None) -> Description | None:
         """Return an issue's current description, or the earlier one if the last requester cannot have seen it."""
@@ -157,7 +158,7 @@ class BriefingBuilder:
                 name = span(one_line(attachment.name))
                 self._failed_downloads.append(f"OAH could not fetch the attachment {name}: {reason}.")
             return None
-        self._files.append(Upload(watch_prompts.name_attachment(attachment, content), content))
+        self._files.append(Upload(prompts.name_attachment(attachment, content), content))
         return self._files[-1].path
 
     def _save_log(self, number: int, check: Check) -> str:
@@ -169,7 +170,7 @@ class BriefingBuilder:
             content = b"[OAH left out the start of this log.]\n" + content[-_MAX_LOG_BYTES:]
         if content:
             self._files.append(Upload(path, content))
-        return watch_prompts.describe_failure(check, log, path)
+        return prompts.describe_failure(check, log, path)
 
 
 def _name(attachment: Attachment) -> str:

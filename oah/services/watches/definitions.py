@@ -11,8 +11,8 @@ from oah.core.model.ids import WorkspaceId
 from oah.core.model.repository import GitRepository
 from oah.core.model.session import Session
 from oah.core.model.watch import Watch
-from oah.core.policy import admission
-from oah.core.policy.watch_setup import is_signed, list_risks, require_model
+from oah.core.policy.access import admission
+from oah.core.policy.watches.setup import is_signed, list_risks, require_model
 from oah.core.specs.session import SessionSpec
 from oah.core.specs.watch import WatchSpec
 from oah.errors import AgentError, InvalidRequest, RequestError, Unauthorized

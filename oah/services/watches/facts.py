@@ -13,8 +13,8 @@ from oah.core.model.repository import Checkout
 from oah.core.model.run import Run, RunStatus
 from oah.core.model.session import SessionState
 from oah.core.model.watch import RUN_METADATA_KEY, OpenQuestion, RunResult, SessionFacts, read_issue_number
-from oah.core.policy.repositories import pushed_commits, was_pushed_by
-from oah.core.policy.wait_reasons import WaitCode
+from oah.core.policy.monitoring.wait_reasons import WaitCode
+from oah.core.policy.repositories.publishing import pushed_commits, was_pushed_by
 from oah.errors import NotFound
 from oah.ports.store.protocol import RunFilter, Store
 from oah.services.monitoring import wait_reasons

@@ -8,9 +8,9 @@ from datetime import datetime
 
 from oah.core.model.forge import Check, Item, ItemRef, Person, Revision
 from oah.core.model.watch import Proposal, SessionFacts, Thread, Watch
-from oah.core.policy import watch as policy
-from oah.core.policy import watch_requests
-from oah.core.policy.watch_view import View
+from oah.core.policy.watches import decision as policy
+from oah.core.policy.watches import requests
+from oah.core.policy.watches.view import View
 from oah.errors import AgentError
 from oah.ports.projects import Project
 
@@ -43,7 +43,7 @@ class Observer:
     def view(self, thread: Thread, session: SessionFacts, reviewer: SessionFacts, linked: Thread | None) -> View:
         """Return the view for a thread's next decision."""
         item = self.item
-        candidates = watch_requests.list_candidates(item, thread, self._watch.since)
+        candidates = requests.list_candidates(item, thread, self._watch.since)
         writers = self.find_writers(each.author for each in candidates)
         if writers:
             writers |= self.find_writers(each.author for each in item.comments if each.discussion)
@@ -105,7 +105,7 @@ class Observer:
 
     def _is_writer(self, person: Person) -> bool:
         if self._watch.users or person.is_bot:
-            return not person.is_bot and watch_requests.is_listed(person, self._watch.users)
+            return not person.is_bot and requests.is_listed(person, self._watch.users)
         if person not in self._writers:
             self._writers[person] = self._project.is_writer(person)
         return self._writers[person]

@@ -1,6 +1,6 @@
 """Bring one issue or pull request in line: read the state, decide, apply one action, and repeat.
 
-`oah/core/policy/watch.py` explains why this is safe to interrupt, to repeat and to run twice at once.
+`oah/core/policy/watches/decision.py` explains why this is safe to interrupt, to repeat and to run twice at once.
 """
 
 from __future__ import annotations
@@ -13,8 +13,8 @@ from typing import assert_never
 
 from oah.core.model.forge import Comment, Item, ItemRef, Person
 from oah.core.model.watch import Proposal, Thread, Watch
-from oah.core.policy import watch as policy
-from oah.core.policy.watch_view import CloseSession, Edit, Execute, Post, Record, Submit, View
+from oah.core.policy.watches import decision as policy
+from oah.core.policy.watches.view import CloseSession, Edit, Execute, Post, Record, Submit, View
 from oah.errors import AgentError, Forbidden, InvalidRequest, PayloadTooLarge
 from oah.ports.projects import Project
 from oah.ports.store.watches import ThreadStore

@@ -23,9 +23,9 @@ from oah.core.model.watch import (
     Watch,
 )
 from oah.core.parsing.forge_text import one_line
-from oah.core.policy import admission
-from oah.core.policy.watch_setup import list_script_agents, require_model
-from oah.core.policy.watch_view import Submit, digest
+from oah.core.policy.access import admission
+from oah.core.policy.watches.setup import list_script_agents, require_model
+from oah.core.policy.watches.view import Submit, digest
 from oah.core.specs.run import RunSpec
 from oah.core.specs.session import SessionSpec
 from oah.errors import Conflict, Forbidden, InvalidRequest, LeaseError, NotFound, Unavailable

@@ -11,8 +11,8 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import Any
 
-from oah.core.policy import webhook_signatures as signatures
-from oah.core.policy.webhooks import (
+from oah.core.policy.webhooks import signatures
+from oah.core.policy.webhooks.delivery import (
     TEST_EVENT,
     AbandonDelivery,
     Delivered,

@@ -9,8 +9,10 @@ from datetime import timedelta
 from typing import Any
 
 from oah.core.model.ids import WorkspaceId
-from oah.core.policy import admission, egress, webhooks
-from oah.core.policy import webhook_signatures as signatures
+from oah.core.policy.access import admission
+from oah.core.policy.isolation import egress
+from oah.core.policy.webhooks import delivery as webhooks
+from oah.core.policy.webhooks import signatures
 from oah.errors import InvalidRequest, Unavailable
 from oah.ports.clock import Ids
 from oah.ports.store.jobs import JobQueue

@@ -1,7 +1,7 @@
 """Stop the session that exhausts the worker's container, before the kernel's limits harm the other sessions.
 
-`oah.core.policy.container_limits` defines the thresholds. The guard needs no store, slot or new thread, because those
-may all be blocked when it has to act.
+`oah.core.policy.fleet.container_limits` defines the thresholds. The guard needs no store, slot or new thread, because
+those may all be blocked when it has to act.
 """
 
 from __future__ import annotations
@@ -12,8 +12,8 @@ from datetime import timedelta
 from weakref import WeakKeyDictionary
 
 from oah.core.model.ids import SessionId
-from oah.core.policy import container_limits
-from oah.core.policy.container_limits import Limited, Supply
+from oah.core.policy.fleet import container_limits
+from oah.core.policy.fleet.container_limits import Limited, Supply
 from oah.ports.agent import TurnResult, TurnStatus
 from oah.ports.resources import AttemptMeter, Container
 from oah.worker.context import WorkerContext

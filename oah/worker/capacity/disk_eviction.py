@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from oah.core.model.home import HomeRules
 from oah.core.model.ids import SessionId
 from oah.core.model.session import HoldReason
-from oah.core.policy.pressure import Resource
+from oah.core.policy.fleet.pressure import Resource
 from oah.errors import NotFound, Unavailable
 from oah.ports.clock import Clock
 from oah.ports.homes import Homes

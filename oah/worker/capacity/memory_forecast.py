@@ -11,8 +11,8 @@ from datetime import timedelta
 
 from oah.core.model.resources import SessionLoad
 from oah.core.model.worker import WorkerReport
-from oah.core.policy import capacity
-from oah.core.policy.pressure import Usage
+from oah.core.policy.fleet import capacity
+from oah.core.policy.fleet.pressure import Usage
 from oah.worker.context import WorkerContext
 from oah.worker.state.assignments import Assignment
 

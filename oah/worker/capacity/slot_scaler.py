@@ -14,8 +14,8 @@ from datetime import timedelta
 from typing import Any, Protocol
 
 from oah.core.model.lane import Lane
-from oah.core.policy.pressure import Pressure, Resource, Usage, evaluate_pressure
-from oah.core.policy.scaling import Decision, History, Rules, Signals, decide
+from oah.core.policy.fleet.pressure import Pressure, Resource, Usage, evaluate_pressure
+from oah.core.policy.scaling.sizing import Decision, History, Rules, Signals, decide
 from oah.errors import LeaseError, Unavailable
 from oah.worker.capacity.lane_shares import LaneShares
 from oah.worker.capacity.memory_forecast import MemoryForecast

@@ -10,7 +10,7 @@ from oah.core.model.ids import SessionId
 from oah.core.model.run import RunStatus
 from oah.core.model.session import SessionState
 from oah.core.model.worker import WorkerUse
-from oah.core.policy.single_use import IdleSession, decide_use
+from oah.core.policy.scaling.single_use import IdleSession, decide_use
 from oah.errors import NotFound
 from oah.ports.store.types import RunFilter
 from oah.worker.capacity.slots import Slots

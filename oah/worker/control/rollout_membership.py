@@ -11,7 +11,7 @@ import threading
 from collections.abc import Callable
 
 from oah.core.model.run import ReadyClass
-from oah.core.policy.rollout import RELEASED_RUN_WAIT, awaits_restart
+from oah.core.policy.fleet.rollout import RELEASED_RUN_WAIT, awaits_restart
 from oah.worker.context import WorkerContext
 
 

@@ -14,7 +14,7 @@ from oah.core.model.ids import SessionId
 from oah.core.model.run import Outcome, RunStatus
 from oah.core.model.timeout import TimeoutReason
 from oah.core.model.turn import Continue, Prompt
-from oah.core.policy import sleep
+from oah.core.policy.runs import sleep
 from oah.errors import Unavailable
 from oah.ports.store.types import Settlement
 from oah.worker.context import WorkerContext

@@ -21,8 +21,8 @@ from oah.core.model.capacity import Offer
 from oah.core.model.ids import WorkerId
 from oah.core.model.lane import Lane
 from oah.core.model.run import ReadyClass
-from oah.core.policy.balance import compute_share, rank_peers
-from oah.core.policy.claim_order import Order
+from oah.core.policy.dispatch.balance import compute_share, rank_peers
+from oah.core.policy.dispatch.claim_order import Order
 from oah.errors import Unavailable
 from oah.ports.broker.offers import Demand, PeerOffer
 from oah.worker.capacity.room_meter import RoomMeter

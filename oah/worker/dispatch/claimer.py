@@ -14,9 +14,9 @@ from datetime import timedelta
 
 from oah.core.model.ids import ClaimToken, SessionId
 from oah.core.model.lane import Lane
-from oah.core.policy.capacity import count_excess_waiting
-from oah.core.policy.claim_order import Order, Rules, View, build_claim_order
-from oah.core.policy.single_use import prefer_begun_work
+from oah.core.policy.dispatch.claim_order import Order, Rules, View, build_claim_order
+from oah.core.policy.fleet.capacity import count_excess_waiting
+from oah.core.policy.scaling.single_use import prefer_begun_work
 from oah.errors import LeaseError, Unavailable
 from oah.ports.broker.protocol import ClaimedSession, ClaimReply, ClaimRequest
 from oah.runtime.loop import STORE_BACKOFF

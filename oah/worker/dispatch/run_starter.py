@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 
 from oah.core.model.ids import SessionId
 from oah.core.model.run import ReadyClass
-from oah.core.policy.recovery import is_suspect
+from oah.core.policy.recovery.lost_runs import is_suspect
 from oah.errors import EpochMismatch, InDoubt, Unavailable
 from oah.ports.broker.protocol import ClaimedSession, FreeRequest, TargetPlacement
 from oah.ports.store.protocol import RunFence, StartClaim, StartedRun, StartReply

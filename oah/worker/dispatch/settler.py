@@ -18,7 +18,7 @@ from oah.core.model.ids import ClaimToken, SessionId
 from oah.core.model.run import ReadyClass, RunStatus
 from oah.core.model.session import HoldReason
 from oah.core.model.step import StepReport
-from oah.core.policy import retry
+from oah.core.policy.runs import retry
 from oah.errors import LeaseError, OahError, Unavailable
 from oah.ports.agent import Agent
 from oah.ports.store.protocol import OutputChunk, OwnerRow, RunFence, RunTransitionResult

@@ -7,7 +7,7 @@ from collections import Counter, deque
 from collections.abc import Mapping
 from datetime import timedelta
 
-from oah.core.policy.quantiles import bucket_index
+from oah.core.policy.monitoring.quantiles import bucket_index
 from oah.ports.clock import Clock
 
 SLICE_SECONDS = 10.0
@@ -16,7 +16,7 @@ SHORT_WINDOW = timedelta(minutes=1)
 LONG_WINDOW = timedelta(minutes=5)
 
 WaitHistograms = Mapping[str, Mapping[int, int]]
-"""Histogram buckets by run class. See `oah/core/policy/quantiles.py`."""
+"""Histogram buckets by run class. See `oah/core/policy/monitoring/quantiles.py`."""
 
 
 class WaitStats:

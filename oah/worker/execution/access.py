@@ -9,8 +9,8 @@ from oah.core.model.record import record
 from oah.core.model.session import Session
 from oah.core.model.user_environment import USER_SECRET, UserEnvironment
 from oah.core.parsing.secret_mask import RUN_KEY_MASK, SecretMask
-from oah.core.policy import auto_answer
-from oah.core.policy.caller import CALLER_SECRET, Caller, apply_login, combine_environment
+from oah.core.policy.providers.caller import CALLER_SECRET, Caller, apply_login, combine_environment
+from oah.core.policy.runs import auto_answer
 from oah.errors import AgentError
 from oah.ports.secrets import Secrets
 from oah.ports.store.protocol import RunFence, StartedRun

@@ -17,7 +17,7 @@ from oah.core.model.ids import RunId, WorkerId, WorkspaceId
 from oah.core.model.record import record
 from oah.core.model.report import EMPTY_REPORT, RunReport
 from oah.core.model.run import Outcome, RunError, RunStatus
-from oah.core.policy.repositories import with_git_instructions
+from oah.core.policy.repositories.publishing import with_git_instructions
 from oah.errors import AgentError, LeaseError, NotFound, OahError
 from oah.ports.agent import RESUME_REFUSED, Agent, AgentFactory, AgentKind, AgentSpec, TurnResult
 from oah.ports.homes import PreparedHome

@@ -1,7 +1,8 @@
 """The lifecycle of one attempt. `Attempt._run_phases` lists its phases, and `Attempt._exit` is the only way out.
 
 A phase returns its result, or raises to end the attempt early. A new phase belongs in `_run_phases`: above the loop if
-it prepares the agent, or as a case of the loop if it depends on a turn. `oah.core.policy.attempt` orders those cases.
+it prepares the agent, or as a case of the loop if it depends on a turn. `oah.core.policy.runs.attempt` orders those
+cases.
 
 Other threads only request a stop, with `Assignment.stop`. That closes a working agent at once. Git and the repository's
 commands poll the request. The attempt then leaves through `_exit`:
@@ -42,8 +43,8 @@ from oah.core.model.ids import SessionId
 from oah.core.model.run import Outcome, RunStatus
 from oah.core.model.session import HoldReason
 from oah.core.model.turn import Continue, Describe, Fix, Prompt, Turn
-from oah.core.policy.attempt import Done, Phase, Plan, Refused, first_step, next_step
-from oah.core.policy.continuation import is_asked_to_continue
+from oah.core.policy.runs.attempt import Done, Phase, Plan, Refused, first_step, next_step
+from oah.core.policy.runs.continuation import is_asked_to_continue
 from oah.ports.agent import TurnResult, TurnStatus
 from oah.ports.clock import Clock, Ids
 from oah.ports.store.protocol import Settlement

@@ -9,8 +9,8 @@ from dataclasses import dataclass, replace
 from oah.core.model.checkpoint import OpenTurn
 from oah.core.model.run import Step
 from oah.core.model.turn import Continue, Prompt
-from oah.core.policy import continuation as policy
-from oah.core.policy.sleep import find_answer
+from oah.core.policy.runs import continuation as policy
+from oah.core.policy.runs.sleep import find_answer
 from oah.errors import OahError, Unavailable
 from oah.ports.store.protocol import RunStore
 from oah.ports.store.resume_state import ConversationStore

@@ -20,7 +20,7 @@ from oah.core.model.message import AgentMessage, WakeMode
 from oah.core.model.provider_error import ProviderError
 from oah.core.model.run import RunKind
 from oah.core.model.turn import Message
-from oah.core.policy.wake import UNRECOVERABLE
+from oah.core.policy.messaging.wake import UNRECOVERABLE
 from oah.errors import AgentError, OahError, Unavailable
 from oah.ports.agent import MAX_RESULT_BYTES, AgentKind, ResumeInfo, TurnResult, TurnStatus
 from oah.ports.store.agent_messages import AgentMessageStore, InjectionReport

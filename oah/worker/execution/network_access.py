@@ -13,9 +13,9 @@ from dataclasses import dataclass, replace
 from oah.core.model.session import Session
 from oah.core.options import INHERITED_HOSTS
 from oah.core.parsing.hosts import format_host
-from oah.core.policy import hosts
-from oah.core.policy.hosts import Endpoint, HostLimits, Hosts
-from oah.core.policy.provider_resolution import resolve_provider
+from oah.core.policy.isolation import hosts
+from oah.core.policy.isolation.hosts import Endpoint, HostLimits, Hosts
+from oah.core.policy.providers.resolution import resolve_provider
 from oah.errors import AgentError, NotFound
 from oah.ports.proxy import Proxy
 from oah.ports.store.protocol import StartedRun

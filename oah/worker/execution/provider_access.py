@@ -16,8 +16,7 @@ from oah.core.model.provider_rules import ProviderRules
 from oah.core.model.record import record
 from oah.core.model.session import Session
 from oah.core.parsing.secret_mask import SecretMask
-from oah.core.policy.provider_resolution import Provider, resolve_provider
-from oah.core.policy.proxy_routes import (
+from oah.core.policy.providers.proxy_routes import (
     PROXY_URL_VARIABLE,
     RoutePlan,
     describe_provider,
@@ -25,7 +24,8 @@ from oah.core.policy.proxy_routes import (
     explain_unmetered,
     plan_routes,
 )
-from oah.core.policy.usage_limits import find_reached_limit
+from oah.core.policy.providers.resolution import Provider, resolve_provider
+from oah.core.policy.providers.usage_limits import find_reached_limit
 from oah.errors import AgentError
 from oah.ports.proxy import Proxy, Ticket, format_placeholder
 from oah.ports.secrets import ResolvedSecret

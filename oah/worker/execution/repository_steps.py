@@ -14,11 +14,11 @@ from oah.core.model.result_source import ResultSource
 from oah.core.model.turn import Continue, Describe, Prompt
 from oah.core.model.watch import RUN_METADATA_KEY, read_issue_number
 from oah.core.options import PublishOptions
-from oah.core.policy.attempt import Done, Refused
-from oah.core.policy.continuation import has_begun_turn
-from oah.core.policy.proxy_routes import PROXY_URL_VARIABLE
-from oah.core.policy.repositories import add_setup_failure, hook_fix_prompt
-from oah.core.policy.sleep import find_answer
+from oah.core.policy.providers.proxy_routes import PROXY_URL_VARIABLE
+from oah.core.policy.repositories.publishing import add_setup_failure, hook_fix_prompt
+from oah.core.policy.runs.attempt import Done, Refused
+from oah.core.policy.runs.continuation import has_begun_turn
+from oah.core.policy.runs.sleep import find_answer
 from oah.errors import AgentError, LeaseError, OahError
 from oah.ports.agent import TurnResult, TurnStatus
 from oah.ports.repositories import Clone, SetupCache

@@ -15,7 +15,7 @@ from oah.core.model.home import FileWarning, FileWarningCode, HomeRules, Session
 from oah.core.model.ids import SessionId
 from oah.core.model.run import Outcome
 from oah.core.model.session import Session
-from oah.core.policy.continuation import TRANSCRIPT_LAG, turn_key
+from oah.core.policy.runs.continuation import TRANSCRIPT_LAG, turn_key
 from oah.errors import AgentError, OahError
 from oah.ports.agent import AgentKind
 from oah.ports.clock import Clock

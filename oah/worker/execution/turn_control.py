@@ -14,8 +14,8 @@ from oah.core.model.question import Question
 from oah.core.model.record import record
 from oah.core.model.step import StepKind, StepReport
 from oah.core.model.timeout import TimeoutReason
-from oah.core.policy import auto_answer
-from oah.core.policy.step_tracker import StepTracker, select_step_timeout
+from oah.core.policy.runs import auto_answer
+from oah.core.policy.runs.step_tracker import StepTracker, select_step_timeout
 from oah.errors import InDoubt, Unavailable
 from oah.ports.agent import TurnStatus
 from oah.ports.clock import Clock

@@ -15,8 +15,8 @@ from oah.core.model.session import Session
 from oah.core.model.turn import Continue, Describe, Fix, Message, Prompt, Turn
 from oah.core.options import RunOptions
 from oah.core.parsing.structured_output import extract_json
-from oah.core.policy import auto_answer
-from oah.core.policy.continuation import turn_key
+from oah.core.policy.runs import auto_answer
+from oah.core.policy.runs.continuation import turn_key
 from oah.errors import InvalidRequest, LeaseError
 from oah.ports.agent import Agent, KillEscalation, TurnRequest, TurnResult, TurnStatus
 from oah.ports.resources import AttemptMeter

@@ -17,7 +17,7 @@ from operator import attrgetter
 from oah.core.model.ids import ClaimToken, SessionId, WorkspaceId
 from oah.core.model.lane import Lane
 from oah.core.model.run import ReadyClass, StopReason
-from oah.core.policy.recovery import is_suspect
+from oah.core.policy.recovery.lost_runs import is_suspect
 from oah.ports.broker.protocol import ClaimedSession, HeldLease
 from oah.ports.store.protocol import RunFence, StartedRun, StopRequest
 

@@ -17,8 +17,8 @@ from oah.core.model.ids import WorkspaceId
 from oah.core.model.provider_error import ProviderError, ProviderFailure
 from oah.core.model.run import RunError
 from oah.core.model.usage import UNKNOWN_USAGE, Usage
-from oah.core.policy.proxy_routes import is_header_value
-from oah.core.policy.usage_limits import find_reached_limit
+from oah.core.policy.providers.proxy_routes import is_header_value
+from oah.core.policy.providers.usage_limits import find_reached_limit
 from oah.errors import AgentError, OahError, Unavailable
 from oah.ports.agent import TurnResult, TurnStatus
 from oah.ports.clock import Clock

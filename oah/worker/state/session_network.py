@@ -6,8 +6,8 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from oah.core.parsing.hosts import LOCALHOST, format_host
-from oah.core.policy import hosts
-from oah.core.policy.hosts import Endpoint
+from oah.core.policy.isolation import hosts
+from oah.core.policy.isolation.hosts import Endpoint
 from oah.ports.proxy import Proxy
 
 _MAX_REFUSALS = 20

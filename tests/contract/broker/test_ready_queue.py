@@ -11,7 +11,7 @@ from oah.adapters.prometheus.telemetry import PrometheusTelemetry
 from oah.core.model.ids import SessionId
 from oah.core.model.session import HoldReason, Placement
 from oah.core.model.workspace import DEFAULT_WORKSPACE
-from oah.core.policy.ready_faults import Fault
+from oah.core.policy.recovery.ready_faults import Fault
 from oah.errors import InvalidRequest, NotFound
 from oah.ports.broker.protocol import TargetPlacement
 from oah.services.decision_log import DecisionLog

@@ -10,8 +10,8 @@ from oah.adapters.system.clock import SystemClock
 from oah.bus import RetryPolicy
 from oah.bus.transports import open_transport
 from oah.core.model.bus import RELAY, InboxState
-from oah.core.policy.bus import Signer, decode_frame, encode_frame, load_envelope, split_entry
-from oah.core.policy.retention import RetentionKind
+from oah.core.policy.maintenance.retention import RetentionKind
+from oah.core.policy.messaging.bus import Signer, decode_frame, encode_frame, load_envelope, split_entry
 from oah.errors import Unavailable
 from oah.ports.bus import StreamState
 from oah.ports.store.bus import Arrival, Outgoing, RouteKey

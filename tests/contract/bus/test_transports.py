@@ -13,7 +13,7 @@ from oah.bootstrap.bus_url import resolve_bus_url
 from oah.bus import MAX_PAYLOAD_BYTES
 from oah.bus.transports import open_transport
 from oah.cli.supervisor.stack import free_port
-from oah.core.policy.bus import encode_frame
+from oah.core.policy.messaging.bus import encode_frame
 from oah.errors import OahError, Unavailable
 from oah.ports.bus import StreamLimits
 from oah.settings import Settings

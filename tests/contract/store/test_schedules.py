@@ -21,7 +21,7 @@ from oah.core.model.run import RunStatus
 from oah.core.model.schedule import Firing, FiringOutcome, Overlap, Schedule
 from oah.core.model.session import SessionState
 from oah.core.model.workspace import DEFAULT_WORKSPACE
-from oah.core.policy.schedules import Rules
+from oah.core.policy.runs.schedules import Rules
 from oah.errors import Conflict, LimitReached, NotFound, Unavailable
 from oah.ports.store.protocol import RunFilter, SubmitLimits
 from oah.ports.store.schedules import NewSchedule

@@ -14,7 +14,13 @@ import pytest
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.run import OnBusy, Outcome, RunStatus
 from oah.core.model.workspace import DEFAULT_WORKSPACE
-from oah.core.policy.webhooks import TEST_EVENT, AbandonDelivery, Delivered, RetryDelivery, validate_subscription
+from oah.core.policy.webhooks.delivery import (
+    TEST_EVENT,
+    AbandonDelivery,
+    Delivered,
+    RetryDelivery,
+    validate_subscription,
+)
 from oah.errors import Conflict, InvalidRequest, NotFound
 from oah.ports.store.dead_letters import DeadLetterFilter, DeadLetterKind, DeadLetterState
 from oah.ports.store.protocol import RecoveryAction, Settlement

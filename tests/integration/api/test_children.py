@@ -20,7 +20,7 @@ from oah.cli.main import oah
 from oah.client import OwnRun
 from oah.core.model.ids import RunId
 from oah.core.model.run import RunClass, RunStatus
-from oah.core.policy.children import ChildAllowlist, ChildBounds
+from oah.core.policy.runs.children import ChildAllowlist, ChildBounds
 from oah.errors import NotFound
 from oah.ports.store.protocol import StartedRun
 from oah.services.access.run_keys import run_key

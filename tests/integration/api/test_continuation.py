@@ -4,7 +4,7 @@ from datetime import timedelta
 
 import pytest
 
-from oah.core.policy.admission import Rules
+from oah.core.policy.access.admission import Rules
 from oah.errors import Conflict, InvalidRequest, NotFound
 from oah.services.runs import sessions
 

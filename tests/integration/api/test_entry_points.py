@@ -18,7 +18,7 @@ from oah.cli.spec_options import to_submit_arguments
 from oah.client import Client
 from oah.client.own_run import OwnRun
 from oah.core.model.bus import AGENTS, InboxState
-from oah.core.policy.bus import Signer, decode_frame, encode_frame
+from oah.core.policy.messaging.bus import Signer, decode_frame, encode_frame
 from oah.core.specs.run import BusRun, RunSpec, ScheduledRun
 from oah.core.specs.session import SessionSpec
 from oah.errors import InvalidRequest

@@ -17,7 +17,7 @@ from oah.core.model.bus import RELAY, InboxState
 from oah.core.model.ids import SessionId, WorkerId
 from oah.core.model.rollout import Member, RolloutRules
 from oah.core.model.workspace import DEFAULT_WORKSPACE, Scope
-from oah.core.policy.bus import encode_frame
+from oah.core.policy.messaging.bus import encode_frame
 from oah.ports.store.audit import AuditFilter
 from oah.ports.store.bus import Arrival
 from oah.ports.store.dead_letters import DeadLetterKind, NewDeadLetter

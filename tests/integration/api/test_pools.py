@@ -13,7 +13,7 @@ from sqlalchemy import create_engine, text
 
 from oah.cli.main import oah
 from oah.core.model.ids import SessionId, WorkspaceId
-from oah.core.policy.quantiles import bucket_index
+from oah.core.policy.monitoring.quantiles import bucket_index
 from oah.errors import Forbidden, NotFound, Unavailable
 from oah.ports.broker.protocol import WorkspaceLimit
 from oah.ports.store.audit import AuditFilter

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from oah.core.policy.webhook_signatures import decode_secret, encode_secret
-from oah.core.policy.webhooks import DEFAULT_EVENTS
+from oah.core.policy.webhooks.delivery import DEFAULT_EVENTS
+from oah.core.policy.webhooks.signatures import decode_secret, encode_secret
 from oah.errors import Conflict, InvalidRequest, NotFound
 from tests.support.api import Deployment
 

@@ -5,7 +5,7 @@ from datetime import timedelta
 import pytest
 
 from oah.core.model.resources import SessionLoad
-from oah.core.policy.container_limits import DISK_FULL_WARNING, Limited, Supply
+from oah.core.policy.fleet.container_limits import DISK_FULL_WARNING, Limited, Supply
 from oah.ports.resources import AttemptMeter
 from tests.support import eventually
 from tests.support.scripted_agent import hold

@@ -7,7 +7,7 @@ import pytest
 from oah.core.model.branches import ReviewComment
 from oah.core.model.result_source import ResultSource
 from oah.core.model.watch import ISSUE_LABEL, RUN_METADATA_KEY
-from oah.core.policy.repositories import REVIEW_FILE
+from oah.core.policy.repositories.publishing import REVIEW_FILE
 from oah.errors import AgentError
 from oah.ports.agent import TurnResult, TurnStatus
 from tests.support.git_server import BRANCH

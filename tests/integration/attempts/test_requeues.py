@@ -2,7 +2,7 @@
 
 import pytest
 
-from oah.core.policy.continuation import NOTICE_START
+from oah.core.policy.runs.continuation import NOTICE_START
 from oah.errors import Conflict
 from tests.support.scripted_agent import failure, hold
 

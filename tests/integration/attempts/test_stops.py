@@ -10,7 +10,7 @@ import pytest
 from oah.cli.doctor.files import examine_files
 from oah.core.model.checkpoint import Approval, TurnProgress
 from oah.core.model.usage import Usage
-from oah.core.policy.continuation import NOTICE_START, TRANSCRIPT_LAG, WAKE_START
+from oah.core.policy.runs.continuation import NOTICE_START, TRANSCRIPT_LAG, WAKE_START
 from oah.errors import AgentError, LeaseError, Unavailable
 from tests.support import eventually
 from tests.support.git_server import BRANCH

@@ -14,7 +14,7 @@ from oah.adapters.homes.snapshots.store import SnapshotStore
 from oah.bootstrap.storage import build_storage_upkeep, open_session_storage
 from oah.cli.doctor.work_health import check_work_health
 from oah.cli.main import oah
-from oah.core.policy.retention import RetentionKind
+from oah.core.policy.maintenance.retention import RetentionKind
 from oah.errors import Conflict
 from oah.services.maintenance.base_collection import collect_base, list_expired_bases
 from tests.support import eventually

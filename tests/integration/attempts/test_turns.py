@@ -9,7 +9,7 @@ from oah.core.dialogue.terminal.live_output import LIMIT_NOTICE
 from oah.core.model.step import StepKind, StepReport
 from oah.core.model.usage import Usage
 from oah.core.model.user_environment import USER_SECRET, UserEnvironment
-from oah.core.policy.caller import CALLER_SECRET, Caller
+from oah.core.policy.providers.caller import CALLER_SECRET, Caller
 from oah.errors import AgentError, InvalidRequest
 from oah.ports.agent import RESUME_REFUSED, ResumeInfo
 from oah.runtime.exec_records import ExecRecords

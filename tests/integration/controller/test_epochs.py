@@ -12,7 +12,7 @@ from oah.core.model.epoch import EpochState
 from oah.core.model.ids import EpochId
 from oah.core.model.run import RunStatus
 from oah.core.model.session import HoldReason, Placement
-from oah.core.policy.epochs import EpochMismatch, Suspect, Trusted
+from oah.core.policy.dispatch.epochs import EpochMismatch, Suspect, Trusted
 from oah.errors import Rebuilding
 from oah.ports.telemetry import NullTelemetry
 from oah.services.dispatch.epoch import EpochTracker

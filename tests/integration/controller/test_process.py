@@ -20,7 +20,7 @@ from oah.controller.process import ControllerContext, ProbeConfig, create_contro
 from oah.core.model.epoch import EpochState
 from oah.core.model.run import RunStatus
 from oah.core.model.session import Placement
-from oah.core.policy.recovery import Override, Rules, Strategy
+from oah.core.policy.recovery.lost_runs import Override, Rules, Strategy
 from oah.errors import Unavailable
 from oah.ports.election import Election
 from oah.ports.telemetry import NullTelemetry

@@ -7,7 +7,7 @@ import pytest
 from oah.core.model.ids import RunId, SessionId
 from oah.core.model.run import ReadyClass, RecoveryState, Run, RunStatus
 from oah.core.model.session import Placement
-from oah.core.policy.recovery import Strategy
+from oah.core.policy.recovery.lost_runs import Strategy
 from oah.errors import Unavailable
 from oah.ports.broker.protocol import ClaimedSession
 from oah.services.runs.cancel import cancel

@@ -9,7 +9,7 @@ import pytest
 from oah.core.model.ids import RunId, SessionId
 from oah.core.model.message import Sender
 from oah.core.model.run import RunStatus
-from oah.core.policy.wake import Rules
+from oah.core.policy.messaging.wake import Rules
 from oah.ports.telemetry import NullTelemetry
 from oah.services.decision_log import DecisionLog
 from oah.services.messaging.wake import AgentMessageSweep, AgentNotifier, wake

@@ -13,7 +13,7 @@ from oah.api.schemas.options import session_option_fields
 from oah.core.model.home import HomeRules
 from oah.core.model.provider_rules import ProviderKind
 from oah.core.parsing.secret_mask import RUN_KEY_MASK
-from oah.core.policy.admission import Rules
+from oah.core.policy.access.admission import Rules
 from oah.core.specs.session import SessionSpec
 from oah.errors import AgentError, Forbidden, Unavailable
 from oah.services.runs.children import ChildRunRules, load_parent_scope

@@ -8,7 +8,7 @@ import httpx
 import pytest
 
 from oah.adapters.proxy import server
-from oah.core.policy.hosts import expand
+from oah.core.policy.isolation.hosts import expand
 from oah.worker.state.session_network import SessionNetwork
 from tests.support import eventually
 from tests.support.provider import Reply, scripted_provider

@@ -17,7 +17,7 @@ from oah.core.model.lane import Lane
 from oah.core.model.run import ReadyClass, RunStatus
 from oah.core.model.session import Placement
 from oah.core.model.workspace import DEFAULT_WORKSPACE
-from oah.core.policy.recovery import Strategy
+from oah.core.policy.recovery.lost_runs import Strategy
 from oah.ports.store.protocol import AcceptedRun, NewRun, SubmitLimits
 from oah.services.runs import submit
 from oah.services.runs.cancel import cancel

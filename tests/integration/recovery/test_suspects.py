@@ -4,8 +4,8 @@ import pytest
 
 from oah.core.model.ids import RunId, SessionId
 from oah.core.model.run import RunStatus
-from oah.core.policy import recovery
-from oah.core.policy.recovery import Strategy
+from oah.core.policy.recovery import lost_runs
+from oah.core.policy.recovery.lost_runs import Strategy
 from oah.ports.store.commands import CommandKind
 from tests.model.world import World
 from tests.support.worlds import MakeWorld
@@ -90,7 +90,7 @@ def test_loss_is_not_counted_while_the_worker_drains(world: World, steps: str, u
 
 
 def test_uncounted_losses_make_no_suspects_and_are_capped(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(recovery, "MAX_UNCOUNTED_LOSSES", 2)
+    monkeypatch.setattr(lost_runs, "MAX_UNCOUNTED_LOSSES", 2)
     run, _ = submit(world, 2)
     start(world)
     world.kill("w1", known_dead=True)

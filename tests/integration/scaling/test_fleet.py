@@ -14,7 +14,7 @@ from oah.core.model.drain import AtDeadline, DrainOptions
 from oah.core.model.ids import WorkerId
 from oah.core.model.rollout import Member, RolloutRules
 from oah.core.model.worker import WorkerReport
-from oah.core.policy.scaling import Rules
+from oah.core.policy.scaling.sizing import Rules
 from oah.errors import Broken, Unavailable
 from oah.ports.store.audit import AuditFilter
 from oah.ports.store.scaling import ScaleOutcome

@@ -8,7 +8,7 @@ from datetime import UTC, datetime, timedelta
 from oah.adapters.system.ids import SystemIds
 from oah.core.model.ids import WorkerId
 from oah.core.model.worker import WorkerReport, WorkerState
-from oah.core.policy import scaling
+from oah.core.policy.scaling import sizing
 from oah.ports.store.scaling import DecisionFilter, TargetState
 from oah.ports.telemetry import NullTelemetry
 from oah.services.monitoring.pool_load import PoolLoadReader
@@ -57,7 +57,7 @@ def test_redis_flush_does_not_shrink_pool(make_world: MakeWorld) -> None:
         broker=world.broker,
         signals=PoolLoadReader(world.store.recovery, world.store.stats, world.broker, world.clock, trust=LEASE),
         target=FixedTarget(),
-        rules=ScaleRules(scaling=scaling.Rules(maximum=9, down_window=2, down_cooldown=timedelta(0))),
+        rules=ScaleRules(scaling=sizing.Rules(maximum=9, down_window=2, down_cooldown=timedelta(0))),
         clock=world.clock,
         ids=SystemIds(),
         telemetry=NullTelemetry(),

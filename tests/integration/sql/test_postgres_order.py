@@ -15,7 +15,7 @@ from oah.adapters.sql.db.transaction import Transaction
 from oah.adapters.sql.store import open_store
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.run import Outcome, RunError, RunStatus
-from oah.core.policy.children import ChildBounds
+from oah.core.policy.runs.children import ChildBounds
 from oah.errors import Conflict
 from oah.ports.store.children import ParentAttempt
 from oah.ports.store.protocol import AcceptedRun, RecoveryAction, RecoveryWrite, RetryPlan, Settlement

@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from oah.core.policy.watch_prompts import THREAD_FILE
+from oah.core.policy.watches.prompts import THREAD_FILE
 from tests.support.mock_forge import KINDS
 from tests.support.watch_world import comments, start_issue, start_pull_request
 

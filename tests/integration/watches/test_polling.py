@@ -9,7 +9,7 @@ import pytest
 from oah.core.model.run import RunStatus
 from oah.core.model.session import SessionState
 from oah.core.model.workspace import DEFAULT_WORKSPACE
-from oah.core.policy.admission import Rules
+from oah.core.policy.access.admission import Rules
 from oah.core.specs.run import RunSpec
 from oah.core.specs.session import SessionSpec
 from oah.errors import Conflict, InvalidRequest

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from oah.adapters.http.sender import HttpCoreSender
-from oah.core.policy.egress import Rules
+from oah.core.policy.isolation.egress import Rules
 from oah.ports.http import HttpFailure, HttpFault, HttpRequest, HttpResponse
 from tests.support.receiver import NAME, Receiver, receiving, status
 

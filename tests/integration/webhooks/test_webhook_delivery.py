@@ -12,9 +12,9 @@ from oah.adapters.system.clock import SystemClock
 from oah.adapters.system.ids import SystemIds
 from oah.core.model.run import RunStatus
 from oah.core.model.workspace import DEFAULT_WORKSPACE
-from oah.core.policy import egress
-from oah.core.policy.webhook_signatures import encode_secret
-from oah.core.policy.webhooks import Rules
+from oah.core.policy.isolation import egress
+from oah.core.policy.webhooks.delivery import Rules
+from oah.core.policy.webhooks.signatures import encode_secret
 from oah.errors import InvalidRequest
 from oah.ports.store.dead_letters import DeadLetterFilter, DeadLetterKind
 from oah.ports.store.webhooks import DeliveryState, WebhookDelivery

@@ -17,7 +17,7 @@ from oah.adapters.system.ids import SystemIds
 from oah.bootstrap.resources import open_broker, open_database
 from oah.cli.supervisor.worker_pool import LocalWorkerPool
 from oah.core.model.drain import DrainOptions
-from oah.core.policy import scaling
+from oah.core.policy.scaling import sizing
 from oah.ports.store.scaling import DecisionFilter, ScaleOutcome
 from oah.ports.telemetry import NullTelemetry
 from oah.services.monitoring.pool_load import PoolLoadReader
@@ -69,7 +69,7 @@ def test_scale_down_removes_idle_then_drains_busy(
                 target=ProcessTarget(PoolStateFile(fleet.data_dir, "default")),
                 # The workers' own grace period is five seconds, after which they would release their runs.
                 rules=ScaleRules(
-                    scaling=scaling.Rules(minimum=1, maximum=4), drain=DrainOptions(deadline=timedelta(minutes=10))
+                    scaling=sizing.Rules(minimum=1, maximum=4), drain=DrainOptions(deadline=timedelta(minutes=10))
                 ),
                 clock=SystemClock(),
                 ids=SystemIds(),

@@ -18,7 +18,7 @@ import psycopg
 from psycopg.rows import dict_row
 
 from oah.client import Client
-from oah.core.policy.recovery import is_suspect
+from oah.core.policy.recovery.lost_runs import is_suspect
 from oah.errors import Unavailable
 from oah.testing import processes
 from oah.testing.ledger import read_ledger

@@ -6,7 +6,7 @@ from contextlib import closing
 import pytest
 
 from oah.adapters.sql.store import open_store
-from oah.core.policy.continuation import NOTICE_START
+from oah.core.policy.runs.continuation import NOTICE_START
 from tests.support import eventually, real_agents
 from tests.support.mock_llm import TOKENS
 from tests.support.numbered_calls import PROMPT, NumberedCalls

@@ -6,7 +6,7 @@ from contextlib import closing
 
 import pytest
 
-from oah.core.policy.continuation import NOTICE_START
+from oah.core.policy.runs.continuation import NOTICE_START
 from oah.testing import processes
 from tests.support import eventually, real_agents
 from tests.support.numbered_calls import PROMPT, NumberedCalls

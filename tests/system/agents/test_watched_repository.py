@@ -14,7 +14,7 @@ from oah.adapters.mock_model import Response
 from oah.core.model.forge import Attachment, ItemKind, ItemRef
 from oah.core.parsing.forge_text import defuse, visible_text
 from oah.core.parsing.git_url import parse_git_url
-from oah.core.policy.watch_prompts import name_attachment
+from oah.core.policy.watches.prompts import name_attachment
 from tests.support import eventually, real_agents
 from tests.support.gitea import gitea_server
 from tests.support.markdown_samples import Page, Sample

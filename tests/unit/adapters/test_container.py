@@ -4,7 +4,7 @@ import pytest
 
 from oah.adapters.system.container import CgroupContainer
 from oah.adapters.system.hidden_task_limit import HiddenTaskLimit, count_startable_threads
-from oah.core.policy.container_limits import Limited, Supply
+from oah.core.policy.fleet.container_limits import Limited, Supply
 
 V1 = {
     "membership": "4:memory:/pod/worker\n8:pids:/pod/worker\n",

@@ -5,7 +5,7 @@ import pytest
 from oah.bootstrap import sandbox
 from oah.cli.doctor.execution import examine_isolation
 from oah.cli.doctor.findings import Level
-from oah.core.policy.sandbox import PathPolicy
+from oah.core.policy.isolation.sandbox import PathPolicy
 from oah.errors import AgentError, InvalidRequest
 from oah.settings import Settings
 

@@ -13,7 +13,7 @@ from oah.adapters.agents.host import libc
 from oah.adapters.agents.host.sandbox import session_roots
 from oah.adapters.agents.host.sandbox.mechanisms import KernelSandbox
 from oah.adapters.agents.host.sandbox.session_roots import Pin, is_gathered, resolve, scatter_unpinned
-from oah.core.policy.sandbox import PathPolicy
+from oah.core.policy.isolation.sandbox import PathPolicy
 from oah.errors import AgentError
 
 SESSION = "ses_1"
@@ -129,7 +129,7 @@ import sys, threading
 from pathlib import Path
 from oah.adapters.agents.host.sandbox.mechanisms import KernelSandbox
 from oah.adapters.homes.layout import pinned
-from oah.core.policy.sandbox import PathPolicy
+from oah.core.policy.isolation.sandbox import PathPolicy
 
 data, *own = map(Path, sys.argv[1:])
 policy = PathPolicy(hidden=(str(data),))

@@ -21,8 +21,8 @@ from oah.adapters.homes.snapshots.format import Chunk, Node, Snapshot, Tree, has
 from oah.adapters.homes.snapshots.store import SnapshotStore
 from oah.core.model.home import HomeMode, SessionHome
 from oah.core.model.session import SessionState
-from oah.core.policy.pressure import Usage
-from oah.core.policy.snapshots import needs_disk_space
+from oah.core.policy.fleet.pressure import Usage
+from oah.core.policy.storage.snapshots import needs_disk_space
 from oah.errors import AgentError, Conflict, NotFound
 from tests.support.moving_session import MovingSession, shell
 

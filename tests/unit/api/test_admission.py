@@ -4,8 +4,8 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from oah.core.policy import admission
-from oah.core.policy.admission import Rules
+from oah.core.policy.access import admission
+from oah.core.policy.access.admission import Rules
 from oah.errors import InvalidRequest, PayloadTooLarge
 
 RULES = Rules(input_bytes=100, document_bytes=200)

@@ -15,7 +15,7 @@ from oah.cli.commands.start.user_settings import describe_unapplied_rules
 from oah.core.dialogue.config.profile import build_provider_rules
 from oah.core.dialogue.launch import Launch
 from oah.core.model.provider_rules import ProviderRules
-from oah.core.policy.caller import CALLER_SECRET, Caller, apply_login, combine_environment
+from oah.core.policy.providers.caller import CALLER_SECRET, Caller, apply_login, combine_environment
 from oah.errors import AgentError, InvalidRequest
 
 KEY, TOKEN, URL = "ANTHROPIC_API_KEY", "ANTHROPIC_AUTH_TOKEN", "ANTHROPIC_BASE_URL"

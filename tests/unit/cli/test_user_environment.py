@@ -17,7 +17,7 @@ from oah.cli.supervisor.session_workers import WorkerRequest
 from oah.cli.supervisor.stack import REPOSITORIES_VARIABLE
 from oah.core.dialogue.launch import plan_launch
 from oah.core.model.user_environment import USER_SECRET, EnvironmentChoice, UserEnvironment
-from oah.core.policy.user_environment import select_variables
+from oah.core.policy.sessions.user_environment import select_variables
 from oah.errors import InvalidRequest
 from oah.runtime.exec_records import ExecRecords
 

@@ -4,7 +4,7 @@ from datetime import timedelta
 
 import pytest
 
-from oah.core.policy.clock_jumps import Rules
+from oah.core.policy.recovery.clock_jumps import Rules
 from oah.errors import Unavailable
 from oah.ports.telemetry import NullTelemetry
 from oah.services.decision_log import DecisionLog

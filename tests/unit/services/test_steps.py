@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from oah.core.model.ids import RunId
-from oah.core.policy import admission
+from oah.core.policy.access import admission
 from oah.errors import InDoubt, Unavailable
 from oah.ports.store.commands import InputDelivery, RunCommandStatus
 from oah.ports.store.steps import RunCaller

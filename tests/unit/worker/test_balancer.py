@@ -10,8 +10,8 @@ from oah.core.model.ids import SessionId, WorkerId
 from oah.core.model.lane import Lane
 from oah.core.model.resources import UNLIMITED, SessionLoad
 from oah.core.model.run import ReadyClass
-from oah.core.policy.capacity import STARTUP_PERIOD
-from oah.core.policy.pressure import Usage
+from oah.core.policy.fleet.capacity import STARTUP_PERIOD
+from oah.core.policy.fleet.pressure import Usage
 from oah.errors import Unavailable
 from oah.ports.broker.offers import Demand, PeerOffer
 from oah.ports.resources import AttemptMeter

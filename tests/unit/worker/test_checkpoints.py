@@ -12,7 +12,7 @@ from oah.core.model.home import HomeMode, HomeRules, SessionHome
 from oah.core.model.run import ReadyClass
 from oah.core.model.usage import Usage
 from oah.core.parsing.secret_mask import RUN_KEY_MASK
-from oah.core.policy.continuation import TRANSCRIPT_LAG
+from oah.core.policy.runs.continuation import TRANSCRIPT_LAG
 from oah.errors import AgentError, Unavailable
 from oah.ports.agent import ResumeInfo
 from oah.ports.homes import PreparedHome

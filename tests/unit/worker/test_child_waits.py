@@ -12,7 +12,7 @@ import pytest
 
 from oah.core.model.lane import Lane
 from oah.core.model.run import ReadyClass
-from oah.core.policy.claim_order import Rules
+from oah.core.policy.dispatch.claim_order import Rules
 from oah.errors import EpochMismatch, Unavailable
 from oah.ports.broker.protocol import ClaimedSession, ClaimReply, TargetPlacement
 from oah.ports.store.commands import CommandKind, WorkerCommand

@@ -14,7 +14,7 @@ from oah.core.model.ids import SessionId, WorkerId
 from oah.core.model.lane import Lane
 from oah.core.model.run import ReadyClass
 from oah.core.model.session import HoldReason, Placement
-from oah.core.policy.claim_order import build_class_cycle
+from oah.core.policy.dispatch.claim_order import build_class_cycle
 from oah.errors import InDoubt, Unavailable
 from oah.ports.broker.protocol import ClaimedSession, ClaimReply, FreeRequest, FreeResult, TargetPlacement
 from oah.ports.store.protocol import AlreadyActive, NothingEligible, RunTransitionResult, SessionHeld

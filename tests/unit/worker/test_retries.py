@@ -15,7 +15,7 @@ from oah.bootstrap.worker import build_profile_rules
 from oah.core.model.ids import SessionId, WorkspaceId
 from oah.core.model.run import Outcome, ReadyClass, Run, RunClass, RunError, RunStatus
 from oah.core.model.session import HoldReason, Placement
-from oah.core.policy.retry import Rules
+from oah.core.policy.runs.retry import Rules
 from oah.errors import Unavailable
 from oah.ports.broker.protocol import FreeRequest, FreeResult, TargetPlacement
 from oah.ports.store.protocol import RetryPlan, RunTransitionResult, Settlement

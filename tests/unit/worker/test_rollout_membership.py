@@ -9,7 +9,7 @@ from oah.core.model.lane import Lane
 from oah.core.model.rollout import Stage
 from oah.core.model.run import ReadyClass, RunStatus
 from oah.core.model.session import Placement
-from oah.core.policy.rollout import RELEASED_RUN_WAIT
+from oah.core.policy.fleet.rollout import RELEASED_RUN_WAIT
 from oah.ports.broker.protocol import FreeResult
 from oah.ports.broker.types import LaneDepth
 from oah.ports.store.protocol import RunTransitionResult

@@ -8,7 +8,7 @@ import pytest
 
 from oah.adapters.system.secrets import MAX_BYTES, WorkerSecrets, pop_env_secrets
 from oah.core.model.ids import WorkspaceId
-from oah.core.policy import admission
+from oah.core.policy.access import admission
 from oah.errors import AgentError, InvalidRequest
 
 WS = WorkspaceId("ws_1")

@@ -14,8 +14,9 @@ from hypothesis import strategies as st
 from oah.core.model.lane import Lane
 from oah.core.model.run import ReadyClass
 from oah.core.model.worker import WorkerReport, WorkerState
-from oah.core.policy import claim_order, pressure
-from oah.core.policy.pressure import Usage
+from oah.core.policy.dispatch import claim_order
+from oah.core.policy.fleet import pressure
+from oah.core.policy.fleet.pressure import Usage
 from oah.errors import Unavailable
 from oah.ports.broker.types import BrokerQueueStats, LaneDepth
 from oah.worker.capacity.slot_scaler import SlotScaler

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from datetime import timedelta
 
-from oah.core.policy.quantiles import bucket_index
+from oah.core.policy.monitoring.quantiles import bucket_index
 from oah.worker.dispatch.wait_stats import LONG_WINDOW, SHORT_WINDOW, WaitStats
 from tests.support.clock import ManualClock
 

@@ -10,7 +10,7 @@ import pytest
 
 from oah.core.model.ids import SessionId
 from oah.core.model.run import ReadyClass
-from oah.core.policy.pressure import Pressure
+from oah.core.policy.fleet.pressure import Pressure
 from oah.worker.dispatch.warm_agent_evictor import MAX_BLOCKED_WINDOWS, WarmAgentEvictor
 from oah.worker.state.lease_table import LeaseTable
 from oah.worker.state.warm_agents import WarmAgents

@@ -37,7 +37,7 @@ from oah.core.dialogue.outcome import TurnFacts, determine_outcome
 from oah.core.dialogue.turn_timeouts import TurnTimeouts
 from oah.core.model.artifact import output_key, recording_key
 from oah.core.model.ids import SessionId
-from oah.core.policy.turn_cost import TurnPricer
+from oah.core.policy.providers.turn_cost import TurnPricer
 from oah.errors import AgentError, Broken, Conflict, Unavailable
 from oah.ports.agent import AgentSpec, ResumeInfo, TurnControl, TurnRequest, TurnResult, TurnStatus
 from oah.ports.blobs import Blobs

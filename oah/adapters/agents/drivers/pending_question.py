@@ -13,7 +13,7 @@ from oah.adapters.agents.terminal.screen_terminal import ScreenTerminal
 from oah.core.dialogue.screens import dialog_identity
 from oah.core.dialogue.screens.classify import Dialog, ScreenClassification, ScreenState, is_dialog_still_shown
 from oah.core.model.question import Question
-from oah.core.policy.auto_answer import UNKNOWN
+from oah.core.policy.runs.auto_answer import UNKNOWN
 
 MAX_UNPROMPTED_CHANGES = 3
 """Maximum consecutive resumptions of a turn because its dialog changed under the same name without a key press.

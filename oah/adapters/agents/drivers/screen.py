@@ -32,7 +32,7 @@ from oah.core.dialogue.outcome import TurnFacts
 from oah.core.dialogue.screens.classify import ScreenState
 from oah.core.dialogue.terminal.screen import Screen
 from oah.core.dialogue.turn_log import REFUSAL_WARNING, find_provider_error
-from oah.core.policy.input_backoff import InputBackoff
+from oah.core.policy.messaging.input_backoff import InputBackoff
 from oah.errors import AgentError, Conflict, LeaseError, Unavailable
 from oah.ports.agent import MAX_RESULT_BYTES, AgentSpec, TurnControl, TurnRequest, TurnResult, TurnStatus
 from oah.ports.terminal import ExitCause

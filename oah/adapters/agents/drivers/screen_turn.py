@@ -44,7 +44,7 @@ from oah.core.dialogue.tool_question import add_commands, complete_question, nee
 from oah.core.model.delivery import InjectionOutcome
 from oah.core.model.question import DialogKind, Question
 from oah.core.model.result_source import ResultSource
-from oah.core.policy.input_backoff import InputBackoff, update_backoff
+from oah.core.policy.messaging.input_backoff import InputBackoff, update_backoff
 from oah.errors import AgentError, InvalidRequest
 from oah.ports.agent import TurnControl, TurnRequest
 from oah.ports.store.commands import InputDelivery

@@ -12,7 +12,7 @@ from oah.adapters.agents.confined_files import ConfinedFile
 from oah.core.dialogue.acp.fields import Json, get_object
 from oah.core.dialogue.config.profile import Profile, build_provider_rules
 from oah.core.dialogue.launch import Launch
-from oah.core.policy.provider_resolution import resolve_provider
+from oah.core.policy.providers.resolution import resolve_provider
 from oah.ports.agent import AgentSpec
 
 _MAX_SETTINGS_BYTES = 4 * 1024 * 1024

@@ -10,7 +10,7 @@ from datetime import timedelta
 from oah.adapters.agents.terminal.screen_terminal import PUMP_INTERVAL, ScreenTerminal
 from oah.core.dialogue.input import injection
 from oah.core.dialogue.input.injection import InjectionEnded, InjectionPlan, InjectionState, Phase, ScreenObservation
-from oah.core.policy.input_backoff import MIN_INPUT_DELAY, InputBackoff
+from oah.core.policy.messaging.input_backoff import MIN_INPUT_DELAY, InputBackoff
 
 WRITE_TIMEOUT = timedelta(seconds=5)
 """Maximum time for the program to read the text."""

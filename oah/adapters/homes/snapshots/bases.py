@@ -1,4 +1,7 @@
-"""Write bases, and let a session's first snapshot build on them. `oah.core.policy.bases` explains the protocol."""
+"""Write bases, and let a session's first snapshot build on them.
+
+`oah.core.policy.storage.bases` explains the protocol.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +16,7 @@ from pathlib import Path
 from oah.adapters.homes.layout import sidecar
 from oah.adapters.homes.snapshots.format import SnapshotDamaged, Tree
 from oah.adapters.homes.snapshots.store import PackStore, SnapshotStore
-from oah.core.policy import bases as policy
+from oah.core.policy.storage import bases as policy
 from oah.ports.blobs import Blobs
 
 _RECENT_CHECKOUTS = 20

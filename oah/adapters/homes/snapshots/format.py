@@ -18,7 +18,7 @@ from datetime import datetime
 from typing import Any, NamedTuple
 
 from oah.core.model.checkpoint import TurnPosition
-from oah.core.policy.bases import is_shared
+from oah.core.policy.storage.bases import is_shared
 
 CHUNK_BYTES = 512 * 1024
 HOME, WORK, GIT_STATE, BASELINE = "home", "work", "git", "baseline"

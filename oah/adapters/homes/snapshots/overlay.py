@@ -24,7 +24,7 @@ from oah.adapters.homes.snapshots.scan import Entry, TreeRules, TreeTooLarge, re
 from oah.adapters.homes.snapshots.store import PackStore, SnapshotStore
 from oah.adapters.homes.snapshots.writer import save_tree
 from oah.adapters.homes.workdir.agent_user import AgentUser
-from oah.core.policy.setup_cache import list_untouched
+from oah.core.policy.storage.setup_cache import list_untouched
 
 
 def list_signatures(root: Path, skipped: Collection[str]) -> dict[str, str]:

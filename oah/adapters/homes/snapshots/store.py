@@ -23,8 +23,8 @@ from oah.core.model.artifact import (
     pack_name,
     snapshot_name,
 )
-from oah.core.policy import bases
-from oah.core.policy.snapshots import (
+from oah.core.policy.storage import bases
+from oah.core.policy.storage.snapshots import (
     find_expired_snapshots,
     find_garbage,
     find_related_blobs,

@@ -40,7 +40,7 @@ from oah.adapters.homes.snapshots.scan import (
     walk,
 )
 from oah.adapters.homes.snapshots.store import PackStore
-from oah.core.policy.snapshots import choose_omissions, rebuildable_directory
+from oah.core.policy.storage.snapshots import choose_omissions, rebuildable_directory
 
 PACK_BYTES = 4 * 1024 * 1024
 _UPLOAD_THREADS = 3

@@ -18,7 +18,7 @@ from oah.adapters.sql.columns import MICROSECOND
 from oah.adapters.sql.schema.bus_messages import OPEN, RECEIVED
 from oah.core.model.bus import BATCH_SIZE, InboxState, MessageKind
 from oah.core.model.ids import WorkspaceId
-from oah.core.policy.bus import load_envelope
+from oah.core.policy.messaging.bus import load_envelope
 from oah.errors import Unauthorized
 from oah.ports.store.bus import Arrival, Completion, InboxMessage
 from oah.ports.store.dead_letters import DeadLetterKind, NewDeadLetter

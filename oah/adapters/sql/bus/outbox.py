@@ -14,7 +14,7 @@ from oah.adapters.sql.bus.database import BusDatabase
 from oah.adapters.sql.columns import MICROSECOND
 from oah.adapters.sql.schema.bus_messages import AWAITING_RESPONSE, UNCONFIRMED, UNSENT
 from oah.core.model.bus import BATCH_SIZE, RELAY, Envelope, InboxState, MessageKind, OutboxState
-from oah.core.policy.bus import load_envelope
+from oah.core.policy.messaging.bus import load_envelope
 from oah.errors import LeaseError, OahError
 from oah.ports.bus import StreamState
 from oah.ports.store.bus import ClaimedBatch, Outgoing

@@ -29,7 +29,7 @@ from oah.adapters.sql.schema.runs import api_keys, runs, sessions
 from oah.core.model.bus import AGENTS, BATCH_SIZE, MAX_PAYLOAD_BYTES, InboxState
 from oah.core.model.ids import SessionId
 from oah.core.model.session import Session, SessionState
-from oah.core.policy.bus import load_envelope
+from oah.core.policy.messaging.bus import load_envelope
 from oah.errors import Conflict, Forbidden, OahError
 from oah.ports.store.bus import BusStatus, EndedRun, InboxMessage, RouteKey, TraceStep
 from oah.ports.store.dead_letters import DeadLetterKind, DeadLetterState, NewDeadLetter

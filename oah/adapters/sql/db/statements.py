@@ -18,7 +18,7 @@ from oah.core.model.lane import Lane
 from oah.core.model.record import record
 from oah.core.model.run import ReadyClass
 from oah.core.model.session import HoldReason, SessionState
-from oah.core.policy.rate_limit import Rate, build_rate
+from oah.core.policy.access.rate_limit import Rate, build_rate
 
 
 @dataclass(slots=True)

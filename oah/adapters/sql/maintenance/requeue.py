@@ -29,7 +29,7 @@ from oah.core.model.event import EventType
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.run import ReadyClass, RecoveryState, Run, RunStatus, StartReason
 from oah.core.model.session import HoldReason, SessionState
-from oah.core.policy.continuation import CONTINUED_TURN, turn_key
+from oah.core.policy.runs.continuation import CONTINUED_TURN, turn_key
 from oah.errors import Conflict, NotFound
 from oah.ports.store.jobs import JobFence
 from oah.ports.store.protocol import AcceptedRun

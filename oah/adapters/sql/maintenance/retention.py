@@ -40,7 +40,7 @@ from oah.adapters.sql.schema.runs import (
 )
 from oah.core.model.ids import RunId, SessionId
 from oah.core.model.session import HoldReason, SessionState
-from oah.core.policy.retention import RetentionKind
+from oah.core.policy.maintenance.retention import RetentionKind
 from oah.errors import Broken
 from oah.ports.store.retention import (
     ExpiredArchiveBatch,

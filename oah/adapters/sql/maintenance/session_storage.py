@@ -27,7 +27,7 @@ from oah.core.model.ids import WorkspaceId
 from oah.core.model.report import EMPTY_REPORT, RunReport, report_from_dict
 from oah.core.model.run import RunStatus
 from oah.core.model.session import Session, SessionState
-from oah.core.policy.idle_sessions import Activity, IdleSession
+from oah.core.policy.maintenance.idle_sessions import Activity, IdleSession
 
 _PAGE_ROWS = 200
 _RECENT_RUNS = 50

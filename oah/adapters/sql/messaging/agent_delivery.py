@@ -43,7 +43,7 @@ from oah.core.model.message import (
     Sender,
 )
 from oah.core.model.session import SessionState
-from oah.core.policy.wake import SESSION_CLOSED, SkipWake, Undeliverable, WakeSkipReason
+from oah.core.policy.messaging.wake import SESSION_CLOSED, SkipWake, Undeliverable, WakeSkipReason
 from oah.errors import Conflict, NotFound
 from oah.ports.store.agent_messages import InjectionReport, MessageFilter, RecordedInjections, TakenMessages, WakeResult
 from oah.ports.store.types import Page, RunFence

@@ -43,7 +43,7 @@ from oah.core.model.mailbox import Mailbox
 from oah.core.model.message import MessageMode, MessageState, Sender
 from oah.core.model.run import RunClass, RunKind
 from oah.core.model.session import Session, SessionState
-from oah.core.policy.wake import SESSION_CLOSED, Rules, Undeliverable
+from oah.core.policy.messaging.wake import SESSION_CLOSED, Rules, Undeliverable
 from oah.errors import Conflict, InvalidRequest, LimitReached
 from oah.ports.store.commands import CommandKind, InputDelivery
 from oah.ports.store.mailboxes import AgentDeliveryOptions, NewMessage
@@ -218,7 +218,7 @@ def wake_or_fail_pending(
 ) -> AcceptedRun | None:
     """Create a wake for pending messages, or dead-letter them if they can never be delivered.
 
-    `repeated` is passed to the policy in `oah.core.policy.wake`.
+    `repeated` is passed to the policy in `oah.core.policy.messaging.wake`.
     """
     run_class = RunClass.SUBAGENT if by_run else RunClass.INTERACTIVE
     decision, accepted = wake_if_due(transaction, session, pause=pause, run_class=run_class, repeated=repeated)

@@ -46,7 +46,7 @@ from oah.core.model.ids import SessionId
 from oah.core.model.message import MessageMode, MessageState, WakeMode
 from oah.core.model.run import RunStatus
 from oah.core.model.session import SessionState
-from oah.core.policy.wake import Rules, should_disable_wakes
+from oah.core.policy.messaging.wake import Rules, should_disable_wakes
 from oah.ports.store.agent_messages import AgentMessageSweepResult, OverdueMessages
 from oah.ports.store.protocol import AcceptedRun
 

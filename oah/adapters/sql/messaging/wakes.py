@@ -25,7 +25,7 @@ from oah.core.model.ids import RunId, SessionId
 from oah.core.model.message import MessageMode, MessageState
 from oah.core.model.run import ReadyClass, RunClass, RunKind, RunStatus
 from oah.core.model.session import Session, SessionState
-from oah.core.policy.wake import Decision, SkipWake, View, Wake, WakeSkipReason, decide
+from oah.core.policy.messaging.wake import Decision, SkipWake, View, Wake, WakeSkipReason, decide
 from oah.ports.store.protocol import AcceptedRun
 
 ACTIVE = (RunStatus.RUNNING.value, RunStatus.WAITING_TOOL.value)

@@ -23,8 +23,8 @@ from oah.core.model.ids import RunId, SessionId, WorkerId, WorkspaceId
 from oah.core.model.lane import Lane
 from oah.core.model.run import RunClass, RunStatus, StartReason
 from oah.core.model.session import HoldReason
-from oah.core.policy.recovery import is_suspect
-from oah.core.policy.wait_reasons import BlockingRun, CapUsage
+from oah.core.policy.monitoring.wait_reasons import BlockingRun, CapUsage
+from oah.core.policy.recovery.lost_runs import is_suspect
 from oah.ports.store.wait_reasons import Diagnosis, ProviderWait, StuckItem, WaitDetails
 
 _SQLITE_HAS_HOLD = "json_type(sessions.holds, '$.' || :held_for) IS NOT NULL"

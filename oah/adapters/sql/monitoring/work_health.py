@@ -16,7 +16,7 @@ from oah.core.model.home import FileWarningCode
 from oah.core.model.ids import WorkspaceId
 from oah.core.model.run import RunStatus
 from oah.core.model.session import SessionState
-from oah.core.policy.failure_rates import MAX_RUNS, WINDOW, PoolOutcomes
+from oah.core.policy.monitoring.failure_rates import MAX_RUNS, WINDOW, PoolOutcomes
 from oah.ports.store.activity import ConnectionSlots, WorkHealth
 
 _RECENT_SESSIONS = 100

@@ -28,7 +28,7 @@ from oah.adapters.sql.db.statements import (
     build_queue_state,
 )
 from oah.adapters.sql.postgres.cursor import BatchCursor
-from oah.core.policy.recovery import SUSPECT_AFTER_LOSSES
+from oah.core.policy.recovery.lost_runs import SUSPECT_AFTER_LOSSES
 
 LOCK_ONLY = "SELECT id FROM sessions WHERE id = ANY(%(sessions)s) ORDER BY id FOR NO KEY UPDATE"
 _ANY_PAUSE = "EXISTS (SELECT FROM pauses) OR EXISTS (SELECT FROM budgets WHERE exhausted_until > now())"
@@ -41,7 +41,7 @@ SELECT kind, subject FROM pauses
 UNION ALL SELECT 'workspace', workspace_id FROM budgets WHERE exhausted_until > now()
 """
 
-# See `oah.core.policy.recovery.is_suspect`.
+# See `oah.core.policy.recovery.lost_runs.is_suspect`.
 _SUSPECT = f"""(recovery_attempts >= {SUSPECT_AFTER_LOSSES}
   OR recovery_attempts > 0 AND recovery ->> 'suspect' IS DISTINCT FROM 'false') AS suspect"""
 _FIRST_ELIGIBLE = f"""(SELECT id, status, deferred, {_SUSPECT} FROM runs

@@ -18,7 +18,7 @@ from oah.adapters.sql.db.statements import (
 )
 from oah.adapters.sql.postgres.cursor import BatchCursor
 from oah.adapters.sql.schema.runs import CHILD, IS_ATTEMPT_TIMEOUT, LIVE_CHILD
-from oah.core.policy.children import MAX_TREE_DEPTH
+from oah.core.policy.runs.children import MAX_TREE_DEPTH
 
 COUNT_QUEUED = """
 SELECT c.id, (SELECT coalesce(sum(queued), 0)::bigint FROM workspace_counters WHERE workspace_id = c.id)

@@ -18,7 +18,7 @@ from oah.core.model.ids import ClaimToken, RunId, SessionId, WorkerId, Workspace
 from oah.core.model.lane import Lane
 from oah.core.model.run import ReadyClass, RunStatus, StopReason
 from oah.core.model.timeout import TimeoutReason
-from oah.core.policy.recovery import parse_override
+from oah.core.policy.recovery.lost_runs import parse_override
 from oah.ports.store.protocol import OwnerRow
 
 ACTIVE = ("running", "waiting_tool")

@@ -36,7 +36,7 @@ from oah.adapters.sql.schema.runs import (
 from oah.core.model.event import EventType
 from oah.core.model.ids import EpochId, WorkerId
 from oah.core.model.run import RecoveryState, Run, RunStatus, StartReason
-from oah.core.policy.recovery import is_suspect
+from oah.core.policy.recovery.lost_runs import is_suspect
 from oah.errors import RequestError
 from oah.ports.store.commands import CommandKind
 from oah.ports.store.protocol import RecoveryAction, RecoveryWrite, RunTransitionResult

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 
 from oah.adapters.sql.db.statements import ParentRow, Statements
-from oah.core.policy.children import ParentCounts, find_child_limit_error
+from oah.core.policy.runs.children import ParentCounts, find_child_limit_error
 from oah.errors import Conflict, RequestError
 from oah.ports.store.children import ParentAttempt
 

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from oah.adapters.sql.db.statements import Statements, SubmitSession
 from oah.core.model.ids import WorkspaceId
-from oah.core.policy.rate_limit import Refused, admit
+from oah.core.policy.access.rate_limit import Refused, admit
 from oah.errors import LimitReached
 
 RATE_LIMITED = "rate_limited"

@@ -20,7 +20,7 @@ from oah.core.model.event import EventType
 from oah.core.model.ids import ClaimToken, RunId, SessionId, WorkerId
 from oah.core.model.run import Run, RunStatus, Step
 from oah.core.model.step import StepKind, StepOutcome
-from oah.core.policy.step_tracker import select_step_timeout
+from oah.core.policy.runs.step_tracker import select_step_timeout
 from oah.errors import Conflict, LimitReached, NotFound
 from oah.ports.store.commands import CommandKind, InputDelivery
 from oah.ports.store.protocol import RunFence

@@ -30,7 +30,7 @@ from oah.core.model.event import EventType
 from oah.core.model.ids import EpochId, RunId, WorkerId, WorkspaceId
 from oah.core.model.run import OnBusy, ReadyClass, Run, RunStatus, StopReason
 from oah.core.model.session import SessionState
-from oah.core.policy.wait_reasons import WaitCode
+from oah.core.policy.monitoring.wait_reasons import WaitCode
 from oah.errors import Conflict, Forbidden, InvalidRequest, LimitReached, NotFound, RequestError
 from oah.ports.store.commands import CommandKind
 from oah.ports.store.protocol import AcceptedRun, InterruptedRun, NewRun, SubmitLimits

@@ -22,7 +22,8 @@ blob_chunks = Table(
 storage_formats = Table("storage_formats", metadata, Column("name", Text, primary_key=True))
 SHARED_BASES = "shared_bases"
 
-# Written when retention deletes runs of an open session. See `Activity` in `oah/core/policy/idle_sessions.py`.
+# Written when retention deletes runs of an open session.
+# See `Activity` in `oah/core/policy/maintenance/idle_sessions.py`.
 session_activity = Table(
     "session_activity",
     metadata,

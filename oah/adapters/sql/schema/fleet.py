@@ -106,7 +106,7 @@ caps = Table(
 )
 
 # Submit rate limit state: when each workspace's allowance is full again, in microseconds of database time. See
-# `oah/core/policy/rate_limit.py`.
+# `oah/core/policy/access/rate_limit.py`.
 workspace_rates = Table(
     "workspace_rates",
     metadata,

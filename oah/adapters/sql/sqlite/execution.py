@@ -22,7 +22,7 @@ from oah.adapters.sql.db.statements import (
 )
 from oah.adapters.sql.sqlite.connections import now_us
 from oah.adapters.sql.sqlite.submit import COUNT_WORKSPACE
-from oah.core.policy.recovery import SUSPECT_AFTER_LOSSES
+from oah.core.policy.recovery.lost_runs import SUSPECT_AFTER_LOSSES
 
 SESSION = f"SELECT {join_columns(SESSION_COLUMNS)} FROM sessions WHERE id = ?"
 OWNER = "SELECT worker_id, claim_token, parked, now_us() - seen_at FROM session_owners WHERE session_id = ?"
@@ -30,7 +30,7 @@ ACTIVE = """
 SELECT worker_id, claim_token, now_us() - started_at FROM runs
 WHERE session_id = ? AND status IN ('running', 'waiting_tool')
 """
-# See `oah.core.policy.recovery.is_suspect`.
+# See `oah.core.policy.recovery.lost_runs.is_suspect`.
 _SUSPECT = f"""CASE WHEN recovery_attempts = 0 THEN 0
   WHEN recovery_attempts < {SUSPECT_AFTER_LOSSES} AND json_valid(recovery)
   THEN json_type(recovery, '$.suspect') IS NOT 'false' ELSE 1 END"""

@@ -21,7 +21,7 @@ from oah.adapters.sql.db.statements import (
 )
 from oah.adapters.sql.schema.runs import IS_ATTEMPT_TIMEOUT
 from oah.adapters.sql.sqlite.connections import now_us
-from oah.core.policy.children import MAX_TREE_DEPTH
+from oah.core.policy.runs.children import MAX_TREE_DEPTH
 
 SESSION = f"""
 SELECT {SUBMIT_COLUMNS}

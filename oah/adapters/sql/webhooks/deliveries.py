@@ -24,7 +24,7 @@ from oah.adapters.sql.webhooks.endpoints import PENDING, audit_webhook, lock_web
 from oah.adapters.sql.webhooks.payloads import build_webhook_payload
 from oah.core.model.event import EventType
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
-from oah.core.policy.webhooks import TEST_EVENT, AbandonDelivery, Delivered, RetryDelivery
+from oah.core.policy.webhooks.delivery import TEST_EVENT, AbandonDelivery, Delivered, RetryDelivery
 from oah.errors import Conflict, NotFound
 from oah.ports.store.dead_letters import DeadLetterKind, DeadLetterState
 from oah.ports.store.types import Page

@@ -15,7 +15,7 @@ from oah.adapters.sql.db.decoding import decode_or
 from oah.adapters.sql.db.rows import decode_json, to_optional_datetime
 from oah.adapters.sql.schema.maintenance import webhook_deliveries
 from oah.adapters.sql.schema.runs import run_attempts, run_events, runs, sessions
-from oah.core.policy.webhooks import RUN_END_EVENTS
+from oah.core.policy.webhooks.delivery import RUN_END_EVENTS
 
 MAX_EVENT_DATA_BYTES = 64 * 1024
 """Maximum JSON size of event data in a payload. Receivers must fetch larger data from the API."""

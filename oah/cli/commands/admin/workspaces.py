@@ -89,7 +89,7 @@ def show(connection: Connection, /, workspace: str, *, as_json: bool) -> None:
 
 
 def _load_answer_rules(file: str) -> list[Any]:
-    from oah.core.policy.answer_schema import normalize_answer_rule
+    from oah.core.policy.runs.answer_schema import normalize_answer_rule
 
     try:
         rules = json.loads(read_file(file))

@@ -207,7 +207,7 @@ class _RepairSummary:
 
     def find_unrepaired(self) -> set[str]:
         """Return the sessions that still have faults."""
-        from oah.core.policy.ready_faults import LEADER_ONLY_FAULTS
+        from oah.core.policy.recovery.ready_faults import LEADER_ONLY_FAULTS
 
         return {
             name
@@ -229,7 +229,7 @@ class _RepairSummary:
 
     def format_lines(self) -> Iterator[str]:
         """Yield the totals as lines of text."""
-        from oah.core.policy.ready_faults import FAULT_DESCRIPTIONS, Fault
+        from oah.core.policy.recovery.ready_faults import FAULT_DESCRIPTIONS, Fault
 
         sessions, owners, entries = (self.scanned[part] for part in ("sessions", "owners", "ready"))
         yield f"{sessions} session(s) with queued runs, {owners} owner(s), {entries} ready entries checked"

@@ -22,7 +22,8 @@ from oah.cli.notices import print_once
 from oah.core.model.provider_rules import ProviderRules
 from oah.core.parsing.hosts import format_host
 from oah.core.parsing.masking import mask_text
-from oah.core.policy.caller import (
+from oah.core.policy.isolation.hosts import allows, expand, find_endpoint
+from oah.core.policy.providers.caller import (
     CALLER_SECRET,
     EXPORTED_ENDPOINTS,
     SECRET_PREFIX,
@@ -30,9 +31,8 @@ from oah.core.policy.caller import (
     list_exported_endpoints,
     refer_to,
 )
-from oah.core.policy.hosts import allows, expand, find_endpoint
-from oah.core.policy.provider_choice import UserProvider
-from oah.core.policy.provider_resolution import resolve_provider
+from oah.core.policy.providers.choice import UserProvider
+from oah.core.policy.providers.resolution import resolve_provider
 from oah.errors import InvalidRequest
 
 if TYPE_CHECKING:

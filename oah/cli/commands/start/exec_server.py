@@ -29,7 +29,7 @@ from oah.cli.connection import Connection, is_inside_run, is_local
 from oah.cli.errors import print_warning
 from oah.cli.notices import print_once
 from oah.cli.supervisor.control import SupervisorLink
-from oah.core.policy.exec_pools import POOL_PREFIX
+from oah.core.policy.sessions.exec_pools import POOL_PREFIX
 from oah.errors import Conflict, InvalidRequest, OahError, Unavailable
 from oah.runtime.exec_records import ExecRecords
 from oah.runtime.project_data import find_shared_git_dir

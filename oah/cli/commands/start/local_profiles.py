@@ -17,7 +17,7 @@ import click
 from oah.cli.commands.start.caller_environment import CallerEnvironment
 from oah.cli.connection import load_settings
 from oah.core.dialogue import profiles as builtin
-from oah.core.policy.agent_choice import choose_agent, list_awaited
+from oah.core.policy.sessions.agent_choice import choose_agent, list_awaited
 from oah.errors import Forbidden
 from oah.worker.profile_checks import PENDING
 

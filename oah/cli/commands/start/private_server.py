@@ -34,7 +34,7 @@ from oah.cli.supervisor.session_workers import WorkerRequest
 from oah.cli.supervisor.stack import EMBEDDED_URL, EXEC_LOCK_FILE, StackPlan, free_port, is_port_in_use
 from oah.core.dialogue.profiles import PROFILES_DIR
 from oah.core.model.user_environment import USER_SECRET
-from oah.core.policy.exec_pools import POOL_PREFIX
+from oah.core.policy.sessions.exec_pools import POOL_PREFIX
 from oah.errors import OahError, Unavailable
 from oah.runtime.credentials import credentials_path
 from oah.runtime.exec_records import ExecRecords

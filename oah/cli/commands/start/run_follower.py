@@ -15,7 +15,7 @@ from oah.cli.errors import print_error
 from oah.cli.output import format_cell
 from oah.core.dialogue.acp.forms import FORM_ACTIONS
 from oah.core.model.question import Choice, Question, question_from_dict
-from oah.core.policy import auto_answer
+from oah.core.policy.runs import auto_answer
 from oah.errors import Conflict, InvalidRequest
 
 if TYPE_CHECKING:

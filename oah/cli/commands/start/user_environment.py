@@ -23,7 +23,7 @@ from oah.core.dialogue.user_extensions import (
 )
 from oah.core.model.user_environment import EnvironmentChoice, EnvironmentMode, UserEnvironment
 from oah.core.parsing.text import decode_text
-from oah.core.policy.user_environment import is_credential, select_variables
+from oah.core.policy.sessions.user_environment import is_credential, select_variables
 from oah.errors import InvalidRequest
 from oah.runtime.project_data import find_shared_git_dir, projects_directory
 

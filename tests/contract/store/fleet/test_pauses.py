@@ -8,7 +8,7 @@ from oah.core.model.group import ALL, Group, GroupKind, group_for_pool, group_fo
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.run import RunStatus
 from oah.core.model.workspace import DEFAULT_WORKSPACE
-from oah.core.policy.wait_reasons import CapUsage
+from oah.core.policy.monitoring.wait_reasons import CapUsage
 from oah.errors import InvalidRequest, NotFound
 from oah.ports.store.audit import AuditFilter
 from oah.ports.store.pauses import SessionPaused

@@ -10,7 +10,7 @@ import pytest
 from oah.core.model.drain import AtDeadline, DrainOptions, parse_drain_options
 from oah.core.model.ids import WorkerId
 from oah.core.model.rollout import Member, Rollout, RolloutRules, RolloutState, Stage
-from oah.core.policy.retention import RetentionKind
+from oah.core.policy.maintenance.retention import RetentionKind
 from oah.errors import Conflict, InvalidRequest, NotFound
 from oah.ports.store.commands import CommandKind
 from oah.ports.store.rollouts import NewWorkerCommand

@@ -7,7 +7,7 @@ import pytest
 from oah.core.model.drain import DrainOptions
 from oah.core.model.ids import WorkerId
 from oah.core.model.scaling import PendingRemoval
-from oah.core.policy.retention import RetentionKind
+from oah.core.policy.maintenance.retention import RetentionKind
 from oah.errors import Conflict, InvalidRequest
 from oah.ports.store.audit import AuditFilter
 from oah.ports.store.commands import CommandKind

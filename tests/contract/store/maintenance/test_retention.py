@@ -14,8 +14,8 @@ from oah.adapters.blobs.directory import DirectoryBlobs
 from oah.core.model.artifact import home_archive_prefix, output_key, recording_key
 from oah.core.model.ids import RunId, SessionId, WorkerId
 from oah.core.model.run import RunStatus
-from oah.core.policy.retention import RetentionKind, Rules, plan_pruning
-from oah.core.policy.setup_cache import name_entry, name_key
+from oah.core.policy.maintenance.retention import RetentionKind, Rules, plan_pruning
+from oah.core.policy.storage.setup_cache import name_entry, name_key
 from oah.errors import Broken, Conflict, NotFound, Unavailable
 from oah.ports.store.dead_letters import DeadLetterFilter
 from oah.ports.store.protocol import CommandKind, RecoveryAction

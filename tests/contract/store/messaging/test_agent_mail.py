@@ -10,7 +10,7 @@ from oah.core.model.ids import MessageId, SessionId
 from oah.core.model.message import MessageMode, MessageState, Priority, Sender
 from oah.core.model.run import RunKind, RunStatus
 from oah.core.model.workspace import DEFAULT_WORKSPACE
-from oah.core.policy.wake import Rules
+from oah.core.policy.messaging.wake import Rules
 from oah.errors import Conflict, InvalidRequest, LimitReached
 from oah.ports.store.commands import InputDelivery
 from oah.ports.store.dead_letters import DeadLetterFilter, DeadLetterKind

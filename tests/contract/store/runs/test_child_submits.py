@@ -12,7 +12,7 @@ from oah.core.model.ids import RunId, SessionId
 from oah.core.model.lane import Lane
 from oah.core.model.session import Session, SessionState
 from oah.core.model.workspace import DEFAULT_WORKSPACE
-from oah.core.policy.children import ChildBounds
+from oah.core.policy.runs.children import ChildBounds
 from oah.errors import Conflict, RequestError
 from oah.ports.store.children import ParentAttempt
 from oah.ports.store.protocol import AcceptedRun, RunFence, RunFilter

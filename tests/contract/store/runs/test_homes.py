@@ -15,7 +15,7 @@ from oah.core.model.ids import SessionId
 from oah.core.model.path_moves import PathMoves
 from oah.core.model.run import Outcome, RunStatus
 from oah.core.model.session import HoldReason
-from oah.core.policy.retention import RetentionKind, Rules
+from oah.core.policy.maintenance.retention import RetentionKind, Rules
 from oah.ports.homes import SessionDirectory
 from oah.ports.store.protocol import (
     AlreadyActive,

@@ -14,7 +14,7 @@ from oah.adapters.sql.store import open_store
 from oah.core.model.ids import ClaimToken, EpochId, RunId, SessionId, WorkerId
 from oah.core.model.run import ReadyClass, RecoveryState, RunError, RunStatus, StopReason
 from oah.core.model.session import SessionState
-from oah.core.policy.recovery import Override, Strategy
+from oah.core.policy.recovery.lost_runs import Override, Strategy
 from oah.ports.store.protocol import MarkReply, RecoveryAction, RecoveryWrite
 from tests.support.store_driver import StoreDriver, fence_of
 

@@ -13,7 +13,7 @@ from oah.adapters.sql.store import open_store
 from oah.core.model.ids import ClaimToken, RunId, SessionId, WorkerId
 from oah.core.model.run import RunStatus, StartReason
 from oah.core.model.session import HoldReason
-from oah.core.policy.recovery import is_suspect
+from oah.core.policy.recovery.lost_runs import is_suspect
 from oah.ports.store.protocol import (
     AlreadyActive,
     CancelResult,

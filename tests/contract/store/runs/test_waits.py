@@ -12,7 +12,7 @@ from oah.core.model.ids import EpochId, RunId, SessionId, WorkspaceId
 from oah.core.model.lane import Lane
 from oah.core.model.run import RunStatus
 from oah.core.model.session import HoldReason
-from oah.core.policy.wait_reasons import BlockingRun, CapUsage
+from oah.core.policy.monitoring.wait_reasons import BlockingRun, CapUsage
 from oah.ports.store.wait_reasons import Diagnosis
 from tests.support.store_driver import EPOCH, StoreDriver
 

@@ -11,8 +11,8 @@ from oah.core.dialogue.acp.steps import StepLog
 from oah.core.dialogue.acp.turn import RpcError, TurnEnding, TurnState
 from oah.core.dialogue.acp.usage import UsageMeter, parse_tokens
 from oah.core.model.usage import Usage
-from oah.core.policy import auto_answer
-from oah.core.policy.answer_schema import parse_answer_rules
+from oah.core.policy.runs import auto_answer
+from oah.core.policy.runs.answer_schema import parse_answer_rules
 from oah.errors import InvalidRequest
 
 PROFILES = load_profiles()

@@ -19,9 +19,9 @@ from oah.core.dialogue.tool_calls import ToolCall
 from oah.core.dialogue.tool_question import complete_question
 from oah.core.model.question import Choice, DialogKind, question_from_dict
 from oah.core.parsing.structured_output import extract_json
-from oah.core.policy import auto_answer
-from oah.core.policy.agent_choice import choose_agent
-from oah.core.policy.agent_options import child_permissions, require_support
+from oah.core.policy.runs import auto_answer
+from oah.core.policy.sessions.agent_choice import choose_agent
+from oah.core.policy.sessions.agent_options import child_permissions, require_support
 from oah.core.specs.run import RunSpec
 from oah.core.specs.session import SessionSpec
 from oah.errors import AgentError, Forbidden, InvalidRequest

@@ -34,7 +34,7 @@ from oah.core.dialogue.input.injection import (
 from oah.core.dialogue.screens.classify import Composer, ScreenClassification, ScreenState, classify_screen
 from oah.core.model.delivery import InjectionOutcome
 from oah.core.model.question import Choice, DialogKind, Question
-from oah.core.policy.input_backoff import InputBackoff, update_backoff
+from oah.core.policy.messaging.input_backoff import InputBackoff, update_backoff
 from tests.support.screens import ASKS, RULES, composed, pattern, screen
 
 PASTED = InjectionRules(commands="/!", placeholders=(pattern(r"\[Pasted text #\d+(?: \+(\d+) lines)?\]"),))

@@ -17,7 +17,7 @@ from pathlib import Path
 
 import oah
 from oah.adapters.agents.host.sandbox import session_roots
-from oah.core.policy.sandbox import PathPolicy, list_exceptions, single_out
+from oah.core.policy.isolation.sandbox import PathPolicy, list_exceptions, single_out
 from oah.errors import AgentError, Unavailable
 from oah.ports.sandbox import Confinement, Mechanism
 

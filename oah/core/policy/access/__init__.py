@@ -1,0 +1,1 @@
+"""Decide who may use the API, and which input it accepts."""

@@ -1,0 +1,1 @@
+"""Decide which worker takes which session, and keep the broker's queues consistent with SQL."""

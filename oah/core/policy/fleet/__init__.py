@@ -1,0 +1,1 @@
+"""Decide how much work a worker can hold, and how workers are restarted."""

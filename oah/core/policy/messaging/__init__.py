@@ -1,0 +1,1 @@
+"""Decide how messages are encoded, and when they wake an agent."""

@@ -1,0 +1,1 @@
+"""Turn recorded facts into statistics, traces and reasons for waiting."""

@@ -1,0 +1,1 @@
+"""Decide how a session's clone follows its repository, and what OAH publishes."""

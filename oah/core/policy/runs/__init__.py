@@ -1,0 +1,1 @@
+"""Decide the course of a run: its start, turns, questions, children and retries."""

@@ -1,0 +1,1 @@
+"""Decide the size of a pool, and which workers leave it."""

@@ -1,0 +1,1 @@
+"""Choose a new session's agent, options and environment."""

@@ -1,0 +1,1 @@
+"""Decide what snapshots, shared bases and the setup cache hold."""

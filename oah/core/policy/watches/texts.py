@@ -1,0 +1,141 @@
+"""Write OAH's comments on the issues and pull requests of a watched repository."""
+
+from __future__ import annotations
+
+from oah.core.model.run import RunStatus
+from oah.core.model.watch import MERGED, REOPENED, RunResult, SessionFacts, Thread
+from oah.core.parsing.forge_text import defuse, fence, one_line, printable
+from oah.core.policy.watches.view import View
+
+_MAX_WARNINGS = 10
+_MAX_QUOTED_CHARACTERS = 2_000
+
+EDITED = (
+    "OAH did not start, because this issue changed after the request, possibly by a person who may not instruct OAH."
+    " Read it again, then comment `/oah`."
+)
+UNLABELLED = "OAH dropped the requests that were waiting, because the label was removed. Comment `/oah` to start again."
+STOPPED = (
+    "OAH is cancelling the active run and the waiting requests. Checks and conflicts start no run until the next"
+    " request. Comment `/oah retry` to continue."
+)
+NOTHING_TO_STOP = "Nothing was running. Checks and conflicts start no run until the next request."
+NOTHING_TO_RETRY = "There is no failed or stopped request to repeat. Comment `/oah` with instructions."
+_SETUP_HINT = "If the setup needs a host that the agent may not reach, allow it with `oah repo add --setup-host`."
+
+
+def write_reply(thread: Thread, result: RunResult) -> str:
+    """Write the comment that reports a thread's finished run."""
+    is_complete = result.status is RunStatus.COMPLETED
+    parts = [defuse(result.reply) or ("The agent gave no reply." if is_complete else "")]
+    if not is_complete:
+        parts.append(_describe_error(result.error or result.status))
+    if result.warnings:
+        lines = "\n".join(one_line(each, 500) for each in result.warnings[:_MAX_WARNINGS])
+        parts.append(f"Warnings:\n\n{_show(lines)}")
+    if result.error.startswith("setup_failed"):
+        parts.append(_SETUP_HINT)
+    parts += list(dict.fromkeys(thread.omissions))[:_MAX_WARNINGS]
+    parts.append(_describe_push(thread, result))
+    if thread.ref.is_issue and result.pull_request_url:
+        parts.append(f"Pull request: {result.pull_request_url}")
+    if not is_complete:
+        parts.append("Comment `/oah retry` to repeat the request, or `/oah` with other instructions.")
+    return "\n\n".join(filter(None, parts))
+
+
+def write_refusal(reason: str) -> str:
+    """Write the comment that reports a run that OAH did not accept."""
+    return f"OAH could not start a run:\n\n{_show(reason)}\n\nCorrect that, then comment `/oah retry`."
+
+
+def write_stalled(turns: int) -> str:
+    """Write the comment that ends the automatic turns."""
+    return (
+        f"OAH has taken {turns} automatic turns, and this pull request still has a failed check or a conflict."
+        " It now waits for a review or a `/oah` comment."
+    )
+
+
+def write_paused(turns: int) -> str:
+    """Write the comment that ends a long series of reviews."""
+    return (
+        f"OAH has answered reviews {turns} times in a row. It pauses, in case a program is writing them."
+        " Comment `/oah` to continue with the reviews that are waiting."
+    )
+
+
+def write_status(view: View) -> str:
+    """Write the status comment. It holds no current time, so it changes only when the state does."""
+    thread = view.thread
+    session = view.session
+    session_id = thread.review.session_id if thread.review else thread.session_id
+    link = session_id and f"[open the session]({view.console_url.rstrip('/')}/console/#/sessions/{session_id})"
+    parts = [" · ".join(filter(None, (f"**OAH:** {_name_state(view)}", _describe_cost(session), link)))]
+    if thread.ref.is_issue and session.pull_request_url:
+        parts.append(f"Pull request: {session.pull_request_url}")
+    if thread.ended is None or thread.review:
+        parts.append(_describe_obstacle(thread, view.working))
+    if (thread.ended is not None or view.is_stopped) and session.unpushed and not session.busy:
+        text = f"The last run did not push its work. `oah session diff {thread.session_id}` shows what was saved."
+        parts.append(text if thread.ended else f"{text} `/oah retry` or the next change pushes it.")
+    if thread.ended == REOPENED:
+        parts.append("A review or a `/oah` comment continues the pull request in a new session.")
+    elif thread.ended is not None and view.item.state == "open":
+        parts.append("Comment `/oah` to start a new session. Reviews and checks no longer start runs.")
+    if thread.dropped_comments:
+        parts.append("The forge refused a comment from OAH. The session has the agent's replies.")
+    return "\n\n".join(filter(None, parts))
+
+
+def _describe_push(thread: Thread, result: RunResult) -> str:
+    if thread.review and result.changed_files:
+        return f"Nothing was pushed. The agent changed {result.changed_files} file(s), but a review is never published."
+    if result.pushed is None:
+        return "Nothing was pushed."
+    changes = f"This run changed {result.changed_files} file(s)." if result.changed_files else ""
+    return f"Pushed {result.pushed[:12]}. {changes}".strip()
+
+
+def _describe_obstacle(thread: Thread, session: SessionFacts) -> str:
+    """Say what the session waits for, or why it failed. The reply of the thread's own run has the whole error."""
+    if session.question:
+        where = "below" if session.question.run_id == thread.run_id else "where the run was started, or in the console"
+        return f"The agent asks this. Answer it {where}.\n\n{_show(session.question.question.text)}"
+    if session.busy:
+        return _show(session.wait) if session.wait else ""
+    if not session.failure:
+        return ""
+    return _describe_error(one_line(session.failure.partition("\n")[0]) if thread.unfinished else session.failure)
+
+
+def _show(text: str) -> str:
+    rest = "\n[The rest is left out.]" if len(text) > _MAX_QUOTED_CHARACTERS else ""
+    return defuse(fence(printable(text[:_MAX_QUOTED_CHARACTERS]) + rest))
+
+
+def _describe_error(error: str) -> str:
+    return f"The run did not complete:\n\n{_show(error)}"
+
+
+def _name_state(view: View) -> str:
+    thread = view.thread
+    session = view.working
+    if thread.ended is not None and thread.review is None:
+        if thread.ended == MERGED or (view.sibling is not None and view.sibling.ended == MERGED):
+            return f"done, because {MERGED}"
+        return "idle" if thread.ended == REOPENED else f"stopped, because {thread.ended}"
+    if session.busy:
+        return "waiting for an answer" if session.question else "waiting" if session.wait else "working"
+    if view.is_stopped:
+        return "stopped until the next request"
+    if session.failure:
+        return "failed"
+    return "waiting for a person" if thread.stalled else "idle"
+
+
+def _describe_cost(session: SessionFacts) -> str:
+    usage = session.usage
+    if usage.cost_usd is not None:
+        return f"{usage.cost_usd:.2f} USD"
+    return "" if usage.total_tokens is None else f"{usage.total_tokens:,} tokens"

@@ -1,0 +1,78 @@
+"""Decide whether an idle session holds work."""
+
+from datetime import UTC, datetime
+
+import pytest
+
+from oah.core.model.artifact import snapshot_name
+from oah.core.model.home import EMPTY_SNAPSHOT, HomeMode, SessionHome
+from oah.core.model.lane import Lane
+from oah.core.model.report import DiffSummary, RunReport
+from oah.core.model.repository import Publication
+from oah.core.model.session import Session, SessionState
+from oah.core.policy.maintenance import idle_sessions as policy
+
+NOW = datetime(2026, 1, 1, tzinfo=UTC)
+PUSHED = Publication(branch="oah/s1", commit="a" * 40)
+SHOP = {"repository": {"url": "https://git.example.com/shop.git"}}
+OLD, NEW, OWN = ("1" * 40, "2" * 40, "3" * 40)
+CLONE = {
+    ".git/HEAD": "ref: refs/heads/oah/s1\n",
+    ".git/refs/heads/oah/s1": f"{OWN}\n",
+    ".git/packed-refs": f"# pack-refs with: peeled\n{OLD} refs/heads/main\n{NEW} refs/remotes/origin/main\n",
+    ".git/logs/refs/heads/main": f"{'0' * 40} {OLD} A <a@b> 1 +0000\tclone: from /cache\n",
+}
+
+
+def find_work(options, **home):
+    home = SessionHome(mode=HomeMode.LOCAL, host="h", place="p", cwd="/w", **home)
+    session = Session("s1", "default", Lane("default", "shell"), SessionState.OPEN, NOW, home=home, options=options)
+    activity = policy.Activity(NOW).after_run(NOW, RunReport(session_diff=DiffSummary(files=0)))
+    return policy.find_work(
+        policy.IdleSession(session=session, activity=activity, is_busy=False, is_held=False, is_automated=False)
+    )
+
+
+@pytest.mark.parametrize(
+    ("diff", "publication", "is_secured"),
+    [
+        (DiffSummary(files=0), None, True),
+        (DiffSummary(files=1), None, False),
+        (DiffSummary(files=1), PUSHED, True),
+        (DiffSummary(error="the patch is too large"), None, False),
+        (DiffSummary(error="the patch is too large"), PUSHED, True),
+        (DiffSummary(files=1, warning="a file is not readable"), PUSHED, False),
+    ],
+)
+def test_change_is_secured_if_it_is_empty_or_wholly_published(diff, publication, is_secured):
+    activity = policy.Activity(NOW).after_run(NOW, RunReport(session_diff=diff, publication=publication))
+    assert (activity.secured_change is not None) is is_secured
+
+
+def test_first_files_that_could_not_be_saved_are_work():
+    assert find_work({}, snapshot=EMPTY_SNAPSHOT) is None
+    assert find_work({}, snapshot=EMPTY_SNAPSHOT, unsaved=True) == "has_files"
+
+
+def test_checkpoint_is_newer_than_the_last_diff():
+    settled, checkpoint = (f"homes/s1/{snapshot_name(1, 1, b'', checkpoint=each)}" for each in (False, True))
+    assert find_work(SHOP, snapshot=settled) is None
+    assert find_work(SHOP, snapshot=checkpoint) == "unpublished_work"
+
+
+@pytest.mark.parametrize(
+    ("files", "expected"),
+    [
+        ({}, False),
+        ({".git/refs/heads/copy": NEW}, False),
+        ({".git/refs/heads/copy": OWN}, False),
+        ({".git/refs/heads/main": "4" * 40}, True),
+        ({".git/refs/stash": "4" * 40}, True),
+        ({".git/HEAD": "ref: refs/heads/main\n"}, True),
+        ({".git/HEAD": NEW}, True),
+        ({".git/HEAD": NEW, ".git/refs/oah/synced": OWN}, False),
+        ({".git/HEAD": "ref: refs/heads/.invalid\n"}, True),
+    ],
+)
+def test_commits_outside_the_checked_out_branch_are_found(files, expected):
+    assert policy.has_other_commits(CLONE | files) is expected

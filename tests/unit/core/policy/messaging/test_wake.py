@@ -1,0 +1,102 @@
+"""Tests for deciding whether pending messages wake an agent."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from oah.core.model.message import WakeMode
+from oah.core.policy.messaging.wake import (
+    SESSION_CLOSED,
+    UNRECOVERABLE,
+    Rules,
+    SkipWake,
+    Undeliverable,
+    View,
+    Wake,
+    WakeSkipReason,
+    decide,
+    should_disable_wakes,
+)
+
+EAGER, LAZY = WakeMode.EAGER, WakeMode.LAZY
+SECOND = timedelta(seconds=1)
+
+
+@pytest.mark.parametrize(
+    ("view", "decision"),
+    [
+        (View(waiting=0, mode=EAGER), SkipWake(WakeSkipReason.NOTHING_WAITS)),
+        (View(waiting=1), SkipWake(WakeSkipReason.LAZY)),
+        (View(waiting=1, mode=EAGER), Wake()),
+        (View(waiting=1, mode=EAGER, pause_left=SECOND), Wake(SECOND)),
+        (View(waiting=1, mode=EAGER, pause_left=-SECOND), Wake()),
+        (View(waiting=1, alive=True), Wake()),
+        (View(waiting=1, alive=True, pause_left=SECOND), Wake()),
+        (View(waiting=1, alive=True, stopped="crashes", mode=EAGER), Wake()),
+        (View(waiting=1, mode=EAGER, stopped="crashes"), SkipWake(WakeSkipReason.STOPPED)),
+        (View(waiting=9, mode=EAGER, in_progress=True), SkipWake(WakeSkipReason.UNDER_WAY)),
+        (View(waiting=9, mode=EAGER, run_next=True), SkipWake(WakeSkipReason.RUN_NEXT)),
+        (View(waiting=1, mode=EAGER, had_turns=True, resumable=True), Wake()),
+        (View(waiting=1, mode=EAGER, had_turns=True, alive=True), Wake()),
+        (View(waiting=1, mode=EAGER, had_turns=True), Undeliverable(UNRECOVERABLE)),
+        (View(waiting=1, had_turns=True), Undeliverable(UNRECOVERABLE)),
+        (View(waiting=1, had_turns=True, resumable=True), SkipWake(WakeSkipReason.LAZY)),
+        (View(waiting=1, mode=EAGER, is_open=False), Undeliverable(SESSION_CLOSED)),
+    ],
+)
+def test_wake_decision_follows_session_state(view: View, decision: object) -> None:
+    assert decide(view) == decision
+
+
+views = st.builds(
+    View,
+    waiting=st.integers(0, 3),
+    mode=st.sampled_from(WakeMode),
+    is_open=st.booleans(),
+    in_progress=st.booleans(),
+    run_next=st.booleans(),
+    alive=st.booleans(),
+    had_turns=st.booleans(),
+    resumable=st.booleans(),
+    stopped=st.sampled_from([None, "crashes"]),
+    pause_left=st.timedeltas(-SECOND, SECOND),
+)
+
+
+@given(views)
+def test_wake_requires_messages_and_no_pending_run(view: View) -> None:
+    decision = decide(view)
+    if isinstance(decision, Wake):
+        assert view.waiting
+        assert view.is_open
+        assert not view.in_progress
+        assert not view.run_next
+        assert view.alive or (view.mode is EAGER and not view.stopped)
+        assert decision.after >= timedelta(0)
+        assert view.alive is False or decision.after == timedelta(0)
+        assert view.alive or view.resumable or not view.had_turns
+
+
+@given(views)
+def test_decision_reason_matches_session_state(view: View) -> None:
+    match decide(view):
+        case SkipWake(reason=WakeSkipReason.NOTHING_WAITS):
+            assert not view.waiting
+        case SkipWake(reason=WakeSkipReason.UNDER_WAY):
+            assert view.in_progress
+        case SkipWake(reason=WakeSkipReason.RUN_NEXT):
+            assert view.run_next
+        case SkipWake(reason=WakeSkipReason.LAZY):
+            assert view.mode is LAZY
+        case SkipWake(reason=WakeSkipReason.STOPPED):
+            assert view.stopped
+        case Undeliverable() | Wake():
+            assert view.waiting
+
+
+def test_wakes_stop_after_three_failures() -> None:
+    assert [should_disable_wakes(number, Rules()) for number in range(5)] == [False, False, False, True, True]

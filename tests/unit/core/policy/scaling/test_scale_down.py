@@ -1,0 +1,91 @@
+"""Tests for selecting workers to remove when scaling down."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime, timedelta
+from typing import Any
+
+import pytest
+
+from oah.core.model.ids import WorkerId
+from oah.core.model.scaling import PendingRemoval
+from oah.core.model.worker import WorkerReport, WorkerState
+from oah.core.policy.scaling.scale_down import Member, Rules, can_remove, rank_for_removal
+
+NOW = datetime(2026, 1, 1, tzinfo=UTC)
+RULES = Rules(missing=timedelta(seconds=60), patience=timedelta(seconds=30))
+LONG = timedelta(hours=1)
+
+
+def report(name: str, *, busy: int = 0, parked: int = 0, age: int = 0, **more: Any) -> WorkerReport:
+    values: dict[str, Any] = {"cordoned": False, "draining": False, **more}
+    return WorkerReport(
+        id=WorkerId(f"{name}.1"), name=name, host="h", pid=1, pool="p", profiles=("shell",),
+        state=WorkerState.BUSY if busy else WorkerState.IDLE, slots=4, busy=busy, parked=parked, version="1",
+        started_at=NOW - timedelta(seconds=age), **values,
+    )  # fmt: skip
+
+
+def member(name: str, **more: Any) -> Member:
+    return Member(name=name, report=report(name, **more))
+
+
+def going(name: str, *, chosen: timedelta = timedelta(0), removing: bool = False, **more: Any) -> Member:
+    return Member(name=name, report=report(name, **more), removal=PendingRemoval(NOW, removing=removing), chosen=chosen)
+
+
+def test_fewest_busy_then_fewest_parked_then_youngest() -> None:
+    members = [
+        member("busy2", busy=2),
+        member("busy1", busy=1),
+        member("warm", parked=3),
+        member("old", age=100),
+        member("young", age=1),
+    ]
+    assert rank_for_removal(members, RULES) == ["young", "old", "warm", "busy1", "busy2"]
+
+
+def test_unusable_workers_are_removed_first() -> None:
+    members = [
+        member("busy", busy=1),
+        member("idle"),
+        member("out", busy=4, cordoned=True),
+        going("leaves", busy=1),
+        going("sure", busy=1, removing=True),
+        going("stuck", busy=1, chosen=LONG),
+        Member(name="sick", silent=LONG),
+        Member(name="starting", silent=timedelta(seconds=59)),
+    ]
+    assert rank_for_removal(members, RULES) == ["sure", "sick", "leaves", "out", "idle", "stuck", "busy"]
+
+
+def test_empty_draining_worker_is_not_stuck() -> None:
+    assert rank_for_removal([member("idle"), going("leaves", chosen=LONG)], RULES) == ["leaves", "idle"]
+
+
+@pytest.mark.parametrize(
+    ("candidate", "owns", "works", "expected"),
+    [
+        (going("a", cordoned=True), False, False, True),
+        (going("a", draining=True, parked=2), True, False, True),
+        (going("a", cordoned=True), True, True, False),
+        (going("a", cordoned=True, busy=1), True, False, False),
+        (going("a"), False, False, False),
+        (member("a", cordoned=True), False, False, False),
+        (Member(name="a", silent=LONG, removal=PendingRemoval(NOW)), False, False, True),
+        (Member(name="a", silent=LONG, removal=PendingRemoval(NOW)), True, False, False),
+        (Member(name="a", silent=timedelta(seconds=59), removal=PendingRemoval(NOW)), False, False, False),
+    ],
+)
+def test_only_confirmed_empty_worker_is_removable(candidate: Member, owns: bool, works: bool, expected: bool) -> None:
+    assert can_remove(candidate, RULES, owns=owns, has_run=works) is expected
+
+
+def test_worker_with_a_waiting_run_is_removed_last():
+    members = [member("asking", parked=1, waiting=1), member("busy", busy=3), member("shells", parked=2)]
+    assert rank_for_removal(members, RULES) == ["shells", "busy", "asking"]
+
+
+def test_idle_worker_replaces_a_selected_one_that_waits_for_an_answer():
+    members = [going("asking", chosen=LONG, waiting=1, cordoned=True), member("idle")]
+    assert rank_for_removal(members, RULES) == ["idle", "asking"]
