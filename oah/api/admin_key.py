@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import os
-import tempfile
 from pathlib import Path
 
 from oah.errors import OahError
+from oah.files.atomic import write_atomic
 from oah.ports.clock import Clock, Ids
 from oah.ports.store.protocol import AccessStore
 from oah.services.access import api_keys
@@ -26,7 +25,7 @@ def ensure_admin_key(store: AccessStore, clock: Clock, ids: Ids, data_dir: Path)
     if store.list_keys(None):
         return None
     created = api_keys.create_admin(store, ids, name="admin of this machine")
-    _write(path, created.secret)
+    write_atomic(path, created.secret + "\n", mode=0o600)
     return path
 
 
@@ -42,11 +41,3 @@ def _contains_valid_key(store: AccessStore, clock: Clock, path: Path) -> bool:
             raise
         return False
     return True
-
-
-def _write(path: Path, secret: str) -> None:
-    """Write the secret atomically. `mkstemp` creates the file with mode 0600."""
-    handle, temporary = tempfile.mkstemp(dir=path.parent, prefix=".admin-key-")
-    with os.fdopen(handle, "w", encoding="ascii") as file:
-        file.write(secret + "\n")
-    os.replace(temporary, path)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import fcntl
 import hashlib
 import logging
 import threading
@@ -11,6 +10,7 @@ from pathlib import Path
 
 from oah.adapters.agents.version_probe import ProgramInfo, VersionProbe
 from oah.core.dialogue.config.profile import Profile
+from oah.files import locks
 
 _CHECK_TIMEOUT = timedelta(seconds=45)
 _CONCURRENCY = 2
@@ -51,8 +51,8 @@ class ProgramGate:
         identity = repr((program.version, profile.argv, profile.env, profile.tables))
         marker = self._passes / f"{profile.name}-{hashlib.sha256(identity.encode()).hexdigest()[:16]}"
         self._passes.mkdir(parents=True, exist_ok=True)
-        with (self._passes / f"{profile.name}.lock").open("w") as lock:
-            fcntl.flock(lock, fcntl.LOCK_EX)  # Workers that share the data directory need only one pass.
+        # Workers that share the data directory need only one pass.
+        with locks.locked(self._passes / f"{profile.name}.lock"):
             if program.version is not None and marker.exists():
                 return None
             _log.info("agent %s: checking version %s against a mock model", profile.name, program.version)

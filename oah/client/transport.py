@@ -13,7 +13,7 @@ import time
 import warnings
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any, Protocol
 
@@ -22,6 +22,7 @@ import httpx
 from oah.client.encoding import encode_body, encode_query
 from oah.client.endpoint import is_loopback, resolve_endpoint
 from oah.core.parsing.masking import mask_text, mask_url
+from oah.core.parsing.retry_after import parse_retry_after
 from oah.errors import (
     AgentError,
     Backpressure,
@@ -71,10 +72,10 @@ def error_from_response(response: httpx.Response) -> OahError:
     status = response.status_code
     if status in RETRYABLE_STATUSES:
         kind = _UNAVAILABLE.get(str(code), Unavailable)
-        return kind(message, code=code, hint=hint, retry_after=timedelta(seconds=parse_retry_after(response) or 1))
+        return kind(message, code=code, hint=hint, retry_after=timedelta(seconds=_read_wait(response) or 1))
     request = _ERRORS_BY_STATUS.get(status)
     if request is LimitReached:
-        wait = parse_retry_after(response)
+        wait = _read_wait(response)
         after = None if wait is None else timedelta(seconds=wait)
         return LimitReached(message, code=code, hint=hint, retry_after=after)
     if request is not None:
@@ -102,12 +103,10 @@ def _parse_problem(response: httpx.Response) -> Json:
     return document if isinstance(document, dict) else {}
 
 
-def parse_retry_after(response: httpx.Response) -> float | None:
-    """Return `Retry-After` in seconds, or None if it is missing or is a date."""
-    try:
-        return max(0.0, float(response.headers["retry-after"]))
-    except (KeyError, ValueError):
-        return None
+def _read_wait(response: httpx.Response) -> float | None:
+    """Return the seconds for which the server asks its client to wait, if it does."""
+    wait = parse_retry_after(response.headers.get("retry-after"), now=datetime.now(UTC))
+    return None if wait is None else wait.total_seconds()
 
 
 class ApiWarning(UserWarning):
@@ -205,7 +204,7 @@ class Transport:
                     once and not _was_not_processed(response, failure)
                 ):
                     raise failure
-                wait = parse_retry_after(response)
+                wait = _read_wait(response)
             if tries > self._retries:
                 raise failure
             self.sleep(compute_retry_delay(tries, retry_after=wait))

@@ -45,7 +45,7 @@ class HttpRequest:
 class HttpResponse:
     """An HTTP response of any status. Redirects are not followed.
 
-    `text` is the start of the body. `retry_after` is the Retry-After header, if given in seconds.
+    `text` is the start of the body. `retry_after` is the wait that the Retry-After header states.
     """
 
     status: int

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import json
 import os
-import tempfile
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
 from oah.core.parsing.text import decode_text
 from oah.errors import InvalidRequest
+from oah.files.atomic import write_atomic
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,6 +47,4 @@ def save_credentials(credentials: Credentials) -> None:
     """Replace the file atomically, with mode 0600."""
     path = credentials_path()
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    with tempfile.NamedTemporaryFile("w", encoding="utf-8", dir=path.parent, delete=False) as file:
-        json.dump(asdict(credentials), file, indent=2)
-    os.replace(file.name, path)
+    write_atomic(path, json.dumps(asdict(credentials), indent=2), mode=0o600)

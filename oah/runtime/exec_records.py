@@ -7,12 +7,12 @@ the user can write to the data directory.
 from __future__ import annotations
 
 import json
-import os
 from dataclasses import asdict
 from pathlib import Path
 
 from oah.core.model.user_environment import EnvironmentChoice
 from oah.core.policy.sessions.exec_pools import is_exec_pool
+from oah.files.atomic import write_atomic
 
 
 class ExecRecords:
@@ -30,9 +30,7 @@ class ExecRecords:
 
     def set_environment(self, session_id: str, choice: EnvironmentChoice) -> None:
         """Store a recorded session's environment. Raises OSError."""
-        partial = self._directory / f".{session_id}.{os.getpid()}"
-        partial.write_text(json.dumps(asdict(choice)), encoding="ascii")
-        partial.replace(self._directory / session_id)
+        write_atomic(self._directory / session_id, json.dumps(asdict(choice)))
 
     def get_environment(self, session_id: str) -> EnvironmentChoice:
         """Return a session's environment, which is clean unless another was stored."""

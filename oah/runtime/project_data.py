@@ -14,6 +14,8 @@ from contextlib import suppress
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
+from oah.files.atomic import write_atomic
+
 INSIDE = ".oah"
 """The name of a data directory inside its project."""
 _TOKEN_FILE = ".git/oah-project"
@@ -75,7 +77,7 @@ class ProjectRecord:
 
     def save(self) -> None:
         """Store the record atomically. Raises OSError."""
-        write_json(self.path, asdict(self))
+        write_atomic(self.path, json.dumps(asdict(self)))
 
 
 def list_records(prefix: str = "") -> list[ProjectRecord]:
@@ -150,16 +152,6 @@ def find_shared_git_dir(checkout: Path) -> Path:
         git_dir = checkout / os.fsdecode(git_dir.read_bytes()).removeprefix("gitdir: ").strip()
         git_dir /= os.fsdecode((git_dir / "commondir").read_bytes()).strip()
     return Path(os.path.realpath(git_dir))
-
-
-def write_json(path: Path, document: object) -> None:
-    """Replace a file so that a crash leaves its old or its new content. Raises OSError."""
-    draft = path.with_name(f".{path.name}.{os.getpid()}")
-    with draft.open("w", encoding="ascii") as file:
-        json.dump(document, file)
-        file.flush()
-        os.fsync(file.fileno())
-    draft.replace(path)
 
 
 def _read_tokens(project: Path) -> tuple[str, ...]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import fcntl
 import json
 import os
 from collections.abc import Iterator, Mapping
@@ -10,6 +9,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+from oah.files import locks
 from oah.runtime.project_data import INSIDE, find_outside, find_project, locate_data
 
 _FILENAME = "up.json"
@@ -21,7 +21,7 @@ def publish_settings(data_dir: Path, settings: Mapping[str, Any]) -> Iterator[No
     with (data_dir / _FILENAME).open("w", encoding="utf-8") as file:
         json.dump(settings, file)
         file.flush()
-        fcntl.flock(file, fcntl.LOCK_EX)
+        locks.lock(file)
         yield
 
 
@@ -29,9 +29,7 @@ def read_published_settings(data_dir: Path) -> dict[str, Any]:
     """Return the settings of the running `oah up`, if any. An unlocked file is left over from an earlier one."""
     try:
         with (data_dir / _FILENAME).open(encoding="utf-8") as file:
-            try:
-                fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
-            except BlockingIOError:
+            if not locks.try_lock(file, shared=True):
                 return dict(json.load(file))
     except (OSError, ValueError):
         pass

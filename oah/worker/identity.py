@@ -7,7 +7,6 @@ runs recovered. The same name on another host is a different worker.
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import os
 import re
 from dataclasses import dataclass
@@ -15,6 +14,7 @@ from pathlib import Path
 
 from oah.core.model.ids import WorkerId
 from oah.errors import Conflict
+from oah.files import locks
 
 NAME_SUFFIX_LIMIT = 1_000
 """Exclusive upper bound for the numeric suffix of a worker name."""
@@ -55,13 +55,9 @@ def reserve_name(data_dir: Path, base: str, *, exact: bool) -> Identity:
         name = base if number == 1 else f"{base}-{number}"
         directory = data_dir / "workers" / name
         directory.mkdir(parents=True, exist_ok=True, mode=0o700)
-        descriptor = os.open(directory / "lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-        try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            os.close(descriptor)
-            continue
-        return Identity(name, directory, descriptor)
+        descriptor = locks.try_lock_file(directory / "lock")
+        if descriptor is not None:
+            return Identity(name, directory, descriptor)
     raise Conflict(
         f"the worker name '{base}' is taken on this host",
         code="worker_name_taken",

@@ -22,6 +22,7 @@ from pathlib import Path
 
 from oah.core.dialogue.config.profile import Profile
 from oah.core.dialogue.config.versions import extract_version, is_supported_version
+from oah.files.atomic import write_atomic
 
 VERSION_TIMEOUT = timedelta(seconds=20)
 """Timeout for one version command."""
@@ -115,10 +116,8 @@ class VersionProbe:
             return
         with contextlib.suppress(OSError):
             self._cache_file.parent.mkdir(parents=True, exist_ok=True)
-            temp_path = self._cache_file.with_suffix(f".{os.getpid()}")
             known = {key: version for key, version in self._versions.items() if version}
-            temp_path.write_text(json.dumps(known), encoding="utf-8")
-            temp_path.replace(self._cache_file)
+            write_atomic(self._cache_file, json.dumps(known), durable=False)
 
 
 def _version_argv(profile: Profile) -> tuple[str, ...]:

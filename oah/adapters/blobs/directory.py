@@ -9,15 +9,13 @@ from __future__ import annotations
 
 import contextlib
 import os
-import secrets
 import stat
 from collections.abc import Iterator
 from pathlib import Path
 
 from oah.errors import Unavailable
+from oah.files.atomic import write_atomic
 from oah.ports.blobs import MAX_BYTES, check_key, check_size
-
-_PARTIAL = ".partial-"
 
 
 class DirectoryBlobs:
@@ -32,13 +30,8 @@ class DirectoryBlobs:
         path = self._path(key)
         check_size(key, len(data), self._max_bytes)
         with _translate_errors(key):
-            partial = path.parent / f"{_PARTIAL}{secrets.token_hex(8)}"
-            try:
-                self._create(partial, data)
-                partial.replace(path)
-            except OSError:
-                partial.unlink(missing_ok=True)
-                raise
+            root = self._prepare_directory(path.parent)
+            write_atomic(path, data, mode=0o600, durable=False, prepare=lambda file: _share(file, root, 0o660))
 
     def append(self, key: str, data: bytes) -> int:
         """See ports.blobs.Blobs."""
@@ -114,15 +107,20 @@ class DirectoryBlobs:
         return self._root / key
 
     def _create(self, path: Path, data: bytes) -> None:
+        root = self._prepare_directory(path.parent)
+        with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
+            _share(file.fileno(), root, 0o660)
+            file.write(data)
+
+    def _prepare_directory(self, directory: Path) -> os.stat_result:
+        """Create a directory of the store, and return the status of the store's root."""
         try:
             root = self._root.stat()
         except FileNotFoundError:
             self._root.mkdir(parents=True, exist_ok=True, mode=0o700)
             root = self._root.stat()
-        self._make_directory(path.parent, root)
-        with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
-            _share(file.fileno(), root, 0o660)
-            file.write(data)
+        self._make_directory(directory, root)
+        return root
 
     def _make_directory(self, directory: Path, root: os.stat_result) -> None:
         if directory != self._root and not directory.is_dir():

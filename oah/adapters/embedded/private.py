@@ -6,7 +6,6 @@ process that started it and stops one minute after its last client disconnects.
 
 from __future__ import annotations
 
-import fcntl
 import importlib.util
 import os
 import platform
@@ -27,6 +26,7 @@ from redis.connection import UnixDomainSocketConnection
 from oah.adapters.embedded import supervisor
 from oah.adapters.embedded.address import socket_path
 from oah.errors import InvalidRequest, Unavailable
+from oah.files import locks
 
 IDLE_TIMEOUT = timedelta(seconds=60)
 """Time without clients after which the server is shut down."""
@@ -99,7 +99,7 @@ class PrivateServer:
 
     def _start_unless_running(self) -> None:
         """Start the server if its lock is free. A running or starting server holds that lock."""
-        lock = _try_lock(self.directory / "server.lock")
+        lock = locks.try_lock_file(self.directory / "server.lock")
         if lock is None:
             return
         try:
@@ -131,19 +131,8 @@ class PrivateServer:
             )
 
 
-def _try_lock(path: Path) -> int | None:
-    """Return a descriptor holding the lock, or None if the lock is taken."""
-    lock = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-    try:
-        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:
-        os.close(lock)
-        return None
-    return lock
-
-
 def _is_supervised(directory: Path) -> bool:
-    lock = _try_lock(directory / "keeper.lock")
+    lock = locks.try_lock_file(directory / "keeper.lock")
     if lock is not None:
         os.close(lock)
     return lock is None

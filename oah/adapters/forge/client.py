@@ -16,11 +16,12 @@ import time
 from collections import OrderedDict
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from email.utils import parsedate_to_datetime
+from datetime import UTC, datetime
 from functools import cached_property
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urljoin, urlsplit
 
+from oah.core.parsing.retry_after import parse_http_date, parse_retry_after
 from oah.errors import AgentError
 from oah.ports.repositories import RetryLater
 
@@ -217,14 +218,15 @@ def _read_wait(status: int, headers: httpx.Headers) -> float | None:
     if status not in (403, 429, 503):
         return None
     after, exhausted = headers.get("Retry-After", "").strip(), headers.get("x-ratelimit-remaining") == "0"
-    if after.isdecimal():
-        return max(float(after), 1)
     if not after and not exhausted:
         return None
-    with contextlib.suppress(ValueError, TypeError):
-        now = parsedate_to_datetime(headers["Date"]).timestamp() if "Date" in headers else time.time()
-        until = parsedate_to_datetime(after).timestamp() if after else int(headers.get("x-ratelimit-reset", ""))
-        return max(until - now, 0) + 1
+    now = parse_http_date(headers.get("Date")) or datetime.now(UTC)
+    if (wait := parse_retry_after(after, now=now)) is not None:
+        # A date is rounded down to a second, so it needs one more.
+        return max(wait.total_seconds(), 1) if after.isdecimal() else wait.total_seconds() + 1
+    reset = headers.get("x-ratelimit-reset", "")
+    if not after and reset.isdecimal():
+        return max(int(reset) - now.timestamp(), 0) + 1
     return _DEFAULT_LIMIT_SECONDS
 
 

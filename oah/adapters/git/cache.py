@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import os
 import re
 import shutil
@@ -15,6 +14,7 @@ from pathlib import Path
 
 from oah.adapters.git.transport import GitTransport
 from oah.errors import AgentError
+from oah.files import locks
 from oah.ports.repositories import StoredHistory
 
 _UNUSED_SECONDS = 7 * 24 * 3600
@@ -33,10 +33,7 @@ class RepositoryCache:
     def locked(self) -> Iterator[None]:
         """Exclude the host's other threads and workers."""
         with self.path.with_suffix(".lock").open("w") as lock:
-            while True:
-                with contextlib.suppress(BlockingIOError):
-                    fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                    break
+            while not locks.try_lock(lock):
                 self.git.progress.raise_if_stopped()
                 time.sleep(0.05)
             yield

@@ -7,11 +7,11 @@ import json
 import os
 import shutil
 import subprocess
-import tempfile
 from dataclasses import dataclass
 from pathlib import Path
 
 from oah.adapters.homes.workdir.agent_user import AgentUser
+from oah.files.atomic import write_atomic
 
 LFS_FILTER = {
     "filter.lfs.process": "git-lfs filter-process",
@@ -92,7 +92,4 @@ def _has_content(path: Path, content: bytes) -> bool:
 def _replace(path: Path, content: bytes, user: AgentUser) -> None:
     """Write a file without following a link that the agent may have put in its place."""
     if not _has_content(path, content):
-        with tempfile.NamedTemporaryFile(dir=path.parent, delete=False) as file:
-            file.write(content)
-            user.give(file.fileno())
-        os.replace(file.name, path)
+        write_atomic(path, content, mode=0o600, durable=False, prepare=user.give)

@@ -21,6 +21,7 @@ from oah.adapters.homes.layout import discard, mark_for_deletion, sidecar
 from oah.adapters.homes.workdir.agent_user import AgentUser
 from oah.core.model.home import Worktree
 from oah.errors import AgentError
+from oah.files.atomic import write_atomic
 from oah.ports.sandbox import Sandbox
 from oah.ports.worktrees import WorktreeMetadata
 
@@ -329,9 +330,4 @@ def write_metadata(at: Path, note: WorktreeMetadata) -> None:
     """Replace a worktree's metadata file atomically. Raises OSError."""
     path = _metadata_path(at)
     path.parent.mkdir(parents=True, exist_ok=True)
-    temp_path = sidecar(at, "worktree-new")
-    with temp_path.open("w", encoding="utf-8") as file:
-        json.dump(asdict(note), file)
-        file.flush()
-        os.fsync(file.fileno())
-    temp_path.replace(path)
+    write_atomic(path, json.dumps(asdict(note)))

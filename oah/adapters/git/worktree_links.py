@@ -15,6 +15,7 @@ from pathlib import Path
 
 from oah.adapters.git.worktree import GitWorktrees, write_metadata
 from oah.core.model.path_moves import PathMoves
+from oah.files.atomic import write_atomic
 
 
 def relink_worktree(at: Path, moves: PathMoves) -> None:
@@ -74,12 +75,12 @@ def _point(link: Path, git_dir: Path, *, within: Path) -> None:
 
 def _replace_file(path: Path, text: str) -> None:
     status = path.stat()
-    draft = path.with_name(f"{path.name}.oah-new")
-    draft.unlink(missing_ok=True)
-    draft.write_bytes(os.fsencode(text))
-    if status.st_uid != os.geteuid():
-        os.chown(draft, status.st_uid, status.st_gid)
-    draft.replace(path)
+
+    def keep_owner(descriptor: int) -> None:
+        if status.st_uid != os.geteuid():
+            os.chown(descriptor, status.st_uid, status.st_gid)
+
+    write_atomic(path, os.fsencode(text), prepare=keep_owner)
 
 
 def _git(*arguments: str) -> str:

@@ -8,12 +8,10 @@ its disk gets a new ID.
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import logging
-import os
 import secrets
 import socket
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 
@@ -41,6 +39,8 @@ from oah.core.model.home import (
 from oah.core.model.ids import SessionId
 from oah.core.model.session import Session
 from oah.errors import AgentError, OahError, Unavailable
+from oah.files import locks
+from oah.files.atomic import write_atomic
 from oah.ports.blobs import Blobs
 from oah.ports.homes import PreparedHome
 from oah.ports.telemetry import NullTelemetry, Telemetry
@@ -118,7 +118,7 @@ class DirectoryHomes:
             self._ensure_directory(path.parent)
         recovered = Recovered()
         if session.home is not None:
-            with contextlib.suppress(OSError), _locked(trees.paths[HOME], fcntl.LOCK_SH):
+            with contextlib.suppress(OSError), locks.locked_directory(trees.paths[HOME], shared=True):
                 pass  # An eviction has now finished, and a later one sees that the session has an owner.
             held_before = any(each.code == FileWarningCode.HELD for each in session.home.warnings)
             recovered = Recovery(
@@ -182,7 +182,7 @@ class DirectoryHomes:
             if state is None or state.place != self._storage_id(self._directories.home_root(rules.mode)):
                 raise AgentError("the session has moved to another host", code="home_unavailable")
             trees.store.last_generation()  # Meet an outage before taking the lock, for which a new run would wait.
-            with _locked(trees.paths[HOME], fcntl.LOCK_EX):
+            with locks.locked_directory(trees.paths[HOME]):
                 if not is_idle():
                     return False
                 if missing := [str(path) for name, path in trees.paths.items() if not trees.exists(name)]:
@@ -308,7 +308,7 @@ class DirectoryHomes:
             current = home.place == self.mark()
             if not current and WORK in trees.paths and trees.saved_as(WORK) != trees.saved_as(HOME):
                 del trees.paths[WORK]  # it is on a volume that the session's current host also uses
-            with _locked(trees.paths[HOME], fcntl.LOCK_EX | fcntl.LOCK_NB):
+            with locks.locked_directory(trees.paths[HOME], wait=False):
                 return is_idle() and trees.evict(home.snapshot, current=current)
         except _FAILURES as error:
             log.warning("cannot evict the directories of session %s: %s", session.id, error)
@@ -321,15 +321,13 @@ class DirectoryHomes:
             self._ensure_directory(root)
             path = root / ".mark"
             if not path.exists():
-                temp_path = path.with_name(f".mark-{secrets.token_hex(4)}")
-                temp_path.write_text(secrets.token_hex(8), encoding="ascii")
+                storage_id = secrets.token_hex(8)
                 try:
-                    os.link(temp_path, path)  # atomic, and the first writer wins
+                    write_atomic(path, storage_id, overwrite=False)  # the first writer wins
                 except FileExistsError:
                     pass
                 except OSError:  # the volume does not support hard links
-                    temp_path.replace(path)
-                temp_path.unlink(missing_ok=True)
+                    write_atomic(path, storage_id)
             found = self._storage_ids[root] = path.read_text(encoding="ascii").strip()
         return found
 
@@ -354,13 +352,3 @@ def _continue_from(previous: SessionHome, state: SessionHome, recovered: Recover
             state, unsaved=True, generation=previous.generation + 1, work=() if recovered.snapshot else previous.work
         )
     return replace(state, archive=previous.archive, work=previous.work, unsaved=previous.unsaved)
-
-
-@contextlib.contextmanager
-def _locked(directory: Path, operation: int) -> Iterator[None]:
-    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        fcntl.flock(descriptor, operation)
-        yield
-    finally:
-        os.close(descriptor)

@@ -25,6 +25,7 @@ from oah.core.model.home import FileWarning, FileWarningCode, HomeMode, HomeRule
 from oah.core.model.session import Session, SessionState
 from oah.core.policy.storage.snapshots import HOME_CACHES, HOME_SECRETS, may_hold_work
 from oah.errors import AgentError
+from oah.files.atomic import write_atomic
 from oah.ports.blobs import Blobs
 from oah.ports.worktrees import Worktrees
 
@@ -281,9 +282,7 @@ class SessionTrees:
 
 
 def _write_sidecar(directory: Path, purpose: str, text: str) -> None:
-    draft = sidecar(directory, f"{purpose}-new")
-    draft.write_text(text, encoding="ascii")
-    draft.replace(sidecar(directory, purpose))
+    write_atomic(sidecar(directory, purpose), text, durable=False)
 
 
 def list_paths(trees: Mapping[str, Tree], select: Callable[[Tree], Sequence[str]]) -> tuple[str, ...]:

@@ -10,18 +10,19 @@ import threading
 import time
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from typing import cast
 
 import httpcore
 
 from oah.adapters.http.deadline import Deadline
 from oah.adapters.http.network import EgressCheckedBackend, EgressDenied, HostNotResolved
+from oah.core.parsing.retry_after import parse_retry_after
 from oah.core.policy.isolation import egress
 from oah.errors import InvalidRequest
 from oah.ports.http import HttpFailure, HttpFault, HttpRequest, HttpResponse
 
-MAX_RETRY_AFTER_SECONDS = 86_400
+MAX_RETRY_AFTER = timedelta(days=1)
 MAX_ERROR_LENGTH = 500
 """Maximum length of a failure message."""
 
@@ -100,7 +101,6 @@ def _read_excerpt(response: httpcore.Response, size: int) -> str:
 
 
 def _retry_after(response: httpcore.Response) -> timedelta | None:
-    for name, value in response.headers:
-        if name.lower() == b"retry-after" and value.isdigit() and len(value) < 10:
-            return timedelta(seconds=min(int(value), MAX_RETRY_AFTER_SECONDS))
-    return None
+    values = (value.decode("latin-1") for name, value in response.headers if name.lower() == b"retry-after")
+    wait = parse_retry_after(next(values, None), now=datetime.now(UTC))
+    return None if wait is None else min(wait, MAX_RETRY_AFTER)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from itertools import islice
 from pathlib import Path
 from typing import Any, TypeVar
@@ -25,6 +25,7 @@ from lightkube.types import PatchType
 
 from oah.adapters.http.deadline import Deadline
 from oah.adapters.kubernetes.network import DeadlineTransport, choose_proxy
+from oah.core.parsing.retry_after import parse_retry_after
 from oah.errors import InvalidRequest, OahError, Unavailable
 
 Document = dict[str, Any]
@@ -229,9 +230,8 @@ class KubernetesClient:
                 self._backoff_until = self._monotonic() + delay.total_seconds()
 
     def _retry_after(self, response: httpx2.Response) -> timedelta | None:
-        text = response.headers.get("Retry-After", "")
-        seconds = min(float(text), self._max_backoff.total_seconds()) if text.isdecimal() else None
-        return None if seconds is None else timedelta(seconds=seconds)
+        wait = parse_retry_after(response.headers.get("Retry-After"), now=datetime.now(UTC))
+        return None if wait is None else min(wait, self._max_backoff)
 
     def _list(self, resource: Any, labels: Mapping[str, Any]) -> list[Document]:
         """List in pages, each with its own deadline, so that a large pool does not time out."""

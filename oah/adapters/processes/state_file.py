@@ -8,7 +8,6 @@ version.
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import json
 import os
 import time
@@ -19,6 +18,8 @@ from typing import Any
 from urllib.parse import quote
 
 from oah.errors import Conflict, Unavailable
+from oah.files import locks
+from oah.files.atomic import write_atomic
 
 SUPERVISOR_LOCK_FILE = "supervisor.lock"
 """Lock file held for the supervisor's lifetime. The kernel releases it however the process exits."""
@@ -72,7 +73,7 @@ class PoolStateFile:
 
     def has_supervisor(self) -> bool:
         """Return whether a supervisor is running."""
-        with self._try_lock(SUPERVISOR_LOCK_FILE, fcntl.LOCK_SH) as free:
+        with self._try_lock(SUPERVISOR_LOCK_FILE, shared=True) as free:
             return not free
 
     def update_members(self, entry: DesiredWorkers, members: Sequence[str]) -> None:
@@ -92,8 +93,8 @@ class PoolStateFile:
         Raises Conflict if the lock is held.
         """
         self.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-        descriptor = os.open(self.directory / SUPERVISOR_LOCK_FILE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-        if not _try_flock(descriptor, fcntl.LOCK_EX, tries=20):
+        descriptor = locks.open_lock_file(self.directory / SUPERVISOR_LOCK_FILE)
+        if not _retry_lock(descriptor, tries=20):
             os.close(descriptor)
             raise Conflict(f"pool '{self.pool}' already has a supervisor in this data directory", code="supervised")
         self._held = descriptor
@@ -134,38 +135,32 @@ class PoolStateFile:
         self._write("roster.json", document)
 
     def _write(self, name: str, document: object) -> None:
-        path = self.directory / name
-        temp_path = path.with_suffix(f".{os.getpid()}")
-        temp_path.write_text(json.dumps(document), encoding="utf-8")
-        temp_path.replace(path)
+        write_atomic(self.directory / name, json.dumps(document))
 
     @contextlib.contextmanager
     def _write_lock(self) -> Iterator[None]:
-        with self._try_lock("roster.lock", fcntl.LOCK_EX, tries=100) as locked:
+        with self._try_lock("roster.lock", tries=100) as locked:
             if not locked:
                 raise Unavailable(f"the supervisor state of pool '{self.pool}' is locked", code="roster_locked")
             yield
 
     @contextlib.contextmanager
-    def _try_lock(self, name: str, lock_mode: int, *, tries: int = 1) -> Iterator[bool]:
+    def _try_lock(self, name: str, *, shared: bool = False, tries: int = 1) -> Iterator[bool]:
         try:
-            descriptor = os.open(self.directory / name, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+            descriptor = locks.open_lock_file(self.directory / name)
         except OSError:
             yield True  # the pool's directory has not been created yet
             return
         try:
-            yield _try_flock(descriptor, lock_mode, tries=tries)
+            yield _retry_lock(descriptor, shared=shared, tries=tries)
         finally:
             os.close(descriptor)
 
 
-def _try_flock(descriptor: int, lock_mode: int, *, tries: int) -> bool:
+def _retry_lock(descriptor: int, *, shared: bool = False, tries: int) -> bool:
     for number in range(tries):
-        try:
-            fcntl.flock(descriptor, lock_mode | fcntl.LOCK_NB)
-        except BlockingIOError:
-            if number + 1 < tries:
-                time.sleep(0.02)
-            continue
-        return True
+        if number:
+            time.sleep(0.02)
+        if locks.try_lock(descriptor, shared=shared):
+            return True
     return False

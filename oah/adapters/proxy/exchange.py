@@ -20,7 +20,7 @@ import httpx
 
 from oah.adapters.proxy.connection import CHUNK_BYTES, AgentConnection
 from oah.adapters.proxy.event_stream import create_decoder
-from oah.adapters.proxy.headers import KeyFilter, build_request_headers, parse_cost, parse_retry_after
+from oah.adapters.proxy.headers import KeyFilter, build_request_headers, parse_cost, read_wait
 from oah.adapters.proxy.metering import UsageReader, find_model, find_service_tier
 from oah.adapters.proxy.price_list import PriceList
 from oah.adapters.proxy.response_body import ResponseBody
@@ -178,7 +178,7 @@ class Exchange:
         if response.status_code not in (httpx.codes.OK, httpx.codes.TOO_MANY_REQUESTS):
             return False
         waited = timedelta(seconds=time.monotonic() - self._arrived_at)
-        wait = choose_wait(failure, parse_retry_after(response.headers), refusals=self._refusals, waited=waited)
+        wait = choose_wait(failure, read_wait(response.headers), refusals=self._refusals, waited=waited)
         if wait is None or response.headers.get("x-should-retry") == "false":
             return False
         self._refusals += 1

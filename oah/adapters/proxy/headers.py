@@ -6,9 +6,9 @@ import re
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
-from email.utils import parsedate_to_datetime
 
 from oah.adapters.proxy.connection import Headers
+from oah.core.parsing.retry_after import parse_retry_after
 from oah.ports.proxy import PLACEHOLDER_PATTERN
 
 _PLACEHOLDER = re.compile(PLACEHOLDER_PATTERN.encode())
@@ -38,14 +38,11 @@ def build_request_headers(headers: Iterable[tuple[bytes, bytes]], keys: Mapping[
     ] + [(b"accept-encoding", b"identity")]
 
 
-def parse_retry_after(headers: Mapping[str, str]) -> timedelta | None:
-    """Return the wait that a response states, in milliseconds, in seconds or as a date."""
-    for name, unit in (("retry-after-ms", 0.001), ("retry-after", 1)):
-        with suppress(KeyError, ValueError, OverflowError):
-            return timedelta(seconds=float(headers[name]) * unit)
-    with suppress(KeyError, ValueError, TypeError, OverflowError):
-        return parsedate_to_datetime(headers["retry-after"]) - datetime.now(UTC)
-    return None
+def read_wait(headers: Mapping[str, str]) -> timedelta | None:
+    """Return the wait that a response states. Model providers add a more exact header in milliseconds."""
+    with suppress(KeyError, ValueError, OverflowError):
+        return timedelta(milliseconds=float(headers["retry-after-ms"]))
+    return parse_retry_after(headers.get("retry-after"), now=datetime.now(UTC))
 
 
 def parse_cost(headers: Mapping[str, str]) -> float | None:

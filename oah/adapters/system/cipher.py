@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 import hmac
-import os
 import secrets
-import tempfile
 from contextlib import suppress
 from pathlib import Path
 
 from oah.core.model.ids import WorkspaceId
 from oah.core.parsing.text import decode_text
 from oah.errors import Conflict, InvalidRequest
+from oah.files.atomic import write_atomic
 from oah.ports.store.secrets import EncryptedSecret
 
 KEY_FILE = "secrets.key"
@@ -99,10 +98,8 @@ def create_key_file(data_dir: Path) -> None:
     """Write a random key with mode 0600. An existing file is never replaced."""
     if (data_dir / KEY_FILE).exists():
         return
-    with tempfile.NamedTemporaryFile("w", encoding="ascii", dir=data_dir) as file, suppress(FileExistsError):
-        print(secrets.token_urlsafe(32), file=file, flush=True)
-        os.fsync(file.fileno())
-        os.link(file.name, data_dir / KEY_FILE)
+    with suppress(FileExistsError):
+        write_atomic(data_dir / KEY_FILE, secrets.token_urlsafe(32) + "\n", mode=0o600, overwrite=False)
 
 
 def sign_rs256(pem: str, data: bytes) -> bytes:

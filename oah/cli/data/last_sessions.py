@@ -10,7 +10,8 @@ from pathlib import Path
 from typing import Any
 
 from oah.core.model.path_moves import PathMoves
-from oah.runtime.project_data import state_directory, write_json
+from oah.files.atomic import write_atomic
+from oah.runtime.project_data import state_directory
 
 _MAX_TERMINALS = 20
 
@@ -56,7 +57,7 @@ class LastSessions:
         recent = dict(list(terminals.items())[-_MAX_TERMINALS:])
         with suppress(OSError):
             self._details.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-            write_json(self._details, {**self._subject, "terminals": recent})
+            write_atomic(self._details, json.dumps({**self._subject, "terminals": recent}))
             if elsewhere:
                 self._elsewhere.write_text(elsewhere, encoding="ascii")
 

@@ -6,7 +6,6 @@ complete repair, so the next command finishes an interrupted one.
 
 from __future__ import annotations
 
-import fcntl
 import json
 import os
 from dataclasses import asdict, dataclass
@@ -18,7 +17,9 @@ from oah.cli.connection import load_settings
 from oah.cli.data.last_sessions import relocate_records
 from oah.cli.data.users import vacate
 from oah.core.model.path_moves import PathMoves
-from oah.runtime.project_data import INSIDE, holds_data, write_json
+from oah.files import locks
+from oah.files.atomic import write_atomic
+from oah.runtime.project_data import INSIDE, holds_data
 
 _FILE = "location.json"
 
@@ -62,12 +63,11 @@ def update_location(project: Path, data_dir: Path) -> None:
     current = _Location.observe(project, data_dir)
     if _Location.read(data_dir) == current:
         return
-    with (data_dir / "location.lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
+    with locks.locked(data_dir / "location.lock"):
         moves = find_moves(project, data_dir)
         if moves.directories:
             _repair(project, data_dir, moves)
-        write_json(data_dir / _FILE, asdict(current))
+        write_atomic(data_dir / _FILE, json.dumps(asdict(current)))
 
 
 def _repair(project: Path, data_dir: Path, moves: PathMoves) -> None:

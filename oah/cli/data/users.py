@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import fcntl
 import os
-from collections.abc import Callable
 from pathlib import Path
-from typing import IO
 
 import click
 
@@ -14,6 +12,7 @@ from oah.cli.errors import print_warning
 from oah.cli.supervisor.control import SupervisorLink
 from oah.cli.supervisor.instance_lock import LOCK_FILENAME
 from oah.errors import Conflict
+from oah.files import locks
 
 
 def vacate(data_dir: Path) -> None:
@@ -22,11 +21,11 @@ def vacate(data_dir: Path) -> None:
     from oah.adapters.embedded.private import stop_if_unused
 
     in_use = Conflict(f"a server is using {data_dir}", hint="stop it first, for example with `oah down`")
-    if _is_locked(data_dir / LOCK_FILENAME):
+    if locks.is_locked(data_dir / LOCK_FILENAME):
         raise in_use
     _stop_private_servers(data_dir)
-    has_database_open = _is_locked(data_dir / "oah.db-shm", fcntl.lockf)
-    if has_database_open or any(map(_is_locked, data_dir.glob("workers/*/lock"))) or not stop_if_unused(data_dir):
+    has_database_open = _has_database_open(data_dir)
+    if has_database_open or any(map(locks.is_locked, data_dir.glob("workers/*/lock"))) or not stop_if_unused(data_dir):
         raise in_use
     for failure in scatter_unpinned(os.path.realpath(data_dir)):
         raise failure
@@ -39,20 +38,21 @@ def stop_server(link: SupervisorLink) -> None:
 
 
 def _stop_private_servers(data_dir: Path) -> None:
-    logs = list(filter(_is_locked, data_dir.glob("exec-*.log")))  # Each private server locks its log.
+    logs = list(filter(locks.is_locked, data_dir.glob("exec-*.log")))  # Each private server locks its log.
     if logs:
         click.echo("stopping the private server, once the commands that use it have ended", err=True)
     if (link := SupervisorLink.connect(data_dir)) is not None:
         stop_server(link)
     for log in logs:
         with log.open("rb") as file:
-            fcntl.flock(file, fcntl.LOCK_SH)
+            locks.lock(file, shared=True)
 
 
-def _is_locked(path: Path, lock: Callable[[IO[bytes], int], object] = fcntl.flock) -> bool:
+def _has_database_open(data_dir: Path) -> bool:
+    """Look for SQLite's record locks, which are independent of file locks."""
     try:
-        with path.open("r+b") as file:
-            lock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        with (data_dir / "oah.db-shm").open("r+b") as file:
+            fcntl.lockf(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
         return True
     except FileNotFoundError:

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from oah.cli.supervisor.session_workers import WorkerRequest
 from oah.errors import AgentError, Unavailable
+from oah.files.atomic import write_atomic
 
 if TYPE_CHECKING:
     from oah.cli.supervisor.session_workers import SessionWorker
@@ -71,10 +72,8 @@ def listen(data_dir: Path) -> socket.socket:
     listener = socket.socket(socket.AF_UNIX)
     try:
         with _short_path(data_dir) as directory:
+            write_atomic(Path(directory, _TOKEN_FILE), secrets.token_hex(32), mode=0o600, durable=False)
             new = Path(directory, f"supervisor.{secrets.token_hex(4)}")
-            new.touch(0o600)
-            new.write_text(secrets.token_hex(32), encoding="ascii")
-            new.replace(new.with_name(_TOKEN_FILE))
             listener.bind(str(new))
             new.chmod(0o600)
             listener.listen()

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import fcntl
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
 from oah.errors import Conflict
+from oah.files import locks
 
 LOCK_FILENAME = "up.lock"
 
@@ -20,17 +20,15 @@ def instance_lock(data_dir: Path) -> Iterator[int]:
     Raises `Conflict` (`already_up`).
     """
     data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
-    descriptor = os.open(data_dir / LOCK_FILENAME, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+    descriptor = locks.open_lock_file(data_dir / LOCK_FILENAME)
     try:
-        try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
+        if not locks.try_lock(descriptor):
             holder = os.read(descriptor, 32).decode("ascii", "replace").strip() or "unknown"
             raise Conflict(
                 f"oah up is already running on {data_dir} (pid {holder})",
                 code="already_up",
                 hint="use that instance, or choose another directory with --data-dir",
-            ) from None
+            )
         os.ftruncate(descriptor, 0)
         os.write(descriptor, f"{os.getpid()}\n".encode())
         yield descriptor

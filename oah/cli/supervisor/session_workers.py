@@ -6,7 +6,6 @@ the libraries takes most of a worker's start.
 
 from __future__ import annotations
 
-import fcntl
 import itertools
 import json
 import signal
@@ -21,6 +20,7 @@ from oah.cli.supervisor.process import ChildSpec, LineSink, ProcessStarter, Supe
 from oah.cli.supervisor.stack import StackPlan, describe_exit
 from oah.core.model.user_environment import USER_SECRET, UserEnvironment
 from oah.errors import Unavailable
+from oah.files import locks
 from oah.worker.identity import is_ready
 
 if TYPE_CHECKING:
@@ -248,10 +248,7 @@ def lock_free_name(directory: Path, pattern: str) -> tuple[str, IO[str]]:
     for number in itertools.count(1):
         path = directory / pattern.format(number)
         file = path.open("a", encoding="utf-8", buffering=1)
-        try:
-            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            file.close()
-        else:
+        if locks.try_lock(file):
             return path.stem, file
+        file.close()
     raise AssertionError

@@ -12,7 +12,7 @@ from email.utils import format_datetime
 import pytest
 
 from oah.adapters.proxy import server
-from oah.adapters.proxy.headers import KeyFilter, parse_retry_after
+from oah.adapters.proxy.headers import KeyFilter, read_wait
 from oah.adapters.proxy.metering import MAX_DOCUMENT_BYTES, UsageReader
 from oah.adapters.proxy.price_list import PriceList
 from oah.core.model.prices import TokenPrices
@@ -116,10 +116,10 @@ def test_gateways_own_cost_replaces_the_list_price():
 
 
 def test_stated_wait_is_read_in_each_form():
-    assert parse_retry_after({"retry-after-ms": "1500", "retry-after": "2"}) == timedelta(seconds=1.5)
+    assert read_wait({"retry-after-ms": "1500", "retry-after": "2"}) == timedelta(seconds=1.5)
     date = format_datetime(datetime.now(UTC) + timedelta(hours=2), usegmt=True)
-    assert timedelta(hours=1) < parse_retry_after({"retry-after": date}) <= timedelta(hours=2)
-    assert {parse_retry_after({"retry-after": each}) for each in ("soon", "nan", "inf", "")} == {None}
+    assert timedelta(hours=1) < read_wait({"retry-after": date}) <= timedelta(hours=2)
+    assert {read_wait({"retry-after": each}) for each in ("soon", "nan", "inf", "")} == {None}
 
 
 def test_key_is_masked_wherever_the_stream_is_split():

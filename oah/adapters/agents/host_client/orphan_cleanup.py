@@ -19,6 +19,7 @@ import time
 from pathlib import Path
 
 from oah.adapters.agents.host import tree
+from oah.files.atomic import write_atomic
 from oah.ports.terminal import SweepReport
 
 _SUFFIX = ".incarnation"
@@ -90,14 +91,13 @@ class ProcessJournal:
                 self._path.unlink(missing_ok=True)
 
     def _rewrite(self) -> None:
-        partial = self._path.with_suffix(".partial")
-        file = os.open(partial, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_APPEND | os.O_CLOEXEC, 0o600)
-        os.write(file, b"".join(_encode_line(line) for line in (self._header, *self._living.values())))
-        os.fsync(file)
-        partial.replace(self._path)
+        lines = (self._header, *self._living.values())
+        write_atomic(self._path, b"".join(map(_encode_line, lines)), mode=0o600)
         if self._file is not None:
-            os.close(self._file)
-        self._file, self._written = file, 0
+            os.close(self._file)  # This frees a descriptor for the next line, even at the limit of open files.
+            self._file = None
+        self._file = os.open(self._path, os.O_WRONLY | os.O_APPEND)
+        self._written = 0
 
 
 def _encode_line(line: dict[str, object]) -> bytes:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import fcntl
 import sqlite3
 import threading
 import time
@@ -30,6 +29,7 @@ from oah.adapters.sql.sqlite.execution import SqliteExecution
 from oah.adapters.sql.sqlite.outbox import SqliteOutbox
 from oah.adapters.sql.sqlite.submit import SqliteSubmit
 from oah.errors import Unavailable
+from oah.files import locks
 
 MARK = """
 UPDATE session_owners SET seen_at = now_us() WHERE session_id = ? AND claim_token = ? AND worker_id = ?
@@ -169,7 +169,7 @@ class SqliteDatabase(Database):
         except OSError as error:
             raise Unavailable(f"cannot open {lock}: {error.strerror}") from error
         with handle:
-            fcntl.flock(handle, fcntl.LOCK_EX)
+            locks.lock(handle)
             with self.write() as connection:
                 yield connection
 

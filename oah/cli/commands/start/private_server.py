@@ -8,7 +8,6 @@ In a script, the server ends with the command. In a terminal, it stays for the n
 
 from __future__ import annotations
 
-import fcntl
 import hashlib
 import os
 import sys
@@ -36,6 +35,7 @@ from oah.core.dialogue.profiles import PROFILES_DIR
 from oah.core.model.user_environment import USER_SECRET
 from oah.core.policy.sessions.exec_pools import POOL_PREFIX
 from oah.errors import OahError, Unavailable
+from oah.files import locks
 from oah.runtime.credentials import credentials_path
 from oah.runtime.exec_records import ExecRecords
 from oah.runtime.project_data import INSIDE, find_outside, find_project, find_shared_git_dir, locate_data
@@ -193,8 +193,7 @@ class PrivateHost:
         `meanwhile` is called while a new server loads.
         """
         if self._link is None:
-            with (self.data_dir / EXEC_LOCK_FILE).open("w") as lock:  # Only one command creates the database and keys.
-                fcntl.flock(lock, fcntl.LOCK_EX)
+            with locks.locked(self.data_dir / EXEC_LOCK_FILE):  # Only one command creates the database and keys.
                 if not self._join():
                     self._launch(meanwhile, with_worker=with_worker, stay=stay)
                     if with_worker and leads_terminal():
