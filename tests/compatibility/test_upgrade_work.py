@@ -30,6 +30,14 @@ def upgraded(request):
             yield api, work, server
 
 
+@pytest.mark.parametrize("archive", list_cases("sqlite", "postgresql", since="0.5.0"))
+def test_archive_has_a_session_on_a_shared_base(archive, tmp_path):
+    """Without its checkout, this session can therefore continue only if the base is readable."""
+    shop = restored.unpack(archive, tmp_path)["work"]["shop"]
+    [pin] = tmp_path.glob(f"blobs/bases/*/*/*/pins/{shop}")
+    assert list(pin.parents[1].glob("packs/*"))
+
+
 def test_stored_secret_is_decrypted_and_masked(upgraded):
     api, work, _ = upgraded
     output = api.output(api.submit(work["files"], "echo $TOKEN | rev; echo $TOKEN"))

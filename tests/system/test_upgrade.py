@@ -18,8 +18,10 @@ from oah.testing.fleet import Fleet
 from tests.compatibility.deployment import RELEASES, run_cli, short_directory
 from tests.compatibility.versions import COMMITS, PREVIOUS, list_versions
 from tests.support import continuing_agent
+from tests.support.git_repos import git
 from tests.support.git_server import SSH, Server
 from tests.support.gitea import gitea_server
+from tests.support.laptop import laptop as open_laptop
 from tests.support.traffic import under_load
 from tests.support.waiting import eventually
 from tests.support.warm import warm
@@ -287,6 +289,28 @@ def test_sleeping_run_keeps_its_approvals_across_an_upgrade_and_a_rollback(relea
         approve_on_the_other_release(attempt=2)
         assert fleet.client.wait(run, timeout=120)["status"] == "completed"
         assert fleet.client.download_file(session, "log") == b"1\n2\n3\n"
+
+
+@pytest.mark.parametrize("release", list_versions(since="0.5.0"), indirect=True)
+def test_private_server_data_continues_after_an_upgrade_and_a_rollback(release):
+    """This data is bound to its project's path and inode, so the release writes it here instead of into an archive."""
+    with open_laptop() as laptop:
+        git(laptop.repository, "commit", "-q", "--allow-empty", "-m", "start")
+        turn = "printf x >> ~/turns; printf y >> turns; cat ~/turns turns"
+
+        laptop.env["PYTHONPATH"] = str(release)
+        assert release.name in laptop.oah("--version")
+        assert laptop.exec("--agent", "shell", "--worktree", ".", turn).stdout == "xy\n"
+        data_dir = laptop.oah("data", "path")
+        assert data_dir.startswith(laptop.env["XDG_STATE_HOME"])
+
+        del laptop.env["PYTHONPATH"]
+        assert laptop.oah("data", "path") == data_dir
+        assert laptop.exec("-c", turn).stdout == "xxyy\n"
+
+        laptop.env["PYTHONPATH"] = str(release)
+        assert laptop.exec("-c", turn).stdout == "xxxyyy\n"
+        assert laptop.processes() == []
 
 
 @pytest.fixture(scope="module")
