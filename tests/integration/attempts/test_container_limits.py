@@ -1,5 +1,6 @@
 """A worker near its container's limits stops one session and spares the others. `Kernel` imitates the machine."""
 
+import math
 from datetime import timedelta
 
 import pytest
@@ -7,6 +8,7 @@ import pytest
 from oah.core.model.resources import SessionLoad
 from oah.core.policy.fleet.container_limits import DISK_FULL_WARNING, Limited, Supply
 from oah.ports.resources import AttemptMeter
+from oah.worker.capacity import container_guard
 from tests.support import eventually
 from tests.support.scripted_agent import hold
 
@@ -24,6 +26,8 @@ class Kernel:
         self.disk_reads = 0
         self.oom_kills = 0
         self.killed = []
+        self.exits_slowly = False
+        self.memory_reads = 0
 
     def begin(self, session_id, limits):
         self._meters[session_id] = AttemptMeter(limits)
@@ -43,7 +47,8 @@ class Kernel:
 
     def kill(self, session_id, violation=None):
         self.killed.append(session_id)
-        del self.used[session_id]
+        if not self.exits_slowly:
+            del self.used[session_id]
         if violation:
             self._meters[session_id].violation = violation
         for program in list(self._agents.programs):
@@ -51,6 +56,7 @@ class Kernel:
                 program.close(timedelta(0))
 
     def memory(self):
+        self.memory_reads += 1
         return Supply(Limited.MEMORY, 2048 * MIB - sum(each.memory_bytes for each in self.loads().values()), 2048 * MIB)
 
     def processes(self):
@@ -101,6 +107,20 @@ def test_idle_agents_go_first_and_then_only_the_largest_session(site, kernel, lo
     assert kernel.killed == ["ses_1", "ses_3"]
     site.session = "ses_1"
     assert site.run()["status"] == "completed"
+
+
+def test_nothing_else_is_stopped_while_the_largest_session_exits(site, kernel, monkeypatch):
+    bystander = start_working(site)
+    build, _ = start_working(site)
+    monkeypatch.setattr(container_guard, "_EXIT_SECONDS", math.inf)  # A slow machine must not use up this time.
+    kernel.exits_slowly = True
+    kernel.used["ses_2"] = SessionLoad(1700 * MIB, 24, 24)
+    assert site.result(build)["code"] == "memory_limit"
+    kernel.used = {"ses_1": SessionLoad(1100 * MIB, 2, 100), "ses_2": SessionLoad(900 * MIB, 1, 1)}
+    reads = kernel.memory_reads
+    eventually(lambda: kernel.memory_reads >= reads + 4)
+    assert kernel.killed == ["ses_2"]
+    assert finish(site, *bystander)["status"] == "completed"
 
 
 def test_growing_session_is_stopped_and_a_larger_one_learns_of_the_full_disk(site, kernel):

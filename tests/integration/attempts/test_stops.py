@@ -60,6 +60,21 @@ def test_attempt_that_loses_its_lease_stops_its_programs_and_writes_nothing(site
     assert not {"settle", "release"} & set(site.worker.store.calls)
 
 
+def test_attempt_that_is_fenced_in_a_later_turn_saves_nothing(site):
+    def fail_once_stopped(turn):
+        hold(turn)
+        raise LeaseError("fenced")
+
+    site.open_session(repository=site.repository())
+    site.agent.will(EDIT, ["echo > stray", fail_once_stopped])
+    run = site.submit(publish={})
+    site.agent.await_hold()
+    blobs = set(site.resources.blobs.keys())
+    site.worker.lose_leases()
+    eventually(lambda: not site.worker.process.slot_scaler.slots.working)
+    assert (site.status(run), set(site.resources.blobs.keys())) == ("queued", blobs)
+
+
 @pytest.mark.parametrize("phase", ["setup", "turn", "check"])
 def test_cancelled_run_publishes_nothing(site, phase):
     run, _ = hold_in(site, phase)
