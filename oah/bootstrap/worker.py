@@ -53,7 +53,7 @@ from oah.core.dialogue.config.hooks import parse_hooks
 from oah.core.dialogue.config.profile import Kind, Profile, collect_provider_rules
 from oah.core.dialogue.profiles import PROFILES_DIR
 from oah.core.model.home import HomeMode
-from oah.core.model.ids import WorkerId
+from oah.core.model.ids import SessionId, WorkerId
 from oah.core.model.lane import Lane
 from oah.core.model.resources import ResourceLimits
 from oah.core.parsing.names import did_you_mean
@@ -89,6 +89,17 @@ class Programs:
     commands: AgentFactory
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ProcessCallbacks:
+    """The calls from a worker to the process around it. `WorkerContext` describes each."""
+
+    caller_secrets: Callable[[str], Mapping[str, str]]
+    address: Callable[[], str | None]
+    api_url: Callable[[], str | None]
+    has_viewer: Callable[[SessionId], bool]
+    on_drain: Callable[[], None]
+
+
 def build_worker(
     resources: ProcessResources,
     *,
@@ -121,20 +132,22 @@ def build_worker(
     live_views = endpoint.terminals if endpoint is not None else LiveViewRegistry()
     agents, commands = _build_agent_factories(resources, blobs, identity, host, loaded.profiles, live_views)
     programs = Programs(catalogue=loaded, host=host, monitor=host.resources, agents=agents, commands=commands)
-    context = build_worker_context(replace(resources, blobs=blobs), identity, worker_id, programs)
+    callbacks = ProcessCallbacks(
+        caller_secrets=caller_secrets,
+        address=(lambda: None) if endpoint is None else endpoint.address,
+        api_url=api_url or (lambda: settings.api_url),
+        has_viewer=lambda session: endpoint is not None and endpoint.component.has_viewer(session),
+        on_drain=on_drain or _keep_running,
+    )
+    context = build_worker_context(replace(resources, blobs=blobs), identity, worker_id, programs, callbacks)
     serves_own_sandbox = any(context.profile(lane.profile).has_own_sandbox for lane in context.lanes)
     disks = {settings.data_dir, settings.work_dir or settings.data_dir}
     context = replace(
         context,
         protection=probe_protection(settings, serves_own_sandbox=serves_own_sandbox),
         container=CgroupContainer(disks) if section.guard_limits else None,
-        caller_secrets=caller_secrets,
-        address=(lambda: None) if endpoint is None else endpoint.address,
         token=None if endpoint is None else endpoint.token,
-        api_url=api_url or (lambda: settings.api_url),
-        has_viewer=lambda session: endpoint is not None and endpoint.component.has_viewer(session),
         preflight=build_worker_preflight(resources, host, worker_id),
-        on_drain=on_drain or _keep_running,
         embedded=on_drain is None,
     )
     worker: Worker = Worker(context)
@@ -142,7 +155,11 @@ def build_worker(
 
 
 def build_worker_context(
-    resources: ProcessResources, identity: Identity, worker_id: WorkerId, programs: Programs
+    resources: ProcessResources,
+    identity: Identity,
+    worker_id: WorkerId,
+    programs: Programs,
+    callbacks: ProcessCallbacks,
 ) -> WorkerContext:
     """Connect a worker to its settings, stores and directories. This changes nothing about the process."""
     settings = resources.settings
@@ -232,6 +249,11 @@ def build_worker_context(
         message_attempts=settings.mail.max_attempts,
         sole_session=SoleSession(settings.data_dir) if section.single_use else None,
         on_ready=identity.mark_ready,
+        caller_secrets=callbacks.caller_secrets,
+        address=callbacks.address,
+        api_url=callbacks.api_url,
+        has_viewer=callbacks.has_viewer,
+        on_drain=callbacks.on_drain,
     )
 
 

@@ -37,11 +37,3 @@ class HookCaller(Protocol):
         polled several times a second and aborts the call when it returns True.
         """
         ...
-
-
-class NullHookCaller:
-    """Hook caller for processes that do not run hooks."""
-
-    def call(self, hook: Hook, facts: Mapping[str, str], *, stop: Callable[[], bool] = lambda: False) -> HookResult:
-        """Return `not_started` without calling the hook."""
-        return HookResult("not_started", "hooks are not configured in this process", timedelta(0))

@@ -57,29 +57,3 @@ class Container(Protocol):
     def count_oom_kills(self) -> int:
         """Return how many processes the kernel has killed for lack of memory."""
         ...
-
-
-class NullResourceMonitor:
-    """A monitor for workers whose agents have no processes."""
-
-    def begin(self, session_id: str, limits: ResourceLimits) -> AttemptMeter:
-        """Return a meter that stays empty."""
-        return AttemptMeter(limits)
-
-    def end(self, session_id: str) -> None:
-        """Do nothing."""
-
-    def loads(self) -> Mapping[str, SessionLoad]:
-        """Return no sessions."""
-        return {}
-
-    def measure(self) -> Mapping[str, SessionLoad]:
-        """Return no sessions."""
-        return {}
-
-    def meters(self) -> Mapping[str, AttemptMeter]:
-        """Return no meters."""
-        return {}
-
-    def kill(self, session_id: str, violation: RunError | None = None) -> None:
-        """Do nothing."""

@@ -35,18 +35,6 @@ class Secrets(UnboundSecrets, Protocol):
         ...
 
 
-class NullSecrets:
-    """A source with no secrets."""
-
-    def get_secret(self, name: str, workspace_id: WorkspaceId) -> str | None:
-        """Return None for every name."""
-        return None
-
-    def resolve_secret(self, name: str, workspace_id: WorkspaceId) -> ResolvedSecret | None:
-        """Return None for every name."""
-        return None
-
-
 class SecretCipher(Protocol):
     """Encrypts stored secrets. Both directions raise `Conflict` (`secrets_key_missing`, `secrets_key_wrong`)."""
 

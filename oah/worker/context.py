@@ -29,12 +29,12 @@ from oah.ports.broker.epochs import EpochSource
 from oah.ports.broker.protocol import Broker
 from oah.ports.clock import Clock, Ids
 from oah.ports.homes import Homes
-from oah.ports.hooks import HookCaller, NullHookCaller
+from oah.ports.hooks import HookCaller
 from oah.ports.outcome_spool import OutcomeSpool
 from oah.ports.proxy import Proxy, TicketOffice
 from oah.ports.repositories import Checkouts, Forge, SetupCaches
-from oah.ports.resources import Container, NullResourceMonitor, ResourceMonitor
-from oah.ports.secrets import NullSecrets, Secrets
+from oah.ports.resources import Container, ResourceMonitor
+from oah.ports.secrets import Secrets
 from oah.ports.store.protocol import Store
 from oah.ports.telemetry import Telemetry
 from oah.ports.terminal import AgentHost
@@ -154,6 +154,8 @@ class WorkerContext:
 
     `witness_broker` is a second Redis broker for lease renewals. It has its own connection and timeout, so that other
     calls cannot delay a renewal.
+
+    No callback has a default, so that missing wiring fails when the worker is built.
     """
 
     worker_id: WorkerId
@@ -184,7 +186,7 @@ class WorkerContext:
     claim_rules: claim_order.Rules
     process_usage: Callable[[], ProcessUsage]
     """Returns the CPU percentage and resident bytes of the worker and its PTY host."""
-    machine: Callable[[], Usage] = Usage
+    machine: Callable[[], Usage]
     """Returns the machine's memory, CPU and disk usage."""
     pressure: pressure.Rules = field(default_factory=pressure.Rules)
     pid: int
@@ -193,45 +195,45 @@ class WorkerContext:
     directories: LocalDirectories
     changes: ChangeTracker
     repositories: RepositoryAdapters | None = None
-    cleanup: Callable[[], object] = lambda: None
+    cleanup: Callable[[], object]
     """Deletes one batch of closed sessions' directories on this host."""
-    free_disk_space: Callable[[], bool] = lambda: True
+    free_disk_space: Callable[[], bool]
     """Evicts idle directories if the disk is filling up, and returns whether it then has enough space."""
-    resources: ResourceMonitor = field(default_factory=NullResourceMonitor)
+    resources: ResourceMonitor
     container: Container | None = None
     """The limits that the worker guards, or None to guard none."""
-    read_blob: Callable[[str], bytes | None] = lambda key: None
-    secrets: Secrets = field(default_factory=NullSecrets)
-    key_ids: Callable[[], frozenset[str]] = frozenset
-    caller_secrets: Callable[[str], Mapping[str, str]] = lambda session_id: {}
+    read_blob: Callable[[str], bytes | None]
+    secrets: Secrets
+    key_ids: Callable[[], frozenset[str]]
+    caller_secrets: Callable[[str], Mapping[str, str]]
     """Returns the keys and rules of the user whose `oah exec` started a session, if this worker can get them."""
-    start_proxy: Callable[[TicketOffice], Proxy] | None = None
+    start_proxy: Callable[[TicketOffice], Proxy] | None
     has_private_networks: bool = False
     """Whether the sandbox can give a program a network of its own."""
     protection: Protection | None = None
     """None if the host was not probed."""
     single_dispatch_loop: bool
     """Whether the claimer and settler share a thread. Used for SQLite, which allows one writer."""
-    address: Callable[[], str | None] = lambda: None
+    address: Callable[[], str | None]
     """Returns the attach server's `host:port` once it is listening."""
     token: str | None = field(default=None, repr=False)
     """The token required by the attach server."""
-    hook_caller: HookCaller = field(default_factory=NullHookCaller)
-    api_url: Callable[[], str | None] = lambda: None
+    hook_caller: HookCaller
+    api_url: Callable[[], str | None]
     """Returns the API URL passed to agents as `OAH_API_URL`."""
     nats_url: str | None = None
     """The gateway URL passed to agents as `OAH_NATS_URL`."""
-    workspace_answers: Callable[[WorkspaceId], tuple[Rule, ...]] = lambda workspace: ()
+    workspace_answers: Callable[[WorkspaceId], tuple[Rule, ...]]
     """Returns a workspace's auto-answer rules, which may be slightly stale."""
     message_attempts: int = 5
     """Delivery attempts after which a message becomes a dead letter."""
-    has_viewer: Callable[[SessionId], bool] = lambda session: False
+    has_viewer: Callable[[SessionId], bool]
     """Returns whether a viewer is attached to a session's terminal."""
     preflight: Preflight | None = None
     """Checks that must pass before the worker registers."""
-    on_ready: Callable[[], None] = lambda: None
+    on_ready: Callable[[], None]
     """Called once, when the worker starts to accept runs."""
-    on_drain: Callable[[], None] = lambda: None
+    on_drain: Callable[[], None]
     """Called when an operator's drain completes. A standalone worker exits; an embedded one stays cordoned."""
     embedded: bool = False
     """Whether the worker shares its process with other components, so that a drain does not exit it."""

@@ -34,7 +34,6 @@ from oah.core.model.worker import WorkerReport, WorkerState
 from oah.core.model.workspace import DEFAULT_WORKSPACE, Scope
 from oah.core.policy.access.admission import Rules
 from oah.errors import Unavailable
-from oah.ports.secrets import NullSecrets
 from oah.ports.store.protocol import OutputChunk, RunFence, Settlement, StartClaim, StartedRun
 from oah.runtime.group_commit import GroupCommit
 from oah.runtime.mailbox_watcher import MailboxWatcher
@@ -43,6 +42,7 @@ from oah.services.access.secrets import WorkspaceSecrets
 from oah.services.messaging.mailboxes import MailboxService, MailRules
 from oah.services.watches.access import ForgeAccess
 from tests.support import eventually
+from tests.support.null_ports import NullSecrets
 from tests.support.response_checker import ResponseChecker
 from tests.support.store_doubles import intercept
 

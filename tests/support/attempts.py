@@ -19,11 +19,10 @@ from oah.adapters.system.secrets import WorkerSecrets
 from oah.bootstrap.api import build_api_service
 from oah.bootstrap.preflight import build_worker_preflight
 from oah.bootstrap.resources import build_cipher, open_adapters
-from oah.bootstrap.worker import Programs, build_worker_context
+from oah.bootstrap.worker import ProcessCallbacks, Programs, build_worker_context
 from oah.client import Client
 from oah.core.policy.fleet.pressure import Usage
 from oah.errors import LeaseError
-from oah.ports.resources import NullResourceMonitor
 from oah.ports.terminal import SweepReport
 from oah.services.access import api_keys
 from oah.services.access.secrets import WorkspaceSecrets
@@ -34,9 +33,10 @@ from oah.worker.worker import Worker
 from tests.support import eventually
 from tests.support.api import EPOCH, SwitchablePort, stop_server
 from tests.support.git_server import SSH, Server
+from tests.support.null_ports import NullResourceMonitor
 from tests.support.scripted_agent import Agent, Command, Script
 from tests.support.store_doubles import intercept
-from tests.support.worker_doubles import Scripted
+from tests.support.worker_doubles import NO_PROCESS, Scripted
 
 AGENT = "claude-code-acp"
 ENDED = ("completed", "failed", "cancelled", "timed_out")
@@ -105,7 +105,7 @@ class SiteWorker:
             agents=site.agent,
             commands=site.commands,
         )
-        context = build_worker_context(resources, self._identity, self.id, programs)
+        context = build_worker_context(resources, self._identity, self.id, programs, ProcessCallbacks(**NO_PROCESS))
         if checks:
             host = Scripted(spawn=[SimpleNamespace(terminal=io.BytesIO())], kill=[True], live_agent_ids=[()])
             context = replace(context, preflight=build_worker_preflight(resources, host, self.id))

@@ -13,6 +13,7 @@ from oah.core.model.lane import Lane
 from oah.core.model.run import Outcome, ReadyClass, Run, RunClass, RunStatus, StartReason
 from oah.core.model.session import Session, SessionState
 from oah.core.policy.dispatch import claim_order
+from oah.core.policy.fleet.pressure import Usage
 from oah.errors import OahError
 from oah.ports.agent import Agent, ResumeInfo, TurnControl, TurnRequest, TurnResult
 from oah.ports.broker.offers import Demand
@@ -21,6 +22,7 @@ from oah.ports.telemetry import NullTelemetry
 from oah.worker.context import ProfileRules, WorkerContext, WorkerRules
 from oah.worker.state.assignments import FinishedAttempt, SuspendedTurn
 from tests.support.clock import ManualClock
+from tests.support.null_ports import NullHookCaller, NullResourceMonitor, NullSecrets
 from tests.support.store_doubles import PORTS, RepositoryDouble
 
 WORKER = WorkerId("w.1")
@@ -93,6 +95,16 @@ def epochs() -> Scripted:
     return Scripted(current=[EpochId("e1")], refresh=[EpochId("e1")])
 
 
+NO_PROCESS = {
+    "caller_secrets": lambda session_id: {},
+    "address": lambda: None,
+    "api_url": lambda: None,
+    "has_viewer": lambda session_id: False,
+    "on_drain": lambda: None,
+}
+"""The callbacks of a worker that has no process of its own."""
+
+
 def context(store: Any, broker: Any, *, clock: ManualClock | None = None, **rest: Any) -> WorkerContext:
     """A context whose ports are the doubles given."""
     rules = WorkerRules(
@@ -135,6 +147,18 @@ def context(store: Any, broker: Any, *, clock: ManualClock | None = None, **rest
         "changes": Scripted(begin=[None]),
         "profile": lambda name: ProfileRules(),
         "single_dispatch_loop": False,
+        "machine": Usage,
+        "cleanup": lambda: None,
+        "free_disk_space": lambda: True,
+        "resources": NullResourceMonitor(),
+        "read_blob": lambda key: None,
+        "secrets": NullSecrets(),
+        "key_ids": frozenset,
+        "start_proxy": None,
+        "hook_caller": NullHookCaller(),
+        "workspace_answers": lambda workspace: (),
+        "on_ready": lambda: None,
+        **NO_PROCESS,
     }
     return WorkerContext(**{**parts, **rest})
 
