@@ -5,7 +5,8 @@ VENV   ?= .venv
 # Arguments for pytest: make test ARGS="tests/unit -x"
 ARGS   ?=
 # Test files run in parallel. Many tests wait for leases to expire, so this can exceed the number of cores.
-JOBS   ?= 4
+JOBS   ?= 3
+SLOW_JOBS  ?= 4
 CHECK_JOBS ?= 2
 # System tests start many processes each. Chaos tests also bound real time, so they run last, with a core each.
 SYSTEM_JOBS ?= 3
@@ -37,6 +38,9 @@ PATHS   = $(filter tests/% ./tests/% /%,$(subst ::, ,$(subst --ignore ,--ignore=
 ONE_FILE = $(if $(word 2,$(PATHS)),,$(if $(findstring *,$(PATHS)),,$(filter %.py,$(PATHS))))
 # ARGS may select no test in one part of a suite. pytest then exits with 5.
 OR_NONE = $(if $(ARGS),|| [ $$? = 5 ])
+# Every test process collects the tests, so leaving out these folders saves several seconds in each.
+NO_SYSTEM_FOLDERS = --ignore=tests/system --ignore=tests/chaos --ignore=tests/process/fleet
+MAIN_SUITE   = -m "not system and not slow" $(NO_SYSTEM_FOLDERS)
 SYSTEM_TESTS = $(call PYTEST,$(SYSTEM_JOBS)) -m "system and not release and not chaos$(PART_$(PART))" $(ARGS) $(OR_NONE)
 CHAOS_TESTS  = $(call PYTEST,$(CHAOS_JOBS)) -m chaos -o testpaths=tests/chaos $(ARGS) $(OR_NONE)
 PART_servers = $() and not agents
@@ -48,7 +52,7 @@ DEV_OK := $(VENV)/.installed-dev
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo check bytecode test test-oldest-postgres system-packages system-programs test-system test-release test-full test-image test-pods agents test-agents chaos lint format reference docs coverage hooks bench clean
+.PHONY: help setup demo check bytecode test test-slow repeat-failed test-oldest-postgres system-packages system-programs test-system test-release test-full test-image test-pods agents test-agents chaos lint format reference docs coverage hooks bench clean
 
 help: ## List the targets
 	@grep -E '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /  make \1\t/' | expand -t 30
@@ -88,11 +92,18 @@ check: $(DEV_OK) ## Run ruff and the tests that need no server
 bytecode: $(DEV_OK)
 	@$(VENV)/bin/python -m pytest --collect-only >/dev/null
 
-test: $(DEV_OK) ## Run the tests that need only Python (narrow them with ARGS="tests/unit -x")
-	@$(call PYTEST,$(JOBS)) -m "not system" $(ARGS)
+test: $(DEV_OK) ## Run the main suite, or all tests below a path that need only Python (ARGS="tests/unit -x")
+	@$(call PYTEST,$(JOBS)) $(if $(PATHS),-m "not system",$(MAIN_SUITE)) $(ARGS)
 
-test-oldest-postgres: $(DEV_OK) ## Run the PostgreSQL tests of `make test` on the oldest supported version (needs micromamba)
-	@OAH_TEST_POSTGRES=$(OLDEST_POSTGRES) $(call PYTEST,$(JOBS)) -m "postgres and not system" $(ARGS)
+test-slow: $(DEV_OK) ## Run the expensive tests that need only Python: variants, simulations and PostgreSQL's repeats
+	@$(call PYTEST,$(SLOW_JOBS)) -m "slow and not system" $(NO_SYSTEM_FOLDERS) $(ARGS)
+
+repeat-failed: $(DEV_OK) ## Repeat the tests that failed last, for up to five minutes, and label each flaky or broken
+	@$(VENV)/bin/python -m pytest --last-failed --last-failed-no-failures none --label-failures --session-timeout 300 \
+	  --continue-on-collection-errors --hypothesis-profile ci --tb=line
+
+test-oldest-postgres: $(DEV_OK) ## Run the PostgreSQL tests of `make test` and `make test-slow` on the oldest supported version (needs micromamba)
+	@OAH_TEST_POSTGRES=$(OLDEST_POSTGRES) $(call PYTEST,$(SLOW_JOBS)) -m "postgres and not system" $(ARGS)
 
 system-packages: $(DEV_OK)
 	@tests/system/install.sh
@@ -110,7 +121,7 @@ test-release: system-programs ## Run the matrices and long variants of the syste
 	@$(call PYTEST,$(SYSTEM_JOBS)) -m release $(ARGS)
 
 test-full: system-packages ## Run all tests at full size: thousands of runs, 200 MB of output (about twice as long)
-	@OAH_TEST_FULL=1 $(call PYTEST,$(JOBS)) $(ARGS)
+	@OAH_TEST_FULL=1 $(call PYTEST,$(SLOW_JOBS)) $(ARGS)
 
 test-image: $(DEV_OK) ## Build both container images and complete a run in each (needs Docker, or root on Debian)
 	@tests/system/image.sh $(VENV)/bin/python
@@ -148,9 +159,9 @@ reference: $(DEV_OK) ## Regenerate the reference pages from the code
 docs: $(VENV)/.installed-docs ## Build the searchable manual in build/site; a broken link is an error
 	@$(VENV)/bin/python -m mkdocs build --config-file docs/site/mkdocs.yml
 
-coverage: $(DEV_OK) ## Run `make test` and write its coverage to htmlcov (child processes are not measured)
+coverage: $(DEV_OK) ## Run `make test` and `make test-slow`, and write their coverage to htmlcov (child processes are not measured)
 	@$(PIP) pytest-cov
-	@$(call PYTEST,$(JOBS)) -m "not system" --cov --cov-report=html --cov-report=term:skip-covered $(ARGS)
+	@$(call PYTEST,$(SLOW_JOBS)) -m "not system" --cov --cov-report=html --cov-report=term:skip-covered $(ARGS)
 
 hooks: $(DEV_OK) ## Install the pre-commit hooks
 	@$(PIP) pre-commit

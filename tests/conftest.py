@@ -10,6 +10,7 @@ from oah.runtime.credentials import credentials_path
 pytest.register_assert_rewrite("tests.support")
 pytest_plugins = [
     "tests.support.ordering",
+    "tests.support.repeats",
     "tests.support.suites",
     "tests.support.warm",
     "tests.support.fixtures.databases",

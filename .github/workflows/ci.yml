@@ -23,7 +23,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        group: [lint, main, servers, agents, chaos, oldest-postgres]
+        group: [lint, main, slow, servers, agents, chaos, oldest-postgres]
     container:
       image: python:3.11-bookworm
       # The sandbox tests create namespaces and mounts.
@@ -53,7 +53,7 @@ jobs:
 
   other-pythons:
     runs-on: ubuntu-latest
-    timeout-minutes: 30
+    timeout-minutes: 45
     strategy:
       fail-fast: false
       matrix:
@@ -63,4 +63,4 @@ jobs:
       - uses: actions/setup-python@v5
         with:
           python-version: ${{ matrix.python }}
-      - run: make test
+      - run: make test test-slow

@@ -9,6 +9,7 @@ import pytest
 import yaml
 
 from tests.support.source import ROOT
+from tests.support.suites import SYSTEM_FOLDERS
 
 
 def write_program(path, script):
@@ -22,7 +23,9 @@ def ci(tmp_path):
     """Run `.ci/run` with a `make` that prints its target, and fails for the targets in `failing`."""
 
     def run(*groups, failing="none"):
-        write_program(tmp_path / "make", f'shift; echo "made $*"; case "$*" in {failing}) exit 2;; esac')
+        cache = '$(echo "$PYTEST_ADDOPTS" | sed -E "s/.*cache_dir=([^ ]*).*/\\1/")/v/cache'
+        record = f'case "$*" in test*) mkdir -p {cache}; echo failed > {cache}/lastfailed;; esac'
+        write_program(tmp_path / "make", f'shift; echo "made $*"; case "$*" in {failing}) {record}; exit 2;; esac')
         env = {"PATH": f"{tmp_path}:{os.environ['PATH']}"}
         done = subprocess.run([ROOT / ".ci/run", *groups], env=env, capture_output=True, text=True)
         return done, re.findall(r"^made (?!setup|bytecode)(.*)", done.stdout, re.MULTILINE)
@@ -46,9 +49,53 @@ def make(tmp_path):
 
 def test_failed_group_does_not_hide_the_others(ci):
     done, targets = ci(failing="lint|test-system")
-    assert (done.returncode, targets) == (1, ["lint", "test", "test-system"])
+    assert (done.returncode, targets) == (1, ["lint", "test", "test-slow", "test-system", "repeat-failed"])
     summary = [line.split()[:2] for line in done.stdout.partition("==> summary\n")[2].splitlines()]
-    assert summary == [["lint", "FAILED"], ["main", "ok"], ["system", "FAILED"]]
+    assert summary == [["lint", "FAILED"], ["main", "ok"], ["slow", "ok"], ["system", "FAILED"]]
+
+
+def test_group_fails_although_its_tests_pass_when_they_are_repeated(ci):
+    done, targets = ci("main", "lint", failing="test|lint")
+    assert (done.returncode, targets) == (1, ["test", "repeat-failed", "lint"])
+
+
+def test_repeated_failures_are_labelled(tmp_path):
+    (tmp_path / "test_sample.py").write_text(
+        "import os, pytest\n"
+        "@pytest.fixture\n"
+        "def leaks(): yield; assert False\n"
+        "def test_good(): pass\n"
+        "def test_flaky(): assert 'REPEAT' in os.environ\n"
+        "def test_broken(): assert False\n"
+        "def test_teardown(leaks): pass\n"
+    )
+    (tmp_path / "test_import.py").write_text("import missing_module")
+    command = [sys.executable, "-m", "pytest", "-p", "tests.support.repeats", "--continue-on-collection-errors"]
+    env = {"PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    subprocess.run(command, cwd=tmp_path, env=env, capture_output=True)
+    command += ["--last-failed", "--label-failures"]
+    output = subprocess.run(command, cwd=tmp_path, env=env | {"REPEAT": "1"}, capture_output=True, text=True).stdout
+    assert sorted(re.findall(r"^(?:flaky|broken|not repeated): .*", output, re.MULTILINE)) == [
+        "broken: test_import.py",
+        "broken: test_sample.py::test_broken",
+        "broken: test_sample.py::test_teardown",
+        "flaky: test_sample.py::test_flaky",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("arguments", "selection"),
+    [
+        (["test"], "not system and not slow"),
+        (["test-slow"], "slow and not system"),
+        (["test", "ARGS=-k cancel"], "not system and not slow"),
+        (["test", "ARGS=tests/model -x"], "not system"),
+    ],
+)
+def test_main_and_slow_suites_divide_the_tests_unless_a_path_is_named(make, arguments, selection):
+    _, [command] = make(*arguments)
+    assert re.search(r"-m ([a-z ]+)", command)[1].removesuffix(" tests").strip() == selection
+    assert {f"tests/{each}" for each in SYSTEM_FOLDERS} >= set(re.findall(r"--ignore=(\S+)", command))
 
 
 def test_tests_are_compiled_after_the_installation_and_only_before_the_main_suite(ci):

@@ -1,4 +1,4 @@
-"""Run the import contracts in pyproject.toml and check that they detect violations."""
+"""Check that the import contracts in pyproject.toml detect violations. `make lint` runs them on the real tree."""
 
 import ast
 import os
@@ -7,6 +7,8 @@ import shutil
 import subprocess
 import sys
 from pathlib import Path
+
+import pytest
 
 from tests.support.source import PACKAGE, ROOT, name, pyproject, python, tree
 
@@ -18,11 +20,6 @@ def _lint(folder: Path) -> subprocess.CompletedProcess[str]:
     return subprocess.run(
         [str(LINT), "--no-logo", "--no-cache"], cwd=folder, env=environment, capture_output=True, text=True, check=False
     )
-
-
-def test_every_contract_is_kept() -> None:
-    answer = _lint(ROOT)
-    assert answer.returncode == 0, answer.stdout + answer.stderr
 
 
 PLANTED = {
@@ -40,27 +37,21 @@ PLANTED = {
 }
 
 
+@pytest.mark.slow
 def test_contracts_detect_injected_violations(tmp_path: Path) -> None:
     shutil.copytree(PACKAGE, tmp_path / "oah", ignore=shutil.ignore_patterns("__pycache__"))
     shutil.copy(ROOT / "pyproject.toml", tmp_path)
     for file, (text, _) in PLANTED.items():
         (tmp_path / "oah" / file).write_text(text)
+    (tmp_path / "oah" / "attic").mkdir()
+    (tmp_path / "oah" / "attic" / "__init__.py").write_text("")
     answer = _lint(tmp_path)
     assert answer.returncode != 0
     broken = set(re.findall(r"^(.*) BROKEN\b", answer.stdout, flags=re.M))
     for file, (_, contract) in PLANTED.items():
         assert any(line.startswith(contract) for line in broken), f"{file} broke nothing named {contract!r}: {broken}"
     assert any(line.startswith("adapters do not import each other") for line in broken), broken
-
-
-def test_new_top_level_package_requires_layer(tmp_path: Path) -> None:
-    shutil.copytree(PACKAGE, tmp_path / "oah", ignore=shutil.ignore_patterns("__pycache__"))
-    shutil.copy(ROOT / "pyproject.toml", tmp_path)
-    (tmp_path / "oah" / "attic").mkdir()
-    (tmp_path / "oah" / "attic" / "__init__.py").write_text("")
-    answer = _lint(tmp_path)
-    assert answer.returncode != 0
-    assert "oah.attic" in answer.stdout
+    assert "oah.attic" in answer.stdout, "a new top-level package must be given a layer"
 
 
 def _imported(path: Path) -> set[str]:
