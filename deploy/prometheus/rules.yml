@@ -194,6 +194,20 @@ groups:
         annotations:
           summary: "{{ $value }} session(s) have work that no snapshot or checkpoint holds"
           runbook_url: docs/how-to/runbooks.md#oahworkunsaved
+      - alert: OahBaseDamaged
+        expr: |
+          max by (namespace, oah_deployment) (oah_sessions_on_damaged_bases) > 0
+            or sum by (namespace, oah_deployment) (increase(oah_damaged_base_restores_total[1h])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Sessions depend on a shared base that has a missing or changed blob"
+          runbook_url: docs/how-to/runbooks.md#oahbasedamaged
+      - alert: OahFilesLost
+        expr: sum by (namespace, oah_deployment) (increase(oah_file_losses_total[1h])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "A run has continued without files that its session had before"
+          runbook_url: docs/how-to/runbooks.md#oahfileslost
       - alert: OahOutcomesUnsettled
         expr: max by (namespace, oah_deployment, instance) (oah_outcomes_unsettled) > 0
         for: 5m

@@ -66,7 +66,12 @@ class SessionCalls(ClientBase):
         return self._fetch(documents.Session, "POST", "/v1/sessions", body=body, headers=headers, once=headers is None)
 
     def fork_session(
-        self, session_id: Ref, *, run_id: Ref | None = None, idempotency_key: str | None = None
+        self,
+        session_id: Ref,
+        *,
+        run_id: Ref | None = None,
+        idempotency_key: str | None = None,
+        snapshot: str | None = None,
     ) -> documents.Session:
         """Create a session with a copy of another session's settings, conversation and files.
 
@@ -74,6 +79,7 @@ class SessionCalls(ClientBase):
             session_id: ID of the session to copy.
             run_id: Copy the state after this run. Defaults to the latest.
             idempotency_key: Key that makes repeated requests return the first fork.
+            snapshot: In place of `run_id`, the snapshot that a warning about lost files names.
 
         Returns:
             The new session.
@@ -82,6 +88,8 @@ class SessionCalls(ClientBase):
             Conflict: `fork_unsupported` if the session has its own `cwd`, or `snapshot_unavailable`.
         """
         path, body = f"/v1/sessions/{quote_id(session_id)}/fork", {} if run_id is None else {"run_id": quote_id(run_id)}
+        if snapshot is not None:
+            body["snapshot"] = snapshot
         headers = None if idempotency_key is None else {"idempotency-key": idempotency_key}
         return self._fetch(
             documents.Session, "POST", path, body=body, headers=headers, once=headers is None, patience=_FORK_SECONDS

@@ -32,6 +32,7 @@ class PreparedHome:
         cwd_is_older: Whether the working directory may lack changes that the conversation describes. Either it alone
             was restored, or it is the session's own and the host has changed.
         forked: Whether another session saved that snapshot.
+        awaits_setup: Whether files of a cached setup were lost. The setup must run, and then `Homes.finish_setup`.
         warnings: How the directories differ from those that the last run left.
     """
 
@@ -45,6 +46,7 @@ class PreparedHome:
     restored: bool = False
     cwd_is_older: bool = False
     forked: bool = False
+    awaits_setup: bool = False
     warnings: tuple[FileWarning, ...] = ()
 
 
@@ -75,6 +77,21 @@ class SessionDirectoryCleaner(Protocol):
         ...
 
 
+class CheckoutSource(Protocol):
+    """Supplies the content of a damaged base from the session's git server. Methods raise AgentError."""
+
+    def clone(self, into: Path, commit: str | None) -> None:
+        """Create a private clone at a commit, or else at the one that the session's branch starts from."""
+        ...
+
+    def verify_history(self, top: Path) -> None:
+        """Check that a restored clone has every object that its own refs and its index need.
+
+        Remote-tracking branches whose commits the server no longer has are deleted.
+        """
+        ...
+
+
 class Homes(Protocol):
     """Manages session homes for one worker."""
 
@@ -82,11 +99,21 @@ class Homes(Protocol):
         """Keep the session's directories in place during an attempt, even if an agent ends. Never raises."""
         ...
 
-    def prepare(self, session: Session, rules: HomeRules) -> PreparedHome:
+    def prepare(self, session: Session, rules: HomeRules, source: CheckoutSource | None = None) -> PreparedHome:
         """Prepare the directories of a session that has no live agent, restoring those that are out of date.
 
-        Raises AgentError `files_missing` if the session must be held, or `home_unavailable` if the blob store or the
-        disk fails, or no directory is configured for shared homes.
+        `source` is used only if a base is damaged. Raises AgentError `files_missing` if the session must be held. The
+        code is `home_unavailable` if the blob store or the disk fails, a damaged base cannot be replaced, or no
+        directory is configured for shared homes.
+        """
+        ...
+
+    def finish_setup(
+        self, place: PreparedHome, session: Session, rules: HomeRules, *, failure: str | None
+    ) -> PreparedHome:
+        """Put the session's own files back after the setup that `place` awaits, and return the updated directories.
+
+        After a `failure` of the setup, this raises the errors of `prepare` unless the loss has been accepted.
         """
         ...
 

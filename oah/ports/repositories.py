@@ -18,7 +18,7 @@ from oah.core.model.session import Session
 from oah.core.parsing.git_url import GitUrl
 from oah.core.policy.repositories.change_texts import ChangeSummary, Text
 from oah.errors import AgentError
-from oah.ports.homes import PreparedHome
+from oah.ports.homes import CheckoutSource, PreparedHome
 
 SecretScanner = Callable[[Iterable[bytes]], str | None]
 """Returns the name of a known secret that a stream contains."""
@@ -276,6 +276,11 @@ class Checkouts(Protocol):
 
         Raises `repository_forbidden` if the URL is not allowed.
         """
+
+    def open_source(
+        self, session: Session, repository: GitRepository, credential: Callable[[], str | None], progress: Progress
+    ) -> CheckoutSource:
+        """Return the source that replaces a damaged base. Raises `repository_forbidden` if the URL is not allowed."""
 
 
 class SetupCaches(Protocol):

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Iterable, Sequence
+from dataclasses import dataclass
 from datetime import timedelta
 from typing import IO, Protocol
 
@@ -85,6 +86,15 @@ class LocalDirectories(Protocol):
         ...
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DamagedBlob:
+    """A blob that is missing or changed, and the sessions whose current snapshots need it."""
+
+    key: str
+    problem: str
+    sessions: tuple[SessionId, ...]
+
+
 class Snapshots(Protocol):
     """The saved files of sessions. Methods raise Unavailable."""
 
@@ -115,6 +125,17 @@ class Snapshots(Protocol):
 
         Raises Conflict `snapshot_unavailable` if the current snapshot is incomplete. A run then needs the older ones.
         """
+        ...
+
+    def verify(self, sessions: Iterable[Session], *, check_bases: bool = True) -> list[DamagedBlob]:
+        """Read the sessions' current snapshots and all bases, and return the damaged blobs.
+
+        A damaged base is retired. A pack that is intact again loses its damage mark.
+        """
+        ...
+
+    def refers_to(self, session: Session, packs: Collection[str]) -> bool:
+        """Return whether the session's current snapshot needs one of these packs of a base."""
         ...
 
     def discard(self, session_id: SessionId) -> None:

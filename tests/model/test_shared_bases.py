@@ -1,4 +1,4 @@
-"""Mix saves, forks, closes, expiry, collection and kills from a seed. Every live snapshot must restore exactly."""
+"""Mix saves, forks, closes, expiry, collection, kills and damage from a seed. Then restore every live snapshot."""
 
 import contextlib
 import itertools
@@ -17,8 +17,11 @@ import pytest
 from oah.adapters.blobs.directory import DirectoryBlobs
 from oah.adapters.homes.snapshots import writer
 from oah.adapters.homes.snapshots.access import BlobSnapshots
+from oah.adapters.homes.snapshots.format import Snapshot
+from oah.adapters.homes.snapshots.store import zstd
 from oah.errors import AgentError, Conflict, Unavailable
 from oah.services.maintenance.base_collection import collect_base, list_expired_bases
+from tests.support.blob_damage import DAMAGES
 from tests.support.moving_session import Killed, MovingSession
 
 EDITS = (
@@ -27,6 +30,8 @@ EDITS = (
     "touch src/{k}",
     "rm -rf c{k}; cp -a src c{k}",
     "seq {n} > new{k}",
+    "seq {n} > ~/note{k}",
+    "rm -f src/[{k}-7]",
     ":",
 )
 
@@ -68,6 +73,28 @@ def read_files(root):
     return {path.relative_to(root): (path.read_bytes(), path.stat().st_mode, path.stat().st_mtime_ns) for path in files}
 
 
+def read_place(place):
+    """Return the files of both directories, without those that git has in other bytes after a rebuild."""
+    files = {path: facts for path, facts in read_files(place.cwd).items() if ".git/objects" not in str(path)}
+    return files, read_files(place.home)
+
+
+class GitServer:
+    """Implements `CheckoutSource`. A commit is a number in the list of the repository's versions."""
+
+    def __init__(self):
+        self.versions = []
+
+    def clone(self, into, commit):
+        head = {".git/HEAD": b"ref: main", ".git/main": commit.encode(), ".git/objects/pack": os.urandom(100)}
+        for path, content in (self.versions[int(commit)] | head).items():
+            Path(into, path).parent.mkdir(parents=True, exist_ok=True)
+            Path(into, path).write_bytes(content)
+
+    def verify_history(self, top):
+        assert (top / ".git/objects/pack").exists()
+
+
 def kill():
     raise Killed
 
@@ -83,6 +110,11 @@ class World:
         self.blobs = InterruptedBlobs(root / "blobs")
         self.names = (f"ses_{number}" for number in itertools.count())
         self.upstream = {f"src/{number}": self.random.randbytes(number * 200) for number in range(8)}
+        self.server = GitServer()
+        self.direct = DirectoryBlobs(root / "blobs")
+        self.saved = {}
+        """The files of each snapshot by its name, including those that no row names."""
+        self.is_damaged = False
         self.live = {}
         """For each session, the rows that a database backup may have, each with its files."""
 
@@ -91,9 +123,10 @@ class World:
         moving = MovingSession(self.root)
         moving.blobs = self.blobs
         moving.session = replace(moving.session, id=next(self.names))
-        moving.start("a", "mkdir src .git; touch .git/HEAD")
-        for path, content in self.upstream.items():
-            Path(moving.place.cwd, path).write_bytes(content)
+        moving.source = self.server
+        moving.start("a", ":")
+        self.server.versions.append(dict(self.upstream))
+        self.server.clone(moving.place.cwd, str(len(self.server.versions) - 1))
         with contextlib.suppress(AgentError):
             moving.homes("a").share_checkout(moving.session, moving.rules, "https://git.test/shop")
         self.live[moving] = []
@@ -102,13 +135,26 @@ class World:
     def run(self, moving):
         host = self.random.choice("ab") if self.live[moving] else "a"
         edit = self.random.choice(EDITS).format(n=self.random.randrange(999), k=self.random.randrange(8))
-        with contextlib.suppress(AgentError):
-            moving.start(host, edit)
+        with contextlib.suppress(AgentError), contextlib.ExitStack() as stack:
+            moving.start(host, f"mkdir -p src; {edit}")
+            stack.callback(self._record_snapshots, moving)
             if self.random.random() < 0.3:
                 moving.checkpoint(host, record=False)
             if (home := moving.save(host)).is_saved:
                 moving.settle(home)
-                self.live[moving].append((moving.session, read_files(moving.place.cwd)))
+                self.live[moving].append((moving.session, read_place(moving.place)))
+
+    def _record_snapshots(self, moving):
+        for key in self._list_snapshots(moving.session):
+            self.saved.setdefault(Path(key).name, read_place(moving.place))
+
+    def _list_snapshots(self, session):
+        return sorted(key for key in self.direct.keys(f"homes/{session.id}/") if key.endswith(".snapshot"))
+
+    def damage(self, root):
+        if keys := sorted(self.direct.keys(root)):
+            self.is_damaged = True
+            self.random.choice(list(DAMAGES.values()))(self.direct, self.random.choice(keys))
 
     def fork(self, moving):
         if history := self.live[moving]:
@@ -125,7 +171,8 @@ class World:
         if moving not in self.live:
             return
         del self.live[moving][:-1]
-        BlobSnapshots(self.blobs, 0).collect(moving.session, timedelta(0))
+        with contextlib.suppress(*[Conflict] * self.is_damaged):
+            BlobSnapshots(self.blobs, 0).collect(moving.session, timedelta(0))
 
     def expire_bases(self):
         for base in list_expired_bases(self.blobs, now=math.inf):
@@ -134,9 +181,40 @@ class World:
     def verify(self):
         for moving, history in self.live.items():
             for session, files in history:
-                shutil.rmtree(self.root / "fresh", ignore_errors=True)
-                place = moving.homes("fresh").prepare(session, moving.rules)
-                assert (place.warnings, read_files(place.cwd)) == ((), files)
+                if not self.is_damaged:
+                    assert self._restore(moving, session, None) == (set(), files)
+                elif self._is_intact(session.home.snapshot):
+                    self._verify_own_work(moving, session, files)
+                else:
+                    self._verify_fallback(moving, session)
+
+    def _verify_own_work(self, moving, session, files):
+        stored = set(self.direct.keys("homes/"))
+        try:
+            assert self._restore(moving, session, None) == (set(), files)
+        except AgentError as error:
+            assert error.code == "home_unavailable" and "blob bases/" in error.message
+            assert set(self.direct.keys("homes/")) == stored and not list(self.root.glob("fresh/work/ses_*"))
+        assert self._restore(moving, session, self.server) == (set(), files)
+
+    def _verify_fallback(self, moving, session):
+        intact = [Path(key).name for key in self._list_snapshots(session) if self._is_intact(key)]
+        expected = ({"files_outdated"}, self.saved[intact[-1]]) if intact else ({"files_lost"}, ({}, {}))
+        assert self._restore(moving, session, self.server) == expected
+
+    def _restore(self, moving, session, source):
+        shutil.rmtree(self.root / "fresh", ignore_errors=True)
+        place = moving.homes("fresh").prepare(session, moving.rules, source)
+        return {each.code for each in place.warnings} - {"files_rebuilt"}, read_place(place)
+
+    def _is_intact(self, key):
+        """Return whether a snapshot's record and own packs can be decompressed."""
+        try:
+            packs = Snapshot.decode(zstd.decompress(self.direct.get(key) or b"?")).packs
+            own = (f"{key.rpartition('/')[0]}/{pack}" for pack in packs if not pack.startswith("bases/"))
+            return all(zstd.decompress(self.direct.get(each) or b"?") for each in own)
+        except zstd.ZstdError:
+            return False
 
 
 @pytest.fixture(autouse=True)
@@ -144,8 +222,9 @@ def small_parts(monkeypatch):
     monkeypatch.setattr(writer, "_ENTRIES_PER_PART", 4)
 
 
-@pytest.mark.parametrize("seed", range(int(os.environ.get("SNAPSHOT_SEEDS", "4"))))
-def test_every_live_snapshot_restores_exactly(tmp_path, seed):
+@pytest.mark.parametrize("damaged", [None, "bases/", ""], ids=["intact", "damaged-bases", "damaged-anywhere"])
+@pytest.mark.parametrize("seed", range(int(os.environ.get("SNAPSHOT_SEEDS", "3"))))
+def test_every_live_snapshot_restores_exactly(tmp_path, seed, damaged):
     world = World(tmp_path, seed)
     choose = world.random.choice
     for _ in range(60):
@@ -153,10 +232,18 @@ def test_every_live_snapshot_restores_exactly(tmp_path, seed):
         actions = (*[world.run] * 4, world.fork, world.close, world.expire_snapshots)
         work = choose([world.check_out, world.check_out, *(partial(action, moving) for action in actions)])
         beside = (tuple, kill, fail, world.expire_bases, partial(world.expire_snapshots, moving))
-        pairs = [*((work, each) for each in beside), (world.expire_bases, choose((work, kill)))]
+        damages = [] if damaged is None else [partial(world.damage, damaged)] * 4
+        pairs = [
+            *((work, each) for each in (*beside, *damages)),
+            (world.expire_bases, choose((work, kill, *damages[:1]))),
+        ]
         world.blobs.interleave(*choose(pairs), after=world.random.randrange(12))
     world.expire_bases()
     world.verify()
+    if damaged == "bases/":
+        assert not any(each.is_loss for moving in world.live for each in getattr(moving.session.home, "warnings", ()))
+        shutil.rmtree(tmp_path / "blobs/bases", ignore_errors=True)
+        world.verify()
     shutil.rmtree(tmp_path / "blobs/homes", ignore_errors=True)
     world.expire_bases()
     assert list(world.blobs.keys()) == []

@@ -58,6 +58,7 @@ class MovingSession:
         self.session = Session("ses_1", "ws_1", Lane("default", "shell"), SessionState.OPEN, datetime.now(UTC))
         self.rules = HomeRules(mode=HomeMode.ARCHIVED, same_cwd=False)
         self.place = None
+        self.source = None
 
     def homes(self, host, **options):
         options = {"own": self.root / host / "homes", "work": self.root / host / "work", **self.options, **options}
@@ -69,7 +70,7 @@ class MovingSession:
     def start(self, host, command, **options):
         """Run a command without saving its changes."""
         homes = self.homes(host, **options)
-        self.place = homes.prepare(self.session, self.rules)
+        self.place = homes.prepare(self.session, self.rules, self.source)
         for directory in (self.place.home, self.place.cwd):
             Path(directory).mkdir(exist_ok=True)
         return shell(self.place.cwd, command, self.place.home)

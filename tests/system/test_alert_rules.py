@@ -42,6 +42,8 @@ FAULTS = {
     "OahWorkerUnisolated": {"oah_worker_unisolated": 1},
     "OahPodHoldsUnsavedFiles": {"oah_worker_holds_unsaved": 1},
     "OahSessionsNotArchived": {"oah_session_archive_failures_total": "0+1"},
+    "OahBaseDamaged": {"oah_sessions_on_damaged_bases": 1},
+    "OahFilesLost": {"oah_file_losses_total": "0+1"},
     "OahWorkUnsaved": {"oah_unsaved_sessions": 1},
     "OahOutcomesUnsettled": {"oah_outcomes_unsettled": 1},
     "OahRolloutFailed": {'oah_rollouts_total{state="failed"}': "0+1"},

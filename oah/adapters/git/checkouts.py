@@ -10,6 +10,7 @@ from datetime import timedelta
 from pathlib import Path
 
 from oah.adapters.git.cache import RepositoryCache, prune_caches
+from oah.adapters.git.checkout_source import GitCheckoutSource
 from oah.adapters.git.clone import GitClone
 from oah.adapters.git.remote import GitRemote, require_allowed
 from oah.adapters.git.transport import GitTransport
@@ -46,11 +47,36 @@ class GitCheckouts:
     ) -> tuple[GitClone, GitRemote]:
         """Return both ends. Raises `repository_forbidden` if the URL is not allowed."""
         require_allowed(repository.url, self.allowed)
+        top, home = resolve_path(place.cwd), resolve_path(place.home)
+        configure_home(home, read_user_config(self.search_path, Path("/")), self.user)
+        remote = self._connect(session, repository, credential, progress, top=top, home=home, env=env, history=history)
+        return remote.clone, remote
+
+    def open_source(
+        self, session: Session, repository: GitRepository, credential: Callable[[], str | None], progress: Progress
+    ) -> GitCheckoutSource:
+        """Return the source that replaces a damaged base. Raises `repository_forbidden` if the URL is not allowed."""
+        require_allowed(repository.url, self.allowed)
+        return GitCheckoutSource(
+            connect=lambda top: self._connect(session, repository, credential, progress, top=top, home=top),
+            base_commit=None if session.checkout is None else session.checkout.base_commit or None,
+        )
+
+    def _connect(
+        self,
+        session: Session,
+        repository: GitRepository,
+        credential: Callable[[], str | None],
+        progress: Progress,
+        *,
+        top: Path,
+        home: Path,
+        env: Mapping[str, str] | None = None,
+        history: StoredHistory | None = None,
+    ) -> GitRemote:
         prune_caches(self.caches)
         private = self.caches.resolve() / session.workspace_id
         private.mkdir(mode=0o700, parents=True, exist_ok=True)
-        top, home = resolve_path(place.cwd), resolve_path(place.home)
-        configure_home(home, read_user_config(self.search_path, Path("/")), self.user)
         git = GitTransport(
             repository=repository,
             credential=credential,
@@ -71,4 +97,4 @@ class GitCheckouts:
         cache = RepositoryCache(
             private / f"{hashlib.sha256(repository.url.encode()).hexdigest()[:32]}.git", git, history
         )
-        return clone, GitRemote(git=git, cache=cache, clone=clone, allowed=self.allowed)
+        return GitRemote(git=git, cache=cache, clone=clone, allowed=self.allowed)

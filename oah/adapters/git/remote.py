@@ -180,6 +180,22 @@ class GitRemote:
             self._hand_over(tree)
         return base
 
+    def copy_checkout(self, commit: str | None) -> None:
+        """Create a clone that only the worker can read, at a commit or else at the repository's ref."""
+        git, top = self.git, self.clone.top
+        self.cache.update()
+        self._read_heads()
+        with self.cache.locked():
+            start = self._choose_start(None if commit == PLACEHOLDER_COMMIT else commit)
+            git.local(top.parent, "clone", "-qn", "--no-hardlinks", "--template=", str(self.cache.path), top.name)
+        git.local(top, "remote", "set-url", "origin", git.repository.url)
+        if PLACEHOLDER_COMMIT in (commit, start):
+            git.local(top, "hash-object", "-w", "--stdin", "-t", "tree")
+            git.local(top, "hash-object", "-w", "--stdin", "-t", "commit", stdin=PLACEHOLDER_TEXT)
+        else:
+            git.local(top, "checkout", "-q", "--detach", start)
+            self._populate(top, git.repository.url, _MAX_SUBMODULE_DEPTH)
+
     def create_base(self, signing_key: str | None) -> None:
         """Give an empty repository its base branch, with one empty commit."""
         if self._heads:

@@ -13,7 +13,7 @@ import logging
 import os
 import secrets
 import socket
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
 
@@ -21,7 +21,9 @@ from oah.adapters.homes.checkpoints import Checkpoints
 from oah.adapters.homes.cleanup import list_homes, modified_at
 from oah.adapters.homes.config import HomeDirectories
 from oah.adapters.homes.layout import pinned, sidecar
-from oah.adapters.homes.recovery import Recovered, Recovery
+from oah.adapters.homes.pending_setup import PendingSetup
+from oah.adapters.homes.rebuild import BaseLost, name_paths
+from oah.adapters.homes.recovery import Recovered, Recovery, is_loss_accepted
 from oah.adapters.homes.repairs import remove_git_locks
 from oah.adapters.homes.session_trees import SavedSnapshot, SessionTrees, list_paths
 from oah.adapters.homes.shared_checkouts import SharedCheckouts
@@ -37,12 +39,13 @@ from oah.core.model.home import (
     HomeRules,
     SessionHome,
     carry_warnings,
+    describe_way_back,
 )
 from oah.core.model.ids import SessionId
 from oah.core.model.session import Session
 from oah.errors import AgentError, OahError, Unavailable
 from oah.ports.blobs import Blobs
-from oah.ports.homes import PreparedHome
+from oah.ports.homes import FILES_MISSING, CheckoutSource, PreparedHome
 from oah.ports.telemetry import NullTelemetry, Telemetry
 
 log = logging.getLogger(__name__)
@@ -59,6 +62,9 @@ class DirectoryHomes:
     ) -> None:
         self._telemetry = telemetry or NullTelemetry()
         self._telemetry.count("oah_session_archive_failures_total", 0)  # lets increase() see the first failure
+        self._telemetry.count("oah_file_losses_total", 0)
+        for outcome in ("rebuilt", "waiting"):
+            self._telemetry.count("oah_damaged_base_restores_total", 0, outcome=outcome)
         self._directories = directories
         self._blobs = blobs
         self._checkouts = SharedCheckouts(blobs)
@@ -73,7 +79,7 @@ class DirectoryHomes:
         """See ports.homes.Homes."""
         return pinned(self._directories.own, session_id)
 
-    def prepare(self, session: Session, rules: HomeRules) -> PreparedHome:
+    def prepare(self, session: Session, rules: HomeRules, source: CheckoutSource | None = None) -> PreparedHome:
         """See ports.homes.Homes."""
         config, previous = self._directories, session.home
         trees = SessionTrees(config, self._blobs, session, rules)
@@ -83,9 +89,12 @@ class DirectoryHomes:
         tmp = config.temporary_directory(session.id) if session.cwd is None else None
         try:
             place = self._storage_id(config.home_root(rules.mode))
-            recovered = self._recover(trees, session, place)
+            recovered = self._recover(trees, session, place, source)
+            lacking = {name: PendingSetup(path).list_lost() for name, path in trees.paths.items()}
             if tmp is not None:
                 config.user.make_directory(tmp)
+        except BaseLost as error:
+            raise self._wait_for_base(session, str(error)) from error
         except (OSError, ValueError, Unavailable) as error:
             raise AgentError(f"cannot prepare the session's files: {error}", code="home_unavailable") from error
         cwd = session.cwd or str(trees.paths[WORK])
@@ -106,24 +115,61 @@ class DirectoryHomes:
             tmp=None if tmp is None else str(tmp),
             state=replace(state, warnings=carry_warnings(previous, recovered.warnings)),
             lost=lost,
-            omitted=recovered.omitted,
+            omitted=(*recovered.omitted, *(lacking.get(WORK) or ())),
             restored=HOME in recovered.restored,
             cwd_is_older=set(recovered.restored) == {WORK} or (session.cwd is not None and _has_moved(previous, state)),
             forked=recovered.forked,
+            awaits_setup=any(paths is not None for paths in lacking.values()),
             warnings=tuple(recovered.warnings),
         )
 
-    def _recover(self, trees: SessionTrees, session: Session, place: str) -> Recovered:
+    def finish_setup(
+        self, place: PreparedHome, session: Session, rules: HomeRules, *, failure: str | None
+    ) -> PreparedHome:
+        """See ports.homes.Homes."""
+        trees, state = SessionTrees(self._directories, self._blobs, session, rules), place.state
+        pending = {name: PendingSetup(path) for name, path in trees.paths.items()}
+        try:
+            damage = next(filter(None, (each.read_damage() for each in pending.values())), "a base is damaged")
+            if failure is not None and not is_loss_accepted(trees, session.home or state):
+                raise self._wait_for_base(session, f"{damage}, and {failure}")
+            absent = [f"~/{path}" if name == HOME else path for name, each in pending.items() for path in each.finish()]
+        except (OSError, ValueError, Unavailable) as error:
+            raise AgentError(f"cannot prepare the session's files: {error}", code="home_unavailable") from error
+        if state.snapshot is None or not (absent or failure):
+            return replace(place, awaits_setup=False)
+        problem = "the setup failed" if failure else f"the setup did not recreate {name_paths(absent)}"
+        code = FileWarningCode.LOST if failure else FileWarningCode.NOT_RESTORED
+        warning = FileWarning(code, f"{damage}, and {problem}; {describe_way_back(state.snapshot)}")
+        self._count_recovery([warning])
+        state = replace(state, kept=_unite(state.kept, [state.snapshot]), warnings=(*state.warnings, warning))
+        return replace(place, state=state, awaits_setup=False, warnings=(*place.warnings, warning))
+
+    def _wait_for_base(self, session: Session, problem: str) -> AgentError:
+        self._telemetry.count("oah_damaged_base_restores_total", outcome="waiting")
+        if self._directories.hold:
+            return AgentError(problem, code=FILES_MISSING)
+        hint = (
+            "the session's own files are safe; restore that blob from a backup and run again, "
+            f"or continue without it: oah blobs accept-loss {session.id}"
+        )
+        return AgentError(f"cannot restore the session's files: {problem}", code="home_unavailable", hint=hint)
+
+    def _count_recovery(self, warnings: Sequence[FileWarning]) -> None:
+        if any(each.is_loss for each in warnings):
+            self._telemetry.count("oah_file_losses_total")
+        if any(each.code == FileWarningCode.REBUILT for each in warnings):
+            self._telemetry.count("oah_damaged_base_restores_total", outcome="rebuilt")
+
+    def _recover(self, trees: SessionTrees, session: Session, place: str, source: CheckoutSource | None) -> Recovered:
         for path in trees.paths.values():
             self._ensure_directory(path.parent)
         recovered = Recovered()
         if session.home is not None:
             with contextlib.suppress(OSError), _locked(trees.paths[HOME], fcntl.LOCK_SH):
                 pass  # An eviction has now finished, and a later one sees that the session has an owner.
-            held_before = any(each.code == FileWarningCode.HELD for each in session.home.warnings)
-            recovered = Recovery(
-                trees, session.home, place=place, strict=self._directories.hold and not held_before
-            ).run()
+            recovered = Recovery(trees, session.home, source, place=place, hold=self._directories.hold).run()
+            self._count_recovery(recovered.warnings)
         if trees.worktree is not None:
             notes = self._directories.worktrees.ensure(trees.paths[WORK], session.id, trees.worktree)
             recovered.warnings += [FileWarning(FileWarningCode.GIT, note) for note in notes]
@@ -230,6 +276,7 @@ class DirectoryHomes:
         recorded, history = state.snapshot, self._directories.history
         with contextlib.suppress(*_FAILURES):
             if recorded is not None and recorded in trees.store.keys:
+                trees.store.spare(state.kept)
                 trees.store.collect_checkpoints(recorded, here=state.place, window=history)
                 if snapshots and history is not None:
                     trees.store.collect(recorded, history)
@@ -339,6 +386,10 @@ class DirectoryHomes:
             folder.chmod(TRAVERSABLE_MODE)
 
 
+def _unite(first: Iterable[str], second: Iterable[str]) -> tuple[str, ...]:
+    return tuple(sorted({*first, *second}))
+
+
 def _has_moved(previous: SessionHome | None, state: SessionHome) -> bool:
     """Hosts with `shared` homes have one storage ID, so only their names differ."""
     return previous is not None and (previous.place, previous.host) != (state.place, state.host)
@@ -347,7 +398,11 @@ def _has_moved(previous: SessionHome | None, state: SessionHome) -> bool:
 def _continue_from(previous: SessionHome, state: SessionHome, recovered: Recovered) -> SessionHome:
     """Add the references that stay valid until the next save."""
     state = replace(
-        state, snapshot=recovered.snapshot, generation=previous.generation, forked_from=previous.forked_from
+        state,
+        snapshot=recovered.snapshot,
+        generation=previous.generation,
+        kept=_unite(previous.kept, recovered.kept),
+        forked_from=previous.forked_from,
     )
     if any(each.is_loss for each in recovered.warnings):
         return replace(

@@ -4,16 +4,17 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Collection
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from pathlib import Path
 
+from oah.adapters.homes.rebuild import BaseLost, Rebuild
 from oah.adapters.homes.session_trees import DESCRIPTIONS, SessionTrees, list_paths
-from oah.adapters.homes.snapshots.format import HOME, WORK, SnapshotDamaged
-from oah.core.model.artifact import blob_generation, is_snapshot_key, snapshot_timestamp
-from oah.core.model.home import EMPTY_SNAPSHOT, FileWarning, FileWarningCode, HomeMode, SessionHome
+from oah.adapters.homes.snapshots.format import HOME, WORK, BaseDamaged, Snapshot, SnapshotDamaged
+from oah.core.model.artifact import accepted_loss_key, blob_generation, is_snapshot_key, snapshot_timestamp
+from oah.core.model.home import EMPTY_SNAPSHOT, FileWarning, FileWarningCode, HomeMode, SessionHome, describe_way_back
 from oah.errors import AgentError
-from oah.ports.homes import FILES_MISSING
+from oah.ports.homes import FILES_MISSING, CheckoutSource
 
 log = logging.getLogger(__name__)
 
@@ -26,6 +27,7 @@ class Recovered:
         snapshot: The snapshot that the directories are based on.
         restored: The names of the trees that were replaced.
         missing: The names of the trees of which no copy was found.
+        kept: The snapshots with files that the directories lack.
     """
 
     snapshot: str | None = None
@@ -33,6 +35,7 @@ class Recovered:
     missing: Collection[str] = ()
     omitted: tuple[str, ...] = ()
     forked: bool = False
+    kept: tuple[str, ...] = ()
     warnings: list[FileWarning] = field(default_factory=list)
 
 
@@ -40,16 +43,34 @@ class Recovery:
     """Restores a session's directories before a run.
 
     It prefers this host's copy, then the snapshot recorded in SQL, then the newest complete snapshot.
-    With `strict`, it raises AgentError `files_missing` instead of continuing with older files or none.
+    With `hold`, it raises AgentError `files_missing` once, instead of continuing with older files or none.
+    A damaged base never leads to an older snapshot. Its content is replaced, or else BaseLost is raised.
     """
 
-    def __init__(self, trees: SessionTrees, previous: SessionHome, *, place: str, strict: bool) -> None:
-        self._trees, self._previous, self._strict = trees, previous, strict
+    def __init__(
+        self, trees: SessionTrees, previous: SessionHome, source: CheckoutSource | None, *, place: str, hold: bool
+    ) -> None:
+        self._trees = trees
+        self._previous = previous
+        self._source = source
+        self._strict = hold and not previous.was_held
+        self._damage: str | None = None
         self._same_host = previous.place == place
         self._needed = [name for name in trees.paths if not self._is_current(name)]
 
     def run(self) -> Recovered:
-        """Restore the directories that are not current. Raises OSError or OahError."""
+        """Restore the directories that are not current. Raises BaseLost, OSError or OahError."""
+        recovered, key = self._recover(), self._previous.snapshot
+        is_incomplete = recovered.snapshot != key or recovered.kept
+        if not (key and is_snapshot_key(key) and is_incomplete):
+            return recovered
+        advice = "; ".join(filter(None, (self._damage, describe_way_back(key))))
+        warnings = [
+            replace(each, message=f"{each.message}; {advice}") if each.is_loss else each for each in recovered.warnings
+        ]
+        return replace(recovered, kept=(key, *recovered.kept), warnings=warnings)
+
+    def _recover(self) -> Recovered:
         previous = self._previous
         if not self._needed and previous.unsaved and not self._same_host:
             return Recovered(previous.snapshot, warnings=self._check("this host's earlier files", exact=False))
@@ -62,6 +83,7 @@ class Recovery:
                 return self._from_archives() if key is None else self._from_snapshot(key)
             except SnapshotDamaged as error:
                 log.warning("cannot restore %s: %s", key or previous.archive, error)
+                self._damage = self._damage or str(error)
                 if self._same_host and all(map(self._trees.exists, self._needed)):
                     return Recovered(warnings=self._check("the files on this host", exact=False))
         return Recovered(missing=self._needed, warnings=self._check("", exact=True, missing=self._needed))
@@ -84,13 +106,29 @@ class Recovery:
         if not warnings and previous.mode is not HomeMode.ARCHIVED and previous.place and not self._same_host:
             message = f"{previous.host} is unavailable; the run started from {source}, without any later uploads"
             warnings.append(FileWarning(FileWarningCode.MOVED, message))
-        warnings += self._trees.restore(snapshot, trees)
+        restored = self._restore(key, snapshot, trees)
+        warnings += restored.warnings
         absent = list_paths(trees, lambda tree: tree.dropped + tree.unreadable)
         if lacking := ", ".join((*absent, *(trees[WORK].excluded if WORK in trees else ()))):  # A home excludes caches.
             warnings.append(FileWarning(FileWarningCode.NOT_RESTORED, f"the run started without {lacking}"))
-        omitted = (*absent, *list_paths(trees, lambda tree: tree.excluded))
+        omitted = (*absent, *list_paths(trees, lambda tree: tree.excluded), *restored.omitted)
         forked = any(Path(tree.path).name != self._trees.paths[name].name for name, tree in trees.items())
-        return Recovered(key, trees.keys(), missing, omitted, forked, warnings)
+        return Recovered(key, trees.keys(), missing, omitted, forked, restored.kept, warnings)
+
+    def _restore(self, key: str, snapshot: Snapshot, names: Collection[str]) -> Recovered:
+        try:
+            return Recovered(warnings=self._trees.restore(snapshot, names))
+        except BaseDamaged as error:
+            damage = str(error)
+        accepts_loss = is_loss_accepted(self._trees, self._previous)
+        with self._trees.open_scratch() as scratch:
+            rebuild = Rebuild(self._trees.store, self._source, scratch, damage=damage, accepts_loss=accepts_loss)
+            warnings = self._trees.restore(snapshot, names, rebuild)
+        if rebuild.losses:
+            warning = FileWarning(FileWarningCode.LOST, f"{damage}, and {'; '.join(rebuild.losses)}")
+            return Recovered(omitted=tuple(rebuild.omitted), kept=(key,), warnings=[*warnings, warning])
+        warning = FileWarning(FileWarningCode.REBUILT, f"{damage}; its content was taken from other sources")
+        return Recovered(warnings=[*warnings, warning])
 
     def _from_archives(self) -> Recovered:
         previous = self._previous
@@ -114,3 +152,8 @@ class Recovery:
         if warnings and self._strict and self._previous.snapshot != EMPTY_SNAPSHOT:
             raise AgentError(problem, code=FILES_MISSING)
         return warnings
+
+
+def is_loss_accepted(trees: SessionTrees, home: SessionHome) -> bool:
+    """Return whether a session may continue without the content of a damaged base. Raises Unavailable."""
+    return home.was_held or (home.snapshot is not None and accepted_loss_key(home.snapshot) in trees.store.keys)

@@ -11,11 +11,13 @@ from pathlib import Path
 from oah.adapters.homes.archive import unpack_archive
 from oah.adapters.homes.config import HomeDirectories
 from oah.adapters.homes.layout import discard, is_gathered, scatter, sidecar, staging
+from oah.adapters.homes.pending_setup import PendingSetup
+from oah.adapters.homes.rebuild import Rebuild
 from oah.adapters.homes.repairs import relocate_home, relocate_references
 from oah.adapters.homes.snapshots.bases import claim_bases
 from oah.adapters.homes.snapshots.format import GIT_STATE, HOME, WORK, Snapshot, Tree
 from oah.adapters.homes.snapshots.index import IndexWriter
-from oah.adapters.homes.snapshots.reader import TreeReader
+from oah.adapters.homes.snapshots.reader import TreeReader, TreeSource
 from oah.adapters.homes.snapshots.removal import SavedFiles
 from oah.adapters.homes.snapshots.scan import TreeRules, TreeTooLarge
 from oah.adapters.homes.snapshots.store import SnapshotStore
@@ -124,6 +126,8 @@ class SessionTrees:
             self.export_git_state()
         if previous is not None and not path.is_dir():
             raise FileNotFoundError(f"{path} has disappeared")
+        if PendingSetup(path).read_damage() is not None:
+            raise AgentError("it is incomplete until its setup has run again", code="home_unavailable")
         rules = self.tree_rules(name)
         bases = claim_bases(self.store, path) if previous is None else ()
         return save_tree(self.store, path, rules, previous=previous, bases=bases, generation=generation, index=index)
@@ -145,21 +149,28 @@ class SessionTrees:
 
     # Restoring
 
-    def restore(self, snapshot: Snapshot, names: Collection[str]) -> list[FileWarning]:
-        """Replace directories with those of a snapshot. Nothing changes unless all were read and verified."""
+    def restore(self, snapshot: Snapshot, names: Collection[str], rebuild: Rebuild | None = None) -> list[FileWarning]:
+        """Replace directories with those of a snapshot. Nothing changes unless all were read and verified.
+
+        With `rebuild`, the content of damaged bases is taken from elsewhere.
+        """
         paths = {name: path for name, path in self._with_git_state(names).items() if name in snapshot.trees}
         moves = {tree.path: str(self.paths[name]) for name, tree in snapshot.trees.items() if name in self.paths}
         with contextlib.ExitStack() as stack:
             indexes = {name: stack.enter_context(contextlib.closing(IndexWriter(path))) for name, path in paths.items()}
 
             def fill(name: str, directory: Path) -> None:
-                TreeReader(self.store, directory, self._config.user, indexes[name]).restore(snapshot.trees[name])
+                tree = snapshot.trees[name]
+                source: TreeSource = self.store
+                if rebuild is not None and tree.has_base:
+                    source = rebuild.replace_content(name, tree, paths[name], self.tree_rules(name))
+                TreeReader(source, directory, self._config.user, indexes[name]).restore(tree)
                 if name != GIT_STATE:
                     relocate_references(directory, moves, self._config.user)
                 if name == HOME:
                     relocate_home(directory, moves, self._rules)
 
-            warnings = self._replace(paths, fill)
+            warnings = self._replace(paths, fill, rebuild)
             for index in indexes.values():
                 index.commit()
         return warnings
@@ -171,15 +182,21 @@ class SessionTrees:
             lambda name, directory: unpack_archive(self._blobs, archives[name], directory, self._config.user),
         )
 
-    def _replace(self, paths: Mapping[str, Path], fill: Callable[[str, Path], None]) -> list[FileWarning]:
+    def _replace(
+        self, paths: Mapping[str, Path], fill: Callable[[str, Path], None], rebuild: Rebuild | None = None
+    ) -> list[FileWarning]:
         with contextlib.ExitStack() as stack:
             staged = {name: stack.enter_context(staging(path)) for name, path in paths.items()}
             for name, directory in staged.items():
                 fill(name, directory)
                 self._config.user.give(directory)
+            if rebuild is not None and WORK in staged:
+                rebuild.verify_history(staged[WORK])
             scatter(self._config.own, self._session.id)  # Another worker may still have an outdated warm agent.
             warnings = self._remove(self._compare(paths.keys() - {GIT_STATE}))
             for name, directory in reversed(staged.items()):
+                if rebuild is not None and name in rebuild.setups:
+                    PendingSetup(paths[name]).begin(directory, rebuild.setups[name])
                 if name == WORK and self.worktree is not None:
                     notes = self._config.worktrees.adopt(paths[name], directory, self._session.id, self.worktree)
                     warnings += [FileWarning(FileWarningCode.GIT, note) for note in notes]
@@ -200,6 +217,8 @@ class SessionTrees:
             return False
         snapshot = self.store.find(key)
         if snapshot is None or not snapshot.trees.keys() >= self.paths.keys():
+            return False
+        if not self.store.has_packs(snapshot.packs):  # This copy may be the only one of a damaged base's content.
             return False
         dropped = [path for tree in snapshot.trees.values() for path in tree.dropped]
         rebuilds = self._session.state is SessionState.CLOSED and not any(map(may_hold_work, dropped))
@@ -240,6 +259,7 @@ class SessionTrees:
         for name, copy in reversed(list(copies.items())):
             if name in self.paths:
                 sidecar(self.paths[name], "archive").unlink(missing_ok=True)
+                PendingSetup(self.paths[name]).discard()
             kept = copy.remove()
             if kept is not None and name in self.paths:
                 message = f"the {DESCRIPTIONS[name]} had files that no snapshot contains; they are in {kept}"
@@ -248,6 +268,10 @@ class SessionTrees:
         return warnings
 
     # Configuration
+
+    def open_scratch(self) -> contextlib.AbstractContextManager[Path]:
+        """Yield an empty private directory on the disk of the working directory."""
+        return staging(sidecar(self.paths.get(WORK, self.paths[HOME]), "rebuild"))
 
     def _with_git_state(self, names: Collection[str]) -> dict[str, Path]:
         paths = {name: path for name, path in self.paths.items() if name in names}

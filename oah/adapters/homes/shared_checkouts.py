@@ -39,23 +39,29 @@ class SharedCheckouts:
 
         This changes the files' timestamps. Raises the errors of `save_tree`.
         """
-        private = tuple(f".git/{name}" for name in os.listdir(top / ".git") if name not in _SHARED_IN_GIT)
-        rules = replace(rules, ignore=private, exclude=(*rules.exclude, *_PRIVATE_IN_SUBMODULES))
+        rules = select_shared_files(top, rules)
         if measure_tree(top, rules) > rules.limit:
             return False
         checkout_ns = _unify_timestamps(top, rules)
         subject = policy.name_subject(workspace_id, url)
         index_path(top).unlink(missing_ok=True)
         with self._locks.setdefault(subject, threading.Lock()), contextlib.closing(IndexWriter(top)) as index:
-            base = BaseStore.find(self._blobs, subject)
-            base = base or BaseStore.create(self._blobs, subject, policy.CHECKOUT_LIFETIME)
-            earlier = base.list_checkouts()
-            tree = save_tree(base, top, rules, previous=_merge(earlier, checkout_ns), generation=1, index=index)
+            base, earlier = self._open_base(subject)
+            previous = replace(_merge(earlier), checkout_ns=checkout_ns, commit=_read_head(top))
+            tree = save_tree(base, top, rules, previous=previous, generation=1, index=index)
             if all(tree.manifest != each.manifest for each in earlier):
                 base.add_checkout(tree)
             index.commit()
         offer_base(top, tree)
         return True
+
+    def _open_base(self, subject: str) -> tuple[BaseStore, list[Tree]]:
+        """Return the base to add to, with its checkouts. Listing those may retire a base."""
+        if (base := BaseStore.find(self._blobs, subject)) is not None:
+            checkouts = base.list_checkouts()
+            if base.is_open():
+                return base, checkouts
+        return BaseStore.create(self._blobs, subject, policy.CHECKOUT_LIFETIME), []
 
     def copy_history(self, into: Path, *, workspace_id: str, url: str) -> str:
         """Write the git packs of the newest checkout to a directory, and return its packed refs."""
@@ -75,6 +81,21 @@ class SharedCheckouts:
         return os.fsdecode(refs)
 
 
+def select_shared_files(top: Path, rules: TreeRules) -> TreeRules:
+    """Return rules that leave out the files in which two new clones of a commit differ."""
+    private = tuple(f".git/{name}" for name in os.listdir(top / ".git") if name not in _SHARED_IN_GIT)
+    return replace(rules, ignore=private, exclude=(*rules.exclude, *_PRIVATE_IN_SUBMODULES))
+
+
+def _read_head(top: Path) -> str | None:
+    """Return the commit of a new clone. Git writes its branch as a file, unless it is configured to use a reftable."""
+    branch = os.fsdecode((top / ".git/HEAD").read_bytes()).removeprefix("ref: ").strip()
+    try:
+        return (top / ".git" / branch).read_text(encoding="ascii").strip()
+    except OSError:
+        return None
+
+
 def _unify_timestamps(top: Path, rules: TreeRules) -> int:
     """Give all files the time at which the checkout ended, and return it. Equal clones then have equal manifests."""
     checkout_ns = (top / ".git/HEAD").stat().st_mtime_ns
@@ -84,8 +105,9 @@ def _unify_timestamps(top: Path, rules: TreeRules) -> int:
     return checkout_ns
 
 
-def _merge(trees: Sequence[Tree], checkout_ns: int) -> Tree:
+def _merge(trees: Sequence[Tree]) -> Tree:
     """Return a tree that names all chunks of these trees. Its parts are sorted so that each pack is read once."""
     parts = {reference: packs for tree in trees for reference, packs in tree.manifest.items()}
     manifest = dict(sorted(parts.items(), key=lambda part: Chunk.decode(part[0]).pack))
-    return Tree("", manifest, [], [], [], checkout_ns)
+    outlines = {reference: outline for tree in trees for reference, outline in tree.outlines.items()}
+    return Tree("", manifest, [], [], [], outlines=outlines)

@@ -237,6 +237,7 @@ _MAINTENANCE = (
         "Rows, recordings and directories deleted by retention",
         what=of(*(kind.value for kind in (*RetentionKind, *StorageKind)), "directories"),
     ),
+    gauge("oah_sessions_on_damaged_bases", "Open sessions whose snapshots need a damaged blob of a base (leader)"),
     gauge("oah_stored_bytes", "Size of stored session files (leader)", workspace=None, kind=of("sessions", "shared")),
 )  # fmt: skip
 
@@ -322,6 +323,12 @@ _WORKERS = (
         check=of("spawn", "files", "blobs", "secrets"),
     ),
     counter("oah_checkout_share_failures_total", "New clones that could not be stored in a shared base"),
+    counter(
+        "oah_damaged_base_restores_total",
+        "Restores that found a shared base damaged",
+        outcome=of("rebuilt", "waiting"),
+    ),
+    counter("oah_file_losses_total", "Runs that started without files that an earlier run had left"),
     gauge("oah_worker_holds_unsaved", "1 while a single-use worker stays because its session's files are not saved"),
     gauge("oah_worker_unisolated", "1 if the sessions of this worker can read and change each other's files"),
     counter(

@@ -76,7 +76,7 @@ def fork_session(
     run_id = None if body is None or body.run_id is None else RunId(body.run_id)
     source = get_visible_session(api_state, caller, session_id)
     sessions.require_pool(context.store.access, source.lane.pool, source.workspace_id)
-    session, replayed = fork(source, run_id, key, by=caller.actor)
+    session, replayed = fork(source, run_id, key, by=caller.actor, name=None if body is None else body.snapshot)
     return _created_response(api_state, session, replayed=replayed)
 
 

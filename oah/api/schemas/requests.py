@@ -70,6 +70,11 @@ class ForkBody(Body):
     run_id: str | None = Field(
         default=None, pattern=r"^[\w-]{1,128}$", description="A finished run. Default: the latest."
     )
+    snapshot: str | None = Field(
+        default=None,
+        pattern=r"^s[0-9]{1,18}-[0-9]{1,18}-[0-9a-f]{16}(\.checkpoint)?\.snapshot$",
+        description="In place of `run_id`, the snapshot that a warning about lost files names.",
+    )
 
 
 class SessionChanges(Body):

@@ -56,6 +56,11 @@ def pack_name(generation: int, nonce: str) -> str:
     return f"p{generation}-{nonce}"
 
 
+def accepted_loss_key(snapshot: str) -> str:
+    """Return the key of the blob that lets a session restore this snapshot without the files of a damaged base."""
+    return f"{snapshot.rpartition('/')[0]}/{pack_name(blob_generation(snapshot), 'loss-accepted')}"
+
+
 def is_snapshot_key(key: str) -> bool:
     """Return whether a blob key is that of a snapshot."""
     return key.endswith(".snapshot")

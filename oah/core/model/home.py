@@ -82,6 +82,7 @@ class FileWarningCode(StrEnum):
     OUTDATED = "files_outdated"
     NOT_RESTORED = "files_not_restored"
     MOVED = "files_moved"
+    REBUILT = "files_rebuilt"
     SET_ASIDE = "files_set_aside"
     GIT = "git_state"
     HELD = "session_held"
@@ -113,6 +114,12 @@ def warnings_from_list(documents: Iterable[Mapping[str, Any]] | None) -> tuple[F
     return tuple(FileWarning(each["code"], each["message"]) for each in documents or ())
 
 
+def describe_way_back(snapshot: str) -> str:
+    """Return the advice for a run that has continued without this snapshot."""
+    _, session_id, name = snapshot.rsplit("/", 2)
+    return f"once its blobs are intact, get the earlier files with: oah session fork {session_id} --snapshot {name}"
+
+
 def carry_warnings(previous: SessionHome | None, new: Iterable[FileWarning] = ()) -> tuple[FileWarning, ...]:
     """Return a session's warnings at the start of a run. The latest loss stays on record."""
     current = tuple(new)
@@ -137,6 +144,7 @@ class SessionHome:
         preferred: Whether a portable session waits briefly for this location. Cleared when that wait is over.
         movable: Whether a `local` session is portable while `snapshot` is a checkpoint.
         branch: The git branch that was checked out in `cwd` when the run ended.
+        kept: Blob keys of the snapshots that runs have continued without. They do not expire.
         forked_from: The session of which this one is a fork.
     """
 
@@ -153,6 +161,7 @@ class SessionHome:
     preferred: bool = True
     movable: bool = False
     branch: str | None = None
+    kept: tuple[str, ...] = ()
     forked_from: str | None = None
     warnings: tuple[FileWarning, ...] = ()
 
@@ -160,6 +169,11 @@ class SessionHome:
     def is_saved(self) -> bool:
         """Whether the blob store has the files that the last run left."""
         return not self.unsaved and (self.snapshot or self.archive) is not None
+
+    @property
+    def was_held(self) -> bool:
+        """Whether the session was paused for missing files. If it runs again, a user has accepted the loss."""
+        return any(each.code == FileWarningCode.HELD for each in self.warnings)
 
     @property
     def has_movable_checkpoint(self) -> bool:
@@ -189,7 +203,7 @@ class SessionHome:
         if self.snapshot and is_snapshot_key(self.snapshot) and (self.mode is HomeMode.ARCHIVED or not self.place):
             document["work"] = [self.snapshot]
             document["archive"] = None if self.bound else self.snapshot
-        optional = ("snapshot", "unsaved", "movable", "work", "branch", "forked_from", "warnings")
+        optional = ("snapshot", "unsaved", "movable", "work", "branch", "kept", "forked_from", "warnings")
         return {name: value for name, value in document.items() if value or name not in optional}
 
 
@@ -204,6 +218,7 @@ def session_home_from_dict(document: Mapping[str, Any] | None) -> SessionHome | 
             if "snapshot" not in known:  # release 0.2.0 has rewritten the document
                 known |= {"snapshot": work[0], "unsaved": known["generation"] != blob_generation(work[0])}
             known |= {"archive": None, "work": ()}
+        known["kept"] = tuple(known.get("kept", ()))
         known |= {"mode": HomeMode(known["mode"]), "warnings": warnings_from_list(known.get("warnings"))}
         return SessionHome(**known)
     except (AttributeError, KeyError, TypeError, ValueError):

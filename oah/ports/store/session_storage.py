@@ -18,6 +18,10 @@ class SessionStorageStore(Protocol):
         """Yield those of the sessions that exist."""
         ...
 
+    def read_open_sessions(self) -> Iterator[Session]:
+        """Yield all open sessions."""
+        ...
+
     def find_idle(self, age: timedelta, workspace_id: WorkspaceId | None) -> Iterator[IdleSession]:
         """Yield the open sessions that are older than `age`, and had no run or reopening during that time."""
         ...

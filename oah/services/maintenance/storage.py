@@ -8,16 +8,17 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from datetime import timedelta
 
-from oah.core.model.artifact import HOMES_ROOT, is_snapshot_key
+from oah.core.model.artifact import HOMES_ROOT, accepted_loss_key, is_snapshot_key
+from oah.core.model.session import SessionState
 from oah.core.policy.maintenance.retention import StorageKind
 from oah.core.policy.storage import bases
-from oah.errors import Conflict
+from oah.errors import Conflict, NotFound
 from oah.ports.blobs import Blobs
 from oah.ports.clock import Clock
 from oah.ports.store.protocol import AccessStore
 from oah.ports.store.session_storage import SessionStorageStore
 from oah.ports.telemetry import Telemetry
-from oah.ports.workdir import Snapshots
+from oah.ports.workdir import DamagedBlob, Snapshots
 from oah.services.maintenance.base_collection import collect_base, list_expired_bases
 from oah.services.maintenance.idle_sessions import IdleSessionCloser
 
@@ -25,6 +26,7 @@ log = logging.getLogger(__name__)
 NO_WORKSPACE = "-"
 """Stands for blobs that name no known session or workspace, such as the records of cached setups."""
 _GAUGE = "oah_stored_bytes"
+_AT_RISK_GAUGE = "oah_sessions_on_damaged_bases"
 
 
 @dataclass(slots=True)
@@ -90,6 +92,35 @@ class SessionStorage:
                     return counts
         return counts
 
+    def verify(self) -> list[DamagedBlob]:
+        """Read the current snapshots of the open sessions and all bases, and return the damaged blobs."""
+        damaged = self.snapshots.verify(self.sessions.read_open_sessions())
+        # A session that has saved meanwhile may have deleted the checkpoint that was being read.
+        suspects = sorted({name for blob in damaged if not bases.is_shared(blob.key) for name in blob.sessions})
+        own = self.snapshots.verify(self.sessions.read_sessions(suspects), check_bases=False)
+        return [*(blob for blob in damaged if bases.is_shared(blob.key)), *own]
+
+    def count_sessions_at_risk(self) -> int:
+        """Count the open sessions whose current snapshots need a pack with a damage mark. This reads no pack."""
+        marked = bases.list_marked_packs(self.blobs.keys(bases.ROOT))
+        pins = (pin for base in bases.list_bases(marked) for pin in self.blobs.keys(base + bases.PINS))
+        pinning = self.sessions.read_sessions(sorted(set(map(bases.read_pinning_session, pins))))
+        return sum(each.state is SessionState.OPEN and self.snapshots.refers_to(each, marked) for each in pinning)
+
+    def accept_loss(self, session_id: str) -> None:
+        """Let a session restore its current snapshot without the content that a damaged base cannot supply.
+
+        Raises NotFound, or Conflict `snapshot_unavailable` if that snapshot needs no pack that is known to be damaged.
+        """
+        session = next(self.sessions.read_sessions([session_id]), None)
+        if session is None:
+            raise NotFound(f"session {session_id} does not exist")
+        key = None if session.home is None else session.home.snapshot
+        if key is None or not self.snapshots.refers_to(session, bases.list_marked_packs(self.blobs.keys(bases.ROOT))):
+            message = f"session {session_id} does not depend on a damaged base, so it has no loss to accept"
+            raise Conflict(message, code="snapshot_unavailable", hint="oah blobs verify lists the sessions that do")
+        self.blobs.put(accepted_loss_key(key), b"accepted")
+
     def _sum_sizes(self, root: str) -> Counter[str]:
         sizes: Counter[str] = Counter()
         for key, size in self.blobs.sizes(root):
@@ -125,15 +156,18 @@ class StorageUpkeep:
             return
         self._storage.prune(is_leader)
         usage = self._storage.measure()
+        at_risk = self._storage.count_sessions_at_risk()
         if not is_leader():
             return
         self._due_at = self._clock.monotonic() + self._interval.total_seconds()
         self._telemetry.remove_gauge(_GAUGE)
+        self._telemetry.gauge(_AT_RISK_GAUGE, at_risk)
         for name, row in usage.items():
             self._telemetry.gauge(_GAUGE, row.session_bytes, workspace=name, kind="sessions")
             self._telemetry.gauge(_GAUGE, row.shared_bytes, workspace=name, kind="shared")
 
     def clear(self) -> None:
-        """Remove the gauge after losing leadership."""
+        """Remove the gauges after losing leadership."""
+        self._telemetry.remove_gauge(_AT_RISK_GAUGE)
         self._telemetry.remove_gauge(_GAUGE)
         self._due_at = self._clock.monotonic()

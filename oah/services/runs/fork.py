@@ -5,12 +5,12 @@ from __future__ import annotations
 import contextlib
 from dataclasses import dataclass, replace
 
-from oah.core.model.artifact import blob_generation, is_checkpoint_key
+from oah.core.model.artifact import blob_generation, home_archive_prefix, is_checkpoint_key
 from oah.core.model.home import EMPTY_SNAPSHOT, SessionHome
 from oah.core.model.ids import RunId, SessionId
 from oah.core.model.session import Session
 from oah.core.policy.repositories.definitions import for_fork
-from oah.errors import Conflict, InDoubt, NotFound, OahError
+from oah.errors import Conflict, InDoubt, NotFound, OahError, RequestError
 from oah.ports.clock import Ids
 from oah.ports.store.protocol import RunStore, SessionStore
 from oah.ports.store.results import UploadStore
@@ -29,11 +29,12 @@ class ForkSession:
     ids: Ids
 
     def __call__(
-        self, source: Session, run_id: RunId | None, key: str | None, *, by: str | None = None
+        self, source: Session, run_id: RunId | None, key: str | None, *, by: str | None = None, name: str | None = None
     ) -> tuple[Session, bool]:
         """Fork after a run, by default the latest. Return the fork and whether the idempotency `key` was used before.
 
-        Raises NotFound, or Conflict `fork_unsupported`, `run_not_finished` or `snapshot_unavailable`.
+        `name` selects a snapshot instead of a run.
+        Raises NotFound, RequestError, or Conflict `fork_unsupported`, `run_not_finished` or `snapshot_unavailable`.
         """
         if source.cwd is not None:
             raise Conflict(
@@ -41,18 +42,19 @@ class ForkSession:
                 code="fork_unsupported",
                 hint="create sessions that you want to fork with a worktree, or without a cwd",
             )
-        snapshot = self._choose_snapshot(source, run_id)
+        snapshot = self._choose_snapshot(source, run_id) if name is None else _locate_snapshot(source, run_id, name)
+        request = {"fork": [source.id, name or run_id]}
         fork = replace(source, id=SessionId(self.ids.new("ses")), parent_run_id=None, checkout=None)
         fork = replace(fork, options=for_fork(source), actor=by)
         try:
-            stored = save(self.sessions, self._copy_files(source, fork, snapshot), key, {"fork": [source.id, run_id]})
+            stored = save(self.sessions, self._copy_files(source, fork, snapshot), key, request)
         except OahError as error:
             if not isinstance(error, InDoubt):
                 self._discard(fork)
             raise
         if stored.id != fork.id:
             self._discard(fork)
-        if run_id is None and source.has_uploads:
+        if run_id is None and name is None and source.has_uploads:
             self._copy_uploads(source, stored)
         return stored, stored.id != fork.id
 
@@ -111,3 +113,11 @@ class ForkSession:
     def _discard(self, fork: Session) -> None:
         with contextlib.suppress(OahError):
             self.snapshots.discard(fork.id)
+
+
+def _locate_snapshot(source: Session, run_id: RunId | None, name: str) -> str:
+    if run_id is not None:
+        raise RequestError("a fork starts from either a run or a snapshot, but both were given")
+    if source.home is None:
+        raise Conflict(f"session {source.id} has no snapshot", code="snapshot_unavailable")
+    return home_archive_prefix(source.id) + name

@@ -208,6 +208,7 @@ class Attempt:
             self._profile.home,
             self._report,
             warm_home=self._agent.warm_home,
+            source=self._services.repositories.open_source(self._control),
             outlast_outage=self._control.outlast_outage,
         )
 

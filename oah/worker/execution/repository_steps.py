@@ -21,6 +21,7 @@ from oah.core.policy.runs.continuation import has_begun_turn
 from oah.core.policy.runs.sleep import find_answer
 from oah.errors import AgentError, LeaseError, OahError
 from oah.ports.agent import TurnResult, TurnStatus
+from oah.ports.homes import CheckoutSource
 from oah.ports.repositories import Clone, SetupCache
 from oah.ports.secrets import Secrets
 from oah.ports.store.protocol import Store
@@ -30,6 +31,7 @@ from oah.services.repositories.descriptions import PublishRequest
 from oah.services.repositories.workflow import RepositoryWorkflow
 from oah.worker.context import ProfileRules, RepositoryAdapters
 from oah.worker.execution.agent_launcher import AgentLauncher, AttemptAgent
+from oah.worker.execution.checkout_source import AttemptCheckoutSource
 from oah.worker.execution.endings import StepFailed, describe_error
 from oah.worker.execution.reporter import AttemptReport
 from oah.worker.execution.repository_tools import RepositoryTools
@@ -51,6 +53,12 @@ class Repositories:
     store: Store
     secrets: Secrets
     launcher: AgentLauncher
+
+    def open_source(self, control: AttemptControl) -> CheckoutSource | None:
+        """Return the source that replaces a damaged base of the session's repository. Nothing is contacted yet."""
+        if self.adapters is None or control.access.session.repository is None:
+            return None
+        return AttemptCheckoutSource(self.adapters, self.store.repositories, self.secrets, control)
 
     def open(
         self,
@@ -191,7 +199,17 @@ class AttemptRepository:
 
     def set_up(self) -> None:
         """Run the setup if it is needed, or restore its result from the cache."""
-        self.workflow.set_up(self._cache, lost_directories=bool(self._tools.files.home.omitted))
+        files, outlast_outage = self._tools.files, self._tools.control.outlast_outage
+        if not files.home.awaits_setup:
+            self.workflow.set_up(self._cache, lost_directories=bool(files.home.omitted))
+            return
+        try:
+            self.workflow.set_up(None, lost_directories=True)
+        except AgentError as error:
+            if error.code == "setup_failed":
+                files.finish_setup(error.message, outlast_outage)
+            raise
+        files.finish_setup(self.workflow.setup_failure, outlast_outage)
 
     def extend_input(self, turn: Prompt | Continue) -> Prompt | Continue:
         """Add a failed setup to a model's prompt."""

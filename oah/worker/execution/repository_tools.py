@@ -16,6 +16,7 @@ from oah.core.parsing.secret_mask import SecretMask
 from oah.errors import AgentError, LeaseError, OahError, Unavailable
 from oah.ports.agent import TurnRequest, TurnResult, TurnStatus
 from oah.ports.proxy import PLACEHOLDER_PATTERN
+from oah.ports.repositories import Forge
 from oah.ports.secrets import Secrets, require_secret
 from oah.ports.store.repositories import RepositoryStore
 from oah.worker.context import RepositoryAdapters
@@ -26,6 +27,13 @@ from oah.worker.execution.reporter import AttemptReport
 from oah.worker.execution.session_files import AttemptFiles
 from oah.worker.execution.turn_control import AttemptControl
 from oah.worker.state.session_network import SessionNetwork
+
+
+def exchange_app_key(repository: GitRepository, forge: Forge, name: str, value: str) -> str:
+    """Return a secret's value, or a token if the secret is the key of the repository's app."""
+    if repository.app_id is None or name != repository.token_secret:
+        return value
+    return forge.authenticate_app(repository.web_address, repository.app_id, value)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -136,11 +144,7 @@ class RepositoryTools:
         return self.repository.secret and self.secret(self.repository.secret)
 
     def secret(self, name: str) -> str:
-        repository = self.repository
-        value = self._read_secret(name)
-        if repository.app_id is None or name != repository.token_secret:
-            return value
-        return self.adapters.forge.authenticate_app(repository.web_address, repository.app_id, value)
+        return exchange_app_key(self.repository, self.adapters.forge, name, self._read_secret(name))
 
     def _read_secret(self, name: str) -> str:
         workspace_id = self.access.session.workspace_id

@@ -19,7 +19,7 @@ from oah.core.policy.runs.continuation import TRANSCRIPT_LAG, turn_key
 from oah.errors import AgentError, OahError
 from oah.ports.agent import AgentKind
 from oah.ports.clock import Clock
-from oah.ports.homes import FILES_MISSING, Homes, PreparedHome
+from oah.ports.homes import FILES_MISSING, CheckoutSource, Homes, PreparedHome
 from oah.ports.store.protocol import RunFence
 from oah.ports.store.resume_state import ConversationStore
 from oah.ports.telemetry import Telemetry
@@ -52,6 +52,7 @@ class SessionHomes:
         report: AttemptReport,
         *,
         warm_home: PreparedHome | None,
+        source: CheckoutSource | None,
         outlast_outage: Callable[[Callable[[], object]], object],
     ) -> AttemptFiles:
         """Return the warm agent's directories, or else prepare them for a new agent.
@@ -62,10 +63,10 @@ class SessionHomes:
             return AttemptFiles(self, assignment, session, rules, report, _reuse(warm_home, session.home))
         self.free_disk_space()
         try:
-            home = self.homes.prepare(session, rules)
+            home = self.homes.prepare(session, rules, source)
         except AgentError as error:
             if error.code == FILES_MISSING and session.home is not None:
-                self._hold(assignment.fence, session.home, error.message)
+                _hold(self.conversations, assignment.fence, session.home, error.message)
             raise
         # Record the warnings now, because a later attempt on this host could no longer detect their cause.
         if home.warnings:
@@ -75,12 +76,6 @@ class SessionHomes:
             position = self.homes.resume(home, session, rules, turn_key(assignment.started.run))
         is_restored = position is not None and (home.restored or position.place != home.state.place)
         return AttemptFiles(self, assignment, session, rules, report, home, position if is_restored else None)
-
-    def _hold(self, fence: RunFence, home: SessionHome, problem: str) -> None:
-        advice = f"bring back the host or the blobs if you can, then run: oah session resume {fence.session_id}"
-        warnings = (FileWarning(FileWarningCode.HELD, f"{problem}; {advice}"),)
-        held = replace(home, bound=True, warnings=carry_warnings(home, warnings))
-        self.conversations.record_files(fence, held, warnings, pause=True)
 
 
 class AttemptFiles:
@@ -133,6 +128,18 @@ class AttemptFiles:
         if self.home.restored:
             self._homes.keep_restored(self.home, self.session, self._rules)
             self.home = replace(self.home, restored=False)
+
+    def finish_setup(self, failure: str | None, outlast_outage: Callable[[Callable[[], object]], object]) -> None:
+        """End the setup that replaces a damaged base. Raises the errors of `SessionHomes.restore`."""
+        try:
+            home = self._homes.finish_setup(self.home, self.session, self._rules, failure=failure)
+        except AgentError as error:
+            if error.code == FILES_MISSING:
+                _hold(self._conversations, self._fence, self.home.state, error.message)
+            raise
+        if home.warnings != self.home.warnings:
+            outlast_outage(lambda: self._conversations.record_files(self._fence, home.state, home.warnings))
+        self.home = home
 
     def share_checkout(self, url: str) -> bool:
         """Store a new clone once for the workspace. Return whether its files' timestamps may have changed."""
@@ -268,6 +275,13 @@ class AttemptFiles:
 
     def _list_added_warnings(self, saved: SessionHome) -> tuple[FileWarning, ...]:
         return tuple(each for each in saved.warnings if each not in self.home.state.warnings)
+
+
+def _hold(conversations: ConversationStore, fence: RunFence, home: SessionHome, problem: str) -> None:
+    advice = f"bring back the host or the blobs if you can, then run: oah session resume {fence.session_id}"
+    warnings = (FileWarning(FileWarningCode.HELD, f"{problem}; {advice}"),)
+    held = replace(home, bound=True, warnings=carry_warnings(home, warnings))
+    conversations.record_files(fence, held, warnings, pause=True)
 
 
 def _reuse(home: PreparedHome, stored: SessionHome | None) -> PreparedHome:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 import posixpath
 import stat
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import timedelta
@@ -14,6 +14,7 @@ from typing import IO
 
 from oah.adapters.homes.snapshots.format import WORK, Node, SnapshotDamaged, Tree
 from oah.adapters.homes.snapshots.store import SnapshotStore
+from oah.adapters.homes.snapshots.verification import Verification
 from oah.adapters.homes.workdir.archived import ArchivedDirectory
 from oah.adapters.homes.workdir.file_errors import file_error
 from oah.core.model.artifact import is_checkpoint_key, is_snapshot_key
@@ -22,7 +23,7 @@ from oah.core.model.session import Session
 from oah.core.model.session_file import FileEntry
 from oah.errors import Conflict
 from oah.ports.blobs import Blobs
-from oah.ports.workdir import ReadableDirectory
+from oah.ports.workdir import DamagedBlob, ReadableDirectory
 
 _MAX_BYTES_IN_MEMORY = 64 * 1024 * 1024
 
@@ -76,6 +77,7 @@ class BlobSnapshots:
         if home is None or home.snapshot is None or not is_snapshot_key(home.snapshot):
             return 0
         store = SnapshotStore(self.blobs, session.id)
+        store.spare(home.kept)
         expired = [] if window is None else store.list_expired(home.snapshot, window)
         if not expired and not any(map(is_checkpoint_key, store.keys)):
             return 0
@@ -86,6 +88,16 @@ class BlobSnapshots:
             if not dry_run and window is not None:
                 store.collect(home.snapshot, window)
         return len(expired)
+
+    def verify(self, sessions: Iterable[Session], *, check_bases: bool = True) -> list[DamagedBlob]:
+        """Read the sessions' current snapshots and all bases, and return the damaged blobs."""
+        return Verification(self.blobs).run(sessions, check_bases=check_bases)
+
+    def refers_to(self, session: Session, packs: Collection[str]) -> bool:
+        """Return whether the session's current snapshot needs one of these packs of a base."""
+        key = None if session.home is None else session.home.snapshot
+        snapshot = SnapshotStore(self.blobs, session.id).find(key)
+        return snapshot is not None and not snapshot.packs.isdisjoint(packs)
 
     def discard(self, session_id: SessionId) -> None:
         """Delete the blobs that were copied for a fork whose session was not created."""

@@ -40,6 +40,10 @@ class BaseStore(PackStore):
         base = max(policy.list_bases(markers), default=None)
         return None if base is None or policy.is_expired(base, now=time.time()) else cls(blobs, base)
 
+    def is_open(self) -> bool:
+        """Return whether the base still has its marker."""
+        return self._blobs.size(self._prefix + policy.MARKER) is not None
+
     def name_pack(self, generation: int) -> str:
         """Name a new pack by its whole key, so that any session can refer to it."""
         return self._prefix + policy.PACKS + super().name_pack(generation)
@@ -47,10 +51,18 @@ class BaseStore(PackStore):
     def list_checkouts(self) -> list[Tree]:
         """Return the most recent checkouts that are complete, newest first."""
         trees = []
-        for key in sorted(self._blobs.keys(self._prefix + policy.CHECKOUTS), reverse=True)[:_RECENT_CHECKOUTS]:
+        for key in self.list_checkout_keys():
             with contextlib.suppress(SnapshotDamaged):
-                trees.append(Tree.decode(json.loads(self._read(key))))
+                trees.append(self.read_checkout(key))
         return [tree for tree in trees if self.has_packs(tree.packs)]
+
+    def list_checkout_keys(self) -> list[str]:
+        """Return the keys of the checkouts that new clones build on, newest first."""
+        return sorted(self._blobs.keys(self._prefix + policy.CHECKOUTS), reverse=True)[:_RECENT_CHECKOUTS]
+
+    def read_checkout(self, key: str) -> Tree:
+        """Read a checkout's record."""
+        return Tree.decode(json.loads(self._read(key)))
 
     def add_checkout(self, tree: Tree) -> None:
         """Record a checkout whose packs are stored."""

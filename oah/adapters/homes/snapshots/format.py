@@ -12,13 +12,14 @@ from __future__ import annotations
 import base64
 import hashlib
 import json
-from collections.abc import Mapping
-from dataclasses import asdict, dataclass
+import stat
+from collections.abc import Iterable, Mapping
+from dataclasses import asdict, dataclass, field
 from datetime import datetime
 from typing import Any, NamedTuple
 
 from oah.core.model.checkpoint import TurnPosition
-from oah.core.policy.storage.bases import is_shared
+from oah.core.policy.storage.bases import is_git_store, is_shared
 
 CHUNK_BYTES = 512 * 1024
 HOME, WORK, GIT_STATE, BASELINE = "home", "work", "git", "baseline"
@@ -31,7 +32,15 @@ _DECODER = json.JSONDecoder()
 
 
 class SnapshotDamaged(Exception):
-    """A blob of a snapshot is missing, or does not match its hash."""
+    """A blob of a snapshot is missing, or does not match its hash. `key` names that blob, if it is known."""
+
+    def __init__(self, message: str, *, key: str | None = None) -> None:
+        super().__init__(message)
+        self.key = key
+
+
+class BaseDamaged(SnapshotDamaged):
+    """That blob belongs to a base, so its content may be available elsewhere."""
 
 
 class Chunk(NamedTuple):
@@ -93,6 +102,8 @@ class Tree:
         dropped: Rebuildable directories that were left out to fit the size limit.
         unreadable: Paths that the agents' user does not own or cannot read.
         checkout_ns: The timestamp of the files of a shared checkout. It is kept here, so sessions can share manifests.
+        commit: The commit of that checkout.
+        outlines: For each part of the manifest that is in a repository's base, the result of `outline_part`.
     """
 
     path: str
@@ -101,6 +112,8 @@ class Tree:
     dropped: list[str]
     unreadable: list[str]
     checkout_ns: int | None = None
+    commit: str | None = None
+    outlines: Mapping[str, list[str]] = field(default_factory=dict)
 
     @classmethod
     def decode(cls, document: Mapping[str, Any]) -> Tree:
@@ -167,6 +180,19 @@ class Snapshot:
         trees = {name: Tree.decode(tree) for name, tree in document["trees"].items()}
         note = document.get("checkpoint")
         return cls(trees, document["place"], document["session_ref"], CheckpointNote.decode(note) if note else None)
+
+
+def outline_part(nodes: Iterable[Node]) -> list[str]:
+    """Return the first path, the last path and a hash of the entries that every clone of a commit has.
+
+    If the part is lost, this identifies and verifies its entries in a new clone. Without such entries, it is empty.
+    """
+    facts = [
+        (node.path, stat.S_IFMT(node.mode), node.mode & stat.S_IXUSR, node.target, [c.split()[0] for c in node.chunks])
+        for node in nodes
+        if not is_git_store(node.path)
+    ]
+    return [facts[0][0], facts[-1][0], hash_chunk(json.dumps(facts).encode())] if facts else []
 
 
 def hash_chunk(data: bytes) -> str:

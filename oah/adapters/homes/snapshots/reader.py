@@ -8,20 +8,33 @@ from collections import defaultdict, deque
 from collections.abc import Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
+from typing import Protocol
 
 from oah.adapters.homes.snapshots.format import CHECKOUT_TIME, Chunk, Node, SnapshotDamaged, Tree
 from oah.adapters.homes.snapshots.index import NO_SIGNATURE, IndexWriter, signature
-from oah.adapters.homes.snapshots.store import SnapshotStore, extract_chunk
 from oah.adapters.homes.workdir.agent_user import AgentUser
 
 _DOWNLOAD_THREADS = 2
 _CREATE = os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW
 
 
+class TreeSource(Protocol):
+    """The methods of `PackStore` that a restore needs."""
+
+    def read_manifest(self, tree: Tree) -> Iterable[str]:
+        """Yield a tree's manifest lines, each directory before its entries."""
+
+    def read_pack(self, name: str) -> bytes:
+        """Return an uncompressed pack."""
+
+    def extract(self, pack: bytes, chunk: Chunk) -> bytes:
+        """Return a verified chunk of an uncompressed pack."""
+
+
 class TreeReader:
     """Writes one tree below `root`, makes `user` the owner of its entries and adds them to `index`."""
 
-    def __init__(self, store: SnapshotStore, root: Path, user: AgentUser, index: IndexWriter) -> None:
+    def __init__(self, store: TreeSource, root: Path, user: AgentUser, index: IndexWriter) -> None:
         self._store, self._root, self._user, self._index = store, f"{root}/", user, index
         self._files: dict[str, list[str]] = defaultdict(list)
         """For each pack, the manifest lines of the files that have a chunk in it."""
@@ -73,7 +86,7 @@ class TreeReader:
             end = 0
             for chunk in map(Chunk.decode, node.chunks):
                 end += chunk.size
-                data = extract_chunk(pack, chunk) if chunk.pack == pack_name else b""
+                data = self._store.extract(pack, chunk) if chunk.pack == pack_name else b""
                 while data:
                     data = data[os.pwrite(file, data, end - len(data)) :]
             if len(node.packs) == 1:

@@ -79,7 +79,7 @@ class SavedFiles:
         entry_signature, line = self._rows[entry.path]
         node = Node.decode(line)
         unchanged = entry_signature == signature(entry.path, entry.status)
-        return self._store.has_packs(node.packs) and (unchanged or _has_content(entry, node))
+        return self._store.has_own_packs(node.packs) and (unchanged or _has_content(entry, node))
 
 
 def _has_content(entry: Entry, node: Node) -> bool:

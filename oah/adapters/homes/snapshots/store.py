@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import logging
 import secrets
 import sys
 import time
@@ -14,7 +15,7 @@ from collections.abc import Collection, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 
-from oah.adapters.homes.snapshots.format import Chunk, Snapshot, SnapshotDamaged, Tree, hash_chunk
+from oah.adapters.homes.snapshots.format import BaseDamaged, Chunk, Snapshot, SnapshotDamaged, Tree, hash_chunk
 from oah.core.model.artifact import (
     blob_generation,
     home_archive_prefix,
@@ -38,6 +39,7 @@ if sys.version_info >= (3, 14):
 else:
     from backports import zstd
 
+log = logging.getLogger(__name__)
 _CACHED_PACKS = 4
 _COPY_THREADS = 4
 _PIN_HOLDER = pack_name(0, "pins")
@@ -45,12 +47,17 @@ _PIN_HOLDER = pack_name(0, "pins")
 
 
 class PackStore:
-    """Writes packs below one prefix, and also reads those of bases. Methods raise SnapshotDamaged or Unavailable."""
+    """Writes packs below one prefix, and also reads those of bases. Methods raise SnapshotDamaged or Unavailable.
+
+    Every method that finds a blob of a base missing or changed retires that base.
+    """
 
     def __init__(self, blobs: Blobs, prefix: str) -> None:
         self._blobs = blobs
         self._prefix = prefix
         self._listings: dict[str, set[str]] = {}
+        self._marks: set[str] = set()
+        """The damage marks that this operation has written to directories that it has not listed."""
 
     @property
     def keys(self) -> set[str]:
@@ -58,8 +65,22 @@ class PackStore:
         return self._list(self._prefix)
 
     def has_packs(self, packs: Iterable[str]) -> bool:
-        """Return whether all the packs exist."""
-        return all(key in self._list(f"{key.rpartition('/')[0]}/") for key in map(self._locate, packs))
+        """Return whether all the packs exist, and none is known to be damaged."""
+        return all(map(self.is_usable, packs))
+
+    def has_own_packs(self, packs: Iterable[str]) -> bool:
+        """Return whether all the packs exist that do not belong to a base."""
+        return self.has_packs(pack for pack in packs if not bases.is_shared(pack))
+
+    def is_usable(self, pack: str) -> bool:
+        """Return whether a pack exists and has no damage mark. This reads no pack."""
+        key = self._locate(pack)
+        listing = self._list(_directory_of(key))
+        if key + bases.DAMAGE_SUFFIX in listing:
+            return False
+        if key not in listing and bases.is_shared(key) and self._blobs.size(key) is None:
+            self._report_damage(key, "is missing")
+        return key in listing
 
     def name_pack(self, generation: int) -> str:
         """Name a new pack."""
@@ -88,7 +109,20 @@ class PackStore:
         """Yield verified chunks in order."""
         read_pack = functools.lru_cache(_CACHED_PACKS)(self.read_pack)
         for chunk in map(Chunk.decode, references):
-            yield extract_chunk(read_pack(chunk.pack), chunk)
+            yield self.extract(read_pack(chunk.pack), chunk)
+
+    def extract(self, pack: bytes, chunk: Chunk) -> bytes:
+        """Return a verified chunk of an uncompressed pack."""
+        data = pack[chunk.offset : chunk.offset + chunk.size]
+        if hash_chunk(data) != chunk.digest:
+            raise self._report_damage(self._locate(chunk.pack), "has a chunk that does not match its hash")
+        return data
+
+    def check_pack(self, name: str, chunks: Iterable[Chunk]) -> None:
+        """Read a pack and verify these chunks of it."""
+        pack = self.read_pack(name)
+        for chunk in chunks:
+            self.extract(pack, chunk)
 
     def read_manifest(self, tree: Tree) -> Iterator[str]:
         """Yield a tree's manifest lines, each directory before its entries."""
@@ -106,14 +140,30 @@ class PackStore:
     def _fetch(self, key: str) -> bytes:
         data = self._blobs.get(key)
         if not data:
-            raise SnapshotDamaged(f"blob {key} is missing")
+            raise self._report_damage(key, "is missing" if data is None else "is empty")
         return data
 
     def _read(self, key: str) -> bytes:
         try:
             return zstd.decompress(self._fetch(key))
         except zstd.ZstdError as error:
-            raise SnapshotDamaged(f"blob {key} is damaged: {error}") from error
+            raise self._report_damage(key, f"is damaged: {error}") from error
+
+    def _report_damage(self, key: str, problem: str) -> SnapshotDamaged:
+        """Return the error for a blob, after retiring its base if it has one."""
+        message = f"blob {key} {problem}"
+        if not bases.is_shared(key):
+            return SnapshotDamaged(message, key=key)
+        [base], mark = bases.list_bases([key]), key + bases.DAMAGE_SUFFIX
+        listing = self._listings.get(_directory_of(key), self._marks)
+        if mark not in listing:
+            log.warning("retiring the base %s: %s", base, message)
+            listing.add(mark)
+            with contextlib.suppress(OahError):  # The next process that reads the blob tries again.
+                self._blobs.delete(base + bases.MARKER)
+                if key.startswith(base + bases.PACKS):
+                    self._blobs.put(mark, message.encode())
+        return BaseDamaged(message, key=key)
 
 
 class SnapshotStore(PackStore):
@@ -122,6 +172,7 @@ class SnapshotStore(PackStore):
     def __init__(self, blobs: Blobs, session_id: str) -> None:
         super().__init__(blobs, home_archive_prefix(session_id))
         self._session_id = session_id
+        self._spared_generation = -1
 
     def claim(self, packs: Collection[str]) -> bool:
         """Pin the bases of these packs, and return whether the session's snapshots may refer to them."""
@@ -146,15 +197,19 @@ class SnapshotStore(PackStore):
         """
         return max(map(blob_generation, self.keys), default=0)
 
+    def read_record(self, key: str) -> Snapshot:
+        """Read a snapshot without looking for its packs."""
+        return Snapshot.decode(self._read(key))
+
     def load(self, key: str) -> Snapshot:
-        """Read a snapshot whose packs all exist."""
-        snapshot = Snapshot.decode(self._read(key))
-        if not self.has_packs(snapshot.packs):
-            raise SnapshotDamaged(f"a pack of {key} is missing")
+        """Read a snapshot whose own packs all exist. Those of its bases may be damaged."""
+        snapshot = self.read_record(key)
+        if missing := sorted(pack for pack in snapshot.packs if not self.has_own_packs([pack])):
+            raise self._report_damage(self._locate(missing[0]), "is missing")
         return snapshot
 
     def find(self, key: str | None) -> Snapshot | None:
-        """Return a complete snapshot, or None if there is none under this key."""
+        """Return the result of `load`, or None if there is no such snapshot."""
         with contextlib.suppress(SnapshotDamaged):
             return self.load(key) if key is not None and key in self.keys else None
         return None
@@ -179,9 +234,16 @@ class SnapshotStore(PackStore):
         copy(name)  # This also proves that the source still held its bases after they were pinned.
         return other._prefix + name
 
+    def spare(self, kept: Collection[str]) -> None:
+        """Hide the `kept` snapshots and all older blobs from collection. Their records may be unreadable."""
+        self._spared_generation = max(map(blob_generation, kept), default=-1)
+
+    def _list_collectable(self) -> set[str]:
+        return {key for key in self.keys if blob_generation(key) > self._spared_generation}
+
     def list_expired(self, settled: str, window: timedelta) -> list[str]:
         """Return the snapshots that `collect` would delete."""
-        return find_expired_snapshots(self.keys, settled, now=time.time(), window=window)
+        return find_expired_snapshots(self._list_collectable(), settled, now=time.time(), window=window)
 
     def collect(self, settled: str, window: timedelta) -> None:
         """Delete expired snapshots, and then the packs that no remaining snapshot needs.
@@ -190,7 +252,7 @@ class SnapshotStore(PackStore):
         replaced.
         """
         expired = self.list_expired(settled, window)
-        self._delete(expired, self.keys.difference(expired), settled)
+        self._delete(expired, self._list_collectable().difference(expired), settled)
 
     def collect_checkpoints(self, recorded: str, *, here: str, window: timedelta | None) -> None:
         """Delete the checkpoints older than `recorded`, and then the packs that only they needed.
@@ -198,10 +260,11 @@ class SnapshotStore(PackStore):
         `recorded` is the key of the snapshot recorded in SQL, and `here` is this host's storage ID. The last checkpoint
         of each other host is kept for `window`.
         """
-        earlier = {key: self.find(key) for key in self.keys if is_checkpoint_key(key) and key < recorded}
+        keys = self._list_collectable()
+        earlier = {key: self.find(key) for key in keys if is_checkpoint_key(key) and key < recorded}
         places = {key: None if snapshot is None else snapshot.place for key, snapshot in earlier.items()}
         replaced = find_replaced_checkpoints(places, here=here, now=time.time(), window=window)
-        self._delete(replaced, find_related_blobs(self.keys, replaced), recorded)
+        self._delete(replaced, find_related_blobs(keys, replaced), recorded)
 
     def _delete(self, snapshots: Collection[str], others: Collection[str], recorded: str) -> None:
         if not snapshots:
@@ -209,15 +272,11 @@ class SnapshotStore(PackStore):
         referenced: set[str] = set()
         for key in filter(is_snapshot_key, others):
             # A newer owner of the session may have deleted this snapshot. The read then raises before any deletion.
-            referenced.update(self._prefix + pack for pack in Snapshot.decode(self._read(key)).packs)
+            referenced.update(self._prefix + pack for pack in self.read_record(key).packs)
         for key in (*snapshots, *find_garbage(others, referenced, recorded)):
             self._blobs.delete(key)
             self.keys.discard(key)
 
 
-def extract_chunk(pack: bytes, chunk: Chunk) -> bytes:
-    """Return a chunk of an uncompressed pack. Raises SnapshotDamaged."""
-    data = pack[chunk.offset : chunk.offset + chunk.size]
-    if hash_chunk(data) != chunk.digest:
-        raise SnapshotDamaged(f"a chunk of {chunk.pack} does not match its hash")
-    return data
+def _directory_of(key: str) -> str:
+    return f"{key.rpartition('/')[0]}/"

@@ -14,7 +14,7 @@ from functools import partial
 from itertools import zip_longest
 from pathlib import Path
 
-from oah.adapters.homes.snapshots.format import CHECKOUT_TIME, Chunk, Node, Tree, hash_chunk
+from oah.adapters.homes.snapshots.format import CHECKOUT_TIME, BaseDamaged, Chunk, Node, Tree, hash_chunk, outline_part
 from oah.adapters.homes.snapshots.index import (
     NO_SIGNATURE,
     IndexPart,
@@ -40,6 +40,7 @@ from oah.adapters.homes.snapshots.scan import (
     walk,
 )
 from oah.adapters.homes.snapshots.store import PackStore
+from oah.core.policy.storage.bases import is_from_checkout
 from oah.core.policy.storage.snapshots import choose_omissions, rebuildable_directory
 
 PACK_BYTES = 4 * 1024 * 1024
@@ -131,7 +132,9 @@ def _save_once(
             store.discard((*content.names, *manifest.names))
             raise
     excluded, unreadable = scanner.excluded[:_MAX_LISTED_PATHS], scanner.unreadable[:_MAX_LISTED_PATHS]
-    return Tree(str(directory), parts, excluded, limit.dropped, unreadable, known.checkout_ns)
+    return Tree(
+        str(directory), parts, excluded, limit.dropped, unreadable, known.checkout_ns, known.commit, scanner.outlines
+    )
 
 
 class _OverLimit(Exception):
@@ -241,6 +244,8 @@ class _PackWriter:
 class _KnownFiles:
     """The files that need no upload. Only the packs of `trees` are safe from collection, so no others are reused.
 
+    Nor is a pack that is known to be damaged. The files that it held are read from the directory again.
+
     Parsing the whole index is slow. At first, only the rows of the changed parts are loaded. The others follow once
     there are enough new files that a move or a copy is worth finding.
     """
@@ -250,12 +255,15 @@ class _KnownFiles:
         self._path = index_path(directory)
         self._trees = trees
         self._content = content
-        self._packs = {pack for tree in trees for pack in tree.packs}
+        self._packs = {pack for tree in trees for pack in tree.packs if store.is_usable(pack)}
         self._parts = read_parts(self._path) if trees else {}
         self._lines: dict[str, tuple[str, int]] = {}
         self._new_bytes = 0
         self._is_loaded = not trees
-        self.manifest = {reference: packs for tree in trees for reference, packs in tree.manifest.items()}
+        parts = (part for tree in trees for part in tree.manifest.items())
+        self.manifest = {reference: packs for reference, packs in parts if self._packs.issuperset(packs)}
+        self.outlines = {reference: outline for tree in trees for reference, outline in tree.outlines.items()}
+        self.commit = trees[0].commit if trees else None
         self.checkout_ns = trees[0].checkout_ns if trees else None
         if not self._parts:
             self._load_all()
@@ -291,7 +299,8 @@ class _KnownFiles:
         self._load(read_index(self._path))
         # The index describes the first tree.
         for tree in self._trees[1:] if self._path.exists() else self._trees:
-            self._load((NO_SIGNATURE, line) for line in self._store.read_manifest(tree))
+            with contextlib.suppress(BaseDamaged):  # The files that remain unknown are stored again.
+                self._load((NO_SIGNATURE, line) for line in self._store.read_manifest(tree))
 
     def _load(self, rows: Iterable[tuple[str, str]]) -> set[str]:
         paths = set()
@@ -318,6 +327,7 @@ class _Scanner:
     parents: ParentOpener
     excluded: list[str] = field(default_factory=list)
     unreadable: list[str] = field(default_factory=list)
+    outlines: dict[str, list[str]] = field(default_factory=dict)
 
     def scan(self) -> Iterator[tuple[str, list[str]]]:
         """Yield the reference of each part of the manifest, with the packs that it needs."""
@@ -330,6 +340,8 @@ class _Scanner:
             elif (part := self._write_part(name, part_signature, entries)) is None:
                 continue
             self.index.add_part(part)
+            if is_from_checkout(Chunk.decode(part.reference).pack):
+                self.outlines[part.reference] = self.known.outlines.get(part.reference) or outline_part(_decode(part))
             yield part.reference, self.known.manifest.get(part.reference) or _list_packs(part)
 
     def _split(self) -> Iterator[tuple[str, list[Entry]]]:
@@ -411,6 +423,9 @@ class _Scanner:
         return Node(entry.path, status.st_mode, self.known.encode_time(status.st_mtime_ns), chunks, "")
 
 
+def _decode(part: IndexPart) -> Iterator[Node]:
+    return (Node.decode(line) for _, line in parse_rows(part.rows.splitlines(keepends=True)))
+
+
 def _list_packs(part: IndexPart) -> list[str]:
-    rows = parse_rows(part.rows.splitlines(keepends=True))
-    return sorted({Chunk.decode(part.reference).pack}.union(*(Node.decode(line).packs for _, line in rows)))
+    return sorted({Chunk.decode(part.reference).pack}.union(*(node.packs for node in _decode(part))))

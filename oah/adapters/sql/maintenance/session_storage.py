@@ -44,6 +44,15 @@ class SessionStorageRepository(Repository):
                 page = _read_sessions(connection, session_ids[start : start + _PAGE_ROWS])
             yield from page
 
+    def read_open_sessions(self) -> Iterator[Session]:
+        """Yield all open sessions."""
+        query = select(sessions.c.id).where(_IS_OPEN).order_by(sessions.c.id).limit(_PAGE_ROWS)
+        ids: Sequence[str] = [""]
+        while ids:
+            with self._database.read() as connection:
+                ids = connection.scalars(query.where(sessions.c.id > ids[-1])).all()
+            yield from self.read_sessions(ids)
+
     def find_idle(self, age: timedelta, workspace_id: WorkspaceId | None) -> Iterator[IdleSession]:
         """Yield the open sessions that are older than `age`, and had no run or reopening during that time."""
         with self._database.read() as connection:

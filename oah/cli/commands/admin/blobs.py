@@ -1,4 +1,4 @@
-"""`oah blobs`: measure, share and move blobs."""
+"""`oah blobs`: measure, verify, share and move blobs."""
 
 from __future__ import annotations
 
@@ -58,6 +58,48 @@ def usage(connection: Connection, /, *, as_json: bool) -> None:
         ("SHARED", lambda item: f"{item['shared_bytes'] / 1e6:,.1f} MB"),
     )
     print_list(items, columns, as_json=as_json)
+
+
+@blobs.command()
+@json_option
+@pass_connection
+def verify(connection: Connection, /, *, as_json: bool) -> None:
+    """List the damaged blobs of session files, and the open sessions that need them.
+
+    This downloads each open session's current snapshot and each shared base once. A damaged base takes no new sessions
+    afterwards. The exit status is 1 if a blob is damaged. Run this with the settings of the API.
+    """
+    from oah.bootstrap.storage import open_session_storage
+
+    with open_session_storage(connection.settings) as storage:
+        items = [asdict(each) for each in storage.verify()]
+    if not (items or as_json):
+        click.echo("no blob is damaged")
+        return
+    columns = (("PROBLEM", field("problem")), ("SESSIONS AT RISK", lambda item: " ".join(item["sessions"]) or "-"))
+    print_list(items, columns, as_json=as_json)
+    if items:
+        raise click.exceptions.Exit(1)
+
+
+@blobs.command("accept-loss")
+@click.argument("session_id", metavar="SESSION")
+@json_option
+@pass_connection
+def accept_loss(connection: Connection, /, session_id: str, *, as_json: bool) -> None:
+    """Let a session continue without the content of a damaged base.
+
+    Its next run gets the home and all files that can still be read or rebuilt, and a warning that names the rest. The
+    snapshot is kept until the session closes. Run this with the settings of the API.
+    """
+    from oah.bootstrap.storage import open_session_storage
+
+    with open_session_storage(connection.settings) as storage:
+        storage.accept_loss(session_id)
+    if as_json:
+        emit_json({"session_id": session_id, "accepted": True})
+    else:
+        click.echo(f"the next run of {session_id} continues without the content that cannot be rebuilt")
 
 
 @blobs.command()

@@ -73,6 +73,7 @@ def create(connection: Connection, /, *, session_spec: Spec, as_json: bool, **op
 @session.command()
 @click.argument("session_id", metavar="SESSION")
 @click.option("--run", "run_id", metavar="RUN", help="Fork after this run. Default: the latest.")
+@click.option("--snapshot", metavar="NAME", help="Fork from the snapshot that a warning about lost files names.")
 @click.option("--idempotency-key", help="Key that makes a repeated request return the original fork.")
 @json_option
 @pass_connection

@@ -28,6 +28,7 @@ class KeepReason(StrEnum):
     UNPUBLISHED = "unpublished_work"
     UNAPPLIED = "unapplied_work"
     FILES = "has_files"
+    LOST_FILES = "lost_files"
     PULL_REQUEST = "open_pull_request"
     UNKNOWN_PULL_REQUEST = "unreadable_pull_request"
 
@@ -93,6 +94,8 @@ def find_work(idle: IdleSession) -> KeepReason | None:
     home = session.home
     if session.has_uploads:
         return KeepReason.UNAPPLIED
+    if home is not None and home.kept:
+        return KeepReason.LOST_FILES
     if session.cwd is not None or home is None or (home.snapshot == EMPTY_SNAPSHOT and not home.unsaved):
         return None
     if session.repository is None and session.worktree is None:

@@ -9,11 +9,15 @@ on clocks for safety, because the two sides act in opposite orders:
   that no pin is left. Only then does it delete the packs.
 
 A marker is never written again. A fork may pin a closed base, because its source's pin holds that base meanwhile.
+
+A process that finds a pack missing or changed *retires* the base. It deletes the marker, so that no new session joins,
+and writes a *damage mark* beside the pack, so that the saves of existing sessions stop referring to that pack.
 """
 
 from __future__ import annotations
 
 import hashlib
+import re
 from collections.abc import Iterable
 from datetime import timedelta
 
@@ -25,7 +29,9 @@ CHECKOUTS = "checkouts/"
 SETUP_SUBJECT = "setup"
 CHECKOUT_LIFETIME = timedelta(days=30)
 """How long new sessions use and extend a repository's base. The next base drops the content of old commits."""
+DAMAGE_SUFFIX = ".damaged"
 _NAME_SEGMENTS = 4
+_GIT_STORE = re.compile(r"\.git/(modules/.+/)?(objects(/.+)?|packed-refs)")
 
 
 def name_subject(workspace_id: str, subject: str) -> str:
@@ -53,9 +59,29 @@ def is_shared(pack: str) -> bool:
     return pack.startswith(ROOT)
 
 
+def is_from_setup(pack: str) -> bool:
+    """Return whether a pack belongs to the base of a cached setup."""
+    return is_shared(pack) and pack.startswith(name_subject(pack.split("/")[1], SETUP_SUBJECT))
+
+
+def is_from_checkout(pack: str) -> bool:
+    """Return whether a pack belongs to the base of a repository."""
+    return is_shared(pack) and not is_from_setup(pack)
+
+
+def is_git_store(path: str) -> bool:
+    """Return whether a path holds a clone's objects or packed refs, which another clone has in other bytes."""
+    return _GIT_STORE.fullmatch(path) is not None
+
+
 def list_bases(keys: Iterable[str]) -> set[str]:
     """Return the bases to which any of these keys or packs belong."""
     return {"/".join(key.split("/")[:_NAME_SEGMENTS]) + "/" for key in keys if is_shared(key)}
+
+
+def list_marked_packs(keys: Iterable[str]) -> set[str]:
+    """Return the packs that have a damage mark among these keys."""
+    return {key.removesuffix(DAMAGE_SUFFIX) for key in keys if key.endswith(DAMAGE_SUFFIX)}
 
 
 def is_expired(base: str, *, now: float) -> bool:

@@ -1,0 +1,41 @@
+"""Supply a new clone in place of a damaged base, and verify the history of the clone that is restored with it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+
+from oah.adapters.git.command import UPSTREAM_REF
+from oah.adapters.git.remote import GitRemote
+
+_VERIFY_HISTORY = f"""
+export GIT_CONFIG_GLOBAL=/dev/null XDG_CONFIG_HOME=/nonexistent
+connected() {{ g rev-list --objects --quiet "$@"; }}
+if ! connected --all 2>/dev/null; then
+  GIT_REF_PARANOIA=1 g for-each-ref --format='%(refname)' refs/remotes {UPSTREAM_REF} | while read -r ref; do
+    connected "$ref" 2>/dev/null || g update-ref --no-deref -d "$ref"
+  done
+fi
+connected --all --indexed-objects $(g stash list --format=%H) || exit
+[ ! -d .git/modules ] || find .git/modules -type d -name objects -prune | while read -r objects; do
+  [ ! -e "${{objects%objects}}HEAD" ] ||
+    g --git-dir="${{objects%objects}}" --work-tree=. rev-list --objects --quiet --branches HEAD -- || exit
+done
+"""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class GitCheckoutSource:
+    """Implements `CheckoutSource`. `connect` opens the server for a clone in the given directory."""
+
+    connect: Callable[[Path], GitRemote]
+    base_commit: str | None
+
+    def clone(self, into: Path, commit: str | None) -> None:
+        """See ports.homes.CheckoutSource."""
+        self.connect(into.resolve()).copy_checkout(commit or self.base_commit)
+
+    def verify_history(self, top: Path) -> None:
+        """See ports.homes.CheckoutSource."""
+        self.connect(top.resolve()).clone.shell(_VERIFY_HISTORY)

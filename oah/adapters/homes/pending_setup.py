@@ -1,0 +1,110 @@
+"""Keep a session's files in directories such as `node_modules` safe while the setup creates those again.
+
+A restore that lacks files of a cached setup moves these directories aside and leaves a note. After the setup, their
+files are put back. The note is on disk, so a later attempt completes an interrupted one.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import stat
+from collections.abc import Collection
+from dataclasses import asdict, dataclass
+from pathlib import Path
+
+from oah.adapters.homes.layout import discard, resolve_path, sidecar
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SetupNote:
+    """The state of a directory that awaits a setup.
+
+    Attributes:
+        damage: Names the damaged blob.
+        held: The directories that are moved aside.
+        installed: The unchanged files of the cached setup. The new setup's versions replace them.
+        lost: Those of them that were not restored.
+    """
+
+    damage: str
+    held: list[str]
+    installed: list[str]
+    lost: list[str]
+
+
+class PendingSetup:
+    """The setup that one directory awaits, if any. The session must have no process. Methods raise OSError."""
+
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+        self._held = sidecar(directory, "held")
+        self._note = self._held / "note"
+
+    def begin(self, staged: Path, note: SetupNote) -> None:
+        """Move directories out of a restored copy that is about to take the directory's place."""
+        self._held.mkdir(mode=0o700)
+        for number, path in enumerate(note.held):
+            if _is_plain_directory(staged, path):
+                (staged / path).rename(self._held / str(number))
+        self._note.write_text(json.dumps(asdict(note)), encoding="ascii")
+
+    def read_damage(self) -> str | None:
+        """Return the reason for the setup, or None if the directory awaits none."""
+        note = self._read()
+        return None if note is None else note.damage
+
+    def list_lost(self) -> list[str] | None:
+        """Return the paths that the setup has to create, or None if the directory awaits no setup."""
+        note = self._read()
+        if note is None:
+            return None
+        prefixes = tuple(f"{path}/" for path in note.held)
+        return [*note.held, *(path for path in note.lost if not path.startswith(prefixes))]
+
+    def finish(self) -> list[str]:
+        """Put the files back, and return the lost ones that the setup has not created."""
+        note, root = self._read(), resolve_path(self._directory)
+        if note is None:
+            return []
+        installed = set(note.installed)
+        for number, path in enumerate(note.held):
+            if not os.path.lexists(held := self._held / str(number)):
+                continue
+            if not _is_plain_directory(root, os.path.dirname(path)):
+                raise NotADirectoryError(f"the setup has replaced the parent of {path}")
+            _put_back(held, root, path, installed)
+        self.discard()
+        return [path for path in note.lost if not os.path.lexists(root / path)]
+
+    def discard(self) -> None:
+        """Forget the setup. The snapshot has all files that were moved aside."""
+        discard(self._held)
+
+    def _read(self) -> SetupNote | None:
+        try:
+            return SetupNote(**json.loads(self._note.read_text(encoding="ascii")))
+        except FileNotFoundError:
+            return None
+
+
+def _is_plain_directory(root: Path, path: str) -> bool:
+    """Return whether a path is a directory that no link leads to."""
+    return (root / path).is_dir() and (root / path).resolve() == root.resolve() / path
+
+
+def _put_back(source: Path, root: Path, path: str, installed: Collection[str]) -> None:
+    """Merge an entry into a directory. It replaces the new setup's entry unless it came from the cached setup."""
+    target = root / path
+    if not os.path.lexists(target):
+        source.rename(target)
+    elif stat.S_ISDIR(source.lstat().st_mode) and stat.S_ISDIR(mode := target.lstat().st_mode):
+        source.chmod(0o700)  # Some tools write-protect their packages.
+        target.chmod(mode | stat.S_IRWXU)
+        for name in os.listdir(source):
+            _put_back(source / name, root, f"{path}/{name}", installed)
+        target.chmod(mode)
+    elif path not in installed:
+        discard(target)
+        target.unlink(missing_ok=True)
+        source.rename(target)

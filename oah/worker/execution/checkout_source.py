@@ -1,0 +1,53 @@
+"""Let a restore reach the session's git server, which it needs only to replace a damaged base."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from pathlib import Path
+
+from oah.core.model.repository import GitRepository
+from oah.errors import AgentError
+from oah.ports.homes import CheckoutSource
+from oah.ports.secrets import Secrets, require_secret
+from oah.ports.store.repositories import RepositoryStore
+from oah.services.repositories.definitions import read_repository
+from oah.worker.context import RepositoryAdapters
+from oah.worker.execution.repository_tools import exchange_app_key
+from oah.worker.execution.turn_control import AttemptControl
+
+
+@dataclass(frozen=True, slots=True)
+class AttemptCheckoutSource:
+    """Implements `CheckoutSource` and `Progress`. It reads the repository's definition and secret only when used."""
+
+    adapters: RepositoryAdapters
+    store: RepositoryStore
+    secrets: Secrets
+    control: AttemptControl
+
+    def clone(self, into: Path, commit: str | None) -> None:
+        with self.control.budget:
+            self._open().clone(into, commit)
+
+    def verify_history(self, top: Path) -> None:
+        self._open().verify_history(top)
+
+    def show(self, text: str) -> None:
+        self.control.on_output(text)
+
+    def raise_if_stopped(self) -> None:
+        self.control.raise_if_stopped()
+
+    def _open(self) -> CheckoutSource:
+        session = self.control.access.session
+        repository = self.control.outlast_outage(lambda: read_repository(self.store, session))
+        if repository is None:
+            raise AgentError("the session has no repository", code="repository_failed")
+        return self.adapters.checkouts.open_source(session, repository, lambda: self._read_credential(repository), self)
+
+    def _read_credential(self, repository: GitRepository) -> str | None:
+        name, workspace_id = repository.secret, self.control.access.session.workspace_id
+        if not name:
+            return None
+        value = self.control.outlast_outage(lambda: require_secret(self.secrets, name, workspace_id))
+        return exchange_app_key(repository, self.adapters.forge, name, value)

@@ -1,0 +1,202 @@
+"""Test sessions of a real repository whose shared base loses a blob."""
+
+import json
+import random
+
+import pytest
+from click.testing import CliRunner
+
+from oah.bootstrap.storage import build_storage_upkeep
+from oah.cli.main import oah
+from oah.core.policy.storage import bases
+from oah.errors import Conflict, RequestError
+from tests.support import eventually
+from tests.support.blob_damage import DAMAGES
+
+FILES = {"app": b"1\n", "lock": b"1\n", "gone": b"2\n", "large": random.Random(1).randbytes(600_000)}
+INSTALL = "mkdir node_modules; head -c 99999 /dev/urandom > node_modules/a; echo 1 > node_modules/b; echo 1 > ~/tool"
+LARGE_INSTALL = INSTALL.replace("99999", "600000")
+SETUP = {"setup": INSTALL, "setup_inputs": ["lock"]}
+WORK = """set -e; echo 2 > app; git commit -qam Two; echo 3 > app; git stash -q; echo 4 > app; git add app; rm gone
+cp large copy; echo work > mine; echo talk > ~/note"""
+STATE = "{ cat app large copy mine ~/note | sha1sum; git status -s; git log --format=%H HEAD refs/stash; ls -l large; }"
+
+
+@pytest.fixture
+def site(open_site):
+    return open_site(FILES)
+
+
+@pytest.fixture
+def command(site, sqlite_url):
+    env = {"OAH_DATABASE_URL": sqlite_url, "OAH_DATA_DIR": str(site.root), "OAH_RETENTION__SNAPSHOTS_DAYS": "1e-10"}
+    return lambda line: CliRunner().invoke(oah, [*line.split(), "--json"], env=env)
+
+
+def work(site, script=WORK, **repository):
+    site.open_session(repository=site.repository(**repository))
+    site.agent.will(f"{script}\n{STATE} > ~/state")
+    assert site.run()["code"] is None
+
+
+def move(site, **options):
+    site.worker.drain()
+    site.worker.stop()
+    site.start_worker(**options)
+
+
+def check_work(site, script=":"):
+    """Run a turn that expects the files of `work`, and return its file warnings."""
+    site.agent.will(f"{STATE} | diff - ~/state; git fsck; {script}")
+    result = site.run()
+    assert (result["code"], result["warnings"]) == (None, [])
+    return [each["code"] for each in result["file_warnings"]]
+
+
+def list_packs(site, kind=bases.is_shared):
+    blobs = site.resources.blobs
+    keys = (key for key in blobs.keys("bases/") if f"/{bases.PACKS}" in key and not key.endswith(bases.DAMAGE_SUFFIX))
+    return sorted(filter(kind, keys), key=blobs.size)
+
+
+def take_forge_away(site):
+    (site.root / "server.git").rename(site.root / "away.git")
+
+
+@pytest.mark.parametrize(("damage", "chosen"), [("changed", slice(-1, None)), ("removed", slice(None))])
+def test_work_survives_and_no_longer_needs_the_base(site, damage, chosen):
+    work(site)
+    for pack in list_packs(site)[chosen]:
+        DAMAGES[damage](site.resources.blobs, pack)
+    site.server.on("main", "echo 2 > unrelated")
+    move(site)
+    assert check_work(site) == ["files_rebuilt"]
+    assert 'oah_damaged_base_restores_total{outcome="rebuilt"} 1.0' in site.client.metrics()
+    assert not any(key.endswith("/open") for key in site.resources.blobs.keys("bases/"))
+
+    take_forge_away(site)
+    move(site)
+    site.agent.will(f"{STATE} | diff - ~/state; git fsck")
+    result = site.run()
+    assert (result["code"], result["file_warnings"]) == (None, [])
+
+
+def test_branch_that_the_server_has_deleted_does_not_break_the_clone(site):
+    site.server.git("push", "-q", "origin", "HEAD:refs/heads/side")
+    site.server.on("side", "echo side > app")
+    work(site, f"{WORK}; git rev-parse --verify origin/side")
+    site.server.git("push", "-q", "origin", ":side")
+    DAMAGES["removed"](site.resources.blobs, list_packs(site)[-1])
+    move(site)
+    assert check_work(site, "test -z $(git branch -r --list origin/side)") == ["files_rebuilt"]
+
+
+def test_session_waits_if_its_commits_build_on_history_that_the_server_has_dropped(site):
+    site.server.git("push", "-q", "origin", "HEAD:refs/heads/side")
+    site.server.on("side", "echo side > lock")
+    work(site, f"git merge -q origin/side; {WORK}")
+    site.server.git("push", "-q", "origin", ":side")
+    DAMAGES["removed"](site.resources.blobs, list_packs(site)[-1])
+    move(site)
+    assert "git cannot supply the history" in site.run()["error"]["message"]
+
+
+def test_session_that_joined_unnoticed_damage_and_its_fork_keep_their_work(site):
+    work(site)
+    DAMAGES["changed"](site.resources.blobs, list_packs(site)[-1])
+    work(site)
+    site.session = site.client.fork_session(site.session)["id"]
+    take_forge_away(site)  # The clones on this disk have the same bytes.
+    site.agent.will("cmp large copy; grep -q work mine; grep -q talk ~/note; git fsck")
+    result = site.run()
+    assert (result["code"], [each["code"] for each in result["file_warnings"]]) == (None, ["files_rebuilt"])
+
+
+@pytest.mark.parametrize("chosen", [slice(-1, None), slice(None)])
+def test_setup_runs_again_and_keeps_the_sessions_edits(site, chosen):
+    work(site, f"{WORK}; echo patched > node_modules/b; touch node_modules/new", **SETUP)
+    for pack in list_packs(site, bases.is_from_setup)[chosen]:
+        DAMAGES["truncated"](site.resources.blobs, pack)
+    move(site)
+    script = "test -s node_modules/a; grep -q patched node_modules/b; test -e node_modules/new; test -s ~/tool"
+    assert check_work(site, script) == ["files_rebuilt"]
+    move(site)
+    assert check_work(site, script) == []
+
+
+def test_failed_setup_overwrites_nothing(site):
+    blocker = site.root / "blocker"
+    work(site, f"{WORK}; echo patched > node_modules/b", **SETUP | {"setup": f"test ! -e {blocker}; {INSTALL}"})
+    pack = list_packs(site, bases.is_from_setup)[-1]
+    DAMAGES["removed"](site.resources.blobs, pack)
+    blocker.touch()
+    move(site)
+    result = site.run()
+    assert result["code"] == "home_unavailable" and pack in result["error"]["message"]
+    blocker.unlink()
+    assert "files_lost" not in check_work(site, "test -s node_modules/a; grep -q patched node_modules/b")
+
+
+def test_session_waits_without_git_and_recovers_with_the_blob(site, command):
+    work(site)
+    assert command("blobs verify").exit_code == 0 and command("blobs accept-loss ses_1").exit_code
+    blobs, pack = site.resources.blobs, list_packs(site)[-1]
+    content, own = blobs.get(pack), sorted(blobs.keys("homes/"))
+    DAMAGES["changed"](blobs, pack)
+    take_forge_away(site)
+    move(site)
+    result = site.run()
+    assert result["code"] == "home_unavailable" and sorted(blobs.keys("homes/")) == own
+    assert pack in result["error"]["message"] and "oah blobs accept-loss ses_1" in result["error"]["message"]
+
+    report = command("blobs verify")
+    assert [(each["key"], each["sessions"]) for each in json.loads(report.stdout)["items"]] == [(pack, ["ses_1"])]
+    build_storage_upkeep(site.resources)(lambda: True)
+    assert report.exit_code == 1 and "oah_sessions_on_damaged_bases 1.0" in site.client.metrics()
+
+    blobs.put(pack, content)
+    assert command("blobs verify").exit_code == 0 and not bases.list_marked_packs(blobs.keys("bases/"))
+    site.agent.will(f"{STATE} | diff - ~/state")
+    result = site.run()
+    assert (result["code"], result["file_warnings"]) == (None, [])
+
+
+def test_accepted_loss_keeps_own_files_and_names_the_way_back(site, command):
+    work(site, f"{WORK}; cp node_modules/a changed; echo tail >> changed", **SETUP | {"setup": LARGE_INSTALL})
+    blobs, pack = site.resources.blobs, list_packs(site, bases.is_from_setup)[-1]
+    content = blobs.get(pack)
+    blobs.delete(pack)
+    move(site)
+    assert site.run()["code"] == "home_unavailable"
+    assert command("blobs accept-loss ses_1").exit_code == 0
+    site.agent.will("grep -q work mine; grep -q talk ~/note; test ! -e changed; test -s node_modules/a")
+    result = site.run()
+    [warning] = result["file_warnings"]
+    assert (result["code"], warning["code"]) == (None, "files_lost") and "changed" in warning["message"]
+    assert "oah_file_losses_total 1.0" in site.client.metrics()
+
+    site.worker.drain()
+    assert command("db prune").exit_code == 0
+    eventually(lambda: "lost_files" in command("db close-idle --days 0").stdout)
+    blobs.put(pack, content)
+    name = warning["message"].rpartition("oah session fork ses_1 --snapshot ")[2]
+    with pytest.raises(RequestError, match="both"):
+        site.client.fork_session("ses_1", snapshot=name, run_id=result["id"])
+    with pytest.raises(Conflict, match="is missing"):
+        site.client.fork_session("ses_1", snapshot=f"s9{name[2:]}")
+    site.session = site.client.fork_session("ses_1", snapshot=name)["id"]
+    move(site)
+    assert check_work(site, "tail -c 5 changed | grep -q tail") == []
+
+
+def test_hold_pauses_the_session_until_it_is_resumed(site):
+    work(site)
+    DAMAGES["removed"](site.resources.blobs, list_packs(site)[-1])
+    take_forge_away(site)
+    move(site, settings={"on_missing_files": "hold"})
+    run = site.submit()
+    eventually(lambda: "session_held" in str(site.client.session("ses_1")["file_warnings"]))
+    (site.root / "away.git").rename(site.root / "server.git")
+    site.agent.will(f"{STATE} | diff - ~/state")
+    site.client.resume_session("ses_1")
+    assert site.result(run)["code"] is None
