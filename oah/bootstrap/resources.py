@@ -185,6 +185,7 @@ def open_adapters(settings: Settings, env_secrets: dict[str, str], *, process: s
         telemetry=telemetry,
         pool=settings.postgres.pool_size,
         dispatch_pool=settings.postgres.dispatch_pool_size,
+        process=process,
     )
     broker, renewal_broker = _create_brokers(settings, telemetry)
     return ProcessResources(

@@ -11,6 +11,7 @@ from oah.adapters.forge.pull_requests import HttpForge
 from oah.adapters.homes.snapshots.access import BlobSnapshots
 from oah.adapters.system.cipher import sign_rs256
 from oah.adapters.system.clock import SystemClock
+from oah.adapters.system.ids import read_creation_time
 from oah.adapters.system.secrets import pop_env_secrets
 from oah.bootstrap.blobs import open_blobs
 from oah.bootstrap.resources import ProcessResources, build_secrets, open_database
@@ -20,6 +21,7 @@ from oah.ports.secrets import Secrets
 from oah.ports.store.protocol import Store
 from oah.ports.telemetry import NullTelemetry, Telemetry
 from oah.services.maintenance.idle_sessions import IdleSessionCloser
+from oah.services.maintenance.orphans import Orphans
 from oah.services.maintenance.storage import SessionStorage, StorageUpkeep
 from oah.settings import Settings
 
@@ -62,6 +64,9 @@ def _build(
         blobs=blobs,
         snapshots=snapshots,
         idle_sessions=closer,
+        orphans=Orphans(
+            store=store.retention.sessions, blobs=blobs, clock=clock, read_creation_time=read_creation_time
+        ),
         clock=clock,
         telemetry=telemetry,
         history=timedelta(days=settings.retention.snapshots_days) or None,

@@ -102,9 +102,10 @@ class Snapshots(Protocol):
         """Return the working directory as the last run left it, or None if it was not saved."""
         ...
 
-    def read_files(self, session: Session, prefixes: tuple[str, ...]) -> dict[str, bytes]:
+    def read_files(self, session: Session, prefixes: tuple[str, ...], *, git_state: bool = False) -> dict[str, bytes]:
         """Return the saved working directory's files whose paths have one of these prefixes.
 
+        With `git_state`, the files are from a worktree's saved git state.
         Raises Conflict `snapshot_unavailable` if the last run left no snapshot, or the files are too large.
         """
         ...

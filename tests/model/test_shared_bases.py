@@ -191,9 +191,11 @@ class World:
     def _verify_own_work(self, moving, session, files):
         stored = set(self.direct.keys("homes/"))
         try:
-            assert self._restore(moving, session, None) == (set(), files)
+            without_git = self._restore(moving, session, None)
         except AgentError as error:
-            assert error.code == "home_unavailable" and "blob bases/" in error.message
+            without_git = (error.code, "blob bases/" in error.message)
+        if without_git != (set(), files):
+            assert without_git == ("home_unavailable", True)
             assert set(self.direct.keys("homes/")) == stored and not list(self.root.glob("fresh/work/ses_*"))
         assert self._restore(moving, session, self.server) == (set(), files)
 
@@ -285,3 +287,48 @@ def test_failed_checkpoint_leaves_the_base_intact(tmp_path, monkeypatch):
     with pytest.raises(AgentError):
         world.check_out().checkpoint("a")
     world.verify()
+
+
+@pytest.mark.parametrize("damage", DAMAGES)
+def test_found_damage_sends_new_sessions_to_a_new_base_and_heals_the_next_save(tmp_path, damage):
+    world = World(tmp_path)
+    found, running = world.check_out(), world.check_out()
+    for moving in (found, running):
+        moving.run("a", ":")
+    for pack in list(world.direct.keys("bases/")):
+        if "/packs/" in pack:
+            DAMAGES[damage](world.direct, pack)
+    found.run("b", ":")
+    running.run("a", ":")
+    new = world.check_out()
+    new.run("a", ":")
+    for moving in (found, running, new):
+        moving.source = None
+        shutil.rmtree(tmp_path / "c", ignore_errors=True)
+        files = read_place(moving.place)
+        assert (moving.run("c", ":"), moving.warnings, read_place(moving.place)) == ([], [], files)
+
+
+def test_outage_at_any_step_of_a_restore_does_not_retire_the_base(tmp_path):
+    world = World(tmp_path)
+    moving = world.check_out()
+    moving.run("a", ":")
+    stored = set(world.direct.keys())
+
+    def restore():
+        with contextlib.suppress(AgentError):
+            moving.start("b", ":")
+
+    step = next(step for step in itertools.count() if not world.blobs.interleave(restore, fail, after=step))
+    assert step > 2 and set(world.direct.keys()) == stored
+
+
+def test_edited_clone_of_another_session_is_not_used(tmp_path):
+    world = World(tmp_path)
+    moving = world.check_out()
+    moving.run("a", ":")
+    moving.fork().run("b", "tr a-z A-Z < src/7 > new; cat new > src/7")
+    world.direct.delete(max(world.direct.keys("bases/"), key=world.direct.size))
+    moving.source = None
+    with pytest.raises(AgentError, match="cannot supply src/7 "):
+        moving.start("b", ":")

@@ -16,6 +16,7 @@ from oah.cli.supervisor.stack import free_port
 from oah.client import Client
 from oah.testing import processes
 from tests.support.bus import running_broker
+from tests.support.git_server import SSH, Server
 from tests.support.servers_s3 import BUCKET, rclone_environment, seaweedfs
 from tests.support.source import ROOT
 from tests.support.terminals import pass_time
@@ -94,6 +95,10 @@ def test_guide_for_oah_up(short_tmp):
 
 
 def test_guide_for_postgresql_and_s3(short_tmp, postgres_server, start_fleet):
+    server = Server(short_tmp, {"app": b"1\n"})
+    (short_tmp / "bin").mkdir()
+    (short_tmp / "bin/ssh").write_text(SSH)
+    (short_tmp / "bin/ssh").chmod(0o755)
     with seaweedfs() as endpoint:
 
         def deployment(name):
@@ -101,11 +106,18 @@ def test_guide_for_postgresql_and_s3(short_tmp, postgres_server, start_fleet):
                 "OAH_DATABASE_URL": postgres_server.url(postgres_server.create(template="template0")),
                 "OAH_BLOBS_URL": f"s3://{BUCKET}/{name}?endpoint={endpoint}",
                 "OAH_HOMES_MODE": "archived",
+                "OAH_WORKER__REPOSITORIES": "ssh://",
+                "OAH_WORKER__PATH": f"{short_tmp / 'bin'}:{os.environ['PATH']}",
                 "BLOBS": f"s3:{BUCKET}/{name}",
             }
 
         old, new = deployment("old"), deployment("new")
         fleet = start_fleet("old", workers=1, lease_seconds=30, env=old)
+        clones = [
+            fleet.client.create_session("exec", repository={"url": f"ssh://127.0.0.1{server.path}"}) for _ in "ab"
+        ]
+        for clone in clones:
+            output_of(fleet.client, clone, "echo work > mine; echo talk > ~/note")
         history = write_history(fleet.client)
         shell(short_tmp, f"unset AWS_CA_BUNDLE; {GUIDE[2]}", **old)
         fleet.close()
@@ -114,6 +126,12 @@ def test_guide_for_postgresql_and_s3(short_tmp, postgres_server, start_fleet):
         (short_tmp / "new/admin.key").write_text(fleet.key)
         fleet = start_fleet("new", workers=1, lease_seconds=30, env=new)
         check_restored(fleet.client, *history)
+        show = "git fsck --no-dangling --no-progress && cat app mine ~/note"
+        assert output_of(fleet.client, clones[0], show).split() == ["1", "work", "talk"]
+
+        shell(short_tmp, 'unset AWS_CA_BUNDLE; rclone delete "$BLOBS/bases" --include "**/packs/*"', **new)
+        assert clones[1]["id"] in shell(short_tmp, "unset AWS_CA_BUNDLE; ! oah blobs verify", **new)
+        assert output_of(fleet.client, clones[1], show).split() == ["1", "work", "talk"]
         fleet.close()
 
 

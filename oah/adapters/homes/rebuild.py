@@ -48,7 +48,7 @@ class RebuiltTree:
     store: PackStore
     substitutes: Substitutes
 
-    def read_manifest(self, tree: Tree) -> Iterable[str]:  # noqa: ARG002
+    def read_manifest(self, tree: Tree) -> Iterable[str]:
         return map(Node.encode, self.nodes)
 
     def read_pack(self, name: str) -> bytes:

@@ -12,6 +12,7 @@ Releases 0.1.0 and 0.2.0 refuse any revision that they do not know. They read it
 from __future__ import annotations
 
 import re
+import time
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -21,6 +22,7 @@ from oah import __version__
 from oah.adapters.sql.db.database import Database
 from oah.adapters.sql.db.errors import is_lock_conflict
 from oah.adapters.sql.schema.blobs import SHARED_BASES, storage_formats
+from oah.adapters.sql.schema.runs import metadata
 from oah.errors import Broken, InvalidRequest, Unavailable
 
 if TYPE_CHECKING:
@@ -30,17 +32,45 @@ MIGRATIONS = Path(__file__).with_name("migrations")
 VERSION_TABLE = "oah_schema_revision"
 _RELEASED_VERSION_TABLES = ("oah_schema_version", "alembic_version")
 _LOCK_RETRIES = 5
+_PAUSE_SECONDS = 1.0
+"""Lets the statements finish that have waited behind the migration's locks."""
+_OLDEST_LOCK_HOLDER = text("""
+SELECT pid, usename, application_name, relname
+FROM pg_locks JOIN pg_class ON pg_class.oid = relation JOIN pg_stat_activity USING (pid)
+WHERE granted AND pid <> pg_backend_pid() AND datname = current_database() AND usename IS NOT NULL
+  AND relname = ANY(:tables) AND pg_table_is_visible(relation)
+ORDER BY xact_start NULLS FIRST LIMIT 1
+""")
 
 
 def migrate(database: Database) -> None:
     """Upgrade the schema to the latest revision if needed. Raises `Broken` if it needs a newer release."""
-    for _ in range(_LOCK_RETRIES):
+    for tries_left in range(_LOCK_RETRIES, -1, -1):
         try:
-            return _migrate_once(database)
+            _migrate_once(database)
+            break
         except Unavailable as error:
             if not is_lock_conflict(error):
                 raise
-    return _migrate_once(database)
+            if not tries_left:
+                _name_blocker(database, error)
+                raise
+        time.sleep(_PAUSE_SECONDS)
+
+
+def _name_blocker(database: Database, error: Unavailable) -> None:
+    """Raise an error that names the oldest transaction with a lock on one of the tables, if there is one."""
+    if database.dialect != "postgresql":
+        return
+    with database.read() as connection:
+        blocker = connection.execute(_OLDEST_LOCK_HOLDER, {"tables": list(metadata.tables)}).first()
+    if blocker is not None:
+        raise Unavailable(
+            f"the migration cannot lock its tables, because the transaction of pid {blocker.pid} (user "
+            f"{blocker.usename}, application '{blocker.application_name}') has a lock on {blocker.relname}",
+            code=error.code,
+            hint=f"wait for it, or end it with SELECT pg_terminate_backend({blocker.pid}); then try again",
+        ) from error
 
 
 def _migrate_once(database: Database) -> None:

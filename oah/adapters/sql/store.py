@@ -154,7 +154,12 @@ class SqlStore:
 
 
 def open_store(
-    url: str, *, telemetry: Telemetry | None = None, pool: int = 8, dispatch_pool: int | None = None
+    url: str,
+    *,
+    telemetry: Telemetry | None = None,
+    pool: int = 8,
+    dispatch_pool: int | None = None,
+    process: str | None = None,
 ) -> Store:
     """Create a store that connects on first use.
 
@@ -165,22 +170,23 @@ def open_store(
         telemetry: Receiver of the store's metrics.
         pool: Size of each connection pool. Further callers wait for a connection.
         dispatch_pool: Size of PostgreSQL's pool for submitting, starting and settling runs. Defaults to `pool`.
+        process: The kind of process, which PostgreSQL shows in `application_name`.
 
     Raises:
         InvalidRequest: If the URL is invalid or unsupported.
     """
     telemetry = telemetry or NullTelemetry()
-    return SqlStore(InstrumentedDatabase(_open_database(url, pool, dispatch_pool), telemetry), telemetry)
+    return SqlStore(InstrumentedDatabase(_open_database(url, pool, dispatch_pool, process), telemetry), telemetry)
 
 
-def _open_database(url: str, pool: int, dispatch_pool: int | None) -> Database:
+def _open_database(url: str, pool: int, dispatch_pool: int | None, process: str | None) -> Database:
     scheme = url.partition(":")[0].partition("+")[0]
     if scheme == "sqlite":
         return SqliteDatabase(url, pool=pool)
     if scheme in ("postgresql", "postgres"):
         from oah.adapters.sql.postgres.database import PostgresDatabase  # noqa: PLC0415 - SQLite needs no psycopg
 
-        return PostgresDatabase(url, pool=pool, dispatch_pool=dispatch_pool)
+        return PostgresDatabase(url, pool=pool, dispatch_pool=dispatch_pool, process=process)
     raise InvalidRequest(
         f"unsupported database URL '{mask_url(url)}'", hint="sqlite:///path or postgresql://user@host/name"
     )

@@ -13,6 +13,7 @@ import secrets
 import threading
 import time
 from collections.abc import Callable
+from datetime import UTC, datetime, timedelta
 from functools import lru_cache
 
 _ALPHABET = "0123456789abcdefghjkmnpqrstvwxyz"
@@ -51,6 +52,15 @@ class SystemIds:
     def random_fraction(self) -> float:
         """Return a random number in [0, 1)."""
         return self._random.random()
+
+
+def read_creation_time(identifier: str) -> datetime | None:
+    """Return the time at which an ID was generated, or None if it has another form."""
+    digits = identifier.partition("_")[2]
+    if len(digits) != _LENGTH or not digits.startswith("0") or digits.strip(_ALPHABET):
+        return None
+    number = sum(_ALPHABET.index(digit) << 5 * place for place, digit in enumerate(reversed(digits)))
+    return datetime.fromtimestamp(0, UTC) + timedelta(milliseconds=number >> _RANDOM_BITS)
 
 
 @lru_cache(maxsize=1)

@@ -9,6 +9,7 @@ import hashlib
 import re
 
 HOMES_ROOT = "homes/"
+RUN_ROOTS = ("recordings/", "outputs/")
 _CHECKPOINT_SUFFIX = ".checkpoint.snapshot"
 
 
@@ -34,7 +35,7 @@ def session_diff_key(run_id: str, attempt: int) -> str:
 
 def run_blob_prefixes(run_id: str) -> tuple[str, ...]:
     """Return the key prefixes that cover all of a run's blobs."""
-    return (f"recordings/{_sanitize_segment(run_id)}/", f"outputs/{_sanitize_segment(run_id)}/")
+    return tuple(f"{root}{_sanitize_segment(run_id)}/" for root in RUN_ROOTS)
 
 
 def home_archive_prefix(session_id: str) -> str:

@@ -2,33 +2,91 @@
 
 from __future__ import annotations
 
+import contextlib
+from collections.abc import Sequence
 from itertools import islice
 from typing import Any
 
-from pydantic import BaseModel, ConfigDict, GetCoreSchemaHandler, model_validator
+from pydantic import (
+    BaseModel,
+    ConfigDict,
+    GetCoreSchemaHandler,
+    ValidationError,
+    ValidatorFunctionWrapHandler,
+    model_validator,
+)
+from pydantic_core import ErrorDetails, InitErrorDetails, PydanticCustomError, SchemaError, SchemaValidator, core_schema
 
 MAX_ERRORS = 20
 
 
-def _stop_at_first_invalid_item(schema: object) -> None:
-    if isinstance(schema, dict):
-        if schema.get("type") in ("list", "dict"):
-            schema["fail_fast"] = True
-        schema = list(schema.values())
-    if isinstance(schema, list | tuple):
-        for part in schema:
-            _stop_at_first_invalid_item(part)
+def _limit_invalid_items(schema: object) -> None:
+    """Make each list and map stop at an invalid item, and wrap it in the function that looks for further ones."""
+    if not isinstance(schema, dict | list | tuple):
+        return
+    if isinstance(schema, dict) and schema.get("type") == "union":
+        schema["choices"] = list(map(_label_choice, schema["choices"]))
+    for part in schema.values() if isinstance(schema, dict) else schema:
+        _limit_invalid_items(part)
+    if isinstance(schema, dict) and schema.get("type") in ("list", "dict") and not schema.get("fail_fast"):
+        inner: Any = {**schema, "fail_fast": True}
+        schema.clear()
+        schema.update(
+            core_schema.no_info_wrap_validator_function(_list_invalid_items, inner, ref=inner.pop("ref", None))
+        )
+
+
+def _label_choice(choice: Any) -> object:
+    """Keep the name that a list or map in a union has in the location of an error. The wrapper would change it."""
+    if isinstance(choice, dict) and choice["type"] in ("list", "dict"):
+        with contextlib.suppress(SchemaError):  # It refers to a definition outside itself.
+            return choice, SchemaValidator(choice).title
+    return choice
+
+
+def _list_invalid_items(value: object, validate: ValidatorFunctionWrapHandler) -> object:
+    try:
+        return validate(value)
+    except ValidationError as error:
+        faults = error.errors(include_url=False)
+        if not (isinstance(value, list | dict) and faults[0]["loc"]):
+            raise
+    latest = faults
+    keys: Sequence[object] = range(len(value)) if isinstance(value, list) else list(value)
+    while latest and len(faults) < MAX_ERRORS and latest[0]["loc"][0] in keys:
+        latest = _find_next_faults(value, keys.index(latest[0]["loc"][0]) + 1, validate)
+        faults += latest
+    raise ValidationError.from_exception_data("items", [_repeat(fault) for fault in faults[:MAX_ERRORS]])
+
+
+def _find_next_faults(
+    value: list[object] | dict[object, object], start: int, validate: ValidatorFunctionWrapHandler
+) -> list[ErrorDetails]:
+    """Return the errors of the first invalid item at or after a position."""
+    try:
+        validate(value[start:] if isinstance(value, list) else dict(islice(value.items(), start, None)))
+    except ValidationError as error:
+        faults = [fault for fault in error.errors(include_url=False) if fault["loc"]]
+        for fault in faults if isinstance(value, list) else ():
+            fault["loc"] = (start + int(fault["loc"][0]), *fault["loc"][1:])
+        return faults
+    return []
+
+
+def _repeat(fault: ErrorDetails) -> InitErrorDetails:
+    kind = PydanticCustomError(fault["type"], fault["msg"], fault.get("ctx"))
+    return {"type": kind, "loc": fault["loc"], "input": fault["input"]}
 
 
 class BoundedModel(BaseModel):
-    """A model that reports at most `MAX_ERRORS` unknown fields, and the first invalid item of each list or map."""
+    """A model that reports at most `MAX_ERRORS` unknown fields, and as many errors for each list or map."""
 
     model_config = ConfigDict(extra="forbid")
 
     @classmethod
     def __get_pydantic_core_schema__(cls, source: type[BaseModel], handler: GetCoreSchemaHandler, /) -> Any:
         schema = handler(source)
-        _stop_at_first_invalid_item(schema)
+        _limit_invalid_items(schema)
         return schema
 
     @model_validator(mode="before")

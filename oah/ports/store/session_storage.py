@@ -8,7 +8,7 @@ from typing import Protocol
 
 from oah.core.model.ids import WorkspaceId
 from oah.core.model.session import Session
-from oah.core.policy.maintenance.idle_sessions import IdleSession
+from oah.core.policy.maintenance.idle_sessions import IdleSession, Verdict
 
 
 class SessionStorageStore(Protocol):
@@ -22,8 +22,26 @@ class SessionStorageStore(Protocol):
         """Yield all open sessions."""
         ...
 
-    def find_idle(self, age: timedelta, workspace_id: WorkspaceId | None) -> Iterator[IdleSession]:
-        """Yield the open sessions that are older than `age`, and had no run or reopening during that time."""
+    def find_without_files(self, session_ids: Sequence[str], age: timedelta) -> Iterator[str]:
+        """Yield the sessions that do not exist, or were closed more than `age` ago and have never recorded a save."""
+        ...
+
+    def find_unknown_runs(self, run_ids: Sequence[str]) -> Iterator[str]:
+        """Yield the runs that do not exist."""
+        ...
+
+    def find_idle(
+        self, age: timedelta, workspace_id: WorkspaceId | None, *, with_kept: bool = True
+    ) -> Iterator[IdleSession]:
+        """Yield the open sessions that are older than `age`, and had no run or reopening during that time.
+
+        All those with a remembered verdict take one query. Without `with_kept`, the ones among them that hold work,
+        are paused or are automated are left out.
+        """
+        ...
+
+    def remember(self, idle: IdleSession, verdict: Verdict) -> None:
+        """Record a verdict, which `find_idle` returns until the session changes."""
         ...
 
     def close_unchanged(self, idle: IdleSession) -> bool:

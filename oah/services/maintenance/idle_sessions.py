@@ -7,15 +7,19 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import timedelta
 
+from oah.core.model.artifact import is_snapshot_key
 from oah.core.model.ids import WorkspaceId
 from oah.core.model.session import Session
 from oah.core.policy.maintenance.idle_sessions import (
-    REF_FILES,
+    CLONE_FILES,
+    WORKTREE_FILES,
     IdleSession,
     KeepReason,
+    Verdict,
+    clone_has_hidden_work,
     find_use,
     find_work,
-    has_other_commits,
+    worktree_has_hidden_work,
 )
 from oah.errors import Conflict, OahError
 from oah.ports.repositories import Forge
@@ -46,12 +50,18 @@ class IdleSessionCloser:
         workspace_id: WorkspaceId | None = None,
         discard_work: bool = False,
         dry_run: bool = False,
+        list_all: bool = True,
     ) -> Iterator[tuple[IdleSession, KeepReason | None]]:
-        """Yield each session that has been idle for `age`, with the reason if it stays open. Raises Unavailable."""
-        for idle in self.sessions.find_idle(age, workspace_id):
+        """Yield each session that has been idle for `age`, with the reason if it stays open. Raises Unavailable.
+
+        A session's files are examined once, until it changes. A dry run also records those verdicts. Without
+        `list_all`, the sessions that an earlier verdict keeps open are left out.
+        """
+        for idle in self.sessions.find_idle(age, workspace_id, with_kept=list_all or discard_work):
             reason = find_use(idle)
-            if reason is None and not discard_work:
-                reason = self._find_work(idle)
+            if reason is not KeepReason.BUSY and not discard_work:
+                verdict = idle.verdict or self._examine(idle)  # Also for a paused session, to spare the next pass.
+                reason = reason or verdict.work
             reason = reason or self._check_pull_request(idle.session)
             if reason is None and not dry_run:
                 reason = self._close(idle)
@@ -63,28 +73,37 @@ class IdleSessionCloser:
         log.info("closed session %s, which has been idle since %s", idle.session.id, idle.activity.last_at.date())
         return None
 
+    def _examine(self, idle: IdleSession) -> Verdict:
+        """Reach a verdict. It is recorded unless the snapshot cannot be read, which may change by the next pass."""
+        try:
+            verdict = Verdict(self._find_work(idle))
+        except (Conflict, ValueError) as error:
+            log.warning("session %s stays open, because its files cannot be read: %s", idle.session.id, error)
+            return Verdict(find_work(idle) or _kind_of_work(idle.session))
+        self.sessions.remember(idle, verdict)
+        return verdict
+
     def _find_work(self, idle: IdleSession) -> KeepReason | None:
         reason = find_work(idle)
-        if reason is None and self._has_other_commits(idle.session):
-            return KeepReason.UNPUBLISHED
+        if reason is None and self._has_hidden_work(idle.session):
+            return _kind_of_work(idle.session)
         return None if reason is KeepReason.FILES and self._is_empty(idle.session) else reason
 
-    def _has_other_commits(self, session: Session) -> bool:
-        if session.repository is None or session.checkout is None:  # A worktree's branches outlive its session.
+    def _has_hidden_work(self, session: Session) -> bool:
+        home = session.home
+        if session.repository is not None and session.checkout is not None:
+            is_saved = home is not None and home.is_saved
+            return not is_saved or clone_has_hidden_work(self.snapshots.read_files(session, CLONE_FILES))
+        if session.worktree is None or home is None or not is_snapshot_key(home.snapshot or ""):
             return False
-        try:
-            files = self.snapshots.read_files(session, REF_FILES)
-        except (Conflict, ValueError) as error:
-            log.warning("session %s stays open, because its branches cannot be read: %s", session.id, error)
-            return True
-        return has_other_commits({path: content.decode(errors="surrogateescape") for path, content in files.items()})
+        # A worktree's branches outlive its session.
+        return home.unsaved or worktree_has_hidden_work(
+            self.snapshots.read_files(session, WORKTREE_FILES, git_state=True)
+        )
 
     def _is_empty(self, session: Session) -> bool:
-        try:
-            directory = self.snapshots.open(session)
-            return directory is not None and not directory.entries("")
-        except (OahError, ValueError):
-            return False
+        directory = self.snapshots.open(session)
+        return directory is not None and not directory.entries("")
 
     def _check_pull_request(self, session: Session) -> KeepReason | None:
         url = None if session.checkout is None else session.checkout.pull_request_url
@@ -102,3 +121,7 @@ class IdleSessionCloser:
             log.warning("session %s stays open, because %s cannot be read: %s", session.id, url, error)
             return KeepReason.UNKNOWN_PULL_REQUEST
         return KeepReason.PULL_REQUEST if state.status == "open" else None
+
+
+def _kind_of_work(session: Session) -> KeepReason:
+    return KeepReason.UNAPPLIED if session.repository is None else KeepReason.UNPUBLISHED

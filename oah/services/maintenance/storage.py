@@ -21,6 +21,7 @@ from oah.ports.telemetry import Telemetry
 from oah.ports.workdir import DamagedBlob, Snapshots
 from oah.services.maintenance.base_collection import collect_base, list_expired_bases
 from oah.services.maintenance.idle_sessions import IdleSessionCloser
+from oah.services.maintenance.orphans import Orphans
 
 log = logging.getLogger(__name__)
 NO_WORKSPACE = "-"
@@ -52,6 +53,7 @@ class SessionStorage:
     blobs: Blobs
     snapshots: Snapshots
     idle_sessions: IdleSessionCloser
+    orphans: Orphans
     clock: Clock
     telemetry: Telemetry
     history: timedelta | None
@@ -80,7 +82,7 @@ class SessionStorage:
             StorageKind.BASES: self._collect_bases(dry_run=dry_run),
         }
         if self.idle_limit is not None:
-            decisions = self.idle_sessions.close(self.idle_limit, dry_run=dry_run)
+            decisions = self.idle_sessions.close(self.idle_limit, dry_run=dry_run, list_all=False)
             steps[StorageKind.IDLE_SESSIONS] = (int(reason is None) for _, reason in decisions)
         counts = dict.fromkeys(steps, 0)
         for kind, step in steps.items():

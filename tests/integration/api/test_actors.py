@@ -108,3 +108,6 @@ def test_usage_follows_the_run_and_includes_its_children(apis):
         [second, "100"],
         ["(total)", "100"],
     ]
+    env = {"OAH_API_KEY": apis.secrets["admin"]}
+    table = CliRunner().invoke(oah, ["--url", apis.url, "usage", "--by", "actor", "--actor", first], env=env).output
+    assert [line.split()[-1] for line in table.splitlines() if first in line] == ["runner"]

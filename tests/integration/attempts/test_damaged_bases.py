@@ -101,6 +101,21 @@ def test_session_waits_if_its_commits_build_on_history_that_the_server_has_dropp
     assert "git cannot supply the history" in site.run()["error"]["message"]
 
 
+def test_submodule_is_rebuilt(site):
+    url = site.repository()["url"]
+    site.server.on(
+        "main",
+        f"git update-index --add --cacheinfo 160000,$(git rev-parse HEAD),lib; mkdir lib\n"
+        f"git config -f .gitmodules submodule.lib.path lib; git config -f .gitmodules submodule.lib.url {url}",
+    )
+    work(site, f"{WORK}; echo work > lib/app; git -C lib commit -qam Mine")
+    for pack in list_packs(site):
+        site.resources.blobs.delete(pack)
+    move(site)
+    site.agent.will(f"{STATE} | diff - ~/state; git -C lib fsck; git -C lib show HEAD~:app HEAD:app | grep work")
+    assert [each["code"] for each in site.run()["file_warnings"]] == ["files_rebuilt"]
+
+
 def test_session_that_joined_unnoticed_damage_and_its_fork_keep_their_work(site):
     work(site)
     DAMAGES["changed"](site.resources.blobs, list_packs(site)[-1])

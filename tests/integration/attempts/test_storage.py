@@ -145,6 +145,28 @@ def test_expired_snapshots_are_collected_without_another_save(site, storage):
     assert expiring.prune() == {"snapshots": 1, "bases": 0} and stored_bytes(site) < 10_000
 
 
+def test_orphaned_blobs_are_listed_and_deleted_only_on_request(site, storage, command):
+    start_session(site, "echo > file", repository=site.repository(**SETUP))
+    site.open_session()
+    site.client.close_session(site.session)
+    site.open_session()
+    blobs, new_fork = site.resources.blobs, site.resources.ids.new("ses")
+    blobs.put("homes/ses_3/p1-a", b"first save")
+    kept = set(blobs.keys())
+    orphans = ["homes/ses_2/", "homes/ses_9/", "outputs/run_9/", "recordings/run_9/"]
+    for prefix in (*orphans, f"homes/{new_fork}/"):
+        blobs.put(f"{prefix}p1-a", b"lost")
+    storage.prune()
+
+    def prune(options, **arguments):
+        return [each["prefix"] for each in json.loads(command(f"blobs prune {options}", **arguments).stdout)["items"]]
+
+    assert prune("--dry-run") == orphans[1:]
+    assert command("blobs prune", typed="n\n").exit_code
+    assert prune("--min-age-minutes 0 --yes") == sorted([*orphans, f"homes/{new_fork}/"])
+    assert set(blobs.keys()) == kept
+
+
 def test_leader_exports_the_stored_bytes(site):
     size = start_session(site, "echo > file", repository=None)
     build_storage_upkeep(site.resources)(lambda: True)
@@ -200,6 +222,37 @@ def test_stash_or_commit_on_another_branch_keeps_the_session_open(site, storage)
     site.server.on("main", "echo 3 > app")
     site.run()
     assert drain_and_decide(site, storage) == {"ses_1": "unpublished_work", "ses_2": "unpublished_work", "ses_3": None}
+
+
+@pytest.mark.parametrize("kind", ["repository", "worktree"])
+def test_nested_worktree_or_staged_change_keeps_the_session_open(open_site, kind):
+    site = open_site({"app": b"1\n", ".gitignore": b"deps/\n"})
+    site.start_worker(settings={"worker": {"repositories": ("ssh://", str(site.root))}})
+    fields = {} if kind == "repository" else {"repository": None, "worktree": {"repo": str(site.server.clone)}}
+    start_session(site, "git worktree add -qb side deps/wt; echo work > deps/wt/fix", **fields)
+    start_session(site, "echo 2 > app; git add app; echo 1 > app", **fields)
+    start_session(site, "git status", **fields)
+    reason = "unpublished_work" if kind == "repository" else "unapplied_work"
+    with open_session_storage(site.build_settings("api")) as storage:
+        assert drain_and_decide(site, storage) == {"ses_1": reason, "ses_2": reason, "ses_3": None}
+
+
+def test_verdict_is_remembered_until_the_session_changes(site, storage):
+    start_session(site, "echo > report", repository=None)
+    blobs = site.root / "blobs"
+    blobs.rename(site.root / "away")
+    assert drain_and_decide(site, storage) == {"ses_1": "has_files"}
+    assert [idle.verdict for idle in storage.sessions.find_idle(NOW, None)] == [None]
+    (site.root / "away").rename(blobs)
+    assert decide(storage) == {"ses_1": "has_files"}
+
+    without_blobs = replace(storage, idle_sessions=replace(storage.idle_sessions, snapshots=None))
+    assert decide(without_blobs) == {"ses_1": "has_files"}
+    assert decide(without_blobs, list_all=False) == {}
+    move(site)
+    site.agent.will("rm report")
+    site.run()
+    assert drain_and_decide(site, storage) == {"ses_1": None}
 
 
 def test_closed_session_explains_its_refusals(site, storage, command):

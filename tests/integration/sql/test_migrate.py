@@ -7,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 from pathlib import Path
 
+import psycopg
 import pytest
 from alembic import command
 from alembic.autogenerate import compare_metadata
@@ -74,6 +75,23 @@ def test_only_a_new_database_shares_bases(empty_url: str, *, is_new: bool) -> No
             command.upgrade(configuration, "0018")
     store.migrate()
     assert store.retention.shares_bases() == is_new
+    store.close()
+
+
+def test_blocked_migration_names_its_blocker(postgres_server: PostgresServer, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("oah.adapters.sql.migrate._LOCK_RETRIES", 0)
+    url = postgres_server.url(postgres_server.create(template="template0"))
+    store = open_store(url, process="api")
+    with store._database.migration_transaction() as connection:  # type: ignore[attr-defined]
+        assert connection.scalar(text("SHOW application_name")) == "oah-api"
+        configuration = alembic_configuration()
+        configuration.attributes["connection"] = connection
+        command.upgrade(configuration, "0018")
+    with psycopg.connect(url, application_name="report") as reader:
+        reader.execute("SELECT 1 FROM runs")
+        with pytest.raises(Unavailable, match=f"pid {reader.info.backend_pid} .*'report'.* lock on runs"):
+            store.migrate()
+    store.migrate()
     store.close()
 
 

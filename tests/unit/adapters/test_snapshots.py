@@ -183,6 +183,24 @@ def test_damaged_snapshot_falls_back_to_the_newest_complete_one(moving, damage):
     assert (moving.run("b", "cat file"), moving.warnings) == (["good"], ["files_outdated"])
 
 
+@pytest.mark.parametrize("pattern", ["s00000002-*", "p2-*"])
+def test_snapshot_that_a_run_continued_without_never_expires(moving, pattern):
+    moving.options = {"history": timedelta(0)}
+    moving.run("a", "echo old > file")
+    moving.run("a", "echo new > file")
+    lost = moving.session.home.snapshot
+    blob = next((moving.root / "blobs/homes/ses_1").glob(pattern))
+    blob.rename(moving.root / "away")
+    for number in range(3):
+        moving.run("b", f"echo {number} > file")
+    [warning] = moving.session.home.warnings
+    assert blob.name in warning.message and warning.message.endswith(f"fork ses_1 --snapshot {Path(lost).name}")
+    assert BlobSnapshots(moving.blobs, 0).collect(moving.session, timedelta(0)) == 1
+    (moving.root / "away").rename(blob)
+    moving.settle(replace(moving.session.home, snapshot=lost))
+    assert moving.fork().run("c", "cat file") == ["new"]
+
+
 @pytest.mark.parametrize("path", ["../escaped", "link/escaped"])
 def test_manifest_cannot_write_outside_the_directory(moving, tmp_path, path):
     nodes = (Node("link", stat.S_IFLNK, 0, [], str(tmp_path)), Node(path, stat.S_IFREG, 0, [], ""))

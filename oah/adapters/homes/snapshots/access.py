@@ -12,7 +12,7 @@ from datetime import timedelta
 from itertools import islice
 from typing import IO
 
-from oah.adapters.homes.snapshots.format import WORK, Node, SnapshotDamaged, Tree
+from oah.adapters.homes.snapshots.format import GIT_STATE, WORK, Node, SnapshotDamaged, Tree
 from oah.adapters.homes.snapshots.store import SnapshotStore
 from oah.adapters.homes.snapshots.verification import Verification
 from oah.adapters.homes.workdir.archived import ArchivedDirectory
@@ -44,14 +44,15 @@ class BlobSnapshots:
             return _SnapshotDirectory(SnapshotStore(self.blobs, session.id), home.snapshot, self.limit)
         return ArchivedDirectory(self.blobs, home.work, self.limit) if home.archive and home.work else None
 
-    def read_files(self, session: Session, prefixes: tuple[str, ...]) -> dict[str, bytes]:
+    def read_files(self, session: Session, prefixes: tuple[str, ...], *, git_state: bool = False) -> dict[str, bytes]:
         """Return the saved working directory's files whose paths have one of these prefixes."""
         home = session.home
         if home is None or home.unsaved or home.snapshot is None or not is_snapshot_key(home.snapshot):
             raise Conflict("the last run has left no snapshot", code="snapshot_unavailable")
         store = SnapshotStore(self.blobs, session.id)
         with _translate_errors("snapshot_unavailable"):
-            nodes = map(Node.decode, store.read_manifest(_load_work(store, home.snapshot)))
+            tree = store.load(home.snapshot).trees.get(GIT_STATE) if git_state else _load_work(store, home.snapshot)
+            nodes = map(Node.decode, () if tree is None else store.read_manifest(tree))
             files = [each for each in nodes if stat.S_ISREG(each.mode) and each.path.startswith(prefixes)]
             if sum(each.size for each in files) > _MAX_BYTES_IN_MEMORY:
                 raise Conflict(f"the files exceed {_MAX_BYTES_IN_MEMORY >> 20} MiB", code="snapshot_unavailable")

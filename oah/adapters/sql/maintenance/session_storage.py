@@ -8,16 +8,16 @@ from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Any
 
-from sqlalchemy import Connection, exists, func, or_, select, text
+from sqlalchemy import Connection, Select, Text, and_, cast, exists, func, or_, select, text
 from sqlalchemy.dialects import postgresql, sqlite
 
 from oah.adapters.sql.columns import MICROSECOND, now_plus_us
-from oah.adapters.sql.db.decoding import decode_readable, row_decoder, skip_unreadable
+from oah.adapters.sql.db.decoding import decode_or, decode_readable, row_decoder, skip_unreadable
 from oah.adapters.sql.db.rows import SESSION_COLUMNS, decode_object, session_from_row
 from oah.adapters.sql.db.transaction import Repository, pick_columns
 from oah.adapters.sql.runs import transitions
 from oah.adapters.sql.runs.session_audit import audit_session
-from oah.adapters.sql.schema.blobs import session_activity
+from oah.adapters.sql.schema.blobs import idle_verdicts, session_activity
 from oah.adapters.sql.schema.bus import bus_routes
 from oah.adapters.sql.schema.fleet import schedules
 from oah.adapters.sql.schema.maintenance import audit
@@ -27,11 +27,35 @@ from oah.core.model.ids import WorkspaceId
 from oah.core.model.report import EMPTY_REPORT, RunReport, report_from_dict
 from oah.core.model.run import RunStatus
 from oah.core.model.session import Session, SessionState
-from oah.core.policy.maintenance.idle_sessions import Activity, IdleSession
+from oah.core.policy.maintenance.idle_sessions import Activity, IdleSession, KeepReason, Verdict
 
 _PAGE_ROWS = 200
 _RECENT_RUNS = 50
 _IS_OPEN = sessions.c.state == SessionState.OPEN
+_IS_BUSY = or_(
+    sessions.c.queued_count > 0,
+    sessions.c.unsettled > 0,
+    exists().where(runs.c.session_id == sessions.c.id, text(ACTIVE)),
+    exists().where(session_owners.c.session_id == sessions.c.id),
+)
+_IS_AUTOMATED = or_(*(exists().where(table.c.session_id == sessions.c.id) for table in (schedules, bus_routes)))
+_REOPENED_AT = (
+    select(func.max(audit.c.at))
+    .where(audit.c.subject == sessions.c.id, audit.c.action == "session.reopened")
+    .correlate(sessions)
+    .scalar_subquery()
+)
+# Each step of a run adds an event. A reopening, an upload and a repeated save need not.
+_VERSION = (
+    cast(sessions.c.event_seq, Text)
+    + " "
+    + func.coalesce(cast(_REOPENED_AT, Text), "")
+    + " "
+    + cast(sessions.c.has_uploads, Text)
+    + " "
+    + func.coalesce(cast(sessions.c.home, Text), "")
+)
+_VERDICT_IS_CURRENT = and_(idle_verdicts.c.session_id == sessions.c.id, idle_verdicts.c.version == _VERSION)
 
 
 class SessionStorageRepository(Repository):
@@ -53,23 +77,52 @@ class SessionStorageRepository(Repository):
                 ids = connection.scalars(query.where(sessions.c.id > ids[-1])).all()
             yield from self.read_sessions(ids)
 
-    def find_idle(self, age: timedelta, workspace_id: WorkspaceId | None) -> Iterator[IdleSession]:
+    def find_without_files(self, session_ids: Sequence[str], age: timedelta) -> Iterator[str]:
+        """Yield the sessions that do not exist, or were closed more than `age` ago and have never recorded a save."""
+        is_recent = or_(sessions.c.closed_at.is_(None), sessions.c.closed_at > now_plus_us(-(age // MICROSECOND)))
+        query = select(sessions.c.id, sessions.c.home, or_(_IS_OPEN, _IS_BUSY, is_recent))
+        for start in range(0, len(session_ids), _PAGE_ROWS):
+            page = session_ids[start : start + _PAGE_ROWS]
+            with self._database.read() as connection:
+                rows = connection.execute(query.where(sessions.c.id.in_(page))).all()
+            yield from set(page).difference(name for name, home, is_live in rows if is_live or _names_files(home))
+
+    def find_unknown_runs(self, run_ids: Sequence[str]) -> Iterator[str]:
+        """Yield the runs that do not exist."""
+        for start in range(0, len(run_ids), _PAGE_ROWS):
+            page = run_ids[start : start + _PAGE_ROWS]
+            with self._database.read() as connection:
+                known = connection.scalars(select(runs.c.id).where(runs.c.id.in_(page))).all()
+            yield from set(page).difference(known)
+
+    def find_idle(
+        self, age: timedelta, workspace_id: WorkspaceId | None, *, with_kept: bool = True
+    ) -> Iterator[IdleSession]:
         """Yield the open sessions that are older than `age`, and had no run or reopening during that time."""
         with self._database.read() as connection:
             cutoff = connection.execute(select(now_plus_us(-(age // MICROSECOND)))).scalar_one()
-        conditions = [_IS_OPEN, sessions.c.created_at < cutoff]
-        if workspace_id is not None:
-            conditions.append(sessions.c.workspace_id == workspace_id)
-        query = select(sessions.c.id).where(*conditions).order_by(sessions.c.id).limit(_PAGE_ROWS)
-        after = ""
-        while True:
+            conditions = [_IS_OPEN, sessions.c.created_at < cutoff]
+            if workspace_id is not None:
+                conditions.append(sessions.c.workspace_id == workspace_id)
+            remembered = _select_remembered(with_kept=with_kept).where(*conditions, idle_verdicts.c.last_at < cutoff)
+            rows = connection.execute(remembered).all()
+            is_remembered = exists().where(_VERDICT_IS_CURRENT)
+            ids = connection.scalars(select(sessions.c.id).where(*conditions, ~is_remembered)).all()
+        for start in range(0, len(rows), _PAGE_ROWS):
+            yield from decode_readable(_remembered_from_row, rows[start : start + _PAGE_ROWS])
+        ids = sorted(set(ids).difference(row.id for row in rows))
+        for start in range(0, len(ids), _PAGE_ROWS):
             with self._database.read() as connection:
-                ids = connection.scalars(query.where(sessions.c.id > after)).all()
-                page = _describe_all(connection, ids)
+                page = _describe_all(connection, ids[start : start + _PAGE_ROWS])
             yield from (each for each in page if each.activity.last_at < cutoff)
-            if len(ids) < _PAGE_ROWS:
-                return
-            after = ids[-1]
+
+    def remember(self, idle: IdleSession, verdict: Verdict) -> None:
+        """Record a verdict, which `find_idle` returns until the session changes."""
+        values = {"version": idle.version, "work": verdict.work, **asdict(idle.activity)}
+        with self._database.write() as connection:
+            insert = postgresql.insert if connection.dialect.name == "postgresql" else sqlite.insert
+            statement = insert(idle_verdicts).values(session_id=idle.session.id, **values)
+            connection.execute(statement.on_conflict_do_update(index_elements=["session_id"], set_=values))
 
     def close_unchanged(self, idle: IdleSession) -> bool:
         """Close a session under its lock, unless it has changed since it was found."""
@@ -95,6 +148,11 @@ def record_activity(connection: Connection, session_ids: Collection[str]) -> Non
             connection.execute(statement.on_conflict_do_update(index_elements=["session_id"], set_=values))
 
 
+def _names_files(home: object) -> bool:
+    """Return whether a stored home may refer to blobs. Retention deletes those."""
+    return bool(home.get("archive") or home.get("generation")) if isinstance(home, dict) else home is not None
+
+
 def _get_snapshot(session: Session) -> str | None:
     return None if session.home is None else session.home.snapshot
 
@@ -105,7 +163,35 @@ def _read_sessions(connection: Connection, session_ids: Collection[str]) -> list
 
 
 def _describe_all(connection: Connection, session_ids: Collection[str]) -> list[IdleSession]:
-    return decode_readable(partial(_describe, connection), _read_sessions(connection, session_ids))
+    # The versions are read first, so that a change during the other reads makes them outdated.
+    rows = connection.execute(select(sessions.c.id, _VERSION.label("version")).where(sessions.c.id.in_(session_ids)))
+    versions = {row.id: row.version for row in rows}
+    described = decode_readable(partial(_describe, connection), _read_sessions(connection, versions))
+    return [replace(each, version=versions[each.session.id]) for each in described]
+
+
+def _select_remembered(*, with_kept: bool) -> Select[Any]:
+    verdict = idle_verdicts.c
+    facts = (verdict.version, verdict.last_at, verdict.secured_change, verdict.work)
+    flags = (_IS_BUSY, sessions.c.held, _IS_AUTOMATED)
+    query = select(*pick_columns(sessions, SESSION_COLUMNS), *facts, *flags).where(_VERDICT_IS_CURRENT)
+    if not with_kept:
+        query = query.where(verdict.work.is_(None), sessions.c.held == 0, ~_IS_AUTOMATED)
+    return query.order_by(sessions.c.id)
+
+
+@row_decoder
+def _remembered_from_row(row: Any) -> IdleSession:
+    version, last_at, secured_change, work, busy, held, automated = row[len(SESSION_COLUMNS) :]
+    return IdleSession(
+        session=session_from_row(row[: len(SESSION_COLUMNS)]),
+        activity=Activity(last_at, secured_change),
+        is_busy=bool(busy),
+        is_held=bool(held),
+        is_automated=bool(automated),
+        version=version,
+        verdict=Verdict(None if work is None else decode_or(KeepReason, work, KeepReason.FILES)),
+    )
 
 
 @row_decoder
@@ -118,18 +204,11 @@ def _report_from_row(row: Any) -> RunReport | None:
 
 
 def _describe(connection: Connection, session: Session) -> IdleSession:
-    is_busy = or_(
-        sessions.c.queued_count > 0,
-        sessions.c.unsettled > 0,
-        exists().where(runs.c.session_id == session.id, text(ACTIVE)),
-        exists().where(session_owners.c.session_id == session.id),
-    )
-    is_automated = or_(*(exists().where(table.c.session_id == session.id) for table in (schedules, bus_routes)))
-    query = select(is_busy, sessions.c.held, is_automated).where(sessions.c.id == session.id)
-    busy, held, automated = map(bool, connection.execute(query).one())
+    query = select(_REOPENED_AT, _IS_BUSY, sessions.c.held, _IS_AUTOMATED).where(sessions.c.id == session.id)
+    reopened_at, *flags = connection.execute(query).one()
+    busy, held, automated = map(bool, flags)
     activity = _read_activity(connection, session) or _guess_activity(session)
-    reopenings = select(func.max(audit.c.at)).where(audit.c.subject == session.id, audit.c.action == "session.reopened")
-    if (reopened_at := connection.scalar(reopenings)) is not None:
+    if reopened_at is not None:
         activity = replace(activity, last_at=max(activity.last_at, reopened_at))
     return IdleSession(session=session, activity=activity, is_busy=busy, is_held=held, is_automated=automated)
 

@@ -47,8 +47,8 @@ class StatsRepository(Repository):
     def get_counts(self, workspace_id: WorkspaceId | None, *, lease: timedelta, ended: bool = True) -> StoreCounts:
         """Count runs and sessions in one workspace or in all.
 
-        Queued runs are taken from counters. The cost grows with the sessions and their deferred and subagent runs, and
-        with the whole history unless `ended` is false. Call this every few seconds rather than on every request.
+        Queued runs are taken from counters. The cost grows with the waiting sessions and their deferred and subagent
+        runs, and with the whole history unless `ended` is false. Call this every few seconds, not on every request.
         """
         workspace_filter: list[ColumnElement[bool]] = (
             [] if workspace_id is None else [runs.c.workspace_id == workspace_id]
@@ -155,18 +155,28 @@ class StatsRepository(Repository):
 
 
 def _select_ready(workspace_id: WorkspaceId | None) -> Select[Any, Any, Any]:
-    """Build a query for the ready runs, subagent runs and sessions, with two probes of ix_runs_waiting per session."""
+    """Build a query for the ready runs, subagent runs and sessions. It reads only sessions that have queued runs."""
 
     def count(condition: str) -> ColumnElement[int]:
         where = (runs.c.session_id == sessions.c.id, text(f"{QUEUED} AND {condition}"))
         return select(func.count()).select_from(runs).where(*where).scalar_subquery()
 
+    def find_next(*conditions: ColumnElement[bool]) -> ColumnElement[str]:
+        query = select(runs.c.session_id).where(text(QUEUED), *conditions)
+        return query.order_by(runs.c.session_id, runs.c.deferred, runs.c.class_rank).limit(1).scalar_subquery()
+
+    # This skips from session to session in ix_runs_waiting, whose order it asks for.
+    waiting = select(find_next().label("id")).cte("waiting", recursive=True)
+    waiting = waiting.union_all(select(find_next(runs.c.session_id > waiting.c.id)).where(waiting.c.id.is_not(None)))
     # Unlike `deferred` and `NOT deferred`, these conditions do not let the planner use another partial index.
     per_session = select(
         (sessions.c.queued_count - count("deferred = (SELECT true)")).label("eligible"),
         count(f"deferred = (SELECT false) AND class_rank = {CLASS_RANKS[RunClass.SUBAGENT]}").label("subagents"),
     ).where(
-        sessions.c.queued_count > 0, sessions.c.held == 0, ~exists().where(session_owners.c.session_id == sessions.c.id)
+        sessions.c.id == waiting.c.id,
+        sessions.c.queued_count > 0,
+        sessions.c.held == 0,
+        ~exists().where(session_owners.c.session_id == sessions.c.id),
     )
     if workspace_id is not None:
         per_session = per_session.where(sessions.c.workspace_id == workspace_id)

@@ -5,17 +5,15 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from datetime import datetime, timedelta
 
-from sqlalchemy import Connection, Text, case, cast, exists, func, select, text
+from sqlalchemy import Connection, case, exists, func, select, text
 
 from oah.adapters.sql.columns import now
 from oah.adapters.sql.postgres.diagnostics import CONNECTIONS
 from oah.adapters.sql.runs.listing import in_workspace
 from oah.adapters.sql.schema.blobs import SHARED_BASES, storage_formats
-from oah.adapters.sql.schema.runs import ACTIVE, ENDED, run_attempts, runs, sessions
-from oah.core.model.home import FileWarningCode
+from oah.adapters.sql.schema.runs import ACTIVE, ENDED, IS_UNSAVED, run_attempts, runs, sessions
 from oah.core.model.ids import WorkspaceId
 from oah.core.model.run import RunStatus
-from oah.core.model.session import SessionState
 from oah.core.policy.monitoring.failure_rates import MAX_RUNS, WINDOW, PoolOutcomes
 from oah.ports.store.activity import ConnectionSlots, WorkHealth
 
@@ -53,10 +51,7 @@ def _copies_repositories(connection: Connection) -> bool:
 
 def count_unsaved_sessions(connection: Connection) -> int:
     """See ports.store.activity.ActivityStore."""
-    is_unsaved = cast(sessions.c.home, Text).contains(f'"{FileWarningCode.NOT_SAVED}"')
-    return connection.execute(
-        select(func.count()).where(sessions.c.state == SessionState.OPEN, is_unsaved)
-    ).scalar_one()
+    return connection.execute(select(func.count()).select_from(sessions).where(text(IS_UNSAVED))).scalar_one()
 
 
 def _read_slots(connection: Connection) -> ConnectionSlots:

@@ -236,8 +236,9 @@ def _parse_url(url: str) -> dict[str, Any]:
 class Connector:
     """Factory for the different kinds of connection to one server."""
 
-    def __init__(self, url: str) -> None:
+    def __init__(self, url: str, *, process: str | None = None) -> None:
         self.generation = 0
+        self._application_name = "oah" if process is None else f"oah-{process}"
         self._info = _parse_url(url)
         options = self._info.get("options")
         self._overrides, self._info["options"] = split_options(str(options or os.environ.get("PGOPTIONS", "")))
@@ -266,7 +267,7 @@ class Connector:
         settings = {**SERVER_SETTINGS, **self._overrides, **settings}
         parameters: dict[str, Any] = {
             "connect_timeout": CONNECT_SECONDS,
-            "application_name": "oah",
+            "application_name": self._application_name,
             **KEEPALIVE_SETTINGS,
             **self._info,
             "client_encoding": "UTF8",

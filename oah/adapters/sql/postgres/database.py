@@ -43,11 +43,13 @@ class PostgresDatabase(Database):
 
     dialect = "postgresql"
 
-    def __init__(self, url: str, *, pool: int = 8, dispatch_pool: int | None = None) -> None:
+    def __init__(
+        self, url: str, *, pool: int = 8, dispatch_pool: int | None = None, process: str | None = None
+    ) -> None:
         self.url = url
         self.part = os.getpid() % COUNTER_SHARDS
         self._transactions = itertools.count()
-        connector = Connector(url)
+        connector = Connector(url, process=process)
         self._hot_engine = _create_engine(connector.open_hot, dispatch_pool or pool, reset_on_return=None)
         self._default_engine = _create_engine(connector.open_default, pool)
         self._migration_engine = _create_engine(connector.open_for_migration, None)

@@ -33,3 +33,15 @@ session_activity = Table(
     Column("snapshot", Text),
     Column("secured_change", Text),
 )
+
+# The idle rule's findings about a session, which are valid while `version` describes the session's row.
+idle_verdicts = Table(
+    "idle_verdicts",
+    metadata,
+    Column("session_id", Text, ForeignKey("sessions.id", ondelete="CASCADE"), primary_key=True),
+    Column("version", Text, nullable=False),
+    Column("last_at", Timestamp, nullable=False),
+    Column("secured_change", Text),
+    # A `KeepReason`, or null if the session holds no work.
+    Column("work", Text),
+)

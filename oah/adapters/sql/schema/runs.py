@@ -42,6 +42,7 @@ ENDED = "status IN ('completed', 'failed', 'cancelled', 'timed_out')"
 HAS_START_TIMEOUT = "status = 'queued' AND start_by IS NOT NULL"
 HAS_DEADLINE = "status = 'queued' AND deadline_at IS NOT NULL"
 HAS_ACTOR = "actor IS NOT NULL"
+IS_UNSAVED = """state = 'open' AND CAST(home AS TEXT) LIKE '%"files_not_saved"%'"""
 CLOSED = "state = 'closed'"
 HAS_PENDING_MAIL = "unsettled > 0 OR wake_run_id IS NOT NULL"
 ATTEMPT_TIMEOUT_REASONS = tuple(each.value for each in StopReason if each.is_attempt_timeout)
@@ -143,6 +144,8 @@ sessions = Table(
     Index("ix_sessions_closed_at", "closed_at", postgresql_where=text(CLOSED), sqlite_where=text(CLOSED)),
     # Used by diagnostics. Few sessions are held at a time.
     Index("ix_sessions_held", "id", postgresql_where=text("held = 1"), sqlite_where=text("held = 1")),
+    # Used by a gauge. It prevents a heap-only update only when `home` changes, which follows a much slower snapshot.
+    Index("ix_sessions_unsaved", "state", postgresql_where=text(IS_UNSAVED), sqlite_where=text(IS_UNSAVED)),
     # Sessions with unsettled messages or a wake in progress.
     Index("ix_sessions_unsettled", "id", postgresql_where=text(HAS_PENDING_MAIL), sqlite_where=text(HAS_PENDING_MAIL)),
     postgresql_with={"fillfactor": "60"},
@@ -270,6 +273,14 @@ Index("ix_runs_session_id_created_at", runs.c.session_id, runs.c.created_at)
 # Keep `id` out of these indexes: a plan made on an empty table could use them instead of the primary key.
 Index("ix_runs_workspace_id_created_at", runs.c.workspace_id, runs.c.created_at)
 Index("ix_runs_workspace_id_status", runs.c.workspace_id, runs.c.status)
+Index(
+    "ix_runs_actor",
+    runs.c.actor,
+    runs.c.workspace_id,
+    runs.c.created_at,
+    postgresql_where=text(HAS_ACTOR),
+    sqlite_where=text(HAS_ACTOR),
+)
 # Filtered lists. A run that succeeds on its first attempt never enters these indexes.
 UNSUCCESSFUL = "status IN ('failed', 'cancelled', 'timed_out')"
 for _column, _where in (

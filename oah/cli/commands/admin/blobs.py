@@ -1,8 +1,9 @@
-"""`oah blobs`: measure, verify, share and move blobs."""
+"""`oah blobs`: measure, verify, prune, share and move blobs."""
 
 from __future__ import annotations
 
 from dataclasses import asdict
+from datetime import timedelta
 
 import click
 
@@ -100,6 +101,39 @@ def accept_loss(connection: Connection, /, session_id: str, *, as_json: bool) ->
         emit_json({"session_id": session_id, "accepted": True})
     else:
         click.echo(f"the next run of {session_id} continues without the content that cannot be rebuilt")
+
+
+@blobs.command()
+@click.option(
+    "--min-age-minutes",
+    type=click.IntRange(0, 10**8),
+    default=15,
+    show_default=True,
+    help="Spare sessions that were created or closed more recently, because their files may still be in transit.",
+)
+@click.option("--dry-run", is_flag=True, help="List the orphaned blobs without deleting them.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@json_option
+@pass_connection
+def prune(connection: Connection, /, *, min_age_minutes: int, dry_run: bool, yes: bool, as_json: bool) -> None:
+    """Delete the blobs of sessions and runs that the database does not know.
+
+    Restoring a database leaves these behind, and they may be the only copy of the work since the backup. Run this with
+    the settings of the API.
+    """
+    from oah.bootstrap.storage import open_session_storage
+
+    min_age = timedelta(minutes=min_age_minutes)
+    with open_session_storage(connection.settings) as storage:
+        orphans = storage.orphans.find(min_age)
+        if orphans and not dry_run:
+            if not yes:
+                megabytes = sum(each.bytes for each in orphans) / 1e6
+                confirm(f"Delete {megabytes:,.1f} MB below {len(orphans)} prefix(es) for good?", abort=True)
+            orphans = storage.orphans.delete(orphans, min_age)
+    items = [{**asdict(each), "action": "would_delete" if dry_run else "deleted"} for each in orphans]
+    columns = (("PREFIX", field("prefix")), ("BYTES", field("bytes")), ("ACTION", field("action")))
+    print_list(items, columns, as_json=as_json)
 
 
 @blobs.command()

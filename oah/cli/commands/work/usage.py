@@ -13,9 +13,10 @@ from oah.cli.arguments import Parsed, actor_option, omit_unset, workspace_option
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.output import emit_json, field, json_option, print_list
 from oah.core.parsing.values import parse_timestamp
-from oah.errors import InvalidRequest
+from oah.errors import Forbidden, InvalidRequest
 
 if TYPE_CHECKING:
+    from oah.client import Client
     from oah.core import documents
 
 _DAY = Parsed("day", lambda text: parse_timestamp(text, now=datetime.now(UTC), zone=UTC).astimezone(UTC).date())
@@ -64,10 +65,22 @@ def usage(
         for name, report in reports.items()
         for group, totals in (*report["actors" if by == "actor" else "agents"].items(), ("(total)", report["usage"]))
     ]
-    print_list(rows, (("WORKSPACE", field("workspace")), (by.upper(), field(by)), *_AMOUNTS), as_json=False)
+    columns = [("WORKSPACE", field("workspace")), (by.upper(), field(by)), *_AMOUNTS]
+    if by == "actor" and (key_names := _read_key_names(client)):
+        columns.append(("KEY NAME", lambda row: key_names.get(row["actor"])))
+    print_list(rows, columns, as_json=False)
     for name, report in reports.items():
         if report["budget"]:
             click.echo(f"{name}: {_describe_budget(report['budget'])}")
+
+
+def _read_key_names(client: Client) -> dict[str, str]:
+    """Return the names of the API keys by their actors, or none if the caller may not list keys."""
+    try:
+        keys = client.keys()
+    except Forbidden:
+        return {}
+    return {f"key:{key['id']}": key["name"] for key in keys}
 
 
 @click.command()

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime
 from enum import StrEnum
 
@@ -15,6 +16,11 @@ from oah.core.model.watch import REPOSITORY_LABEL
 
 REF_FILES = (".git/HEAD", ".git/packed-refs", ".git/refs/", ".git/logs/refs/heads/")
 """The path prefixes of the files that `has_other_commits` needs."""
+CLONE_FILES = (*REF_FILES, ".git/index", ".git/worktrees/")
+"""The path prefixes of the files that `clone_has_hidden_work` needs."""
+WORKTREE_FILES = ("admin/index", "nested/")
+"""The path prefixes, in a worktree's saved git state, of the files that `worktree_has_hidden_work` needs."""
+_CACHED_ROOT_TREE = re.compile(rb"TREE.{4}\0\d+ \d+\n", re.DOTALL)
 _SERVER_REFS = ("refs/remotes/", "refs/oah/base", "refs/oah/synced", "refs/oah/retired")
 _COPIED_FROM_SERVER = ("clone:", "branch: Created from refs/remotes/", "branch: Created from origin/")
 
@@ -61,6 +67,13 @@ class Activity:
         return Activity(ended_at, digest if digest == self.secured_change else None)
 
 
+@dataclass(frozen=True, slots=True)
+class Verdict:
+    """The result of examining a session's files. `work` is None if they hold none."""
+
+    work: KeepReason | None
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class IdleSession:
     """An open session that has had no run for some time.
@@ -68,6 +81,8 @@ class IdleSession:
     Attributes:
         is_busy: Whether it has an unfinished run, a pending message or a live agent.
         is_automated: Whether a schedule or an event route submits to it.
+        version: Changes whenever the session's runs or files do.
+        verdict: The one that an earlier pass has recorded for this version.
     """
 
     session: Session
@@ -75,6 +90,8 @@ class IdleSession:
     is_busy: bool
     is_held: bool
     is_automated: bool
+    version: str = field(default="", compare=False)
+    verdict: Verdict | None = field(default=None, compare=False)
 
 
 def find_use(idle: IdleSession) -> KeepReason | None:
@@ -103,6 +120,24 @@ def find_work(idle: IdleSession) -> KeepReason | None:
     if idle.activity.secured_change is not None and not is_checkpoint_key(home.snapshot):
         return None
     return KeepReason.UNAPPLIED if session.repository is None else KeepReason.UNPUBLISHED
+
+
+def clone_has_hidden_work(files: Mapping[str, bytes]) -> bool:
+    """Return whether a clone may have work outside its diff: commits, staged changes or a linked worktree."""
+    if any(path.startswith(".git/worktrees/") for path in files) or _may_have_staged(files.get(".git/index")):
+        return True
+    refs = {path: content for path, content in files.items() if path.startswith(REF_FILES)}
+    return has_other_commits({path: content.decode(errors="surrogateescape") for path, content in refs.items()})
+
+
+def worktree_has_hidden_work(files: Mapping[str, bytes]) -> bool:
+    """Return whether a worktree may have staged changes, or has another worktree inside it."""
+    return any(path.startswith("nested/") for path in files) or _may_have_staged(files.get("admin/index"))
+
+
+def _may_have_staged(index: bytes | None) -> bool:
+    """A checkout, commit or reset caches the root tree in the index. Staging a change sets its entry count to -1."""
+    return index is not None and _CACHED_ROOT_TREE.search(index) is None
 
 
 def has_other_commits(files: Mapping[str, str]) -> bool:

@@ -5,6 +5,8 @@ from datetime import timedelta
 import pytest
 
 from oah.adapters.blobs.directory import DirectoryBlobs
+from oah.core.policy.maintenance.idle_sessions import KeepReason, Verdict
+from tests.support import eventually
 from tests.support.retention import age, age_all, done, prune
 
 
@@ -58,3 +60,24 @@ def test_damaged_row_is_not_closed_and_does_not_stop_pruning(store_driver, tmp_p
     store_driver.behind.query(f"UPDATE {table} SET {column} = '[1]'")
     assert list(store_driver.store.retention.sessions.find_idle(timedelta(days=1), None)) == []
     assert prune(store_driver, DirectoryBlobs(tmp_path))["runs"] == 1
+
+
+@pytest.mark.parametrize("change", ["run", "reopening", "upload", "save"])
+def test_change_of_a_session_outdates_its_verdict(store_driver, change):
+    sessions = store_driver.store.retention.sessions
+    age(store_driver, timedelta(days=2), "sessions.created_at")
+    [idle] = sessions.find_idle(timedelta(0), None)
+    sessions.remember(idle, Verdict(KeepReason.FILES))
+    [remembered] = sessions.find_idle(timedelta(0), None)
+    assert (remembered, remembered.verdict) == (idle, Verdict(KeepReason.FILES))
+    assert list(sessions.find_idle(timedelta(0), None, with_kept=False)) == []
+    if change == "run":
+        done(store_driver, "r1")
+    elif change == "reopening":
+        assert sessions.close_unchanged(remembered)
+        store_driver.store.sessions.reopen_session("s1", None, within=None)
+    else:
+        column = "has_uploads = true" if change == "upload" else """home = '{"snapshot": "other"}'"""
+        store_driver.behind.query(f"UPDATE sessions SET {column}")
+    found = eventually(lambda: list(sessions.find_idle(timedelta(0), None, with_kept=False)))
+    assert [each.verdict for each in found] == [None]

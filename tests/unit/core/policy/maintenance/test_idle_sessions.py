@@ -11,6 +11,7 @@ from oah.core.model.report import DiffSummary, RunReport
 from oah.core.model.repository import Publication
 from oah.core.model.session import Session, SessionState
 from oah.core.policy.maintenance import idle_sessions as policy
+from oah.core.policy.maintenance.idle_sessions import clone_has_hidden_work
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 PUSHED = Publication(branch="oah/s1", commit="a" * 40)
@@ -76,3 +77,17 @@ def test_checkpoint_is_newer_than_the_last_diff():
 )
 def test_commits_outside_the_checked_out_branch_are_found(files, expected):
     assert policy.has_other_commits(CLONE | files) is expected
+
+
+@pytest.mark.parametrize(
+    ("files", "expected"),
+    [
+        ({".git/index": b"DIRC..TREE\0\0\0\n\x003 1\n"}, False),
+        ({".git/index": b"DIRC..TREE\0\0\0\n\x00-1 1\nsrc\x002 0\n"}, True),
+        ({".git/index": b"DIRC.."}, True),
+        ({".git/worktrees/wt/HEAD": b"ref: refs/heads/main"}, True),
+    ],
+)
+def test_staged_changes_and_linked_worktrees_are_work(files, expected):
+    refs = {".git/HEAD": b"ref: refs/heads/main", ".git/refs/heads/main": b"1"}
+    assert clone_has_hidden_work(refs | files) is expected
