@@ -11,6 +11,7 @@ from dataclasses import replace
 from datetime import timedelta
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -299,6 +300,8 @@ def test_found_damage_sends_new_sessions_to_a_new_base_and_heals_the_next_save(t
         if "/packs/" in pack:
             DAMAGES[damage](world.direct, pack)
     found.run("b", ":")
+    assert not any(key.endswith("/open") for key in world.direct.keys("bases/"))
+    assert BlobSnapshots(world.direct, 0).verify([running.session])
     running.run("a", ":")
     new = world.check_out()
     new.run("a", ":")
@@ -332,3 +335,23 @@ def test_edited_clone_of_another_session_is_not_used(tmp_path):
     moving.source = None
     with pytest.raises(AgentError, match="cannot supply src/7 "):
         moving.start("b", ":")
+
+
+def test_damage_during_a_rebuild_never_leads_to_an_older_snapshot(tmp_path):
+    world = World(tmp_path)
+    first, moving = world.check_out(), world.check_out()
+    moving.run("a", "echo work > mine")
+    first.run("a", ":")
+    shared = Snapshot.decode(zstd.decompress(world.direct.get(first.session.home.snapshot))).packs
+    packs = {key for key in world.direct.keys("bases/") if "/packs/" in key}
+    for pack in packs - shared:
+        world.direct.delete(pack)
+
+    def clone(into, commit):
+        world.server.clone(into, commit)
+        shutil.rmtree(tmp_path / "blobs/bases", ignore_errors=True)
+
+    moving.source = SimpleNamespace(clone=clone, verify_history=world.server.verify_history)
+    with pytest.raises(AgentError, match="is missing"):
+        moving.run("b", ":")
+    assert (moving.run("b", "cat mine"), moving.warnings) == (["work"], ["files_rebuilt"])

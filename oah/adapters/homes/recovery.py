@@ -123,7 +123,10 @@ class Recovery:
         accepts_loss = is_loss_accepted(self._trees, self._previous)
         with self._trees.open_scratch() as scratch:
             rebuild = Rebuild(self._trees.store, self._source, scratch, damage=damage, accepts_loss=accepts_loss)
-            warnings = self._trees.restore(snapshot, names, rebuild)
+            try:
+                warnings = self._trees.restore(snapshot, names, rebuild)
+            except BaseDamaged as error:  # A pack was damaged after the rebuild had checked it.
+                raise BaseLost(str(error)) from error
         if rebuild.losses:
             warning = FileWarning(FileWarningCode.LOST, f"{damage}, and {'; '.join(rebuild.losses)}")
             return Recovered(omitted=tuple(rebuild.omitted), kept=(key,), warnings=[*warnings, warning])

@@ -71,13 +71,15 @@ def test_gauges_and_the_actor_filter_read_few_pages(driver, postgres_fresh_url):
     store = driver.store
     with recording_statements() as statements:
         assert store.activity.count_unsaved_sessions() == 1
-        assert store.stats.get_counts(None, lease=timedelta(1), ended=False).ready_sessions == 1
         assert not store.runs.list_runs(
             RunFilter(workspace_id="default", matching=ListFilter(actor="person:new"))
         ).items
+        assert store.stats.get_counts(None, lease=timedelta(1), ended=False).ready_sessions == 1
     with psycopg.connect(postgres_fresh_url, cursor_factory=psycopg.ClientCursor) as connection:
         for statement, parameters in statements:
-            if not statement.startswith("SET"):
+            if statement.startswith("SET"):
+                connection.execute(statement)
+            else:
                 [[plan]] = connection.execute(
                     f"EXPLAIN (ANALYZE, BUFFERS, FORMAT JSON) {statement}", parameters
                 ).fetchone()

@@ -46,8 +46,7 @@ class Substitutes:
         for neighbour in _list_neighbours(directory):
             if not wanted:
                 return
-            for _, line in read_index(index_path(neighbour)):
-                node = Node.decode(line)
+            for node in _read_indexed_nodes(neighbour):
                 if not wanted.isdisjoint(Chunk.decode(each).digest for each in node.chunks):
                     self._copy_chunks(neighbour, node.path, wanted)
 
@@ -88,7 +87,10 @@ def find_indexed_parts(directory: Path, references: Iterable[str]) -> dict[str, 
     for neighbour in _list_neighbours(directory):
         if not wanted:
             break
-        for part in read_parts(index_path(neighbour)).values():
+        parts = {}
+        with contextlib.suppress(OSError):
+            parts = read_parts(index_path(neighbour))
+        for part in parts.values():
             if part.reference in wanted:
                 lines = [line for _, line in parse_rows(part.rows.splitlines(keepends=True))]
                 if hash_chunk("\n".join(lines).encode()) == Chunk.decode(part.reference).digest:
@@ -100,6 +102,13 @@ def find_indexed_parts(directory: Path, references: Iterable[str]) -> dict[str, 
 def _list_neighbours(directory: Path) -> list[Path]:
     others = (index.with_name(index.stem[1:]) for index in directory.parent.glob(index_path(Path("*")).name))
     return list(dict.fromkeys((directory, *others)))
+
+
+def _read_indexed_nodes(directory: Path) -> Iterator[Node]:
+    """Yield the entries of an index up to any damage. Another session's fault must not stop this restore."""
+    with contextlib.suppress(OSError, ValueError, TypeError):
+        for _, line in read_index(index_path(directory)):
+            yield Node.decode(line)
 
 
 def _read_untrusted(root: Path, path: str) -> Iterator[bytes]:
