@@ -8,7 +8,7 @@ from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from pathlib import Path
 
-from oah.adapters.homes.rebuild import Rebuild
+from oah.adapters.homes.rebuild import BaseLost, Rebuild
 from oah.adapters.homes.session_trees import DESCRIPTIONS, SessionTrees, list_paths
 from oah.adapters.homes.snapshots.format import HOME, WORK, BaseDamaged, Snapshot, SnapshotDamaged
 from oah.core.model.artifact import accepted_loss_key, blob_generation, is_snapshot_key, snapshot_timestamp

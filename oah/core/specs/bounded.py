@@ -2,20 +2,20 @@
 
 from __future__ import annotations
 
-import contextlib
 from collections.abc import Sequence
 from itertools import islice
-from typing import Any
+from typing import Annotated, Any
 
 from pydantic import (
     BaseModel,
     ConfigDict,
     GetCoreSchemaHandler,
+    GetPydanticSchema,
+    TypeAdapter,
     ValidationError,
     ValidatorFunctionWrapHandler,
     model_validator,
 )
-from pydantic_core import ErrorDetails, InitErrorDetails, PydanticCustomError, SchemaError, SchemaValidator, core_schema
 
 MAX_ERRORS = 20
 
@@ -31,24 +31,25 @@ def _limit_invalid_items(schema: object) -> None:
     if isinstance(schema, dict) and schema.get("type") in ("list", "dict") and not schema.get("fail_fast"):
         inner: Any = {**schema, "fail_fast": True}
         schema.clear()
-        schema.update(
-            core_schema.no_info_wrap_validator_function(_list_invalid_items, inner, ref=inner.pop("ref", None))
-        )
+        function = {"type": "no-info", "function": _list_invalid_items}
+        schema.update(type="function-wrap", function=function, schema=inner)
+        if "ref" in inner:
+            schema["ref"] = inner.pop("ref")
 
 
 def _label_choice(choice: Any) -> object:
     """Keep the name that a list or map in a union has in the location of an error. The wrapper would change it."""
-    if isinstance(choice, dict) and choice["type"] in ("list", "dict"):
-        with contextlib.suppress(SchemaError):  # It refers to a definition outside itself.
-            return choice, SchemaValidator(choice).title
-    return choice
+    if not isinstance(choice, dict) or choice["type"] not in ("list", "dict") or "definition-ref" in repr(choice):
+        return choice
+    adapter: TypeAdapter[Any] = TypeAdapter(Annotated[Any, GetPydanticSchema(lambda *_: choice)])
+    return choice, adapter.validator.title
 
 
 def _list_invalid_items(value: object, validate: ValidatorFunctionWrapHandler) -> object:
     try:
         return validate(value)
     except ValidationError as error:
-        faults = error.errors(include_url=False)
+        faults: list[Any] = error.errors(include_url=False)
         if not (isinstance(value, list | dict) and faults[0]["loc"]):
             raise
     latest = faults
@@ -56,12 +57,12 @@ def _list_invalid_items(value: object, validate: ValidatorFunctionWrapHandler) -
     while latest and len(faults) < MAX_ERRORS and latest[0]["loc"][0] in keys:
         latest = _find_next_faults(value, keys.index(latest[0]["loc"][0]) + 1, validate)
         faults += latest
-    raise ValidationError.from_exception_data("items", [_repeat(fault) for fault in faults[:MAX_ERRORS]])
+    raise ValidationError.from_exception_data("items", faults[:MAX_ERRORS])
 
 
 def _find_next_faults(
     value: list[object] | dict[object, object], start: int, validate: ValidatorFunctionWrapHandler
-) -> list[ErrorDetails]:
+) -> list[Any]:
     """Return the errors of the first invalid item at or after a position."""
     try:
         validate(value[start:] if isinstance(value, list) else dict(islice(value.items(), start, None)))
@@ -71,11 +72,6 @@ def _find_next_faults(
             fault["loc"] = (start + int(fault["loc"][0]), *fault["loc"][1:])
         return faults
     return []
-
-
-def _repeat(fault: ErrorDetails) -> InitErrorDetails:
-    kind = PydanticCustomError(fault["type"], fault["msg"], fault.get("ctx"))
-    return {"type": kind, "loc": fault["loc"], "input": fault["input"]}
 
 
 class BoundedModel(BaseModel):

@@ -40,7 +40,7 @@ from oah.adapters.homes.snapshots.scan import (
     walk,
 )
 from oah.adapters.homes.snapshots.store import PackStore
-from oah.core.policy.storage.bases import is_from_checkout
+from oah.core.policy.storage.bases import is_from_checkout, is_shared
 from oah.core.policy.storage.snapshots import choose_omissions, rebuildable_directory
 
 PACK_BYTES = 4 * 1024 * 1024
@@ -244,7 +244,7 @@ class _PackWriter:
 class _KnownFiles:
     """The files that need no upload. Only the packs of `trees` are safe from collection, so no others are reused.
 
-    Nor is a pack that is known to be damaged. The files that it held are read from the directory again.
+    Nor is a pack of a base that is known to be damaged. The files that it held are read from the directory again.
 
     Parsing the whole index is slow. At first, only the rows of the changed parts are loaded. The others follow once
     there are enough new files that a move or a copy is worth finding.
@@ -255,7 +255,7 @@ class _KnownFiles:
         self._path = index_path(directory)
         self._trees = trees
         self._content = content
-        self._packs = {pack for tree in trees for pack in tree.packs if store.is_usable(pack)}
+        self._packs = {pack for tree in trees for pack in tree.packs if not is_shared(pack) or store.is_usable(pack)}
         self._parts = read_parts(self._path) if trees else {}
         self._lines: dict[str, tuple[str, int]] = {}
         self._new_bytes = 0
