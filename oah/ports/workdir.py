@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Iterable, Sequence
+from dataclasses import dataclass
 from datetime import timedelta
 from typing import IO, Protocol
 
@@ -85,6 +86,15 @@ class LocalDirectories(Protocol):
         ...
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DamagedBlob:
+    """A blob that is missing or changed, and the sessions whose current snapshots need it."""
+
+    key: str
+    problem: str
+    sessions: tuple[SessionId, ...]
+
+
 class Snapshots(Protocol):
     """The saved files of sessions. Methods raise Unavailable."""
 
@@ -92,9 +102,10 @@ class Snapshots(Protocol):
         """Return the working directory as the last run left it, or None if it was not saved."""
         ...
 
-    def read_files(self, session: Session, prefixes: tuple[str, ...]) -> dict[str, bytes]:
+    def read_files(self, session: Session, prefixes: tuple[str, ...], *, git_state: bool = False) -> dict[str, bytes]:
         """Return the saved working directory's files whose paths have one of these prefixes.
 
+        With `git_state`, the files are from a worktree's saved git state.
         Raises Conflict `snapshot_unavailable` if the last run left no snapshot, or the files are too large.
         """
         ...
@@ -115,6 +126,17 @@ class Snapshots(Protocol):
 
         Raises Conflict `snapshot_unavailable` if the current snapshot is incomplete. A run then needs the older ones.
         """
+        ...
+
+    def verify(self, sessions: Iterable[Session], *, check_bases: bool = True) -> list[DamagedBlob]:
+        """Read the sessions' current snapshots and all bases, and return the damaged blobs.
+
+        A damaged base is retired. A pack that is intact again loses its damage mark.
+        """
+        ...
+
+    def refers_to(self, session: Session, packs: Collection[str]) -> bool:
+        """Return whether the session's current snapshot needs one of these packs of a base."""
         ...
 
     def discard(self, session_id: SessionId) -> None:

@@ -9,6 +9,7 @@ import hashlib
 import re
 
 HOMES_ROOT = "homes/"
+RUN_ROOTS = ("recordings/", "outputs/")
 _CHECKPOINT_SUFFIX = ".checkpoint.snapshot"
 
 
@@ -34,7 +35,7 @@ def session_diff_key(run_id: str, attempt: int) -> str:
 
 def run_blob_prefixes(run_id: str) -> tuple[str, ...]:
     """Return the key prefixes that cover all of a run's blobs."""
-    return (f"recordings/{_sanitize_segment(run_id)}/", f"outputs/{_sanitize_segment(run_id)}/")
+    return tuple(f"{root}{_sanitize_segment(run_id)}/" for root in RUN_ROOTS)
 
 
 def home_archive_prefix(session_id: str) -> str:
@@ -54,6 +55,11 @@ def snapshot_name(generation: int, timestamp: float, content: bytes, *, checkpoi
 def pack_name(generation: int, nonce: str) -> str:
     """Name a pack within its session."""
     return f"p{generation}-{nonce}"
+
+
+def accepted_loss_key(snapshot: str) -> str:
+    """Return the key of the blob that lets a session restore this snapshot without the files of a damaged base."""
+    return f"{snapshot.rpartition('/')[0]}/{pack_name(blob_generation(snapshot), 'loss-accepted')}"
 
 
 def is_snapshot_key(key: str) -> bool:

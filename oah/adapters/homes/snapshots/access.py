@@ -5,15 +5,16 @@ from __future__ import annotations
 import errno
 import posixpath
 import stat
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import timedelta
 from itertools import islice
 from typing import IO
 
-from oah.adapters.homes.snapshots.format import WORK, Node, SnapshotDamaged, Tree
+from oah.adapters.homes.snapshots.format import GIT_STATE, WORK, Node, SnapshotDamaged, Tree
 from oah.adapters.homes.snapshots.store import SnapshotStore
+from oah.adapters.homes.snapshots.verification import Verification
 from oah.adapters.homes.workdir.archived import ArchivedDirectory
 from oah.adapters.homes.workdir.file_errors import file_error
 from oah.core.model.artifact import is_checkpoint_key, is_snapshot_key
@@ -22,7 +23,7 @@ from oah.core.model.session import Session
 from oah.core.model.session_file import FileEntry
 from oah.errors import Conflict
 from oah.ports.blobs import Blobs
-from oah.ports.workdir import ReadableDirectory
+from oah.ports.workdir import DamagedBlob, ReadableDirectory
 
 _MAX_BYTES_IN_MEMORY = 64 * 1024 * 1024
 
@@ -43,14 +44,15 @@ class BlobSnapshots:
             return _SnapshotDirectory(SnapshotStore(self.blobs, session.id), home.snapshot, self.limit)
         return ArchivedDirectory(self.blobs, home.work, self.limit) if home.archive and home.work else None
 
-    def read_files(self, session: Session, prefixes: tuple[str, ...]) -> dict[str, bytes]:
+    def read_files(self, session: Session, prefixes: tuple[str, ...], *, git_state: bool = False) -> dict[str, bytes]:
         """Return the saved working directory's files whose paths have one of these prefixes."""
         home = session.home
         if home is None or home.unsaved or home.snapshot is None or not is_snapshot_key(home.snapshot):
             raise Conflict("the last run has left no snapshot", code="snapshot_unavailable")
         store = SnapshotStore(self.blobs, session.id)
         with _translate_errors("snapshot_unavailable"):
-            nodes = map(Node.decode, store.read_manifest(_load_work(store, home.snapshot)))
+            tree = store.load(home.snapshot).trees.get(GIT_STATE) if git_state else _load_work(store, home.snapshot)
+            nodes = map(Node.decode, () if tree is None else store.read_manifest(tree))
             files = [each for each in nodes if stat.S_ISREG(each.mode) and each.path.startswith(prefixes)]
             if sum(each.size for each in files) > _MAX_BYTES_IN_MEMORY:
                 raise Conflict(f"the files exceed {_MAX_BYTES_IN_MEMORY >> 20} MiB", code="snapshot_unavailable")
@@ -76,6 +78,7 @@ class BlobSnapshots:
         if home is None or home.snapshot is None or not is_snapshot_key(home.snapshot):
             return 0
         store = SnapshotStore(self.blobs, session.id)
+        store.spare(home.kept)
         expired = [] if window is None else store.list_expired(home.snapshot, window)
         if not expired and not any(map(is_checkpoint_key, store.keys)):
             return 0
@@ -86,6 +89,16 @@ class BlobSnapshots:
             if not dry_run and window is not None:
                 store.collect(home.snapshot, window)
         return len(expired)
+
+    def verify(self, sessions: Iterable[Session], *, check_bases: bool = True) -> list[DamagedBlob]:
+        """Read the sessions' current snapshots and all bases, and return the damaged blobs."""
+        return Verification(self.blobs).run(sessions, check_bases=check_bases)
+
+    def refers_to(self, session: Session, packs: Collection[str]) -> bool:
+        """Return whether the session's current snapshot needs one of these packs of a base."""
+        key = None if session.home is None else session.home.snapshot
+        snapshot = SnapshotStore(self.blobs, session.id).find(key)
+        return snapshot is not None and not snapshot.packs.isdisjoint(packs)
 
     def discard(self, session_id: SessionId) -> None:
         """Delete the blobs that were copied for a fork whose session was not created."""
