@@ -9,11 +9,17 @@ from oah.core.model.workspace import Scope
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Person:
-    """A person as the identity provider describes them. `email` is set only if the provider has verified it."""
+    """A person as the identity provider describes them.
+
+    Attributes:
+        email: Set only if the provider has verified it.
+        remarks: The reasons why an address or groups are missing, for a person who is refused.
+    """
 
     name: str
     email: str | None
     groups: frozenset[str]
+    remarks: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -10,13 +10,17 @@ from oah.core.model.workspace import Scope
 from oah.errors import Forbidden, Unauthorized
 
 MAX_NAME_LENGTH = 320
+_GOOGLE_ISSUERS = ("https://accounts.google.com", "accounts.google.com")
+_GOOGLE_MAIL = ("@gmail.com", "@googlemail.com")
 
 
 def read_person(claims: Mapping[str, object], *, groups_claim: str, name_claim: str | None) -> Person:
     """Name a person by `name_claim`, a verified address or else the provider's ID. Raises `Unauthorized`."""
-    address = claims.get("email")
-    is_verified = claims.get("email_verified") in (True, "true")  # Amazon Cognito sends a string.
-    email = normalize_name(address) if isinstance(address, str) and "@" in address and is_verified else None
+    email = _read_verified_address(claims)
+    remarks = []
+    if email is not None and _is_personal_google_account(claims, email):
+        remarks.append(f"{email} is a personal Google account, which does not prove that you still have the address")
+        email = None
     name = claims.get(name_claim) if name_claim else email or f"id:{claims['sub']}"
     if not (isinstance(name, str) and name.isprintable() and 0 < len(name) <= MAX_NAME_LENGTH):
         raise Unauthorized(
@@ -25,7 +29,10 @@ def read_person(claims: Mapping[str, object], *, groups_claim: str, name_claim: 
     groups = _find_claim(claims, groups_claim)
     listed = groups if isinstance(groups, list) else [groups]
     return Person(
-        name=normalize_name(name), email=email, groups=frozenset(each for each in listed if isinstance(each, str))
+        name=normalize_name(name),
+        email=email,
+        groups=frozenset(each for each in listed if isinstance(each, str)),
+        remarks=tuple(remarks),
     )
 
 
@@ -55,16 +62,28 @@ def match_rules(person: Person, rules: Iterable[AccessRule]) -> list[AccessRule]
         return matching
     address = f"the address {person.email}" if person.email else "no verified email address"
     groups = f"the groups {', '.join(sorted(person.groups)[:20])}" if person.groups else "no groups"
-    raise Forbidden(
-        "your account has no access to OAH",
-        code="no_access",
-        hint=f"ask an administrator to add you; the identity provider reported {address} and {groups}",
-    )
+    report = "; ".join((f"the identity provider reported {address} and {groups}", *person.remarks))
+    hint = f"ask an administrator to add you; {report}"
+    raise Forbidden("your account has no access to OAH", code="no_access", hint=hint)
 
 
 def highest_scope(scopes: Iterable[Scope]) -> Scope:
     """Return the scope that implies the others."""
     return max(scopes, key=list(Scope).index)
+
+
+def _read_verified_address(claims: Mapping[str, object]) -> str | None:
+    address = claims.get("email")
+    is_verified = claims.get("email_verified") in (True, "true")  # Amazon Cognito sends a string.
+    return normalize_name(address) if isinstance(address, str) and "@" in address and is_verified else None
+
+
+def _is_personal_google_account(claims: Mapping[str, object], address: str) -> bool:
+    """Return whether Google has verified the address only once, so that its owner may since have lost the mailbox.
+
+    The claim `hd` marks an account that an organisation manages.
+    """
+    return claims.get("iss") in _GOOGLE_ISSUERS and not claims.get("hd") and not address.endswith(_GOOGLE_MAIL)
 
 
 def _find_claim(claims: Mapping[str, object], path: str) -> object:
