@@ -6,6 +6,7 @@ import httpx
 import pytest
 
 from oah.adapters.forge.client import ForgeClient
+from oah.adapters.forge.pull_requests import HttpForge
 from oah.core.model.forge import ItemKind, ItemRef, Line
 from oah.core.parsing.git_url import parse_git_url
 from oah.errors import AgentError
@@ -109,6 +110,41 @@ def test_pull_request_has_its_branches_and_submitted_reviews(repo, project):
     repo.update(pull, conflicts=True, fork=True, state="merged")
     item = project.read_item(ref(pull))
     assert (item.conflicts, item.from_fork, item.state, item.branch) == (True, True, "merged", "oah/s")
+
+
+@pytest.mark.parametrize("state", ["approved", "changes"])
+def test_dismissal_changes_no_comment_of_a_review(repo, project, state):
+    pull = repo.open(branch="oah/s")
+    review = repo.review(pull, "Summary", [("a.py", 3, "Never log the card number")], state=state)
+    before = project.read_item(ref(pull)).comments
+    repo.dismiss(pull, review)
+    assert len(before) == 2 and project.read_item(ref(pull)).comments == before
+
+
+@pytest.mark.parametrize("access", ["gitlab"])
+@pytest.mark.parametrize("hidden", [1, 100])
+def test_page_with_hidden_notes_is_not_the_last(repo, project, hidden):
+    pull = repo.open(branch="oah/s")
+    for number in range(100):
+        repo.mention_privately(pull) if number < hidden else repo.comment(pull, "Hello")
+    repo.comment(pull, "Last")
+    listed = HttpForge(sign=None).list_comments(parse_git_url(repo.url), TOKEN, pull.url)
+    for comments in (project.read_item(ref(pull)).comments, listed):
+        assert [each.text for each in comments] == ["Hello"] * (100 - hidden) + ["Last"]
+
+
+@pytest.mark.parametrize("access", ["github", "gitlab"])
+@pytest.mark.parametrize("has_link", [True, False])
+def test_page_after_an_unchanged_one_is_read(forge, repo, project, has_link):
+    forge.links_unchanged_pages = has_link
+    issue = repo.open()
+    repo.mention_privately(issue)
+    for _ in range(99):
+        repo.comment(issue, "Hello")
+    for text in ("First", "Second"):
+        project.read_item(ref(issue))
+        repo.comment(issue, text)
+        assert project.read_item(ref(issue)).comments[-1].text == text
 
 
 def test_conflict_that_the_forge_cannot_tell_is_unknown(repo, project):

@@ -14,7 +14,7 @@ from datetime import UTC, datetime, timedelta
 from email.utils import format_datetime
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from types import SimpleNamespace
-from urllib.parse import parse_qsl, unquote, urlsplit
+from urllib.parse import parse_qsl, unquote, urlencode, urlsplit
 
 import httpx
 
@@ -85,14 +85,22 @@ class MockRepository:
         return entries[-1]
 
     def comment(self, item, text, by="ann"):
-        return self._add(item, item.comments, text=text, by=by)
+        return self._add(item, item.comments, text=text, by=by, hidden=False)
+
+    def mention_privately(self, item):
+        """Add a note that the token may not read. GitLab removes it from a page that it has already cut."""
+        self.comment(item, "mentioned in a private project").hidden = True
 
     def review(self, item, text="", lines=(), by="ann", state="changes"):
         """Submit a review. Each line is a path, a line number or a range, and a text."""
-        review = self._add(item, item.reviews, text=text, by=by, state=state, lines=[])
+        review = self._add(item, item.reviews, text=text, by=by, state=state, lines=[], dismissed=False)
         for path, line, remark in lines:
             self._add(item, review.lines, text=remark, by=by, path=path, line=line, parent=None, resolved=False)
         return review
+
+    def dismiss(self, item, review):
+        review.dismissed = True
+        self._add(item, item.events, kind="dismiss", by="ann", review=review)
 
     def reply(self, item, parent, text, by="ann"):
         """Continue the review thread that the line comment `parent` opens."""
@@ -129,7 +137,10 @@ class MockRepository:
         self._add(item, item.events, kind="edit", by=by or item.by)
 
     def push(self, item):
+        """Move a pull request's head. As under a common branch rule, that dismisses its approvals."""
         self.update(item, head=f"{next(self.forge.ids):040x}")
+        for review in [each for each in item.reviews if each.state == "approved" and not each.dismissed]:
+            self.dismiss(item, review)
 
     def check(self, revision, name, state, description="", log=None, in_child=False):
         """Report a check. One with a log is a job of the forge's own CI. On GitHub, it can be `hung` or `cancelled`."""
@@ -156,6 +167,8 @@ class MockForge:
         self.forbidden = None
         """A pattern for the paths that no token may read."""
         self.is_limited = False
+        self.links_unchanged_pages = kind == "gitlab"
+        """Whether a 304 has the `Link` header."""
         self.version = "1.25.5"
 
     def create(self, name="shop"):
@@ -166,7 +179,8 @@ class MockForge:
         parts = urlsplit(url)
         query, sent = dict(parse_qsl(parts.query)), {"Date": format_datetime(self.clock.now(), usegmt=True)}
         self.hook("before", method, parts.path)
-        status, document = self._route(method, parts.path, query, headers, body)
+        paging = {}
+        status, document = self._route(method, parts.path, query, headers, body, paging)
         self.hook("after", method, parts.path)
         content = document if isinstance(document, str | bytes) else json.dumps(document, default=_format)
         content = content.encode() if isinstance(content, str) else content
@@ -176,10 +190,14 @@ class MockForge:
             token = headers.get("Authorization", "").encode()
             sent["ETag"] = f'W/"{hashlib.md5(token + content).hexdigest()}"'
             status, content = (304, b"") if headers.get("If-None-Match") == sent["ETag"] else (status, content)
+        if paging and (status != 304 or self.links_unchanged_pages):
+            address = f"https://public-name.test{parts.path}"  # A forge behind a proxy names another host.
+            links = (f'<{address}?{urlencode(query | {"page": page})}>; rel="{name}"' for name, page in paging.items())
+            sent["Link"] = ", ".join(links)
         self.requests.append((method, parts.path, query, body, status))
         return status, {"Content-Type": "application/json", **sent}, content
 
-    def _route(self, method, path, query, headers, body):
+    def _route(self, method, path, query, headers, body, paging):
         if found := re.fullmatch(r"/storage/(\w+)/(\d+)", path):
             return 200, self.repositories[found[1]].logs[int(found[2])].log + headers.get("Authorization", "")
         if found := re.fullmatch(r"/team/(\w+)/actions/runs/1/jobs/(\d+)/logs", path):  # Gitea's pages take no token.
@@ -193,7 +211,7 @@ class MockForge:
         token = headers.get("Authorization", "").removeprefix("Bearer ")
         files = (data for repo in self.repositories.values() for at, data in repo.files.items() if path.endswith(at))
         found = next(((200, each) for each in files), None)
-        return self._refuse(token, path) or found or self._call(method, path, query, body)
+        return self._refuse(token, path) or found or self._call(method, path, query, body, paging)
 
     def _refuse(self, token, path):
         if token not in self.tokens:
@@ -205,7 +223,7 @@ class MockForge:
             return 403, {"message": "Resource not accessible"}
         return None
 
-    def _call(self, method, path, query, body):
+    def _call(self, method, path, query, body, paging):
         if path == "/api/graphql":
             name, number = body["variables"]["id"].split(":")
             edits = [each for each in self.repositories[name].items[int(number)].events if each.kind == "edit"]
@@ -220,7 +238,8 @@ class MockForge:
         found = re.fullmatch(rf"{root}/(?:repos/team/|projects/team%2F)(\w+)/?(.*)", path)
         if not found or found[1] not in self.repositories:
             return 404, {}
-        api = {"github": GitHub, "gitea": Gitea, "gitlab": GitLab}[self.kind](self.repositories[found[1]], query, body)
+        kind = {"github": GitHub, "gitea": Gitea, "gitlab": GitLab}[self.kind]
+        api = kind(self.repositories[found[1]], query, body, paging)
         for pattern, handler in api.routes().items():
             if arguments := re.fullmatch(pattern, f"{method} {found[2]}"):
                 with contextlib.suppress(KeyError):
@@ -249,15 +268,19 @@ def labellings(item):
 
 
 class Api:
-    def __init__(self, repository, query, body):
-        self.repo, self.query, self.body = repository, query, body
+    def __init__(self, repository, query, body, paging):
+        self.repo, self.query, self.body, self.paging = repository, query, body, paging
 
     def page(self, entries):
         size = min(
             int(self.query.get("per_page") or self.query.get("limit", 30)), 50 if isinstance(self, Gitea) else 100
         )
-        start = (int(self.query.get("page", 1)) - 1) * size
-        return list(entries)[start : start + size]
+        entries, number = list(entries), int(self.query.get("page", 1))
+        if number > 1 or isinstance(self, GitLab):
+            self.paging["first"] = 1
+        if len(entries) > number * size and not isinstance(self, Gitea):  # Gitea omits it from several lists.
+            self.paging["next"] = number + 1
+        return entries[(number - 1) * size : number * size]
 
     def changed(self, parameter):
         since = datetime.fromisoformat(self.query[parameter])
@@ -311,7 +334,7 @@ class GitHub(Api):
             r"GET issues/(\d+)/comments": lambda n: self.page(map(self.plain_comment, items[n].comments)),
             r"POST issues/(\d+)/comments": self.post,
             r"PATCH issues/comments/(\d+)": self.patch,
-            r"GET issues/(\d+)/events": lambda n: self.page(map(self.event, labellings(items[n]))),
+            r"GET issues/(\d+)/events": lambda n: self.page(self.events(items[n])),
             r"GET pulls/(\d+)/reviews": lambda n: self.page(map(self.review, items[n].reviews)),
             r"GET pulls/(\d+)/comments": lambda n: self.page(
                 self.line_comment(c) | {"pull_request_review_id": r.id} for r in items[n].reviews for c in r.lines
@@ -399,10 +422,19 @@ class GitHub(Api):
             "label": {"name": "oah"},
         }
 
+    def events(self, item):
+        yield from map(self.event, labellings(item))
+        for each in (each for each in item.events if each.kind == "dismiss"):
+            review = {"review_id": each.review.id, "state": self.review_state(each.review).lower()}
+            yield {"id": each.id, "event": "review_dismissed", "created_at": each.at, "dismissed_review": review}
+
+    def review_state(self, each):
+        return self.REJECTED if each.state == "changes" else each.state.upper()
+
     def review(self, each):
         document = {name: value for name, value in self.comment(each).items() if not name.endswith("_at")}
         return document | {
-            "state": self.REJECTED if each.state == "changes" else each.state.upper(),
+            "state": "DISMISSED" if each.dismissed else self.review_state(each),
             "submitted_at": None if each.state == "pending" else each.at,
         }
 
@@ -485,7 +517,7 @@ class Gitea(GitHub):
         return super().item(item) | {"assets": [{"name": name, "uuid": link[-36:]} for name, link in item.assets]}
 
     def timeline(self, item):
-        events = [self.event(each) for each in item.events if each.kind != "edit"]
+        events = [self.event(each) for each in item.events if each.kind not in ("edit", "dismiss")]
         events += [self.comment(each) | {"type": "comment"} for each in item.comments]
         return sorted(events, key=lambda each: each["id"])
 
@@ -506,19 +538,26 @@ class Gitea(GitHub):
         }
 
     def review(self, each):
-        return super().review(each) | {"submitted_at": each.at, "comments_count": len(each.lines)}
+        fields = {"state": self.review_state(each), "dismissed": each.dismissed, "comments_count": len(each.lines)}
+        return super().review(each) | {"submitted_at": each.at, **fields}
 
 
 class GitLab(Api):
     def routes(self):
         items, item = self.repo.items, r"(?:issues|merge_requests)/(\d+)"
         return {
-            "GET ": lambda: {"id": self.repo.id, "default_branch": "main", "issues_enabled": True},
+            "GET ": lambda: {
+                "id": self.repo.id,
+                "default_branch": "main",
+                "issues_enabled": True,
+                "visibility": "public" if self.repo.is_public else "private",
+            },
             "GET (issues|merge_requests)": lambda name: self.page(
                 self.item(each) for each in self.changed("updated_after") if bool(each.branch) == (name != "issues")
             ),
             f"GET {item}": lambda n: self.item(items[n]),
-            f"GET {item}/discussions": lambda n: self.page(self.discussions(items[n])),
+            f"GET {item}/discussions": lambda n: self.readable(items[n], self.page(self.discussions(items[n]))),
+            f"GET {item}/notes": lambda n: self.readable(items[n], self.page(self.notes(items[n]))),
             f"POST {item}/discussions": lambda n: self.post_on_line(
                 n, *map(self.body["position"].get, ("new_path", "new_line")), self.body["body"]
             ),
@@ -585,6 +624,10 @@ class GitLab(Api):
         for note in self.notes(item):
             groups.setdefault(parents.get(note["id"]) or note["id"], []).append(note)
         return [{"id": str(first), "notes": notes} for first, notes in groups.items()]
+
+    def readable(self, item, entries):
+        hidden = {each.id for each in item.comments if each.hidden}
+        return [each for each in entries if int(each["id"]) not in hidden]
 
     def notes(self, item):
         def note(each, text, **more):

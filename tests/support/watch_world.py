@@ -11,11 +11,13 @@ from oah.core.model.ids import ClaimToken, EpochId, WorkerId
 from oah.core.model.report import DiffSummary, RunReport
 from oah.core.model.repository import Checkout, Publication
 from oah.core.model.run import Outcome, RunError, RunStatus
+from oah.core.model.step import StepKind, StepOutcome, StepReport
 from oah.core.model.usage import Usage
 from oah.core.model.workspace import DEFAULT_WORKSPACE
 from oah.core.policy.access.admission import Rules
 from oah.core.specs.watch import WatchSpec
-from oah.ports.store.protocol import RunFence, RunFilter, Settlement, StartClaim, StartedRun, SubmitLimits
+from oah.ports.store.protocol import OutputChunk, RunFence, RunFilter, Settlement, StartClaim, StartedRun, SubmitLimits
+from oah.ports.store.results import AgentStep
 from oah.services.monitoring.wait_reasons import DispatchState
 from oah.services.watches.access import ForgeAccess
 from oah.services.watches.definitions import WatchService
@@ -124,7 +126,19 @@ class WatchWorld:
         assert self.store.repositories.record_checkout(fence, replace(checkout, pushes=pushes, **changes))
         return pull
 
-    def finish(self, fence, pull=None, *, reply=None, error=None, status=None, files=1, warnings=(), **more):
+    def stream(self, fence, *parts):
+        """Record texts as live output, and each kind of step as a finished step."""
+        for part in parts:
+            if isinstance(part, StepKind):
+                report = StepReport(self.ids.nonce(), part, "Bash", StepOutcome.COMPLETED)
+                reports = (replace(report, outcome=None), report)
+                self.store.agent_steps.record([AgentStep(fence, each) for each in reports])
+            else:
+                self.store.attempts.append_output([OutputChunk(fence, part)])
+
+    def finish(
+        self, fence, pull=None, *, reply=None, error=None, status=None, files=1, warnings=(), source=None, **more
+    ):
         publication = Publication(branch="b", commit=pull and pull.head, pull_request_url=pull and pull.url)
         is_complete = error is None and status is None
         outcome = Outcome(
@@ -136,6 +150,7 @@ class WatchWorld:
                 usage=Usage(cost_usd=0.25),
                 diff=DiffSummary(files=files),
                 warnings=warnings,
+                source=source,
                 publication=publication if is_complete else None,
             ),
         )

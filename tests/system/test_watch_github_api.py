@@ -16,7 +16,7 @@ def exercise(forge):
     repo = forge.create()
     issue, pull = repo.open(), repo.open(branch="oah/s")
     repo.label(issue)
-    repo.review(pull, "Almost", [("a.py", 3, "Rename")])
+    repo.dismiss(pull, repo.review(pull, "Almost", [("a.py", 3, "Rename")]))
     repo.check("main", "tests", "failed", log="The end")
     repo.check("main", "slow", "hung", log="Waiting")
     repo.check("main", "lint", "passed")

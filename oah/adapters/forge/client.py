@@ -18,7 +18,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from email.utils import parsedate_to_datetime
 from functools import cached_property
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 from urllib.parse import urljoin, urlsplit
 
 from oah.errors import AgentError
@@ -37,6 +37,7 @@ _DEFAULT_LIMIT_SECONDS = 60
 _MAX_CACHED_BYTES = 64 * 1024 * 1024
 _MAX_ERROR_BYTES = 300
 _REDIRECTS = (301, 302, 307, 308)
+_LINK = re.compile(r'<([^>]*)>; *rel="?(\w+)')
 _SECONDARY_LIMIT = re.compile("secondary rate limit|abuse detection", re.IGNORECASE)
 
 
@@ -55,6 +56,18 @@ class Response:
     status: int
     headers: httpx.Headers
     body: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class Page:
+    """A polled document and the addresses in its `Link` header, by relation.
+
+    `has_cached_links` means that a 304 had no such header, so the list may have gained a page since.
+    """
+
+    document: Any
+    links: Mapping[str, str]
+    has_cached_links: bool
 
 
 class ForgeClient:
@@ -81,13 +94,19 @@ class ForgeClient:
 
     def poll(self, token: str, url: str) -> Any:
         """Return the document at a URL, which is transferred only if it has changed since the last poll."""
+        return self.poll_page(token, url).document
+
+    def poll_page(self, token: str, url: str) -> Page:
+        """Poll a document that may be one page of a list."""
         key = (url, _digest(token))
-        tag, body = self._cache.get(key)
-        response = self.send(token, "GET", url, headers={"If-None-Match": tag} if tag else {})
+        cached = self._cache.get(key)
+        response = self.send(token, "GET", url, headers={"If-None-Match": cached.tag} if cached.tag else {})
+        link = response.headers.get("Link", "")
         if response.status != 304:
-            body = response.body
-            self._cache.put(key, response.headers.get("ETag", ""), body)
-        return parse_json(url, body)
+            cached = _Cached(response.headers.get("ETag", ""), response.body, link)
+            self._cache.put(key, cached)
+        links = {relation: address for address, relation in _LINK.findall(link or cached.link)}
+        return Page(parse_json(url, cached.body), links, has_cached_links=not link)
 
     def download(self, token: str | None, url: str, *, max_bytes: int) -> bytes:
         """Return a file. Forges redirect to their storage, which gets no token."""
@@ -142,25 +161,31 @@ def parse_json(url: str, body: bytes) -> Any:
         raise AgentError(f"{url} did not return JSON", code="pull_request_failed") from None
 
 
+class _Cached(NamedTuple):
+    tag: str = ""
+    body: bytes = b""
+    link: str = ""
+
+
 class _ResponseCache:
-    """The `ETag` and body of the most recently used responses."""
+    """The most recently used responses that have an `ETag`."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._entries: OrderedDict[tuple[str, bytes], tuple[str, bytes]] = OrderedDict()
+        self._entries: OrderedDict[tuple[str, bytes], _Cached] = OrderedDict()
         self._size = 0
 
-    def get(self, key: tuple[str, bytes]) -> tuple[str, bytes]:
+    def get(self, key: tuple[str, bytes]) -> _Cached:
         with self._lock:
             if key in self._entries:
                 self._entries.move_to_end(key)
-            return self._entries.get(key, ("", b""))
+            return self._entries.get(key, _Cached())
 
-    def put(self, key: tuple[str, bytes], tag: str, body: bytes) -> None:
+    def put(self, key: tuple[str, bytes], response: _Cached) -> None:
         with self._lock:
             self._remove(key)
-            if tag:
-                self._entries[key] = (tag, body)
+            if response.tag:
+                self._entries[key] = response
                 self._size += self._measure(key)
             while self._size > _MAX_CACHED_BYTES:
                 self._remove(next(iter(self._entries)))

@@ -16,6 +16,7 @@ from urllib.parse import quote, urlencode
 from oah.adapters.forge import comments
 from oah.adapters.forge.client import ForgeClient, ForgeRefusal
 from oah.adapters.forge.github_app import AppTokens, Signer
+from oah.adapters.forge.paging import list_entries
 from oah.core.model.branches import PullRequestState, ReviewComment
 from oah.core.parsing.git_url import GitUrl
 from oah.core.policy.repositories.change_texts import revise
@@ -126,12 +127,14 @@ class HttpForge:
         """Return the reviews and comments of the pull request at `url` that come from trusted people, oldest first."""
         api, number = self.detect(repository, token), quote(url.rstrip("/").rpartition("/")[2], safe="")
         read = {"github": comments.read_github, "gitea": comments.read_gitea, "gitlab": comments.read_gitlab}[api.kind]
+        source = comments.Source(
+            get=lambda path: self._client.call(token, "GET", f"{api.url}/{path}"),
+            pages=lambda path: list_entries(self._client, token, f"{api.url}/{path}", is_gitea=api.kind == "gitea"),
+        )
         try:
             about = self._client.call(token, "GET", api.url)  # The repository may have become public.
             is_private = about.get("private") is True or about.get("visibility") == "private"
-            found = read(
-                lambda path: self._client.call(token, "GET", f"{api.url}/{path}"), number, is_private=is_private
-            )
+            found = read(source, number, is_private=is_private)
             return sorted((each for each in found if each.text.strip()), key=lambda each: each.written_at)
         except (LookupError, TypeError, AttributeError, ValueError):
             raise AgentError(f"the server did not list the comments of {url}", code="pull_request_failed") from None

@@ -208,10 +208,16 @@ class Proposal:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RunResult:
-    """The parts of a run that OAH reports on the forge. `pushed` is the commit that this run has pushed."""
+    """The parts of a run that OAH reports on the forge.
+
+    Attributes:
+        earlier: The agent's messages before the `reply`.
+        pushed: The commit that this run has pushed.
+    """
 
     status: RunStatus
     reply: str = ""
+    earlier: tuple[str, ...] = ()
     error: str = ""
     pushed: str | None = None
     changed_files: int = 0

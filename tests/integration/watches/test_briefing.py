@@ -4,6 +4,7 @@ import re
 
 import pytest
 
+from oah.core.model.step import StepKind
 from oah.core.policy.watches.prompts import THREAD_FILE
 from tests.support.mock_forge import KINDS
 from tests.support.watch_world import comments, start_issue, start_pull_request
@@ -282,3 +283,44 @@ def test_long_discussion_is_whole_in_the_file(world, repo):
     world.say(repo, issue, "/oah go\n\n<object> a")
     assert all(each in world.prompt() for each in ("It is broken", "Part 3", "2 more texts", "left out part"))
     assert "Part 0" not in world.prompt() and "Part 0" in everything(world)
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_own_push_keeps_the_line_comments_of_an_approval(world, repo):
+    _, session, pull = start_pull_request(world, repo)
+    world.say(repo, pull, "/oah tidy up")
+    repo.review(pull, "Fine", [("a.py", 3, "Never log the card number")], state="approved")
+    world.work(repo, session)
+    world.poll()
+    assert "Never log the card number" in world.prompt().partition("Act on the following")[2]
+
+    repo.review(pull, "Good now", state="approved")
+    world.work(repo, session)
+    world.poll()
+    assert len(world.runs()) == 3
+    world.say(repo, pull, "/oah once more")
+    assert "Good now" in world.prompt() and "withdrawn" not in world.prompt()
+
+
+def test_reply_has_the_findings_before_the_last_tool_call(world, repo):
+    issue, session = start_issue(world, repo)
+    fence = world.start(session)
+    world.stream(fence, "The total is rounded twice, @eve.", StepKind.TOOL, "\n\nThat is all, see above.")
+    world.finish(fence, reply="That is all, see above.", files=0, source="acp")
+    world.poll()
+    [reply] = comments(issue, "reply")
+    assert "rounded twice, @\u200beve" in reply.partition("That is all, see above.")[0]
+    assert reply.count("That is all") == 1 and world.runs()[-1].result == "That is all, see above."
+
+
+def test_review_posts_the_line_comments_of_an_earlier_message_once(world, repo):
+    pull = repo.open(branch="topic")
+    world.say(repo, pull, "/oah review")
+    fence = world.start(world.sessions()[-1])
+    first, second = (f'<line-comment path="a.py" line="{n}">Too low</line-comment>' for n in (3, 4))
+    world.stream(fence, f"Two remarks.\n{first}\n{second}", StepKind.TOOL, f"\n\n{second}")
+    world.finish(fence, reply=second, files=0, source="acp")
+    world.poll()
+    assert sorted(each.lines[0].line for each in pull.reviews) == [3, 4]
+    [summary] = comments(pull, "review")
+    assert "Two remarks." in summary and "Too low" not in summary

@@ -12,12 +12,11 @@ from typing import Any, ParamSpec, TypeVar
 from urllib.parse import urlencode
 
 from oah.adapters.forge.client import ForgeClient, ForgeRefusal, parse_json
+from oah.adapters.forge.paging import list_entries
 from oah.errors import AgentError
 
 P = ParamSpec("P")
 T = TypeVar("T")
-_PAGE_SIZE = 100
-_MAX_PAGES = 200
 _MAX_LOG_BYTES = 64 * 1024 * 1024
 
 
@@ -38,7 +37,7 @@ class TokenMemory:
 class ProjectApi:
     """A repository's API. Paths are relative to `url`, or to `root` if they start with a slash.
 
-    `page` is the repository's web address. `size_parameter` names the number of entries in one response.
+    `page` is the repository's web address.
     """
 
     client: ForgeClient
@@ -47,7 +46,7 @@ class ProjectApi:
     token: str = field(repr=False)
     page: str
     memory: TokenMemory
-    size_parameter: str = "per_page"
+    is_gitea: bool = False
 
     def get(self, path: str, **query: object) -> Any:
         """Return a document."""
@@ -64,15 +63,7 @@ class ProjectApi:
 
     def pages(self, path: str, *, within: str | None = None, **query: object) -> Iterator[Any]:
         """Yield the entries of a list, which may be the field `within` of each page."""
-        # Gitea has its own maximum, and filters a page after cutting it. Only an empty page ends its lists.
-        smallest = 1 if self.size_parameter == "limit" else _PAGE_SIZE
-        for page in range(1, _MAX_PAGES + 1):
-            found = self.get(path, **query, page=page, **{self.size_parameter: _PAGE_SIZE})
-            entries = (found[within] if within and found else found) or []
-            yield from entries
-            if len(entries) < smallest:
-                return
-        raise AgentError(f"{self._locate(path)} has more than {_MAX_PAGES} pages", code="pull_request_failed")
+        return list_entries(self.client, self.token, self._locate(path), query, is_gitea=self.is_gitea, within=within)
 
     def send(self, method: str, path: str, **body: Any) -> Any:
         """Send a document and return the response's."""

@@ -50,7 +50,7 @@ class HttpProjects:
             case "github":
                 return GitHubProject(api, app_id)
             case "gitea":
-                return GiteaProject(replace(api, size_parameter="limit"))
+                return GiteaProject(replace(api, is_gitea=True))
             case "gitlab":
                 return GitLabProject(api)
             case _:

@@ -127,11 +127,23 @@ class GitHubProject(HubProject):
 
     def _list_reviews(self, number: int) -> Iterator[Comment]:
         reviews = {each["id"]: each for each in self._api.pages(f"pulls/{number}/reviews") if each.get("submitted_at")}
-        yield from (self._read_comment(each, each) for each in reviews.values() if each["state"] != "DISMISSED")
+        reviews |= self._restore_dismissed(number, reviews.values())
+        yield from (self._read_comment(each, each) for each in reviews.values())
         for each in self._api.pages(f"pulls/{number}/comments") if reviews else ():
-            if (review := reviews.get(each["pull_request_review_id"])) and review["state"] != "DISMISSED":
+            if review := reviews.get(each["pull_request_review_id"]):
                 discussion = str(int(each.get("in_reply_to_id") or each["id"]))
                 yield replace(self._read_comment(each, review), place=_read_place(each), discussion=discussion)
+
+    def _restore_dismissed(self, number: int, reviews: Iterable[Any]) -> dict[int, Any]:
+        """Return the dismissed reviews with their earlier state, so that an approval does not become a request.
+
+        A branch rule can dismiss approvals at every push, including OAH's own. That withdraws none of their text.
+        """
+        dismissed = [each for each in reviews if each["state"] == "DISMISSED"]
+        events = self._api.pages(f"issues/{number}/events") if dismissed else ()
+        dismissals = (each["dismissed_review"] for each in events if each["event"] == "review_dismissed")
+        states = {each["review_id"]: each["state"].upper() for each in dismissals}
+        return {each["id"]: each | {"state": states.get(each["id"], "APPROVED")} for each in dismissed}
 
     def _find_labelling(self, number: int) -> Labelling | None:
         events = self._api.pages(f"issues/{number}/events")

@@ -63,11 +63,17 @@ def is_posting(view: View) -> bool:
 def list_notes(thread: Thread, result: RunResult, commit: str) -> list[Note]:
     """Split a review into its comments on lines and its summary. Each names its line, in case the forge refuses it."""
     notes = []
-    for index, (path, number, text) in enumerate(_FINDING.findall(result.reply)[:_MAX_FINDINGS]):
+    final = _FINDING.findall(result.reply)[:_MAX_FINDINGS]
+    places = {each[:2] for each in final}
+    earlier = [found for each in result.earlier for found in _FINDING.findall(each) if found[:2] not in places]
+    findings = [*final, *dict.fromkeys(earlier)][:_MAX_FINDINGS]
+    for index, (path, number, text) in enumerate(findings):
         line = Line(one_line(path, 500), int(number), commit)
         place = span(f"{line.path}:{line.number}")
         notes.append(Note(f"review-{thread.run_id}-{index}", f"{place}\n\n{defuse(text.strip())}", line=line))
     summary = _FINDING.sub("", result.reply, count=_MAX_FINDINGS).strip()
     if notes and not summary:
         summary = "See the comments on the lines."
-    return [*notes, Note(f"review-{thread.run_id}", texts.write_reply(thread, replace(result, reply=summary)))]
+    rest = (_FINDING.sub(lambda found: "" if found.groups() in findings else found[0], each) for each in result.earlier)
+    result = replace(result, reply=summary, earlier=tuple(filter(None, map(str.strip, rest))))
+    return [*notes, Note(f"review-{thread.run_id}", texts.write_reply(thread, result))]

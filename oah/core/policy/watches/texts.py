@@ -5,6 +5,7 @@ from __future__ import annotations
 from oah.core.model.run import RunStatus
 from oah.core.model.watch import MERGED, REOPENED, RunResult, SessionFacts, Thread
 from oah.core.parsing.forge_text import defuse, fence, one_line, printable
+from oah.core.policy.watches import answers
 from oah.core.policy.watches.view import View
 
 _MAX_WARNINGS = 10
@@ -27,7 +28,9 @@ _SETUP_HINT = "If the setup needs a host that the agent may not reach, allow it 
 def write_reply(thread: Thread, result: RunResult) -> str:
     """Write the comment that reports a thread's finished run."""
     is_complete = result.status is RunStatus.COMPLETED
-    parts = [defuse(result.reply) or ("The agent gave no reply." if is_complete else "")]
+    reply = defuse(result.reply)
+    earlier = answers.write_earlier(result.earlier, reply)
+    parts = [earlier, reply or ("The agent gave no reply." if is_complete and not earlier else "")]
     if not is_complete:
         parts.append(_describe_error(result.error or result.status))
     if result.warnings:

@@ -1,0 +1,49 @@
+"""Which of an agent's earlier messages reach the forge."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from oah.core.policy.watches.answers import list_earlier_messages, write_earlier
+
+TOOL = ("run.step_started", {"kind": "tool"})
+MODEL = ("run.step_started", {"kind": "model"})
+CHECK = ("run.step_started", {"kind": "step"})
+CHECKED = ("run.step_finished", {"kind": "step"})
+ATTEMPT = ("run.started", {})
+
+
+@pytest.mark.parametrize(
+    ("stream", "reply", "earlier"),
+    [
+        (["Found ", "it.", TOOL, MODEL, "\n\nDone."], "Done.", ["Found it."]),
+        (["Found it.", "\n\nDone."], "Done.", ["Found it."]),
+        (["Found it.", "\n\nDone.", TOOL], "Done.", ["Found it."]),
+        (["Found it.", TOOL], "Found it.", []),
+        (["Found it.", TOOL], "", ["Found it."]),
+        ([TOOL, "Done."], "Done.", []),
+        ([CHECK, "Cloning", CHECKED, "Found it.", TOOL, "Done.", CHECK, "1 passed", CHECKED], "Done.", ["Found it."]),
+        (["Cloning", CHECK, CHECKED, TOOL, "Done.", "1 passed", CHECK, CHECKED], "Done.", []),
+        (["Done.", CHECK, "1 failed", CHECKED, "A typo.", TOOL, "\n\nFixed."], "Done.\n\nFixed.", ["A typo."]),
+        (["Found it.", TOOL, "Half a sen", ATTEMPT, "Found it.", TOOL, "Done."], "Done.", ["Found it."]),
+    ],
+)
+def test_earlier_messages_have_only_the_agents_other_text(stream, reply, earlier):
+    pairs = (("run.output", {"text": each}) if isinstance(each, str) else each for each in stream)
+    events = [SimpleNamespace(type=name, data=data) for name, data in pairs]
+    assert list(list_earlier_messages(events, reply)) == earlier
+
+
+@pytest.mark.parametrize(
+    ("lengths", "reply_length", "is_shown"),
+    [([], 5, False), ([3], 30, True), ([40, 900], 300, True), ([200, 200], 300, False)],
+)
+def test_section_is_omitted_only_before_a_substantial_reply(lengths, reply_length, is_shown):
+    assert bool(write_earlier(["x" * each for each in lengths], "y" * reply_length)) == is_shown
+
+
+def test_section_keeps_the_longest_messages_that_fit_and_cannot_be_closed_early():
+    section = write_earlier(["a" * 15_000, "</details>", "b" * 25_000, "c" * 20_000], "Done.")
+    assert len(section) < 50_000 and "aaa" not in section and "only in the session" in section
+    assert section.count("</details>") == 1
+    assert section.index("/details") < section.index("bbb") < section.index("ccc")
