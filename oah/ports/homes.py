@@ -141,6 +141,10 @@ class Homes(Protocol):
         """
         ...
 
+    def has_directories(self, session: Session, rules: HomeRules) -> bool:
+        """Return whether this host has all of a session's directories."""
+        ...
+
     def least_recently_used(self) -> Sequence[SessionId]:
         """Return the sessions that have directories on this host's own disk."""
         ...

@@ -8,6 +8,8 @@ from pathlib import Path
 
 from oah.core.model.ids import SessionId
 from oah.core.model.worker import WorkerUse
+from oah.core.policy.scaling import pod_life
+from oah.ports.store.protocol import RunFence
 
 
 class SoleSession:
@@ -15,6 +17,7 @@ class SoleSession:
 
     Attributes:
         id: The session, or None while the worker is fresh.
+        attempt: The last attempt that this process has started.
     """
 
     def __init__(self, directory: Path) -> None:
@@ -22,6 +25,7 @@ class SoleSession:
         self._spent_record = directory / "sole-session.spent"
         self._lock = threading.Lock()
         self.id: SessionId | None = None
+        self.attempt: RunFence | None = None
         self.use = WorkerUse.FRESH
         if self._spent_record.exists():
             self.use = WorkerUse.SPENT
@@ -34,19 +38,21 @@ class SoleSession:
         with self._lock:
             return self.use is not WorkerUse.SPENT and self.id in (None, session_id)
 
-    def bind(self, session_id: SessionId) -> None:
-        """Record an admitted session, before any of its files or processes exist. Raises OSError."""
+    def bind(self, attempt: RunFence) -> None:
+        """Record an admitted session's attempt, before any of its files or processes exist. Raises OSError."""
         with self._lock:
             if self.id is None:
-                self._record.write_text(session_id, encoding="utf-8")
-                self.id = session_id
-            self.use = WorkerUse.SERVING
+                self._record.write_text(attempt.session_id, encoding="utf-8")
+                self.id = attempt.session_id
+            self.attempt = attempt
+            self.use = pod_life.decide(self.use, pod_life.Leased()).use
 
-    def advance(self, use: WorkerUse, *, is_current: Callable[[], bool] = lambda: True) -> None:
-        """Enter a stage, unless `is_current` finds that the session was claimed since it was chosen. Raises OSError."""
+    def advance(self, use: WorkerUse, *, is_current: Callable[[], bool] = lambda: True) -> bool:
+        """Enter a stage, or return False if the session was claimed since that was chosen. Raises OSError."""
         with self._lock:
             if not is_current():
-                return
+                return False
             if use is WorkerUse.SPENT:
                 self._record.rename(self._spent_record)  # This needs no space on a full disk.
             self.use = use
+            return True

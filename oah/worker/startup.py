@@ -28,6 +28,7 @@ def prepare_worker(
     *,
     host_lost: Callable[[HostLost], None],
     refresh_deadlines: Callable[[], None],
+    after_recovery: Callable[[], None],
     cordons: Callable[[], None],
 ) -> None:
     """Kill leftover processes, deliver spooled outcomes, recover runs, pass the preflight and load cordons.
@@ -46,6 +47,7 @@ def prepare_worker(
     _retry(settler.deliver_spooled, stopping)
     if previous_ids:
         _retry(lambda: context.recover.recover_dead_workers(previous_ids, by=worker_id), stopping)
+    _retry(after_recovery, stopping)
     context.outcomes.record_worker_id(worker_id)
     _retry(context.epochs.current, stopping)
     if context.preflight is not None:

@@ -270,13 +270,13 @@ class Worker(ThreadComponent):
         sole = self._context.sole_session
         if sole is None:
             return
-        if sole.id is not None:  # The container has restarted.
-            self._unsaved.add(sole.id)
         self._retirement = Retirement(
             self._context,
             sole,
             self.table,
             self._slots,
+            unsaved=self._unsaved,
+            is_accepting=lambda: self._claimer.accepting and not self._draining,
             is_leaving=lambda: self._draining or self._claim_gate.cordoned,
             on_change=self._claim_gate.on_lanes_changed,
         )
@@ -418,6 +418,7 @@ class Worker(ThreadComponent):
             self.stopping,
             host_lost=self._on_host_lost,
             refresh_deadlines=self._refresh_deadlines,
+            after_recovery=self._resume_sole_session,
             cordons=self._cordons,
         )
         with contextlib.suppress(Unavailable):
@@ -427,6 +428,10 @@ class Worker(ThreadComponent):
             self.report()
 
     # --- component callbacks ---
+
+    def _resume_sole_session(self) -> None:
+        if self._retirement is not None:
+            self._retirement.resume_after_restart()
 
     def _on_profile_checked(self) -> None:
         self.slot_scaler.shares.set_lanes((*self._context.served_lanes, *self._context.home_lanes))

@@ -281,6 +281,11 @@ class DirectoryHomes:
             warnings=(*state.warnings, warning),
         )
 
+    def has_directories(self, session: Session, rules: HomeRules) -> bool:
+        """See ports.homes.Homes."""
+        trees = SessionTrees(self._directories, self._blobs, session, rules)
+        return all(map(trees.exists, trees.paths))
+
     def least_recently_used(self) -> list[SessionId]:
         """See ports.homes.Homes."""
         used = {home.name: modified_at(sidecar(home, "archive")) for home in list_homes(self._directories.own)}

@@ -196,11 +196,12 @@ class ReleaseRequest:
 class BindRequest:
     """Request to make a leased session ready at its previous score, but only for workers on `host`.
 
+    Without a `token`, it moves a session that is ready. The session keeps its class if that is the more urgent one.
     `tick` reports the session once `wait` has elapsed.
     """
 
     session_id: SessionId
-    token: ClaimToken
+    token: ClaimToken | None
     ready_class: ReadyClass
     host: str
     wait: timedelta

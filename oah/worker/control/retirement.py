@@ -1,4 +1,4 @@
-"""Move a single-use worker through its stages. The controller deletes its pod once it reports that it is spent."""
+"""Move a single-use worker through its stages. `oah/core/policy/scaling/pod_life.py` decides them."""
 
 from __future__ import annotations
 
@@ -7,19 +7,24 @@ from collections.abc import Callable
 from datetime import timedelta
 
 from oah.core.model.ids import SessionId
-from oah.core.model.run import RunStatus
-from oah.core.model.session import SessionState
+from oah.core.model.run import ReadyClass, RunStatus
+from oah.core.model.session import Session, SessionState
 from oah.core.model.worker import WorkerUse
-from oah.core.policy.scaling.single_use import IdleSession, decide_use
+from oah.core.policy.scaling import pod_life
 from oah.errors import NotFound
+from oah.ports.broker.protocol import BindRequest
+from oah.ports.store.protocol import RunFence
 from oah.ports.store.types import RunFilter
 from oah.worker.capacity.slots import Slots
 from oah.worker.context import WorkerContext
 from oah.worker.sole_session import SoleSession
 from oah.worker.state.lease_table import LeaseTable
+from oah.worker.unsaved_files import UnsavedFiles
 
 log = logging.getLogger(__name__)
 _UNFINISHED = tuple(status for status in RunStatus if not status.terminal)
+_WITHOUT_SNAPSHOT = (None, "worker_lost")
+"""The outcomes of an attempt that has not recorded its files."""
 
 
 class Retirement:
@@ -32,28 +37,65 @@ class Retirement:
         table: LeaseTable,
         slots: Slots,
         *,
+        unsaved: UnsavedFiles,
         is_leaving: Callable[[], bool],
+        is_accepting: Callable[[], bool],
         on_change: Callable[[], None],
     ) -> None:
         self._context = context
         self._sole = sole
         self._table = table
         self._slots = slots
+        self._unsaved = unsaved
         self._is_leaving = is_leaving
+        self._is_accepting = is_accepting
         self._on_change = on_change
         self._announced = sole.use
         self._active_at = context.clock.monotonic()
-        self._unready_at = self._active_at
+        self._ready_since: float | None = None
+        self._recorded: set[RunFence | None] = set()
+        """The attempts whose changes the session's record covers. None stands for those before a restart."""
 
     def record_activity(self) -> None:
         """Start the idle time again."""
         self._active_at = self._context.clock.monotonic()
 
+    def resume_after_restart(self) -> None:
+        """Tie the session to this disk before a fresh worker starts its recovered run. Raises Unavailable."""
+        if (session_id := self._sole.id) is not None:
+            self._mark_unsaved(session_id)
+            self._unsaved.add(session_id)
+
     def __call__(self) -> None:
-        """Update the stage, and announce a new one. Raises Unavailable."""
+        """Take the next step, and announce a new stage. Raises Unavailable or EpochMismatch."""
+        session_id = self._sole.id
+        action = None if session_id is None or not self._sole.use.has_session else self._advance(session_id)
+        self._announce()
+        if session_id is None:
+            return
+        if action is pod_life.Action.SAVE:
+            self._mark_unsaved(session_id)
+            self._unsaved.add(session_id)
+            self._unsaved.retry()
+        elif action is pod_life.Action.TAKE:
+            self._take(session_id)
+
+    def _advance(self, session_id: SessionId) -> pod_life.Action | None:
         sole = self._sole
-        if sole.id is not None and sole.use.has_session:
-            self._advance(sole.id)
+        drops = self._table.drop_count
+        if self._is_leased():
+            self._ready_since = None
+            sole.advance(pod_life.decide(sole.use, pod_life.Leased(has_children=self._has_unfinished_children())).use)
+            return None
+        try:
+            step = pod_life.decide(sole.use, self._observe_idle(session_id))
+        except NotFound:
+            step = pod_life.decide(sole.use, pod_life.Deleted())
+        entered = sole.advance(step.use, is_current=lambda: not self._is_leased() and self._table.drop_count == drops)
+        return step.action if entered else None
+
+    def _announce(self) -> None:
+        sole = self._sole
         use = sole.use
         if use is self._announced:
             return
@@ -63,19 +105,11 @@ class Retirement:
         if use is WorkerUse.SPENT and sole.id is not None:
             self._end_preference(sole.id)
 
-    def _advance(self, session_id: SessionId) -> None:
-        table = self._table
-        drops = table.drop_count
-        if len(table):
-            self._unready_at = self._context.clock.monotonic()
-            self._sole.advance(WorkerUse.DELEGATING if self._has_unfinished_children() else WorkerUse.SERVING)
-            return
-        idle_limit = timedelta(0) if self._is_leaving() else self._context.rules.warm_idle
-        try:
-            use = decide_use(self._read_session(session_id), idle_limit=idle_limit)
-        except NotFound:
-            use = WorkerUse.SPENT
-        self._sole.advance(use, is_current=lambda: not len(table) and table.drop_count == drops)
+    # --- facts ---
+
+    def _is_leased(self) -> bool:
+        """Return whether the worker has its session. An attempt that has lost its lease can still be closing."""
+        return bool(len(self._table) or self._slots.working)
 
     def _has_unfinished_children(self) -> bool:
         """Query SQL, because a parent can also wait by polling its children, which the worker does not see."""
@@ -84,24 +118,67 @@ class Retirement:
         )
         return any(self._context.store.runs.list_runs(where).items for where in filters)
 
-    def _read_session(self, session_id: SessionId) -> IdleSession:
+    def _observe_idle(self, session_id: SessionId) -> pod_life.Idle:
         context = self._context
-        session = context.store.sessions.get_session(session_id, None)
+        session, disk = self._read_disk(session_id, self._sole.attempt)
         overview = context.store.sessions.get_overviews([session_id]).get(session_id)
         queued = context.store.queues.get_queued_sessions([session_id], context.epochs.current())
         now = context.clock.monotonic()
         if not any(each.ready_class is not None and not each.holds for each in queued):
-            self._unready_at = now
-        home = session.home
-        is_here = home is not None and home.place == context.place
+            self._ready_since = None
+        elif self._ready_since is None:
+            self._ready_since = now
         # An active run that this worker does not hold is asleep or on another worker.
         has_active_run = overview is not None and overview.active_run_id is not None
-        return IdleSession(
-            is_unsaved=is_here and home is not None and not home.is_saved,
-            has_left=session.state is SessionState.CLOSED or has_active_run or not is_here,
-            idle_for=timedelta(seconds=now - self._active_at),
-            ready_for=timedelta(seconds=now - self._unready_at),
+        return pod_life.Idle(
+            disk=disk,
+            has_left=session.state is SessionState.CLOSED or has_active_run,
+            has_idled_out=self._is_leaving() or now - self._active_at >= context.rules.warm_idle.total_seconds(),
+            ready_for=None if self._ready_since is None else timedelta(seconds=now - self._ready_since),
+            is_accepting=self._is_accepting(),
         )
+
+    def _read_disk(self, session_id: SessionId, attempt: RunFence | None) -> tuple[Session, pod_life.Disk]:
+        """Read the attempt's outcome first, so that the session has the snapshot that was recorded with it."""
+        context = self._context
+        if attempt not in self._recorded and self._has_ended_in_order(attempt):
+            self._recorded.add(attempt)
+        session = context.store.sessions.get_session(session_id, None)
+        rules = context.profile(session.lane.profile).home
+        is_interrupted = (
+            attempt not in self._recorded and rules is not None and context.homes.has_directories(session, rules)
+        )
+        disk = pod_life.classify_disk(session.home, context.place, is_interrupted=is_interrupted)
+        if disk is pod_life.Disk.UNSAVED:
+            self._recorded.add(attempt)
+        return session, disk
+
+    def _has_ended_in_order(self, attempt: RunFence | None) -> bool:
+        if attempt is None:
+            return False
+        attempts = self._context.store.runs.list_attempts(attempt.run_id)
+        return any(each.attempt == attempt.attempt and each.outcome not in _WITHOUT_SNAPSHOT for each in attempts)
+
+    # --- actions ---
+
+    def _mark_unsaved(self, session_id: SessionId) -> None:
+        """Record that the disk is ahead. SQL refuses that while the session has an owner, so a later poll retries."""
+        attempt = self._sole.attempt
+        try:
+            session, disk = self._read_disk(session_id, attempt)
+        except NotFound:
+            return
+        home = session.home
+        if home is None or disk is not pod_life.Disk.AHEAD:
+            return
+        if self._context.store.conversations.replace_idle_home(session_id, home, pod_life.mark_unsaved(home)):
+            self._recorded.add(attempt)
+
+    def _take(self, session_id: SessionId) -> None:
+        context = self._context
+        if context.place is not None:
+            request = BindRequest(session_id, None, ReadyClass.BACKGROUND, context.place, context.rules.affinity)
+            context.broker.bind(context.epochs.current(), [request])
 
     def _end_preference(self, session_id: SessionId) -> None:
         """Keep the session's next run from waiting for this worker."""

@@ -207,11 +207,11 @@ class RunStarter:
         started: list[tuple[ClaimedSession, StartedRun]] = []
         for claim, reply in zip(claimed, replies, strict=True):
             if isinstance(reply, StartedRun):
-                if self._context.sole_session is not None:
-                    self._context.sole_session.bind(claim.session_id)
                 started.append((claim, reply))
                 entry = self._table.record_start(reply, claim.token, begun_at=begun_at)
                 assert entry.fence is not None
+                if self._context.sole_session is not None:
+                    self._context.sole_session.bind(entry.fence)
                 self._record_metrics(claim, reply)
                 self._slots.assign(Assignment(reply, entry.fence, ReadyClass(reply.run.run_class), begun_at=begun_at))
         if started:

@@ -24,7 +24,7 @@ THERE = LANE.with_host("beef")
 THERE_TOO = (*ORDER, *((THERE, ready_class) for ready_class in READY_CLASS_ORDER))
 
 
-def bind(broker_driver: BrokerDriver, token: str, cls: ReadyClass = INTERACTIVE) -> Placement | None:
+def bind(broker_driver: BrokerDriver, token: str | None, cls: ReadyClass = INTERACTIVE) -> Placement | None:
     [freed] = broker_driver.broker.bind(broker_driver.epoch, [BindRequest(S, token, cls, "beef", WAIT)])  # type: ignore[arg-type]
     return freed.place
 
@@ -54,6 +54,22 @@ def test_only_workers_of_its_host_find_a_bound_session(broker_driver: BrokerDriv
     assert claimed(broker_driver, W2, THERE_TOO) == [S]
     broker_driver.audit()
     assert broker_driver.broker.tick(broker_driver.epoch, limit=9).bound == ()
+
+
+def test_ready_session_is_bound_without_a_token_and_keeps_its_class(broker_driver: BrokerDriver) -> None:
+    broker_driver.enqueue_run(S)
+    assert [bind(broker_driver, None, BACKGROUND) for _ in range(2)] == [Placement.READY] * 2
+    broker_driver.audit()
+    assert claimed(broker_driver, W1) == []
+    assert claimed(broker_driver, W2, [(THERE, INTERACTIVE)]) == [S]
+
+
+def test_bind_without_a_token_leaves_idle_and_leased_sessions_alone(broker_driver: BrokerDriver) -> None:
+    assert bind(broker_driver, None) is Placement.IDLE
+    broker_driver.take()
+    assert bind(broker_driver, None) is None
+    assert claimed(broker_driver, W2, THERE_TOO) == []
+    broker_driver.audit()
 
 
 def test_a_bound_session_keeps_its_place_and_wakes_its_host(broker_driver: BrokerDriver) -> None:

@@ -1,5 +1,9 @@
 """A single-use worker serves one session, and is spent only once that session's files are saved."""
 
+import shutil
+import threading
+from datetime import timedelta
+
 import pytest
 
 from oah.bootstrap.protection import require_private_credentials
@@ -9,8 +13,13 @@ from tests.support import eventually
 from tests.support.scripted_agent import ASK, hold, reply
 
 
-def start_pod(site, disk=None, **settings):
-    return site.start_worker(disk, settings={"worker": {"single_use": True, "upload_wait_seconds": 0}, **settings})
+def start_pod(site, disk=None, *, idle=timedelta(minutes=10), wrap_store=None, **settings):
+    settings = {"worker": {"single_use": True, "upload_wait_seconds": 0}, **settings}
+    return site.start_worker(disk, settings=settings, rules={"warm_idle": idle}, wrap_store=wrap_store)
+
+
+def warnings(site):
+    return [each["code"] for each in site.client.session(site.session)["file_warnings"]]
 
 
 def await_use(site, pod, use):
@@ -49,7 +58,7 @@ def test_follow_up_without_a_warm_agent_leaves_the_spare_fresh(site):
 
 
 def test_sleeping_run_spends_its_pod_and_completes_in_another(site):
-    first = start_pod(site)
+    first = start_pod(site, idle=timedelta(days=1))
     site.agent.will(["touch kept", ASK], "test -e kept")
     run = site.await_sleep(site.submit())
     await_use(site, first, "spent")
@@ -69,6 +78,69 @@ def test_idle_pod_stays_until_its_files_are_saved(site):
     await_use(site, first, "spent")
     second = start_pod(site)
     assert worker_of(site, site.submit()) == second.id
+
+
+@pytest.mark.parametrize("is_saved", [True, False])
+def test_pod_takes_its_next_run_without_another_pod(site, is_saved):
+    pod = start_pod(site)
+    site.agent.will(["touch kept", lambda turn: None if is_saved else pod.blobs.off(), reply(keep_warm=False)])
+    site.run()
+    await_use(site, pod, "serving" if is_saved else "unsaved")
+    site.agent.will("test -e kept")
+    assert worker_of(site, site.submit()) == pod.id
+
+
+@pytest.mark.parametrize("is_first_run", [True, False])
+def test_pod_stays_until_the_files_of_a_lost_attempt_are_saved(site, is_first_run):
+    pod = start_pod(site)
+    if not is_first_run:
+        site.run()
+    site.agent.will(["touch report", lambda turn: pod.blobs.off(), hold])
+    run = site.submit()
+    site.agent.await_hold()
+    site.client.pause_session(site.session)
+    recovery = site.resources.build_recovery()
+    eventually(lambda: all(each.applied for each in recovery.recover_dead_workers([pod.id], by="leader")))
+    eventually(lambda: warnings(site) == ["files_not_saved"], within=30)
+    pod.skip(601)
+    await_use(site, pod, "unsaved")
+    pod.blobs.on()
+    await_use(site, pod, "spent")
+    assert warnings(site) == []
+    site.agent.will("test -e report")
+    second = start_pod(site)
+    site.client.resume_session(site.session)
+    assert worker_of(site, run) == second.id
+
+
+def test_restarted_pod_whose_directories_were_evicted_reports_no_loss(site):
+    first = start_pod(site)
+    site.run()
+    first.stop()
+    shutil.rmtree(first.disk / "work" / site.session)
+    restarted = start_pod(site, "disk1", idle=timedelta(0))
+    await_use(site, restarted, "spent")
+    assert warnings(site) == []
+
+
+def test_pod_does_not_retire_on_facts_from_before_its_last_run(site):
+    is_reading, may_continue = threading.Event(), threading.Event()
+
+    def delay_first_read(name, method):
+        if name == "get_queued_sessions" and not is_reading.is_set():
+            is_reading.set()
+            assert may_continue.wait(60)
+        return method
+
+    pod = start_pod(site, idle=timedelta(0), wrap_store=delay_first_read)
+    site.agent.will(reply(keep_warm=False), ["touch kept", lambda turn: pod.blobs.off(), reply(keep_warm=False)])
+    site.run()
+    assert is_reading.wait(60)
+    start_pod(site)  # It routes the next run while the first pod is still deciding.
+    assert worker_of(site, site.submit()) == pod.id
+    pod.await_empty()
+    may_continue.set()
+    await_use(site, pod, "unsaved")
 
 
 def test_parent_reports_its_child_which_a_fresh_pod_takes_before_older_work(site):

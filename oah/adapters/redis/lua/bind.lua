@@ -1,7 +1,7 @@
--- purpose: Move leased sessions with a matching token to a host-specific ready set, keeping their scores, and schedule
---   a check that the host is still available.
--- each session: session token class host wait_ms:int
--- repeatable: yes, it has no effect once the token no longer matches
+-- purpose: Move leased sessions with a matching token, or ready sessions if no token is given, to a host-specific ready
+--   set, keeping their scores, and schedule a check that the host is still available.
+-- each session: session token:text? class host wait_ms:int
+-- repeatable: yes, it has no effect once the token no longer matches or the session is in that set
 -- over maxmemory: yes
 -- returns: OK, then per session: state ('other' if another token holds it), owner ('' unless parked with pending work)
 -- uses: places owning
@@ -10,9 +10,12 @@ local answer = {'OK'}
 for session, token, class, host, wait_ms in each_session() do
   local s = load_session(session)
   local state = s.state
-  if has_token(s, token) and s.state == 'leased' then
+  if token and has_token(s, token) and s.state == 'leased' then
     call('ZADD', key_affinity(), number(now() + wait_ms), session)
     state = to_ready(s, highest(class, s.heard), s.score, host)
+  elseif not token and s.state == 'ready' and host_of(s.lane) ~= host then
+    state = to_ready(s, highest(class, s.class), s.score, host)
+    call('ZADD', key_affinity(), number(now() + wait_ms), session)
   elseif s.token and s.token ~= token then
     state = 'other'
   end

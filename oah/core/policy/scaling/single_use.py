@@ -1,13 +1,13 @@
-"""Decide when a single-use worker is spent, and how large its pool must be.
+"""Decide how large a single-use pool must be, and which work its fresh workers take first.
 
-Such a worker serves one session. A pool therefore needs a worker for each session that has or awaits one, plus spares.
+Each worker serves one session. A pool therefore needs a worker for each session that has or awaits one, plus spares.
 """
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from datetime import timedelta
 
 from oah.core.model.run import ReadyClass
@@ -17,33 +17,6 @@ from oah.core.policy.scaling import sizing
 
 BEGUN_CLASSES = (ReadyClass.RESUME, ReadyClass.SUBAGENT, ReadyClass.SUSPECT)
 """The classes in which a child run can be queued. They all belong to work that has already begun."""
-ROUTING_PATIENCE = timedelta(seconds=5)
-"""How long a worker waits for its session's ready run. Without a warm agent, only a fresh worker can route it there."""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class IdleSession:
-    """The session of a single-use worker that holds no lease on it.
-
-    Attributes:
-        is_unsaved: Whether this worker has files that the blob store lacks.
-        has_left: Whether the session is closed, sleeps or has moved to another worker.
-        ready_for: How long one of its runs has been ready to start.
-    """
-
-    is_unsaved: bool
-    has_left: bool
-    idle_for: timedelta
-    ready_for: timedelta
-
-
-def decide_use(session: IdleSession, *, idle_limit: timedelta) -> WorkerUse:
-    """Return the stage of a worker whose session is idle."""
-    if session.is_unsaved:
-        return WorkerUse.UNSAVED
-    if session.has_left or session.idle_for >= idle_limit or session.ready_for >= ROUTING_PATIENCE:
-        return WorkerUse.SPENT
-    return WorkerUse.SERVING
 
 
 def prefer_begun_work(order: Order) -> Order:

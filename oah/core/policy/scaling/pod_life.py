@@ -1,0 +1,128 @@
+"""Decide the next stage of a single-use worker. Its pod is deleted once the stage is `spent`.
+
+    fresh ──> serving <──> delegating
+               │   ↑
+               │   ↓
+               │  unsaved
+               ↓   ↓
+               spent
+
+A worker is spent only when the blob store has its files, or when its session was deleted or has continued on another
+disk. Until then it starts its session's runs itself, so that a full pool cannot hold them up.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from datetime import timedelta
+from enum import Enum, auto
+from typing import assert_never
+
+from oah.core.model.home import FileWarning, FileWarningCode, SessionHome
+from oah.core.model.worker import WorkerUse
+
+START_PATIENCE = timedelta(seconds=30)
+"""How long a worker with saved files waits for a ready run that does not start, as under a workspace's limit."""
+
+
+class Disk(Enum):
+    """How the worker's copy of the session's files relates to the session's record in SQL."""
+
+    SAVED = auto()
+    AHEAD = auto()
+    """It may have changes of an attempt that took no snapshot, and the record does not say so yet."""
+    UNSAVED = auto()
+    """The record names it as the only current copy."""
+    OBSOLETE = auto()
+    """The record names another disk, or none."""
+
+
+class Action(Enum):
+    """The work that a worker does for its idle session."""
+
+    SAVE = auto()
+    """Record the disk as unsaved, and take a snapshot."""
+    TAKE = auto()
+    """Move the session to this worker's own lane if it has a ready run."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Leased:
+    """The worker has the session's run or its warm agent."""
+
+    has_children: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Idle:
+    """The worker holds no lease on its session.
+
+    Attributes:
+        has_left: Whether the session is closed, sleeps or runs on another worker.
+        ready_for: How long one of its runs has been ready to start, or None if none is.
+        is_accepting: Whether the worker may start a run.
+    """
+
+    disk: Disk
+    has_left: bool = False
+    has_idled_out: bool = False
+    ready_for: timedelta | None = None
+    is_accepting: bool = True
+
+
+@dataclass(frozen=True, slots=True)
+class Deleted:
+    """The session no longer exists."""
+
+
+@dataclass(frozen=True, slots=True)
+class Step:
+    """A worker's next stage, and its work in that stage."""
+
+    use: WorkerUse
+    action: Action | None = None
+
+
+def decide(use: WorkerUse, session: Leased | Idle | Deleted) -> Step:
+    """Return the next step of a worker in the stage `use`."""
+    if use is WorkerUse.SPENT:
+        return Step(use)
+    match session:
+        case Leased():
+            return Step(WorkerUse.DELEGATING if session.has_children else WorkerUse.SERVING)
+        case Idle():
+            return _decide_idle(session)
+        case Deleted():
+            return Step(WorkerUse.SPENT)
+        case _:
+            assert_never(session)
+
+
+def classify_disk(home: SessionHome | None, place: str | None, *, is_interrupted: bool) -> Disk:
+    """Compare the disk `place` with a session's record. `is_interrupted` means that it has a lost attempt's files."""
+    if home is None or home.place != place:
+        return Disk.OBSOLETE
+    if home.unsaved:
+        return Disk.UNSAVED
+    return Disk.SAVED if home.is_saved and not is_interrupted else Disk.AHEAD
+
+
+def mark_unsaved(home: SessionHome) -> SessionHome:
+    """Return a record that makes the session's runs wait for its disk, and that warns if the disk is lost."""
+    message = f"an attempt ended without a snapshot; the only current copy is on {home.host}"
+    warnings = (*home.warnings, FileWarning(FileWarningCode.NOT_SAVED, message))
+    return replace(home, unsaved=True, bound=True, archive=None, generation=home.generation + 1, warnings=warnings)
+
+
+def _decide_idle(session: Idle) -> Step:
+    if session.disk is Disk.AHEAD:
+        return Step(WorkerUse.UNSAVED, Action.SAVE)
+    if session.disk is Disk.UNSAVED:
+        return Step(WorkerUse.UNSAVED, Action.TAKE if session.is_accepting else None)
+    if session.disk is Disk.OBSOLETE or session.has_left:
+        return Step(WorkerUse.SPENT)
+    if session.ready_for is None:
+        return Step(WorkerUse.SPENT if session.has_idled_out else WorkerUse.SERVING)
+    if session.is_accepting and session.ready_for < START_PATIENCE:
+        return Step(WorkerUse.SERVING, Action.TAKE)
+    return Step(WorkerUse.SPENT)

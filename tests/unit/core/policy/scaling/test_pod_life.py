@@ -1,0 +1,84 @@
+"""The stages of a single-use worker."""
+
+import itertools
+from dataclasses import replace
+from datetime import timedelta
+
+import pytest
+
+from oah.core.model.home import HomeMode, SessionHome
+from oah.core.model.worker import WorkerUse
+from oah.core.policy.scaling.pod_life import (
+    START_PATIENCE,
+    Action,
+    Deleted,
+    Disk,
+    Idle,
+    Leased,
+    Step,
+    classify_disk,
+    decide,
+    mark_unsaved,
+)
+
+NOW = timedelta(0)
+HOME = SessionHome(mode=HomeMode.ARCHIVED, host="pod-1", place="here", cwd="/work", snapshot="key")
+
+
+@pytest.mark.parametrize(
+    ("before", "session", "after", "action"),
+    [
+        ("fresh", Leased(), "serving", None),
+        ("serving", Leased(has_children=True), "delegating", None),
+        ("delegating", Leased(), "serving", None),
+        ("unsaved", Leased(), "serving", None),
+        ("spent", Leased(), "spent", None),
+        ("spent", Idle(disk=Disk.SAVED, ready_for=NOW), "spent", None),
+        ("unsaved", Deleted(), "spent", None),
+        ("unsaved", Idle(disk=Disk.SAVED), "serving", None),
+        ("unsaved", Idle(disk=Disk.OBSOLETE), "spent", None),
+        ("serving", Idle(disk=Disk.OBSOLETE, ready_for=NOW), "spent", None),
+        ("serving", Idle(disk=Disk.AHEAD, ready_for=NOW), "unsaved", Action.SAVE),
+        ("serving", Idle(disk=Disk.AHEAD, is_accepting=False), "unsaved", Action.SAVE),
+        ("serving", Idle(disk=Disk.UNSAVED, ready_for=START_PATIENCE), "unsaved", Action.TAKE),
+        ("serving", Idle(disk=Disk.UNSAVED, ready_for=NOW, is_accepting=False), "unsaved", None),
+        ("serving", Idle(disk=Disk.SAVED, has_left=True), "spent", None),
+        ("serving", Idle(disk=Disk.SAVED, has_idled_out=True), "spent", None),
+        ("serving", Idle(disk=Disk.SAVED, is_accepting=False), "serving", None),
+        ("serving", Idle(disk=Disk.SAVED, ready_for=NOW), "serving", Action.TAKE),
+        ("serving", Idle(disk=Disk.SAVED, ready_for=NOW, has_idled_out=True), "serving", Action.TAKE),
+        ("serving", Idle(disk=Disk.SAVED, ready_for=NOW, is_accepting=False), "spent", None),
+        ("serving", Idle(disk=Disk.SAVED, ready_for=START_PATIENCE), "spent", None),
+    ],
+)
+def test_next_step(before, session, after, action):
+    assert decide(WorkerUse(before), session) == Step(WorkerUse(after), action)
+
+
+def test_nothing_spends_a_worker_with_the_only_copy():
+    flags = (True, False)
+    for disk, left, idled, ready, accepting in itertools.product(
+        (Disk.AHEAD, Disk.UNSAVED), flags, flags, (None, NOW, START_PATIENCE), flags
+    ):
+        session = Idle(disk=disk, has_left=left, has_idled_out=idled, ready_for=ready, is_accepting=accepting)
+        assert decide(WorkerUse.SERVING, session).use is WorkerUse.UNSAVED, session
+
+
+@pytest.mark.parametrize(
+    ("home", "is_interrupted", "disk"),
+    [
+        (HOME, False, Disk.SAVED),
+        (HOME, True, Disk.AHEAD),
+        (replace(HOME, snapshot=None), False, Disk.AHEAD),
+        (mark_unsaved(HOME), True, Disk.UNSAVED),
+        (replace(HOME, place="there", unsaved=True), True, Disk.OBSOLETE),
+        (None, True, Disk.OBSOLETE),
+    ],
+)
+def test_disk_is_compared_with_the_record(home, is_interrupted, disk):
+    assert classify_disk(home, "here", is_interrupted=is_interrupted) is disk
+
+
+def test_marked_session_waits_for_its_disk_with_a_warning():
+    home = mark_unsaved(replace(HOME, bound=False))
+    assert (home.pinned_location, [each.code for each in home.warnings]) == ("here", ["files_not_saved"])
