@@ -29,7 +29,13 @@ def build_sign_on(settings: Settings, store: Store, clock: Clock, ids: Ids) -> S
         raise InvalidRequest("OAH_OIDC__ISSUER needs Authlib", code="invalid_settings", hint=hint) from error
     secret = oidc.client_secret.get_secret_value() if oidc.client_secret else None
     return SingleSignOn(
-        provider=OidcProvider(issuer=oidc.issuer, client_id=oidc.client_id, client_secret=secret, scopes=oidc.scopes),
+        provider=OidcProvider(
+            issuer=oidc.issuer,
+            client_id=oidc.client_id,
+            client_secret=secret,
+            scopes=oidc.scopes,
+            needs_groups=any(each.group for each in oidc.access),
+        ),
         store=store,
         clock=clock,
         ids=ids,

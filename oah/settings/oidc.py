@@ -49,7 +49,7 @@ class OidcSettings(Section):
     lifetime_hours: float = Field(default=12, gt=0, le=720)
     """How long a sign-in lasts, even if the provider removes the person. A browser's lasts at most 12 hours."""
     scopes: tuple[str, ...] = ()
-    """OAuth scopes to request. Defaults to `openid` and `email`, plus `profile` and `groups` if they are offered."""
+    """OAuth scopes to request. Defaults to `openid`, `email` and, if offered, `profile` and (for rules) `groups`."""
     groups_claim: str = "groups"
     """The claim that lists a person's groups or roles. Dots lead into a nested one, as in `realm_access.roles`."""
     name_claim: str | None = None

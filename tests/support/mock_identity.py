@@ -9,7 +9,7 @@ from urllib.parse import parse_qsl, urlsplit
 
 from authlib.oauth2.rfc7636 import create_s256_code_challenge
 from joserfc import jwt
-from joserfc.jwk import ECKey
+from joserfc.jwk import ECKey, OctKey
 
 
 class MockIdentity(ThreadingHTTPServer):
@@ -24,18 +24,25 @@ class MockIdentity(ThreadingHTTPServer):
             "jwks_uri": f"{self.url}/keys",
             **{f"{name}_endpoint": f"{self.url}/{name}" for name in ("authorization", "token", "userinfo")},
         }
+        self.userinfo_status = 200
         self._tokens = {}
         self.rotate_key()
 
     def rotate_key(self):
         self.key = ECKey.generate_key(auto_kid=True)
 
+    def sign_with_secret(self):
+        """Use the client's secret and publish no keys, as Authentik does without a signing key."""
+        self.key = OctKey.generate_key(auto_kid=True)
+        self.metadata["id_token_signing_alg_values_supported"] = ["HS256"]
+
     def authorize(self, url, claims):
         """Return the parameters with which a browser would come back from `url`."""
         query = dict(parse_qsl(urlsplit(url).query))
         now = int(time.time())
         standard = {"iss": self.url, "aud": "oah", "sub": "1", "iat": now, "exp": now + 600, "nonce": query["nonce"]}
-        token = jwt.encode({"alg": "ES256", "kid": self.key.kid}, standard | claims, self.key)
+        [algorithm] = self.metadata["id_token_signing_alg_values_supported"]
+        token = jwt.encode({"alg": algorithm, "kid": self.key.kid}, standard | claims, self.key)
         self._tokens[query["code_challenge"]] = {"id_token": token, "access_token": "dummy", "token_type": "Bearer"}
         return {"code": "dummy", "state": query["state"]}
 
@@ -45,15 +52,20 @@ class MockIdentity(ThreadingHTTPServer):
 
 class _Handler(BaseHTTPRequestHandler):
     def do_GET(self):
-        pages = {"/keys": {"keys": [self.server.key.as_dict(private=False)]}, "/userinfo": self.server.userinfo}
-        self._send(pages.get(self.path, self.server.metadata))
+        if self.path == "/keys":
+            key = self.server.key
+            self._send({"keys": [key.as_dict(private=False)]} if isinstance(key, ECKey) else {})
+        elif self.path == "/userinfo":
+            self._send(self.server.userinfo, self.server.userinfo_status)
+        else:
+            self._send(self.server.metadata)
 
     def do_POST(self):
         form = self.rfile.read(int(self.headers["content-length"])).decode()
         self._send(self.server.exchange(dict(parse_qsl(form))))
 
-    def _send(self, document):
-        self.send_response(503 if self.server.is_down else 400 if "error" in document else 200)
+    def _send(self, document, status=200):
+        self.send_response(503 if self.server.is_down else 400 if "error" in document else status)
         self.send_header("content-type", "application/json")
         self.end_headers()
         self.wfile.write(json.dumps(document).encode())

@@ -5,6 +5,7 @@ Sign-ins are rare, so each one reads the provider's metadata and keys again. A r
 
 from __future__ import annotations
 
+import logging
 import threading
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -23,6 +24,8 @@ MAX_CONCURRENT_CALLS = 8
 _TIMEOUT_SECONDS = 10
 _CLOCK_SKEW_SECONDS = 60
 _ENDPOINTS = ("authorization_endpoint", "token_endpoint", "jwks_uri")
+_REFUSALS = (400, 401, 403, 404)
+log = logging.getLogger(__name__)
 
 
 class _Client(OAuth2Mixin[Any], OpenIDMixin, BaseApp[Any]):
@@ -30,13 +33,20 @@ class _Client(OAuth2Mixin[Any], OpenIDMixin, BaseApp[Any]):
 
 
 class OidcProvider:
-    """Thread-safe `IdentityProvider`. Without `scopes`, it also asks for `groups` if the provider offers them."""
+    """Thread-safe `IdentityProvider`.
 
-    def __init__(self, *, issuer: str, client_id: str, client_secret: str | None, scopes: Sequence[str]) -> None:
+    Without `scopes`, it asks for `groups` only if `needs_groups` is set and the provider offers them. Keycloak offers
+    all scopes of its realm, but refuses one that the client lacks.
+    """
+
+    def __init__(
+        self, *, issuer: str, client_id: str, client_secret: str | None, scopes: Sequence[str], needs_groups: bool
+    ) -> None:
         self._issuer = issuer.rstrip("/")
         self._client_id = client_id
         self._client_secret = client_secret
         self._scopes = scopes
+        self._optional_scopes = ("profile", "groups") if needs_groups else ("profile",)
         self._tls = httpx2.create_ssl_context()
         self._calls = threading.BoundedSemaphore(MAX_CONCURRENT_CALLS)
 
@@ -56,6 +66,9 @@ class OidcProvider:
     def fetch_claims(self, request: AuthorizationRequest, code: str) -> Mapping[str, object]:
         """See ports.identity.IdentityProvider."""
         with self._connect() as client:
+            if not client.fetch_jwk_set().get("keys"):
+                hint = "give its client for OAH a key pair, so that it signs ID tokens with RS256 or ES256"
+                raise Unauthorized("the identity provider publishes no signing key", code="sign_in_failed", hint=hint)
             token = client.fetch_access_token(request.redirect_uri, code=code, code_verifier=request.verifier)
             claims = client.parse_id_token(
                 token,
@@ -65,12 +78,10 @@ class OidcProvider:
             )
             if claims is None:
                 raise Unauthorized("the identity provider sent no ID token", code="sign_in_failed")
-            if not client.server_metadata.get("userinfo_endpoint"):
-                return claims
-            return _merge_claims(claims, client.userinfo(token={**token, "userinfo": claims}))
+            return _merge_claims(claims, _fetch_userinfo(client, {**token, "userinfo": claims}))
 
     def _choose_scopes(self, offered: Sequence[str]) -> str:
-        scopes = self._scopes or ["email", *(each for each in ("profile", "groups") if each in offered)]
+        scopes = self._scopes or ["email", *(each for each in self._optional_scopes if each in offered)]
         return " ".join(dict.fromkeys(["openid", *scopes]))
 
     @contextmanager
@@ -107,6 +118,19 @@ class OidcProvider:
         if self._client_secret and "client_secret_basic" not in methods:
             client.client_kwargs["token_endpoint_auth_method"] = "client_secret_post"
         return client
+
+
+def _fetch_userinfo(client: _Client, token: dict[str, Any]) -> Mapping[str, object]:
+    """Return no claims if the provider refuses the request. An outage raises, so that it cannot rename a person."""
+    if not client.server_metadata.get("userinfo_endpoint"):
+        return {}
+    try:
+        return client.userinfo(token=token)
+    except httpx2.HTTPStatusError as error:
+        if error.response.status_code not in _REFUSALS:
+            raise
+        log.warning("using only the ID token, because the UserInfo request returned %d", error.response.status_code)
+        return {}
 
 
 def _choose_prompt(metadata: Mapping[str, Any]) -> str:

@@ -182,6 +182,28 @@ def test_userinfo_verifies_only_its_own_address(browser):
         assert browser.post("finish", secret=started["secret"], **answer).status_code == status
 
 
+@pytest.mark.parametrize(("status", "outcome"), [(401, 200), (403, 200), (429, 503), (500, 503)])
+def test_refused_userinfo_leaves_the_claims_of_the_id_token(browser, status, outcome):
+    browser.provider.userinfo_status = status
+    assert browser.finish().status_code == outcome
+
+
+def test_provider_without_a_key_pair_is_named(browser):
+    browser.provider.sign_with_secret()
+    response = browser.finish()
+    assert refusal(response) == (401, "sign_in_failed") and "key pair" in response.json()["hint"]
+
+
+@pytest.mark.parametrize(
+    ("changes", "scopes"),
+    [({}, "openid email profile groups"), ({"access": [{"email": "*@example.test"}]}, "openid email profile")],
+)
+def test_groups_are_requested_only_if_a_rule_needs_them(browser, changes, scopes):
+    browser.provider.metadata["scopes_supported"] = ["openid", "email", "profile", "groups"]
+    browser.configure(**changes)
+    assert parse_qs(urlsplit(browser.post("start").json()["url"]).query)["scope"] == [scopes]
+
+
 def test_claims_can_have_other_names(browser):
     browser.configure(groups_claim="roles", name_claim="login")
     identity = browser.sign_in(roles=["leads"], login="dev7").identity()

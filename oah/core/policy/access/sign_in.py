@@ -12,6 +12,7 @@ from oah.errors import Forbidden, Unauthorized
 MAX_NAME_LENGTH = 320
 _GOOGLE_ISSUERS = ("https://accounts.google.com", "accounts.google.com")
 _GOOGLE_MAIL = ("@gmail.com", "@googlemail.com")
+_GROUP_OVERAGE = "you are in too many groups for its token, so it should send app roles or only OAH's assigned groups"
 
 
 def read_person(claims: Mapping[str, object], *, groups_claim: str, name_claim: str | None) -> Person:
@@ -27,6 +28,8 @@ def read_person(claims: Mapping[str, object], *, groups_claim: str, name_claim: 
             f"the identity provider sent no valid name in the claim '{name_claim or 'email'}'", code="sign_in_failed"
         )
     groups = _find_claim(claims, groups_claim)
+    if groups is None and _has_group_overage(claims, groups_claim):
+        remarks.append(_GROUP_OVERAGE)
     listed = groups if isinstance(groups, list) else [groups]
     return Person(
         name=normalize_name(name),
@@ -84,6 +87,12 @@ def _is_personal_google_account(claims: Mapping[str, object], address: str) -> b
     The claim `hd` marks an account that an organisation manages.
     """
     return claims.get("iss") in _GOOGLE_ISSUERS and not claims.get("hd") and not address.endswith(_GOOGLE_MAIL)
+
+
+def _has_group_overage(claims: Mapping[str, object], groups_claim: str) -> bool:
+    """Return whether the provider has replaced the groups with a reference, as Entra ID does above 200."""
+    references = claims.get("_claim_names")
+    return (isinstance(references, dict) and groups_claim in references) or bool(claims.get("hasgroups"))
 
 
 def _find_claim(claims: Mapping[str, object], path: str) -> object:

@@ -29,7 +29,8 @@ export async function finishSso() {
   history.replaceState(null, "", flow?.return_to ?? "./");
   if (!flow && token.get()) return undefined; // The back button has led through the provider again.
   if (!flow) throw new Error("This sign-in was started in another tab. Sign in again.");
-  if (!code) throw new Error(`The identity provider refused the sign-in: ${error_description ?? error}`);
+  const hint = error === "invalid_scope" ? " (hint: set OAH_OIDC__SCOPES to the scopes that OAH's client has)" : "";
+  if (!code) throw new Error(`The identity provider refused the sign-in: ${error_description ?? error}${hint}`);
   const result = await call("POST", "sso/finish", { ...flow, state, code });
   if (result.token) {
     const replaced = token.get();

@@ -40,3 +40,10 @@ def test_personal_google_account_is_refused_with_the_reason():
     with pytest.raises(Forbidden) as refusal:
         match_rules(read(iss=GOOGLE), [STAFF])
     assert "dev@example.test is a personal Google account" in refusal.value.hint
+
+
+@pytest.mark.parametrize("claims", [{"_claim_names": {"groups": "src1"}}, {"hasgroups": True}])
+def test_person_with_too_many_groups_for_a_token_is_told(claims):
+    with pytest.raises(Forbidden) as refusal:
+        match_rules(read(email=None, **claims), [STAFF])
+    assert "too many groups" in refusal.value.hint and "app roles" in refusal.value.hint
