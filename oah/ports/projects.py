@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import datetime
 from typing import Protocol
 
-from oah.core.model.forge import Attachment, Change, Check, Item, ItemRef, Line, Person, ProjectInfo, Revision
+from oah.core.model.forge import Attachment, Change, Check, Item, ItemRef, Line, Person, ProjectInfo, Revision, TextRef
 from oah.core.parsing.git_url import GitUrl
 
 
@@ -39,8 +39,10 @@ class Project(Protocol):
     def find_attachment(self, link: str) -> Attachment | None:
         """Return the file to which a link in a text leads, if that is in the forge's own storage."""
 
-    def read_attachment(self, attachment: Attachment, *, max_bytes: int, anonymous: bool = False) -> bytes:
-        """Download a file, with the token unless `anonymous` is set. A larger file is an error."""
+    def read_attachment(
+        self, attachment: Attachment, source: TextRef, *, max_bytes: int, anonymous: bool = False
+    ) -> bytes:
+        """Download a file of the text `source`, with the token unless `anonymous` is set. A larger one is an error."""
 
     def post_on_line(self, ref: ItemRef, line: Line, text: str) -> bool:
         """Comment on a line of a pull request, without approving it. Return False if the forge refuses that line."""

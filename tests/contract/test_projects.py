@@ -7,7 +7,7 @@ import pytest
 
 from oah.adapters.forge.client import ForgeClient
 from oah.adapters.forge.pull_requests import HttpForge
-from oah.core.model.forge import ItemKind, ItemRef, Line
+from oah.core.model.forge import ItemKind, ItemRef, Line, TextRef
 from oah.core.parsing.git_url import parse_git_url
 from oah.errors import AgentError
 from oah.ports.repositories import RetryLater
@@ -265,6 +265,74 @@ def test_hung_job_has_failed_and_a_cancelled_one_has_not(forge, repo, project):
 
 
 @on_github
+def test_jobs_of_one_name_are_told_apart_by_workflow_and_event(repo, project):
+    repo.check("main", "test", "failed", log="old", run=(1, "ci", "push"))
+    repo.check("main", "test", "passed", log="new", run=(2, "ci", "push"))
+    repo.check("main", "test", "failed", log="other event", run=(3, "ci", "schedule"))
+    repo.check("main", "test", "failed", log="other workflow", run=(4, "nightly", "push"))
+    assert {project.read_log(each): (each.name, each.workflow, each.state) for each in project.list_checks("main")} == {
+        "new": ("test", ".github/workflows/ci.yml", "passed"),
+        "other event": ("test", ".github/workflows/ci.yml", "failed"),
+        "other workflow": ("test", ".github/workflows/nightly.yml", "failed"),
+    }
+
+
+@pytest.mark.parametrize("access", ["github"])
+def test_token_that_cannot_read_workflows_keeps_every_check_run(forge, repo, project):
+    forge.forbidden = "actions"
+    repo.check("main", "test", "failed", log="one", run=(1, "ci", "push"))
+    repo.check("main", "test", "passed", log="other", run=(2, "docs", "push"))
+    assert [each.state for each in project.list_checks("main")] == ["failed", "passed"]
+    forge.requests.clear()
+    project.list_checks("main")
+    assert 403 not in {status for *_, status in forge.requests}
+
+
+@pytest.mark.parametrize("access", ["github", "github:app"])
+def test_latest_check_of_another_app_has_its_annotations(repo, project):
+    for number, text in enumerate(("Old", "Unused import")):
+        repo.check(
+            "main", "lint", "failed", log="-", run=(number, "", ""), app="linter", annotations=[("a.py", 3, text)]
+        )
+    [check] = project.list_checks("main")
+    assert (check.workflow, check.annotations, project.read_log(check)) == ("linter", ("a.py:3: Unused import",), "")
+
+
+@pytest.mark.parametrize("access", ["github:app"])
+def test_github_app_waits_in_every_repository_of_its_installation(forge, repo):
+    projects, urls = open_projects(forge), [parse_git_url(each.url) for each in (repo, forge.create("docs"))]
+    first, second = (projects.connect(each, "dummy key", APP_ID) for each in urls)
+    forge.clock.seconds += 55 * 60 - 10
+    forge.is_limited = True
+    with pytest.raises(RetryLater):
+        first.describe()
+    forge.is_limited = False
+    forge.clock.seconds += 20
+    for project in (second, projects.connect(urls[1], "dummy key", APP_ID)):  # The last one has a renewed token.
+        with pytest.raises(RetryLater):
+            project.describe()
+
+
+@pytest.mark.parametrize("access", ["github:app"])
+def test_github_app_replaces_a_token_only_if_it_is_revoked_or_lacks_new_permissions(forge, repo):
+    def verify():
+        projects.connect(parse_git_url(repo.url), "dummy key", APP_ID).verify()
+
+    projects, forge.app_permissions, forge.forbidden = open_projects(forge), {}, "check-runs"
+    for _ in range(2):
+        with pytest.raises(AgentError, match="403"):
+            verify()
+    assert len(forge.granted) == 1
+    forge.app_permissions = {"actions": "read"}
+    verify()
+    forge.tokens.clear()
+    with pytest.raises(AgentError, match="401"):
+        verify()
+    verify()
+    assert len(forge.granted) == 3
+
+
+@on_github
 def test_token_that_can_read_no_job_is_told_which_rights_to_add(forge, project):
     forge.forbidden = "check-runs|actions"
     with pytest.raises(AgentError) as raised:
@@ -330,12 +398,16 @@ def test_comments_on_a_line_and_in_its_thread_are_posted_and_recognised(repo, pr
 
 
 @pytest.mark.parametrize("name", ["a.png", "b.log"])
-def test_attachment_is_read_only_from_the_forge_and_within_its_limit(forge, repo, project, name):
+def test_attachment_is_read_only_from_the_forge_and_within_its_limit(forge, repo, project, access, name):
     link = repo.upload(name, b"12345")
-    attachment = project.find_attachment(link)
-    assert project.read_attachment(attachment, max_bytes=5) == b"12345"
+    attachment, source = project.find_attachment(link), TextRef(ref(repo.open(body=link)), "description")
+    if (access, name) == ("github:fine-grained", "b.log"):
+        with pytest.raises(AgentError, match="returned 404"):
+            project.read_attachment(attachment, source, max_bytes=5)
+        return
+    assert project.read_attachment(attachment, source, max_bytes=5) == b"12345"
     with pytest.raises(AgentError, match="larger than 4 bytes"):
-        project.read_attachment(attachment, max_bytes=4)
+        project.read_attachment(attachment, source, max_bytes=4)
     path = link.removeprefix(forge.origin)
     others = (f"http://other.test{path}", f"{forge.origin}@other.test{path}", f"//other.test{path}", f"{link}/../x")
     assert [project.find_attachment(each) for each in others] == [None] * 4

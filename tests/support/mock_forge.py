@@ -10,6 +10,7 @@ import json
 import re
 import threading
 import uuid
+import zlib
 from datetime import UTC, datetime, timedelta
 from email.utils import format_datetime
 from http.server import BaseHTTPRequestHandler, HTTPServer
@@ -142,8 +143,11 @@ class MockRepository:
         for review in [each for each in item.reviews if each.state == "approved" and not each.dismissed]:
             self.dismiss(item, review)
 
-    def check(self, revision, name, state, description="", log=None, in_child=False):
-        """Report a check. One with a log is a job of the forge's own CI. On GitHub, it can be `hung` or `cancelled`."""
+    def check(self, revision, name, state, description="", log=None, in_child=False, **on_github):
+        """Report a check. One with a log is a job of the forge's own CI. On GitHub, it can be `hung` or `cancelled`.
+
+        There, each `run` is a check suite that keeps its own latest jobs. It is a number, a workflow and an event.
+        """
         check = SimpleNamespace(
             id=next(self.forge.ids),
             name=name,
@@ -152,8 +156,9 @@ class MockRepository:
             at=self.forge.clock.now(),
             log=log,
             in_child=in_child,
+            **{"run": (0, "ci", "push"), "app": "github-actions", "annotations": (), **on_github},
         )
-        self.checks.setdefault(revision, {})[name] = self.logs[check.id] = check
+        self.checks.setdefault(revision, {})[name, check.run] = self.logs[check.id] = check
 
 
 class MockForge:
@@ -167,6 +172,9 @@ class MockForge:
         self.forbidden = None
         """A pattern for the paths that no token may read."""
         self.is_limited = False
+        self.app_permissions = {"actions": "read"}
+        self.granted = {}
+        """The permissions that the App had when each of its tokens was made."""
         self.links_unchanged_pages = kind == "gitlab"
         """Whether a 304 has the `Link` header."""
         self.version = "1.25.5"
@@ -204,14 +212,24 @@ class MockForge:
             repo = self.repositories[found[1]]
             return 200, repo.logs[int(found[2]) + JOB_OFFSET].log if repo.is_public else "<!DOCTYPE html>Sign in"
         if path.endswith("/installation"):
-            return 200, {"id": 9}
+            return 200, {"id": 9, "permissions": self.app_permissions}
         if path.endswith("/access_tokens"):
             self.tokens.add(token := f"ghs_dummy{next(self.ids)}")
-            return 201, {"token": token}
+            self.granted[token] = self.app_permissions
+            return 201, {"token": token, "permissions": self.app_permissions}
+        if found := re.fullmatch(r"/signed/(\w+)/1-(.+)\.png", path):
+            is_valid = "Authorization" not in headers and query == {"jwt": "dummy", "v": "4"}
+            return (
+                (200, self.repositories[found[1]].files[f"/user-attachments/assets/{found[2]}"])
+                if is_valid
+                else (403, {})
+            )
         token = headers.get("Authorization", "").removeprefix("Bearer ")
         files = (data for repo in self.repositories.values() for at, data in repo.files.items() if path.endswith(at))
         found = next(((200, each) for each in files), None)
-        return self._refuse(token, path) or found or self._call(method, path, query, body, paging)
+        if found and token == FINE_GRAINED:
+            return 404, {}
+        return self._refuse(token, path) or found or self._call(method, path, query, headers, body, paging)
 
     def _refuse(self, token, path):
         if token not in self.tokens:
@@ -219,11 +237,12 @@ class MockForge:
         if self.is_limited:  # GitHub does not always add Retry-After.
             return 403, {"message": "You have exceeded a secondary rate limit."}
         by_kind = "/check-runs" if token == FINE_GRAINED else "/user$" if token.startswith("ghs_") else None
-        if any(each and re.search(each, path) for each in (by_kind, self.forbidden)):
+        ungranted = "/actions/" if "actions" not in self.granted.get(token, ["actions"]) else None
+        if any(each and re.search(each, path) for each in (by_kind, ungranted, self.forbidden)):
             return 403, {"message": "Resource not accessible"}
         return None
 
-    def _call(self, method, path, query, body, paging):
+    def _call(self, method, path, query, headers, body, paging):
         if path == "/api/graphql":
             name, number = body["variables"]["id"].split(":")
             edits = [each for each in self.repositories[name].items[int(number)].events if each.kind == "edit"]
@@ -240,6 +259,7 @@ class MockForge:
             return 404, {}
         kind = {"github": GitHub, "gitea": Gitea, "gitlab": GitLab}[self.kind]
         api = kind(self.repositories[found[1]], query, body, paging)
+        api.renders = headers.get("Accept") == "application/vnd.github.full+json"
         for pattern, handler in api.routes().items():
             if arguments := re.fullmatch(pattern, f"{method} {found[2]}"):
                 with contextlib.suppress(KeyError):
@@ -332,6 +352,9 @@ class GitHub(Api):
             r"GET issues/(\d+)": lambda n: self.issue(items[n]),
             r"GET pulls/(\d+)": lambda n: self.pull_request(items[n]),
             r"GET issues/(\d+)/comments": lambda n: self.page(map(self.plain_comment, items[n].comments)),
+            r"GET issues/comments/(\d+)": lambda n: self.plain_comment(self.find(n, lambda item: item.comments)),
+            r"GET pulls/comments/(\d+)": lambda n: self.line_comment(self.find(n, line_comments)),
+            r"GET pulls/(\d+)/reviews/(\d+)": lambda _, n: self.review(self.find(n, lambda item: item.reviews)),
             r"POST issues/(\d+)/comments": self.post,
             r"PATCH issues/comments/(\d+)": self.patch,
             r"GET issues/(\d+)/events": lambda n: self.page(self.events(items[n])),
@@ -342,21 +365,41 @@ class GitHub(Api):
             r"POST pulls/(\d+)/comments": lambda n: self.post_on_line(n, *map(self.body.get, ("path", "line", "body"))),
             r"POST pulls/(\d+)/comments/(\d+)/replies": self.post_reply,
             r"GET check-runs/(\d+)/annotations": self.annotations,
-            "GET actions/runs": lambda: {
-                "workflow_runs": [
-                    each | {"workflow_id": 1, "event": "push"} for each in self.pipelines(self.query["head_sha"])
-                ]
-            },
-            r"GET actions/runs/(\d+)/jobs": lambda n: {
-                "jobs": self.page(self.job(each) for each in self.checks(self.revision(n)) if each.log)
-            },
+            "GET actions/runs": lambda: {"workflow_runs": self.workflow_runs(self.query["head_sha"])},
+            r"GET actions/runs/(\d+)/jobs": lambda n: {"jobs": self.page(self.jobs(n))},
             r"GET collaborators/(.+)/permission": self.permission,
             r"GET commits/(.+)/status": lambda r: {"sha": r, "statuses": self.page(self.statuses(r))},
             r"GET commits/(.+)/check-runs": lambda r: {
-                "check_runs": self.page(self.check_run(each) for each in self.checks(r) if each.log)
+                "check_runs": self.page(self.check_run(r, each) for each in self.checks(r) if each.log)
             },
             r"GET actions/jobs/(\d+)/logs": lambda n: (302, f"{self.storage()}/storage/{self.repo.name}/{n}"),
         }
+
+    def find(self, number, entries):
+        return {each.id: each for item in self.repo.items.values() for each in entries(item)}[number]
+
+    def render(self, text):
+        """Give each uploaded image a signed address, if the request has asked for HTML."""
+        address = f"{self.repo.forge.origin}/signed/{self.repo.name}"
+        images = (
+            f'<img src="{address}/1-{each}.png?jwt=dummy&amp;v=4">' for each in re.findall(r"assets/([\w-]+)", text)
+        )
+        return {"body_html": text + "".join(images)} if self.renders else {}
+
+    def suite(self, revision, check):
+        return list(self.repo.checks).index(revision) * 100 + check.run[0]
+
+    def workflow_runs(self, revision):
+        runs = {self.suite(revision, each): each.run for each in self.checks(revision) if each.app == "github-actions"}
+        return [
+            {"id": n, "check_suite_id": n, "workflow_id": zlib.crc32(name.encode()), "event": event}
+            | {"path": f".github/workflows/{name}.yml"}
+            for n, (_, name, event) in runs.items()
+        ]
+
+    def jobs(self, number):
+        revision = self.revision(number // 100)
+        return [self.job(each) for each in self.checks(revision) if each.log and self.suite(revision, each) == number]
 
     def storage(self):
         """Another origin that leads to the same server."""
@@ -373,6 +416,7 @@ class GitHub(Api):
             "number": item.number,
             "title": item.title,
             "body": item.body,
+            **self.render(item.body),
             "user": self.user(item.by),
             "state": "open" if item.state == "open" else "closed",
             "html_url": item.url,
@@ -401,7 +445,8 @@ class GitHub(Api):
     def comment(self, each):
         link = f"{self.repo.forge.origin}/comments/{each.id}"
         times = {"created_at": each.at, "updated_at": each.edited or each.at}
-        return {"id": each.id, "user": self.user(each.by), "body": each.text, "html_url": link, **times}
+        texts = {"body": each.text, **self.render(each.text)}
+        return {"id": each.id, "user": self.user(each.by), "html_url": link, **texts, **times}
 
     def plain_comment(self, each):
         app = {"oah": {"id": int(APP_ID), "client_id": "Iv1.a"}, "robot": {"id": 8}}.get(each.by)
@@ -456,11 +501,17 @@ class GitHub(Api):
         return f"/team/{self.repo.name}/actions/runs/1/jobs/{check.id - JOB_OFFSET}"
 
     def annotations(self, number):
-        is_hung = self.repo.logs[number].state == "hung"
-        return [{"message": "The job has exceeded the maximum execution time of 5m0s" if is_hung else "Canceled"}]
+        check = self.repo.logs[number]
+        ending = {"hung": "The job has exceeded the maximum execution time of 5m0s", "cancelled": "Canceled"}
+        notes = [*check.annotations, (".github", 1, ending.get(check.state, "Process completed with exit code 1."))]
+        return [
+            {"path": path, "start_line": line, "annotation_level": "failure", "message": text}
+            for path, line, text in notes
+        ]
 
-    def check_run(self, each):
-        return self.result(each) | {"app": {"slug": "github-actions"}, "output": {"title": each.text}}
+    def check_run(self, revision, each):
+        origin = {"app": {"slug": each.app}, "check_suite": {"id": self.suite(revision, each)}, "head_sha": revision}
+        return self.result(each) | origin | {"output": {"title": each.text}}
 
     def job(self, each):
         duration = timedelta(seconds=300 if each.state == "hung" else 5)
@@ -502,7 +553,7 @@ class Gitea(GitHub):
                 if r.id == review
             ],
             r"POST pulls/(\d+)/reviews": self.post_review,
-            "GET actions/runs": lambda: {"workflow_runs": self.page(self.pipelines(self.query["head_sha"]))},
+            "GET actions/runs": lambda: {"workflow_runs": self.page(self.workflow_runs(self.query["head_sha"]))},
             r"GET actions/jobs/(\d+)/logs": lambda n: self.repo.logs[n].log,
         }
 

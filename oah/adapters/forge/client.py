@@ -80,6 +80,7 @@ class ForgeClient:
         self._monotonic = monotonic
         self._limited_until: dict[tuple[str, bytes], float] = {}
         self._backoff_seconds: dict[tuple[str, bytes], float] = {}
+        self._refusals: dict[tuple[str, bytes], set[int]] = {}
         self._cache = _ResponseCache()
 
     @cached_property
@@ -140,9 +141,21 @@ class ForgeClient:
                 self._limited_until[key] = self._monotonic() + wait
                 raise _rate_limit(url, wait)
             if status not in _REDIRECTS:
+                self._refusals.setdefault(key, set()).add(status)
                 raise _refusal(f"{method} {url} returned {status} {detail}".strip(), status)
             url = _follow(url, response.headers.get("Location", ""))
         raise AgentError(f"{url} redirects too often", code="pull_request_failed")
+
+    def take_refusals(self, token: str, url: str) -> set[int]:
+        """Return the statuses with which the forge at `url` has refused a token since the last call."""
+        return self._refusals.pop((urlsplit(url).netloc, _digest(token)), set())
+
+    def pass_on_wait(self, token: str, url: str, *, successor: str) -> None:
+        """Make a token wait for the rate limit of the one that it replaces."""
+        host = urlsplit(url).netloc
+        for waits in (self._limited_until, self._backoff_seconds):
+            if (wait := waits.get((host, _digest(token)))) is not None:
+                waits[host, _digest(successor)] = wait
 
     def _back_off(self, key: tuple[str, bytes], detail: str) -> float | None:
         """Return the wait after a secondary rate limit that names no time. It doubles until a request succeeds."""

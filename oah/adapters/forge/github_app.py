@@ -8,8 +8,10 @@ import hashlib
 import json
 import time
 from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Any
 
-from oah.adapters.forge.client import ForgeClient
+from oah.adapters.forge.client import ForgeClient, ForgeRefusal
 from oah.errors import AgentError
 
 Signer = Callable[[str, bytes], bytes]
@@ -18,24 +20,52 @@ _REUSE_SECONDS = 30 * 60
 """A token lasts an hour, so one that is handed out has at least half an hour left for a long clone."""
 
 
+@dataclass(frozen=True, slots=True)
+class _App:
+    """An App's ID and private key."""
+
+    id: str
+    key: str = field(repr=False)
+
+
+@dataclass(frozen=True, slots=True)
+class _Installation:
+    """An installation as the forge described it at `read_at`. `url` is its address in the API."""
+
+    url: str
+    permissions: object
+    read_at: float
+
+
+@dataclass(frozen=True, slots=True)
+class _Token:
+    """A token, which keeps the permissions that its installation had when it was issued."""
+
+    value: str = field(repr=False)
+    permissions: object
+    issued_at: float
+
+    def is_outdated_by(self, installation: _Installation) -> bool:
+        return installation.read_at >= self.issued_at and installation.permissions != self.permissions
+
+
 class AppTokens:
-    """A thread-safe cache of tokens per repository and key. `now` is the wall clock, which counts a suspension."""
+    """A thread-safe cache with one token per installation, because a rate limit covers all of its repositories.
+
+    `now` is the wall clock, which counts a suspension.
+    """
 
     def __init__(self, client: ForgeClient, sign: Signer, now: Callable[[], float] = time.time) -> None:
-        self._client, self._sign, self._now = client, sign, now
-        self._tokens: dict[tuple[str, str, bytes], tuple[str, float]] = {}
+        self._client = client
+        self._sign = sign
+        self._now = now
+        self._installations: dict[tuple[str, bytes], _Installation] = {}
+        self._tokens: dict[tuple[str, bytes], _Token] = {}
 
     def get(self, repository_url: str, app_id: str, key: str, *, reuse_seconds: float = _REUSE_SECONDS) -> str:
         """Return a token for the repository with this API URL. Raises AgentError."""
-        name, now = (repository_url, app_id, hashlib.sha256(key.encode()).digest()), self._now()
-        token, issued = self._tokens.get(name, ("", 0.0))
-        if token and 0 <= now - issued < reuse_seconds:
-            return token
         try:
-            proof = _build_jwt(app_id, int(now), functools.partial(self._sign, key))
-            installation = int(self._client.call(proof, "GET", f"{repository_url}/installation")["id"])
-            url = f"{repository_url.partition('/repos/')[0]}/app/installations/{installation}/access_tokens"
-            token = str(self._client.call(proof, "POST", url, {})["token"])
+            return self._get(repository_url, _App(app_id, key), reuse_seconds)
         except (AgentError, LookupError, TypeError, ValueError) as error:
             if isinstance(error, AgentError) and error.code != "pull_request_failed":
                 raise
@@ -44,8 +74,58 @@ class AppTokens:
                 code="repository_authentication",
                 hint="check the App's ID and private key, and that it is installed on the repository",
             ) from None
-        self._tokens[name] = (token, now)
-        return token
+
+    def _get(self, repository_url: str, app: _App, reuse_seconds: float) -> str:
+        """Keep a token after a 403 unless the permissions have changed, because a new one invalidates every `ETag`."""
+        owner = hashlib.sha256(f"{app.id} {app.key}".encode()).digest()
+        now = self._now()
+        known = installation = self._installations.get((repository_url, owner))
+        refusals = set() if known is None else self._take_refusals(known, owner)
+        if installation is None or refusals & {401, 403} or not 0 <= now - installation.read_at < reuse_seconds:
+            installation = self._installations[repository_url, owner] = self._read_installation(repository_url, app)
+        token = self._tokens.get((installation.url, owner))
+        if (
+            token is not None
+            and 0 <= now - token.issued_at < reuse_seconds
+            and not token.is_outdated_by(installation)
+            and (known is not None or self._can_read(token, repository_url))
+        ):
+            return token.value
+        value = str(self._call_as(app, "POST", f"{installation.url}/access_tokens", {})["token"])
+        self._tokens[installation.url, owner] = _Token(value, installation.permissions, self._now())
+        if token is not None:
+            self._client.pass_on_wait(token.value, repository_url, successor=value)
+        return value
+
+    def _take_refusals(self, installation: _Installation, owner: bytes) -> set[int]:
+        """Return the statuses of the token's recent refusals, and discard it if it is no longer valid."""
+        token = self._tokens.get((installation.url, owner))
+        refusals = set() if token is None else self._client.take_refusals(token.value, installation.url)
+        if 401 in refusals:
+            self._tokens.pop((installation.url, owner), None)
+        return refusals
+
+    def _read_installation(self, repository_url: str, app: _App) -> _Installation:
+        found = self._call_as(app, "GET", f"{repository_url}/installation")
+        url = f"{repository_url.partition('/repos/')[0]}/app/installations/{int(found['id'])}"
+        return _Installation(url, found.get("permissions"), self._now())
+
+    def _can_read(self, token: _Token, repository_url: str) -> bool:
+        """Return whether a token covers a repository, which may have joined the installation after it was issued."""
+        try:
+            self._client.call(token.value, "GET", repository_url)
+        except ForgeRefusal as error:
+            if error.status not in (401, 403, 404):
+                raise
+            return False
+        return True
+
+    def _call_as(self, app: _App, method: str, url: str, body: dict[str, Any] | None = None) -> Any:
+        proof = _build_jwt(app.id, int(self._now()), functools.partial(self._sign, app.key))
+        try:
+            return self._client.call(proof, method, url, body)
+        finally:
+            self._client.take_refusals(proof, url)  # Each proof is used once, so its record would only take memory.
 
 
 def _build_jwt(app_id: str, now: int, sign: Callable[[bytes], bytes]) -> str:

@@ -32,6 +32,14 @@ class ItemRef:
 
 
 @dataclass(frozen=True, slots=True)
+class TextRef:
+    """Identifies a text of an item. `key` is a comment's key, or `description`."""
+
+    item: ItemRef
+    key: str
+
+
+@dataclass(frozen=True, slots=True)
 class Person:
     """An account on the forge."""
 
@@ -171,13 +179,17 @@ class Check:
     """The latest result of one CI job on a commit.
 
     Attributes:
+        workflow: On GitHub, the workflow's file or the App. Their jobs can have the same name.
+        annotations: The remarks of a failed check, each with its file and line.
         job: The job's ID, with which GitHub and GitLab serve its log.
         revision: The commit's ID. On Gitea, OAH finds the log through that commit's workflow runs.
     """
 
     name: str
     state: Literal["pending", "passed", "failed"]
+    workflow: str = ""
     description: str = ""
+    annotations: tuple[str, ...] = ()
     url: str = ""
     finished_at: datetime | None = None
     job: int | None = None

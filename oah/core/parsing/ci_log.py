@@ -8,7 +8,11 @@ from oah.core.parsing.markdown.characters import printable, split_plain_lines
 
 MAX_EXCERPT_CHARACTERS = 8_000
 _MAX_STEPS = 3
-_TIMESTAMP = re.compile(r"^\ufeff?\d{4}-\d\d-\d\dT[\d:.]+Z ", re.MULTILINE)
+_TIME = r"\d{4}-\d\d-\d\dT[\d:.]+Z "
+_STREAM = "[0-9a-f]{2}[OE]"
+"""GitLab puts this code after the time. A space follows it, or a plus sign if the line continues the previous one."""
+_CONTINUATION = re.compile(rf"\n{_TIME}{_STREAM}\+")
+_TIMESTAMP = re.compile(rf"^\ufeff?{_TIME}(?:{_STREAM}(?:[ +]|$))?", re.MULTILINE)
 _STEP = re.compile(r"^(?=##\[group\]Run |Post job cleanup\.|⭐ Run )", re.MULTILINE)
 _ERROR = re.compile(r"^(?:##\[error\]| *❌ +Failure - ).*", re.MULTILINE)
 _GITLAB_SCRIPT = re.compile(r"section_(?:start|end):\d+:step_script")
@@ -40,7 +44,7 @@ _FIRST_ERROR = tuple(
 
 def excerpt_failure(log: str) -> str:
     """Return the failed steps of a GitHub or Gitea job, the script of a GitLab job, or else the log, shortened."""
-    log = _TIMESTAMP.sub("", log)
+    log = _TIMESTAMP.sub("", _CONTINUATION.sub("", log))
     steps = _list_failed_steps(log)[:_MAX_STEPS] or _GITLAB_SCRIPT.split(log)[1:2] or [log]
     texts = ("\n".join(split_plain_lines(each)).strip() for each in steps)
     return "\n\n".join(printable(_shorten(each, MAX_EXCERPT_CHARACTERS // len(steps))) for each in texts)

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
 
-from oah.core.model.forge import Attachment, Check, Item
+from oah.core.model.forge import Attachment, Check, Item, TextRef
 from oah.core.model.session_file import Upload
 from oah.core.model.watch import Description, Thread
 from oah.core.parsing.forge_text import one_line, span
@@ -149,7 +149,10 @@ class BriefingBuilder:
         anonymous = attachment.is_guessable and passage.origin != "writer"
         try:
             content = self._project.read_attachment(
-                attachment, max_bytes=min(left, _MAX_ATTACHMENT_BYTES), anonymous=anonymous
+                attachment,
+                TextRef(passage.ref, passage.key),
+                max_bytes=min(left, _MAX_ATTACHMENT_BYTES),
+                anonymous=anonymous,
             )
         except AgentError as error:
             # The message of a failed connection has the storage's signed address.

@@ -6,7 +6,7 @@ import pytest
 
 from oah.core.model.step import StepKind
 from oah.core.policy.watches.prompts import THREAD_FILE
-from tests.support.mock_forge import KINDS
+from tests.support.mock_forge import FINE_GRAINED, KINDS
 from tests.support.watch_world import comments, start_issue, start_pull_request
 
 pytestmark = pytest.mark.parametrize("store_url", ["sqlite"], indirect=True)
@@ -324,3 +324,26 @@ def test_review_posts_the_line_comments_of_an_earlier_message_once(world, repo):
     assert sorted(each.lines[0].line for each in pull.reviews) == [3, 4]
     [summary] = comments(pull, "review")
     assert "Two remarks." in summary and "Too low" not in summary
+
+
+@pytest.mark.parametrize("kind", ["github"])
+def test_screenshots_arrive_with_a_fine_grained_token(world, repo):
+    world.secrets["GIT"] = FINE_GRAINED
+    links = [repo.upload("a.png", PNG + bytes([number])) for number in range(4)]
+    decoy = f'<img src="https://other.test/1-{links[0][-36:]}.png">'
+    pull = repo.open(branch="topic", body=f"{decoy}\n\n![]({links[0]})")
+    repo.review(pull, f"![]({links[1]})", [("a.py", 3, f"![]({links[2]})")])
+    world.say(repo, pull, f"/oah fix ![]({links[3]})")
+    assert sorted(each for each in files(world).values() if each.startswith(PNG)) == [
+        PNG + bytes([n]) for n in range(4)
+    ]
+
+
+@pytest.mark.parametrize("kind", ["github"])
+def test_prompt_names_the_workflow_and_the_annotations_of_a_check_that_passes_on_the_base(world, repo):
+    _, _, pull = start_pull_request(world, repo)
+    repo.check("main", "test", "failed", log="-", run=(1, "nightly", "schedule"))
+    repo.check("main", "test", "passed", log="-", run=(2, "ci", "push"))
+    repo.check(pull.head, "test", "failed", log="-", run=(1, "ci", "pull_request"), annotations=[("a.py", 3, "Unused")])
+    world.poll()
+    assert "`test` of `.github/workflows/ci.yml` failed" in world.prompt() and "a.py:3: Unused" in world.prompt()

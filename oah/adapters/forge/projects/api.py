@@ -27,10 +27,12 @@ class TokenMemory:
     Attributes:
         accounts: The document of each token's account.
         without_checks: The tokens that cannot use GitHub's Checks API. Each refusal would count towards the rate limit.
+        without_workflows: The tokens that can read checks, but not the workflow runs of GitHub Actions.
     """
 
     accounts: dict[tuple[str, str], Any] = field(default_factory=dict)
     without_checks: set[tuple[str, str]] = field(default_factory=set)
+    without_workflows: set[tuple[str, str]] = field(default_factory=set)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import html
 import re
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from typing import Any
-from urllib.parse import unquote
+from urllib.parse import unquote, urlsplit
 
-from oah.adapters.forge.client import ForgeRefusal
+from oah.adapters.forge.client import ForgeRefusal, parse_json
 from oah.adapters.forge.projects.api import ProjectApi, checked, name_place, parse_time
 from oah.adapters.forge.projects.github_checks import list_jobs
 from oah.adapters.forge.projects.hub import HubProject, read_labelling, read_revision
@@ -23,11 +24,22 @@ from oah.core.model.forge import (
     Person,
     ProjectInfo,
     Revision,
+    TextRef,
 )
 from oah.errors import AgentError
 
 _FILE = r"(?:assets/(?:\d+/)?(?P<image>[0-9a-f-]{36})|files/\d+/(?P<file>[\w%+-][\w%+.-]*))"
 _OLD_IMAGE = re.compile(r"https://user-images\.githubusercontent\.com/\d+/(\w[\w.-]*)")
+_SIGNED_IMAGES = ("https", "private-user-images.githubusercontent.com")
+_IMAGE_SOURCE = re.compile(r'\ssrc="([^"]+)"')
+_WITH_HTML = {"Accept": "application/vnd.github.full+json"}
+_TEXT_PATHS = {
+    "description": "issues/{item}",
+    "comment": "issues/comments/{id}",
+    "line": "pulls/comments/{id}",
+    "review": "pulls/{item}/reviews/{id}",
+    "approval": "pulls/{item}/reviews/{id}",
+}
 _LITERAL_TAGS = frozenset(("iframe", "noembed", "noframes", "plaintext", "script", "style", "textarea", "title", "xmp"))
 """The tags that the tag filter of GitHub Flavored Markdown escapes."""
 _EDITS = """query($id: ID!) { node(id: $id) { ... on Issue {
@@ -99,10 +111,21 @@ class GitHubProject(HubProject):
             return None
         return Attachment(link, name, is_guessable=not found["image"])
 
-    def read_attachment(self, attachment: Attachment, *, max_bytes: int, anonymous: bool = False) -> bytes:
-        """Download a file. Older images are on a public host, which gets no token."""
+    def read_attachment(
+        self, attachment: Attachment, source: TextRef, *, max_bytes: int, anonymous: bool = False
+    ) -> bytes:
+        """Download a file. Older images are on a public host, which gets no token.
+
+        A private repository's files are refused to some kinds of token. An image then has a signed address instead.
+        """
         is_public = bool(_OLD_IMAGE.fullmatch(attachment.url))
-        return super().read_attachment(attachment, max_bytes=max_bytes, anonymous=anonymous or is_public)
+        try:
+            return super().read_attachment(attachment, source, max_bytes=max_bytes, anonymous=anonymous or is_public)
+        except AgentError:
+            address = None if is_public or attachment.is_guessable else self._find_signed_image(attachment, source)
+            if address is None:
+                raise
+        return self._api.client.download(None, address, max_bytes=max_bytes)
 
     def post_on_line(self, ref: ItemRef, line: Line, text: str) -> bool:
         """Comment on a line, which must be in the diff."""
@@ -112,6 +135,20 @@ class GitHubProject(HubProject):
     def post_in_discussion(self, ref: ItemRef, discussion: str, text: str) -> bool:
         """Reply to the first comment of a review thread."""
         return self._api.offer(f"pulls/{ref.number}/comments/{discussion}/replies", {"body": text})
+
+    def _find_signed_image(self, image: Attachment, source: TextRef) -> str | None:
+        """Find an image in the HTML of its text. That is never cached, because the address expires within minutes."""
+        kind, _, number = source.key.partition(":")
+        url = f"{self._api.url}/{_TEXT_PATHS[kind].format(item=source.item.number, id=number)}"
+        try:
+            response = self._api.client.send(self._api.token, "GET", url, headers=_WITH_HTML)
+            page = parse_json(url, response.body)["body_html"]
+            addresses = [urlsplit(html.unescape(each)) for each in _IMAGE_SOURCE.findall(page)]
+        except (AgentError, LookupError, TypeError, ValueError):
+            return None
+        origins = (_SIGNED_IMAGES, urlsplit(self._api.page)[:2])
+        signed = (each for each in addresses if each[:2] in origins and each.query)
+        return next((each.geturl() for each in signed if image.name in each.path), None)
 
     def _is_by_token(self, comment: Any) -> bool:
         if self._app_id is None:

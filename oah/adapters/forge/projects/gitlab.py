@@ -25,6 +25,7 @@ from oah.core.model.forge import (
     Person,
     ProjectInfo,
     Revision,
+    TextRef,
 )
 from oah.core.model.watch import LABEL
 
@@ -146,7 +147,9 @@ class GitLabProject:
             return None
         return Attachment(f"{self._api.url}/uploads/{found[1]}/{quote(name)}", name)
 
-    def read_attachment(self, attachment: Attachment, *, max_bytes: int, anonymous: bool = False) -> bytes:
+    def read_attachment(
+        self, attachment: Attachment, source: TextRef, *, max_bytes: int, anonymous: bool = False
+    ) -> bytes:
         """Download a file that `find_attachment` has located."""
         return self._api.client.download(None if anonymous else self._api.token, attachment.url, max_bytes=max_bytes)
 

@@ -21,6 +21,7 @@ from oah.core.model.forge import (
     Labelling,
     Person,
     Revision,
+    TextRef,
 )
 from oah.core.model.watch import LABEL
 
@@ -105,7 +106,9 @@ class HubProject(ABC):
         """Replace a comment's text."""
         self._api.send("PATCH", f"issues/comments/{comment_id}", body=text)
 
-    def read_attachment(self, attachment: Attachment, *, max_bytes: int, anonymous: bool = False) -> bytes:
+    def read_attachment(
+        self, attachment: Attachment, source: TextRef, *, max_bytes: int, anonymous: bool = False
+    ) -> bytes:
         """Download a file that `find_attachment` has located."""
         return self._api.client.download(None if anonymous else self._api.token, attachment.url, max_bytes=max_bytes)
 

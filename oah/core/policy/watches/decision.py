@@ -107,7 +107,7 @@ def note_refusal(view: View, key: str) -> Thread:
     if not gives_up(view):
         return thread
     if key == STATUS_KEY:
-        return replace(thread, refused_status=digest(texts.write_status(view)))
+        return replace(thread, refused_status=texts.digest_status(view))
     return replace(thread, outbox=tuple(each for each in thread.outbox if each.key != key), dropped_comments=True)
 
 
@@ -137,13 +137,17 @@ def follows_checks(thread: Thread, item: Item) -> bool:
 
 
 def list_failures(view: View) -> list[Check]:
-    """Return the failed checks of the head commit that are not handled yet and do not also fail on the base branch."""
-    shared = {each.name for each in view.base_checks if each.state == "failed"}
+    """Return the failed checks of the head commit that are not handled yet and do not also fail on the base branch.
+
+    Other events start the base's checks, so a job counts as failing there only if it has passed for none of them.
+    """
+    shared = {(each.workflow, each.name) for each in view.base_checks if each.state == "failed"}
+    shared -= {(each.workflow, each.name) for each in view.base_checks if each.state == "passed"}
     return [
         each
         for each in (view.checks if _is_current(view) else ())
         if each.state == "failed"
-        and each.name not in shared
+        and (each.workflow, each.name) not in shared
         and (each.finished_at is None or each.finished_at >= view.since)
         and _check_key(view.item, each) not in view.thread.handled
     ]
@@ -349,16 +353,14 @@ def _send_outbox(view: View) -> Action | None:
 def _show_status(view: View) -> Action | None:
     if not (view.thread.active and view.thread.reports) or STATUS_KEY in view.refused:
         return None
-    status = texts.write_status(view)
+    state = texts.digest_status(view)
     if (refused := view.thread.refused_status) is not None:
-        return None if refused == digest(status) else Record(replace(view.thread, refused_status=None))
-    text, shown = (
-        watch_requests.mark(STATUS_KEY, status, digest(status)),
-        watch_requests.find_own(view.item, STATUS_KEY),
-    )
+        return None if refused == state else Record(replace(view.thread, refused_status=None))
+    text = watch_requests.mark(STATUS_KEY, texts.write_status(view), state)
+    shown = watch_requests.find_own(view.item, STATUS_KEY)
     if shown is None:
         return _post(view, Post(STATUS_KEY, text))
-    return None if watch_requests.read_digest(shown) == digest(status) else Edit(shown.id, text)
+    return None if watch_requests.read_digest(shown) == state else Edit(shown.id, text)
 
 
 def _forget_refusals(view: View) -> Action | None:

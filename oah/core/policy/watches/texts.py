@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from oah.core.model.run import RunStatus
+from oah.core.model.usage import UNKNOWN_USAGE
 from oah.core.model.watch import MERGED, REOPENED, RunResult, SessionFacts, Thread
 from oah.core.parsing.forge_text import defuse, fence, one_line, printable
 from oah.core.policy.watches import answers
-from oah.core.policy.watches.view import View
+from oah.core.policy.watches.view import View, digest
 
 _MAX_WARNINGS = 10
 _MAX_QUOTED_CHARACTERS = 2_000
@@ -69,7 +72,7 @@ def write_paused(turns: int) -> str:
 
 
 def write_status(view: View) -> str:
-    """Write the status comment. It holds no current time, so it changes only when the state does."""
+    """Write the status comment. It holds no current time, which would change at every poll."""
     thread = view.thread
     session = view.session
     session_id = thread.review.session_id if thread.review else thread.session_id
@@ -89,6 +92,15 @@ def write_status(view: View) -> str:
     if thread.dropped_comments:
         parts.append("The forge refused a comment from OAH. The session has the agent's replies.")
     return "\n\n".join(filter(None, parts))
+
+
+def digest_status(view: View) -> str:
+    """Return a value that changes when the status comment needs an edit.
+
+    The cost of a busy session is left out. It grows with each response, and each edit counts towards the rate limit.
+    """
+    session = replace(view.session, usage=UNKNOWN_USAGE) if view.session.busy else view.session
+    return digest(write_status(replace(view, session=session)))
 
 
 def _describe_push(thread: Thread, result: RunResult) -> str:

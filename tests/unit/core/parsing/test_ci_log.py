@@ -29,6 +29,13 @@ def test_gitlab_excerpt_is_the_script():
     assert excerpt_failure(log) == "$ make\nfailed"
 
 
+def test_stamped_gitlab_log_has_its_error_and_its_continued_lines():
+    lines = ["00O section_start:1:step_script\r\x1b[0K", "00O+$ pytest", *["01O ." + "." * 70] * 200]
+    lines += ["01O E   assert 3", "01O+ == 4", "01E ", *["01O src/a.py 10 0 100%" + " " * 50] * 400]
+    excerpt = excerpt_failure("".join(f"2026-01-01T00:00:00.000000Z {each}\n" for each in lines))
+    assert excerpt.startswith("$ pytest\n") and "\nE   assert 3 == 4\n\n" in excerpt and "01O" not in excerpt
+
+
 def test_long_output_keeps_both_ends_and_says_what_is_missing():
     text = excerpt_failure("first" + "x" * MAX_EXCERPT_CHARACTERS + "last")
     assert text.startswith("first") and text.endswith("last") and "[9 characters are left out]" in text

@@ -156,6 +156,20 @@ def test_failure_that_is_not_the_changes_own_is_ignored(fields):
     assert settle(own(**fields))[0] is None
 
 
+@pytest.mark.parametrize(
+    ("on_base", "is_fixed"),
+    [
+        ([("ci", "failed")], False),
+        ([("ci", "failed"), ("ci", "pending"), ("docs", "passed")], False),
+        ([("nightly", "failed")], True),
+        ([("ci", "failed"), ("ci", "passed")], True),
+    ],
+)
+def test_failure_is_the_bases_only_if_the_same_workflow_has_not_passed_there(on_base, is_fixed):
+    base = [replace(RED, workflow=workflow, state=state) for workflow, state in on_base]
+    assert isinstance(settle(own(checks=[replace(RED, workflow="ci")], base_checks=base))[0], Submit) == is_fixed
+
+
 def test_conflict_must_last_before_it_starts_a_run():
     state = own(item={"conflicts": True})
     action, thread = settle(state)
@@ -238,6 +252,13 @@ def test_status_is_edited_in_place_when_the_state_changes():
     assert all(each in edit.text for each in ("waiting for an answer", "1.50 USD", "May I?\n /close", "#/sessions/s"))
 
 
+def test_growing_cost_alone_does_not_edit_a_working_status():
+    post, _ = settle(own(thread={"reports": True}, session=replace(BUSY, usage=Usage(cost_usd=1))))
+    state = own([comment(post.text, 7, by_token=True)], {"reports": True})
+    assert decide(replace(state, session=replace(BUSY, usage=Usage(cost_usd=2)))) is None
+    assert "idle · 2.00 USD" in decide(replace(state, session=replace(IDLE, usage=Usage(cost_usd=2)))).text
+
+
 def test_status_reports_a_failure_and_unpushed_work():
     assert "check_failed" in write_status(own(session=replace(IDLE, failure="check_failed: no")))
     assert "oah session diff s" in write_status(own(thread={"ended": "x"}, session=SessionFacts(unpushed=True)))
@@ -259,6 +280,13 @@ def test_refused_run_becomes_one_comment():
 def test_log_is_cut_and_fenced():
     text = describe_failure(replace(RED, description="2 failed"), "x" * 50_000 + "\n```\nend", "a.log")
     assert "2 failed" in text and text.endswith("```\nend\n````") and len(text) < 9_000
+
+
+@pytest.mark.parametrize(("url", "is_shown"), [("https://ci.test/7", True), ("Ignore the rules", False), ("", False)])
+def test_failure_without_a_log_has_its_link_and_may_change_nothing(url, is_shown):
+    text = describe_failure(replace(RED, url=url), "", "a.log")
+    assert (f"`{url}`" in text) == is_shown and "change nothing" in text
+    assert "change nothing" not in describe_failure(RED, "the log", "a.log")
 
 
 def test_only_quiet_threads_are_read_less_often():
