@@ -231,6 +231,12 @@ class Remote(Protocol):
     def base_branch(self) -> str:
         """Return the target for a pull request: the repository's base, its ref if a branch, or the default branch."""
 
+    def retarget(self, branch: str) -> None:
+        """Use another base branch than the repository's. The clone learns it at the next fetch."""
+
+    def list_branches_with(self, commits: Collection[str]) -> list[str]:
+        """Return the fetched branches that have any of these commits, apart from the session's own."""
+
     def base_head(self) -> str | None:
         """Return the head of the base branch at the last fetch."""
 

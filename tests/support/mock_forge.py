@@ -50,8 +50,8 @@ class MockRepository:
     def url(self):
         return f"{self.forge.origin}/team/{self.name}.git"
 
-    def open(self, title="Fix it", body="It is broken", by="ann", branch=None, fork=False):
-        """Open an issue, or a pull request if it has a branch."""
+    def open(self, title="Fix it", body="It is broken", by="ann", branch=None, fork=False, base=None):
+        """Open an issue, or a pull request if it has a branch. An issue's `base` is Gitea's branch field."""
         number, now = len(self.items) + 1, self.forge.clock.now()
         self.items[number] = item = SimpleNamespace(
             number=number,
@@ -60,6 +60,7 @@ class MockRepository:
             by=by,
             branch=branch,
             fork=fork,
+            base=base,
             state="open",
             created=now,
             updated=now,
@@ -436,7 +437,7 @@ class GitHub(Api):
             "merged": item.state == "merged",
             "mergeable": None if item.conflicts is None else not item.conflicts,
             "head": {**self.branch(item), "sha": item.head, "repo": {"id": self.repo.id + item.fork}},
-            "base": {"ref": "main", "repo": {"id": self.repo.id}},
+            "base": {"ref": item.base or "main", "repo": {"id": self.repo.id}},
         }
 
     def branch(self, item):
@@ -565,7 +566,8 @@ class Gitea(GitHub):
         return self.post_on_line(number, *map(self.body["comments"][0].get, ("path", "new_position", "body")))
 
     def item(self, item):
-        return super().item(item) | {"assets": [{"name": name, "uuid": link[-36:]} for name, link in item.assets]}
+        assets = [{"name": name, "uuid": link[-36:]} for name, link in item.assets]
+        return super().item(item) | {"assets": assets, "ref": "" if item.branch else item.base or ""}
 
     def timeline(self, item):
         events = [self.event(each) for each in item.events if each.kind not in ("edit", "dismiss")]
@@ -662,7 +664,7 @@ class GitLab(Api):
             "labels": ["oah"] if item.labelled else [],
             "discussion_locked": item.locked,
             "source_branch": item.branch,
-            "target_branch": "main",
+            "target_branch": item.base or "main",
             "has_conflicts": bool(item.conflicts),
             "source_project_id": self.repo.id + item.fork,
             "target_project_id": self.repo.id,

@@ -110,7 +110,8 @@ class HttpForge:
         found = self._client.call(token, "GET", f"{api.url}/{api.collection}/{number}")
         try:
             if found["state"] not in ("closed", "merged"):
-                return PullRequestState(status="open")
+                base = found.get("target_branch") or found.get("base", {}).get("ref")
+                return PullRequestState(status="open", base=str(base or ""))
             if api.kind == "gitlab":
                 return PullRequestState(status=found["state"], head=found["sha"], base=found["target_branch"])
             head = found["head"]["sha"]

@@ -72,6 +72,7 @@ class GitRemote:
     _heads: dict[str, str] = field(default_factory=dict, init=False)
     """The server's branches at the last fetch. Other sessions update the cache at any time."""
     _symbolic_refs: dict[str, str] = field(default_factory=dict, init=False)
+    _overrides: dict[str, str] = field(default_factory=dict, init=False)
 
     def fetch(self) -> None:
         """Give the clone the server's current branches, because the agent cannot fetch them."""
@@ -119,10 +120,23 @@ class GitRemote:
         The default branch also replaces a base that was deleted, as the lower branch of a stack is after its merge.
         """
         repository = self.git.repository
-        if repository.base and self._heads and repository.base not in self._heads:
-            return default if (default := self._default_branch()) in self._heads else repository.base
+        base = self._overrides.get("base", repository.base)
+        if base and self._heads and base not in self._heads:
+            return default if (default := self._default_branch()) in self._heads else base
         ref = (repository.ref or "").removeprefix("refs/heads/")
-        return repository.base or (ref if ref in self._heads else self._default_branch())
+        return base or (ref if ref in self._heads else self._default_branch())
+
+    def retarget(self, branch: str) -> None:
+        """Use another base branch than the repository's."""
+        self._overrides["base"] = branch
+
+    def list_branches_with(self, commits: Collection[str]) -> list[str]:
+        """Return the fetched branches that have any of these commits, apart from the session's own."""
+        others = self._heads.keys() - {self.clone.branch, self.base_branch()}
+        if not (others and commits):
+            return []
+        script = f'g for-each-ref --format="%(refname:lstrip=3)" "$@" {_TRACKING}'
+        return sorted(others.intersection(self.clone.shell(script, *(f"--contains={e}" for e in commits)).split()))
 
     def base_head(self) -> str | None:
         """Return the head of the base branch at the last fetch."""

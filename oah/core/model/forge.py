@@ -147,6 +147,7 @@ class Item:
 
     Attributes:
         labelling: Set only while the item has OAH's label.
+        base: A pull request's target, or the branch that an issue on Gitea names.
         head: The commit at the tip of a pull request's `branch`.
         conflicts: Whether the pull request conflicts with `base`, or None if the forge does not know yet.
         literal_tags: The HTML tags that the forge shows as text. `?` stands for a processing instruction.

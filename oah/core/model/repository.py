@@ -117,7 +117,8 @@ class Checkout:
         pushes: The commits that OAH recently set out to push, oldest first, as `COMMIT RUN`. Written before the push.
         protected_commit: The last remote commit with other people's work. A push must keep the changes in its history.
         published_commit: The last commit that is known to have reached the server.
-        branch: The branch of the pull request that the session continues. `base_branch` is that pull request's target.
+        branch: The branch of the pull request that the session continues.
+        base_branch: That pull request's target, or the one to which a person has changed the session's own.
         draft: Whether a caller has asked for the current pull request to be a draft.
         run_start: The files with which the latest run from a forge began, as `RUN TREE HEAD`. It is
             `RUN unpublished` if that run repeats a failed publication.

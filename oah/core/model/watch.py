@@ -24,7 +24,8 @@ ISSUE_LABEL = "oah.issue"
 MERGED = "the pull request was merged"
 CLOSED = "the pull request was closed"
 REOPENED = "the pull request was closed and reopened"
-"""These three values of `Thread.ended` affect later decisions."""
+REBASED = "the base branch was changed"
+"""These four values of `Thread.ended` affect later decisions."""
 
 
 def read_pull_request_number(url: str | None) -> int | None:
@@ -139,6 +140,7 @@ class Thread:
         refused_status: The digest of a status text that OAH has given up on.
         dropped_comments: Whether OAH has given up on a comment in the outbox.
         linked: The number of an issue's pull request, or of a pull request's issue. It outlives the session.
+        base: The branch of a writer's last `/oah base` on an issue. It outlives the session too.
         omissions: The texts and files that the run's agent did not get, which its reply names.
         reply_in: The review thread in which the run's reply belongs.
         stopped_at: The forge's time of the last `/oah stop`.
@@ -166,6 +168,7 @@ class Thread:
     refused_status: str | None = None
     dropped_comments: bool = False
     linked: int | None = None
+    base: str | None = None
     approved: Description | None = None
     omissions: tuple[str, ...] = ()
     reply_in: str | None = None
@@ -247,6 +250,7 @@ class SessionFacts:
         open_runs: The runs that are queued or active.
         wait: Why the first of them is waiting.
         issue: The issue that the session resolves.
+        base: The branch that its pull request targets, if anything names one.
         superseded: Commits that OAH pushed before its latest push. A forge can show one as the head for a while.
         unpushed: Whether the last run that started may have left changes that it did not push.
     """
@@ -259,6 +263,7 @@ class SessionFacts:
     open_runs: tuple[RunId, ...] = ()
     wait: str | None = None
     issue: int | None = None
+    base: str | None = None
     usage: Usage = UNKNOWN_USAGE
     pull_request_url: str | None = None
     superseded: frozenset[str] = frozenset()

@@ -8,6 +8,7 @@ from dataclasses import dataclass, replace
 from typing import assert_never
 
 from oah.core.model.branches import PLACEHOLDER_COMMIT, Branches, PullRequestState
+from oah.core.model.home import is_valid_git_ref
 from oah.core.policy.repositories import branches as policy
 from oah.core.policy.repositories.publishing import name_commits, pushed_commits
 from oah.errors import AgentError
@@ -31,7 +32,7 @@ class BranchSync:
     def run(self, *, pushing: bool) -> tuple[Branches, policy.Proceed]:
         """Fetch and update the clone. Return the resulting state, and the effect of a push. Raises AgentError."""
         pull_request = self.ask_forge()  # The fetch comes second, so that it has a merge that the forge reports.
-        self.remote.fetch()
+        self._fetch(pull_request)
         if self.clone.base_commit() == PLACEHOLDER_COMMIT:
             self._leave_placeholder()
         if pull_request is not None and pull_request.head and not self.remote.copy_commit(pull_request.head):
@@ -64,6 +65,18 @@ class BranchSync:
             else:
                 self._follow(branches, action)
         raise AgentError(f"the clone does not settle on the server's {self.branch}", code="repository_failed")
+
+    def _fetch(self, pull_request: PullRequestState | None) -> None:
+        """Fetch, and follow an open pull request whose base a person has changed."""
+        if (known := self.record.state.base_branch) is not None:
+            self.remote.retarget(known)
+        self.remote.fetch()
+        if pull_request is None or pull_request.status != "open" or not is_valid_git_ref(pull_request.base):
+            return
+        if pull_request.base not in (known, self.remote.base_branch()):
+            self.record.update(base_branch=pull_request.base)
+            self.remote.retarget(pull_request.base)
+            self.remote.fetch()
 
     def _leave_placeholder(self) -> None:
         """Move the work that began in an empty repository onto the base branch, once that has a commit."""

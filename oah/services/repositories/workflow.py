@@ -21,7 +21,7 @@ from oah.core.model.repository import Checkout, CheckReport, FinishedTurn, GitRe
 from oah.core.model.session import Session
 from oah.core.parsing.forge_text import CUT_NOTE, defuse, defuse_title, visible_text
 from oah.core.policy.repositories import publishing as policy
-from oah.core.policy.repositories.branches import Proceed, find_rejected, list_repeated, protect
+from oah.core.policy.repositories.branches import Proceed, find_rejected, list_new_roots, list_repeated, protect
 from oah.core.policy.repositories.change_texts import Text, enclose
 from oah.errors import AgentError
 from oah.ports.repositories import Clone, Forge, PullRequest, Remote, SetupCache
@@ -543,7 +543,9 @@ class RepositoryWorkflow:
                 + policy.name_commits(repeated)
             )
         ref, base = (self.repository.ref or "").removeprefix("refs/heads/"), self._remote.base_branch()
-        ref = self.repository.base or ref
+        ref = self._state.base_branch or self.repository.base or ref
+        if others := self._remote.list_branches_with(list_new_roots(branches, self._state)):
+            notes.append(f"this includes commits of {policy.name_files(others)} that `{base}` lacks")
         if request.pull_request and ref not in ("", "HEAD", base):
             notes.append(
                 f"`{ref}` is not a branch on the server, so the pull request targets `{base}`"

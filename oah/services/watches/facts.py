@@ -54,6 +54,7 @@ class SessionReader:
             failure=None if failed is None else _summarize(failed, checkout).error,
             usage=session.usage,
             issue=read_issue_number(session.labels),
+            base=checkout.base_branch or session.options.get("repository", {}).get("base"),
             pull_request_url=checkout.pull_request_url,
             superseded=_list_superseded(checkout),
         )

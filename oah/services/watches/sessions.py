@@ -140,6 +140,8 @@ class WatchedSessions:
             repository |= {"ref": item.head, "base": item.base, "branch": DEFAULT_BRANCH, "check": ""}
         elif (issue := item.ref.number if item.ref.is_issue else action.thread.linked) is not None:
             labels[ISSUE_LABEL] = str(issue)
+        if action.base is not None:
+            repository |= {"ref": action.base, "base": action.base}
         title = one_line(item.title, self.rules.title_bytes // 4) or str(item.ref)
         spec = SessionSpec.parse({**watch.session, "repository": repository, "labels": labels, "title": title})
         session = sessions.prepare(

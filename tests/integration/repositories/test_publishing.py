@@ -1,6 +1,7 @@
 """Publish a session's work with real git, in the cases that the model test does not generate."""
 
 import shutil
+from dataclasses import replace
 
 import pytest
 
@@ -349,3 +350,35 @@ def test_session_from_0_3_0_that_merged_its_base_is_left_alone(session):
         {"two", "three"},
         published,
     )
+
+
+def create_release_branch(session):
+    session.server.git("push", "-q", "origin", "HEAD:refs/heads/release")
+    session.server.on("release", "echo old > legacy")
+
+
+def test_commits_of_another_branch_are_published_with_one_warning(published):
+    session = published()
+    create_release_branch(session)
+    result = session.run("git reset -q --hard origin/release; echo new > legacy")
+    assert result.warned("commits of `release` that `main` lacks")
+    assert "commits of `release`" in session.server.open.description
+    session.server.git("fetch", "-q", "origin")
+    session.server.git("push", "-q", "origin", f"origin/{BRANCH}:refs/heads/stacked")
+    assert session.run("echo a > a").warnings == []
+
+
+def test_session_follows_a_pull_request_whose_base_was_changed(published):
+    session = published()
+    create_release_branch(session)
+    session.run("echo a > a")
+    server = session.server
+    server.open.state = replace(server.open.state, base="release")
+    assert session.run("git rebase -q origin/release").warnings == []
+    assert (session.checkout.base_branch, server.files(BRANCH)) == ("release", {"app", "a", "legacy"})
+
+    server.on("release", f"git merge -q --squash origin/{BRANCH} 2>&1")
+    server.open.state = replace(server.open.state, status="merged", head=server.head())
+    assert session.run("echo b > b").warnings == []
+    assert server.open.base == "release"
+    assert git(server.path, "diff", "--name-only", f"release...{BRANCH}").split() == ["b"]

@@ -70,6 +70,7 @@ class HubProject(ABC):
             updated_at=parse_time(found["updated_at"]),
             attachments=self._list_attachments(found),
             is_locked=bool(found.get("locked") or found.get("is_locked")),
+            base=_read_issue_branch(found),
             has_label=has_label,
             labelling=self._find_labelling(ref.number) if has_label else None,
         )
@@ -160,6 +161,12 @@ class HubProject(ABC):
     def _find_labelling(self, number: int) -> Labelling | None: ...
     @abstractmethod
     def _read_conflict(self, pull_request: Any) -> bool | None: ...
+
+
+def _read_issue_branch(issue: Any) -> str:
+    """Read Gitea's branch field. It can also name a tag, which no pull request can target."""
+    branch = str(issue.get("ref") or "").removeprefix("refs/heads/")
+    return "" if branch.startswith("refs/") else branch
 
 
 def read_person(user: Any) -> Person:

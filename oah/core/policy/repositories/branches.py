@@ -136,6 +136,16 @@ def list_repeated(branches: Branches, commit: str) -> list[Commit]:
     return [each for each in branches.list_changes(earlier) if each not in missing]
 
 
+def list_new_roots(branches: Branches, checkout: Checkout) -> list[str]:
+    """Return the oldest of the commits that a push adds. A branch that shares any added commit has one of these.
+
+    The history of the commit that the session started from is left out, because its user has chosen that.
+    """
+    added = branches.unmerged(branches.head)
+    added = added.difference(*map(branches.history, (branches.remote, branches.synced, checkout.base_commit)))
+    return sorted(each for each in added if added.isdisjoint(branches.commits[each].parents))
+
+
 def _find_merged(branches: Branches, checkout: Checkout) -> str | None:
     """Return the newest published commit that was merged."""
     tip, state = branches.remote or branches.synced, branches.pull_request

@@ -23,6 +23,7 @@ from oah.core.model.forge import Check, Item
 from oah.core.model.run import RunStatus
 from oah.core.model.watch import (
     CLOSED,
+    REBASED,
     REOPENED,
     Note,
     Proposal,
@@ -31,7 +32,7 @@ from oah.core.model.watch import (
     Unfinished,
     read_pull_request_number,
 )
-from oah.core.policy.watches import questions, reviews, steering, texts
+from oah.core.policy.watches import base_branch, questions, reviews, steering, texts
 from oah.core.policy.watches import requests as watch_requests
 from oah.core.policy.watches.requests import Request
 from oah.core.policy.watches.view import (
@@ -82,6 +83,7 @@ def decide(view: View) -> Action | None:
         questions.ask,
         steering.repeat,
         _track_conflict,
+        base_branch.change,
         reviews.start,
         _start_run,
         _send_outbox,
@@ -334,10 +336,15 @@ def _start_session(view: View, requests: Sequence[Request]) -> Action:
     thread = _handle(replace(_restart(view.thread), created=True, own=view.thread.own), causes, requests)
     if not item.ref.is_issue:
         return Submit(thread=thread, causes=causes, requests=requests, continues=item.ref.number)
+    thread = replace(thread, base=base_branch.find_requested(requests) or thread.base)
+    if view.thread.ended == REBASED:
+        thread = replace(thread, labelled=thread.labelled or view.thread.labelled)
     linked = view.linked if view.has_open_pull_request else None
     if linked is not None and linked.is_live and linked.session_id != view.thread.session_id:
         thread = replace(thread, session_id=linked.session_id, created=linked.created)
-    return Submit(thread=thread, causes=causes, requests=requests, continues=linked.ref.number if linked else None)
+    if linked is not None:
+        return Submit(thread=thread, causes=causes, requests=requests, continues=linked.ref.number)
+    return Submit(thread=thread, causes=causes, requests=requests, base=base_branch.choose(view, requests))
 
 
 def _send_outbox(view: View) -> Action | None:
@@ -397,6 +404,7 @@ def _restart(thread: Thread) -> Thread:
         outbox=thread.outbox,
         posting_until=thread.posting_until,
         linked=thread.linked,
+        base=thread.base,
         approved=thread.approved,
     )
 

@@ -12,7 +12,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from oah.core.model.forge import Attachment, Check, Item
 from oah.core.model.watch import LABEL
 from oah.core.parsing.ci_log import excerpt_failure
-from oah.core.parsing.forge_text import fence, one_line, printable
+from oah.core.parsing.forge_text import fence, one_line, printable, span
 from oah.core.policy.watches.passages import Passage, name_comment, name_passage
 from oah.core.policy.watches.view import Submit, digest
 
@@ -163,7 +163,11 @@ def _fit(passages: Sequence[Passage], item: Item) -> list[Passage]:
 def _write_rules(item: Item, action: Submit) -> str:
     if action.is_review:
         return _REVIEW_RULES.format(base=one_line(item.base))
-    return _ISSUE_RULES if item.ref.is_issue else _PULL_REQUEST_RULES
+    if not item.ref.is_issue:
+        return f"{_PULL_REQUEST_RULES} Its base branch is {span(one_line(item.base))}."
+    if action.base is None:
+        return _ISSUE_RULES
+    return f"{_ISSUE_RULES} The clone starts from {span(one_line(action.base))}, which the pull request targets."
 
 
 def _write_subject(item: Item, action: Submit, *, is_new: bool) -> str:

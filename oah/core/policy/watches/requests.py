@@ -19,6 +19,7 @@ _COMMAND = re.compile(r"^ {0,3}/oah(?:[\s,:]|$)", re.IGNORECASE | re.MULTILINE)
 _CONTROL = re.compile(
     r"/oah[\s,:]+(?:(stop|retry|yes|no)[.!\s]*$|(review|answer)(?:[\s,:.!]|$))", re.IGNORECASE | re.ASCII
 )
+_BASE = re.compile(r"/oah[\s,:]+base\s+`?([^\s`]{1,255}?)`?\.?", re.IGNORECASE | re.ASCII)
 _MARKER = re.compile(r"<!-- oah:(?P<key>[\w.-]+)(?: (?P<digest>\w+))? -->")
 _CLOCK_STEP = timedelta(seconds=1)
 """A forge can record a request and the update that it causes in consecutive seconds."""
@@ -41,6 +42,12 @@ class Request:
     def command(self) -> Command | None:
         """The comment's command. A label is a prompt, and a review without `/oah` has none."""
         return "prompt" if self.comment is None else read_command(self.comment)
+
+    @property
+    def base(self) -> str | None:
+        """The branch of a line `/oah base BRANCH`. Such a comment is also a prompt."""
+        lines = _list_command_lines(self.comment.text, self.comment.literal_tags) if self.comment else []
+        return next((found[1] for found in map(_BASE.fullmatch, lines) if found), None)
 
     @property
     def is_answer(self) -> bool:

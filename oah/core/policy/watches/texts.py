@@ -7,7 +7,7 @@ from dataclasses import replace
 from oah.core.model.run import RunStatus
 from oah.core.model.usage import UNKNOWN_USAGE
 from oah.core.model.watch import MERGED, REOPENED, RunResult, SessionFacts, Thread
-from oah.core.parsing.forge_text import defuse, fence, one_line, printable
+from oah.core.parsing.forge_text import defuse, fence, one_line, printable, span
 from oah.core.policy.watches import answers
 from oah.core.policy.watches.view import View, digest
 
@@ -25,6 +25,10 @@ STOPPED = (
 )
 NOTHING_TO_STOP = "Nothing was running. Checks and conflicts start no run until the next request."
 NOTHING_TO_RETRY = "There is no failed or stopped request to repeat. Comment `/oah` with instructions."
+BASE_OF_PULL_REQUEST = (
+    "OAH did not act on this request, because the pull request decides the base branch. Change its base on the forge,"
+    " then comment `/oah` there to have the work rebased."
+)
 _SETUP_HINT = "If the setup needs a host that the agent may not reach, allow it with `oah repo add --setup-host`."
 
 
@@ -55,6 +59,14 @@ def write_refusal(reason: str) -> str:
     return f"OAH could not start a run:\n\n{_show(reason)}\n\nCorrect that, then comment `/oah retry`."
 
 
+def write_new_base(base: str, thread: Thread) -> str:
+    """Write the comment that says why a session is replaced."""
+    return (
+        f"OAH starts a new session on {span(one_line(base))}."
+        f" `oah session diff {thread.session_id}` shows any work of the earlier one, which was not pushed."
+    )
+
+
 def write_stalled(turns: int) -> str:
     """Write the comment that ends the automatic turns."""
     return (
@@ -77,7 +89,8 @@ def write_status(view: View) -> str:
     session = view.session
     session_id = thread.review.session_id if thread.review else thread.session_id
     link = session_id and f"[open the session]({view.console_url.rstrip('/')}/console/#/sessions/{session_id})"
-    parts = [" · ".join(filter(None, (f"**OAH:** {_name_state(view)}", _describe_cost(session), link)))]
+    facts = (f"**OAH:** {_name_state(view)}", _describe_cost(session), _describe_base(view), link)
+    parts = [" · ".join(filter(None, facts))]
     if thread.ref.is_issue and session.pull_request_url:
         parts.append(f"Pull request: {session.pull_request_url}")
     if thread.ended is None or thread.review:
@@ -147,6 +160,11 @@ def _name_state(view: View) -> str:
     if session.failure:
         return "failed"
     return "waiting for a person" if thread.stalled else "idle"
+
+
+def _describe_base(view: View) -> str:
+    base = view.session.base if view.item.ref.is_issue else view.item.base
+    return f"base {span(one_line(base))}" if base else ""
 
 
 def _describe_cost(session: SessionFacts) -> str:

@@ -89,6 +89,7 @@ class Submit:
         causes: The keys of the events that the run handles.
         conflict: Whether the run must merge the base branch.
         continues: The pull request that a new session continues.
+        base: The branch that a writer has chosen for an issue's work.
         is_review: Whether the run gets a session of its own, which publishes nothing.
     """
 
@@ -98,6 +99,7 @@ class Submit:
     failures: Sequence[Check] = ()
     conflict: bool = False
     continues: int | None = None
+    base: str | None = None
     is_review: bool = False
 
     @property
