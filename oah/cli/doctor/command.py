@@ -22,7 +22,7 @@ from oah.cli.direct import direct_broker, direct_option, direct_store
 from oah.cli.doctor.bus import build_status_document, check_bus_status, examine_bus
 from oah.cli.doctor.consistency import check_consistency, check_epoch
 from oah.cli.doctor.execution import examine_blobs, examine_isolation, examine_spawn
-from oah.cli.doctor.files import examine_files, examine_stored_files
+from oah.cli.doctor.files import check_unsaved_pods, examine_files, examine_stored_files
 from oah.cli.doctor.findings import (
     ClockReading,
     Finding,
@@ -122,6 +122,7 @@ def examine_api(connection: Connection) -> list[Finding]:
         is_idle = not workers and (connection.is_private or is_scaled_to_zero(_read_scaling(client)[1]))
         yield from [ok("workers", "scaled to zero until a run arrives")] if is_idle else check_workers(workers)
         yield from check_protection(workers)
+        yield from check_unsaved_pods(workers)
         yield from check_cordons(client.cordons())
         yield from check_leader(client.controller())
 
@@ -343,6 +344,7 @@ def _examine_broker(settings: Settings, store: Store) -> Iterator[Finding]:
             workers = [cast("documents.Worker", asdict(worker)) for worker in broker.list_workers()]
             yield from check_workers(workers, needed=bool(store.stats.count_queued_runs()))
             yield from check_protection(workers)
+            yield from check_unsaved_pods(workers)
             health = work_health.serialize_work_health(store.activity.get_work_health(None))
             yield from check_work_health(health)
             if health["connections"]:

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from oah.cli.doctor.findings import Finding, fail, ok, warn
 from oah.core.model.home import FileWarningCode
 from oah.core.model.session import SessionState
+from oah.core.model.worker import WorkerUse
 
 if TYPE_CHECKING:
     from oah.client import Client
+    from oah.core import documents
     from oah.ports.store.protocol import Store
 
 _MAX_SESSIONS = 500
@@ -34,6 +36,17 @@ def examine_stored_files(store: Store) -> Iterator[Finding]:
     """Report open sessions with missing or unsaved files, reading the database directly."""
     page = store.sessions.list_sessions(None, state=SessionState.OPEN, file_warnings=True, limit=_MAX_SESSIONS)
     return _check({each.id: [warning.code for warning in each.home.warnings] for each in page.items if each.home})
+
+
+def check_unsaved_pods(workers: Sequence[documents.Worker]) -> Iterator[Finding]:
+    """Name the single-use workers that stay for unsaved files, whose sessions may be closed."""
+    if names := [each["name"] for each in workers if each.get("use") == WorkerUse.UNSAVED]:
+        yield warn(
+            "unsaved_pods",
+            f"{len(names)} single-use worker(s) have the only copy of their session's files: "
+            + ", ".join(names[:_MAX_LISTED]),
+            "a pod's log names its session and the cause; see OahPodHoldsUnsavedFiles in docs/how-to/runbooks.md",
+        )
 
 
 def _check(codes: Mapping[str, Collection[str]]) -> Iterator[Finding]:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from datetime import timedelta
+from dataclasses import dataclass, replace
+from datetime import datetime, timedelta
 
 from oah.core.model.ids import SessionId
 from oah.core.model.run import ReadyClass, RunStatus
@@ -13,6 +14,7 @@ from oah.core.model.worker import WorkerUse
 from oah.core.policy.scaling import pod_life
 from oah.errors import NotFound
 from oah.ports.broker.protocol import BindRequest
+from oah.ports.store.audit import AuditFilter
 from oah.ports.store.protocol import RunFence
 from oah.ports.store.types import RunFilter
 from oah.worker.capacity.slots import Slots
@@ -25,6 +27,16 @@ log = logging.getLogger(__name__)
 _UNFINISHED = tuple(status for status in RunStatus if not status.terminal)
 _WITHOUT_SNAPSHOT = (None, "worker_lost")
 """The outcomes of an attempt that has not recorded its files."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Closing:
+    """The close of a session with unsaved files. `seen_at` is on the worker's monotonic clock."""
+
+    closed_at: datetime | None
+    seen_at: float
+    is_released: bool
+    has_tried_last: bool = False
 
 
 class Retirement:
@@ -53,6 +65,7 @@ class Retirement:
         self._announced = sole.use
         self._active_at = context.clock.monotonic()
         self._ready_since: float | None = None
+        self._closing: _Closing | None = None
         self._recorded: set[RunFence | None] = set()
         """The attempts whose changes the session's record covers. None stands for those before a restart."""
 
@@ -70,15 +83,11 @@ class Retirement:
         """Take the next step, and announce a new stage. Raises Unavailable or EpochMismatch."""
         session_id = self._sole.id
         action = None if session_id is None or not self._sole.use.has_session else self._advance(session_id)
+        if action is pod_life.Action.DISCARD:
+            log.warning("discarding the unsaved files of session %s, which its user has closed", session_id)
         self._announce()
-        if session_id is None:
-            return
-        if action is pod_life.Action.SAVE:
-            self._mark_unsaved(session_id)
-            self._unsaved.add(session_id)
-            self._unsaved.retry()
-        elif action is pod_life.Action.TAKE:
-            self._take(session_id)
+        if session_id is not None and action is not None:
+            self._act(session_id, action)
 
     def _advance(self, session_id: SessionId) -> pod_life.Action | None:
         sole = self._sole
@@ -128,6 +137,7 @@ class Retirement:
             self._ready_since = None
         elif self._ready_since is None:
             self._ready_since = now
+        closing = self._observe_closing(session) if disk is pod_life.Disk.UNSAVED else None
         # An active run that this worker does not hold is asleep or on another worker.
         has_active_run = overview is not None and overview.active_run_id is not None
         return pod_life.Idle(
@@ -136,7 +146,20 @@ class Retirement:
             has_idled_out=self._is_leaving() or now - self._active_at >= context.rules.warm_idle.total_seconds(),
             ready_for=None if self._ready_since is None else timedelta(seconds=now - self._ready_since),
             is_accepting=self._is_accepting(),
+            released_for=timedelta(seconds=now - closing.seen_at) if closing and closing.is_released else None,
+            has_tried_last=closing is not None and closing.has_tried_last,
         )
+
+    def _observe_closing(self, session: Session) -> _Closing | None:
+        """Read who has closed the session, once for each close."""
+        if session.state is not SessionState.CLOSED:
+            self._closing = None
+        elif self._closing is None or self._closing.closed_at != session.closed_at:
+            where = AuditFilter(subject=session.id, action="session.")
+            entries = self._context.store.audit_log.list_audit_entries(where).items
+            history = [(each.action, each.actor) for each in entries]
+            self._closing = _Closing(session.closed_at, self._context.clock.monotonic(), pod_life.is_released(history))
+        return self._closing
 
     def _read_disk(self, session_id: SessionId, attempt: RunFence | None) -> tuple[Session, pod_life.Disk]:
         """Read the attempt's outcome first, so that the session has the snapshot that was recorded with it."""
@@ -160,6 +183,16 @@ class Retirement:
         return any(each.attempt == attempt.attempt and each.outcome not in _WITHOUT_SNAPSHOT for each in attempts)
 
     # --- actions ---
+
+    def _act(self, session_id: SessionId, action: pod_life.Action) -> None:
+        if action is pod_life.Action.TAKE:
+            self._take(session_id)
+        elif action in (pod_life.Action.SAVE, pod_life.Action.SAVE_LAST):
+            self._mark_unsaved(session_id)
+            self._unsaved.add(session_id)
+            self._unsaved.retry()
+        if action is pod_life.Action.SAVE_LAST and self._closing is not None:
+            self._closing = replace(self._closing, has_tried_last=True)
 
     def _mark_unsaved(self, session_id: SessionId) -> None:
         """Record that the disk is ahead. SQL refuses that while the session has an owner, so a later poll retries."""

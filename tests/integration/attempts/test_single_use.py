@@ -7,6 +7,7 @@ from datetime import timedelta
 import pytest
 
 from oah.bootstrap.protection import require_private_credentials
+from oah.cli.doctor.files import check_unsaved_pods
 from oah.errors import InvalidRequest
 from oah.settings import Settings
 from tests.support import eventually
@@ -141,6 +142,47 @@ def test_pod_does_not_retire_on_facts_from_before_its_last_run(site):
     pod.await_empty()
     may_continue.set()
     await_use(site, pod, "unsaved")
+
+
+def leave_unsaved(site, **options):
+    pod = start_pod(site, limits={"home_bytes": 100_000}, **options)
+    site.agent.will(["head -c 200000 /dev/urandom > ~/download", reply(keep_warm=False)])
+    site.run()
+    await_use(site, pod, "unsaved")
+    return pod
+
+
+@pytest.mark.parametrize("fits", [False, True])
+def test_persons_close_releases_an_unsaved_pod_after_a_last_try(site, caplog, fits):
+    pod = leave_unsaved(site)
+    eventually(lambda: "stays unsaved" in caplog.text)
+    if fits:
+        next(pod.disk.glob("homes/*/ses_1/download")).unlink()
+    assert [each["code"] for each in site.client.close_session(site.session)["file_warnings"]] == ["files_not_saved"]
+    eventually(lambda: pod.skip(3600) or pod.context.use == "spent")
+    assert warnings(site) == ([] if fits else ["files_not_saved"])
+    assert ("discarding" in caplog.text) != fits
+
+
+def test_automatic_close_keeps_an_unsaved_pod_and_doctor_names_it(site):
+    polled = threading.Event()
+
+    def report_poll(name, method):
+        if name == "get_queued_sessions":
+            polled.set()
+        return method
+
+    pod = leave_unsaved(site, wrap_store=report_poll)
+    site.client.close_session(site.session)
+    site.client.reopen_session(site.session)
+    site.store.sessions.close_session(site.session, None, by="watch:shop")
+    for _ in range(4):
+        pod.skip(3600)
+        polled.clear()
+        assert polled.wait(60)
+    assert pod.context.use == "unsaved"
+    [finding] = check_unsaved_pods(site.client.workers())
+    assert "disk1" in finding.message
 
 
 def test_parent_reports_its_child_which_a_fresh_pod_takes_before_older_work(site):

@@ -43,6 +43,14 @@ def test_scale_down_waits_until_a_worker_is_spent(world):
     assert list(world.units) == ["w1"]
 
 
+@pytest.mark.parametrize(("unsaved", "ready", "size"), [(2, 0, 2), (2, 5, 3), (3, 5, 4), (4, 5, 4)])
+def test_unsaved_workers_leave_room_for_one_more_up_to_twice_the_maximum(world, unsaved, ready, size):
+    leader = lead(world, ["unsaved"] * unsaved, maximum=2)
+    world.ready = ready
+    world.passes(leader, 20)
+    assert (world.target.size, world.ended) == (size, [])
+
+
 def test_pool_of_waiting_parents_grows_by_one_worker_and_only_for_children(world):
     leader = lead(world, ["delegating", "delegating"], maximum=2)
     world.ready = 5

@@ -105,7 +105,7 @@ class Scene:
         return any(text in json.dumps(each.body) for each in list(self.model.requests))
 
     def retry_a_failed_setup_and_answer_a_question(self):
-        self.call("POST", "issues", title="Fix the price")
+        self.call("POST", "issues", title="Fix the price", ref="refs/heads/main")
         image = self.attach("screen.png", PNG)
         self.attach("run.log", b"the attached traceback")
         plan = self.model.plan(
@@ -120,7 +120,7 @@ class Scene:
         self.say(1, "/oah retry")
         assert "Which currency?" in self.read(1, "oah:question")
         self.say(1, "/oah answer Swiss francs")
-        assert "Pushed" in self.read(1, "Fixed.")
+        assert "Pushed" in self.read(1, "Fixed.") and "base `main`" in self.read(1, "oah:status")
         expected = ("Fix the price", CODE, '"media_type": "image/png"', "the attached traceback", "Swiss francs")
         assert [each for each in expected if not self.model_saw(each)] == []
 

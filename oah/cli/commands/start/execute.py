@@ -27,6 +27,7 @@ from oah.cli.errors import Exit, print_error, print_file_warnings, print_run_war
 from oah.cli.grouped_help import GroupedCommand
 from oah.cli.output import emit_json, json_option, write_text
 from oah.cli.spec_options import Spec, run_options, session_options, to_submit_arguments
+from oah.cli.unsaved_files import warn_about_unsaved_files
 from oah.cli.waiting import report_waiting
 from oah.errors import NotFound, OahError
 
@@ -293,7 +294,8 @@ def _hang_up(_number: int, _frame: object) -> None:
 def _close_session(client: Client, session: documents.Session, service: Service) -> None:
     """Close the session. A reopened one may have got prompts from elsewhere, which keep it open."""
     try:
-        client.close_session(session["id"], cancel=not session["event_seq"], keep_agent=service.keeps_agent)
+        closed = client.close_session(session["id"], cancel=not session["event_seq"], keep_agent=service.keeps_agent)
+        warn_about_unsaved_files(closed)
     except OahError as error:
         if error.code != "session_busy":
             print_warning(f"session {session['id']} was not closed: {error.message}")

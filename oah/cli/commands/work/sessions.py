@@ -19,13 +19,13 @@ from oah.cli.commands.work.changes import apply, discard, publish, session_diff
 from oah.cli.commands.work.files import discard_uploads, download, files, upload
 from oah.cli.commands.work.session_messages import messages, send, wake
 from oah.cli.connection import Connection, pass_connection
-from oah.cli.errors import print_warning
 from oah.cli.near_misses import AdvisingGroup
 from oah.cli.output import Column, emit_json, field, format_age, json_option, print_item, print_list
 from oah.cli.spec_options import (
     Spec,
     session_options,
 )
+from oah.cli.unsaved_files import warn_about_unsaved_files
 
 if TYPE_CHECKING:
     from oah.core import documents
@@ -137,12 +137,7 @@ def close(connection: Connection, /, session_id: str, *, cancel: bool, as_json: 
     """Close a session and stop its agent."""
     closed = connection.client.close_session(session_id, cancel=cancel)
     _report(closed, as_json=as_json)
-    unsaved = [each["message"] for each in closed.get("file_warnings") or () if each["code"] == "files_not_saved"]
-    if unsaved:
-        print_warning(
-            f"session {closed['id']} has files that were not saved: {'; '.join(unsaved)}. Retention will delete their"
-            f" only copy (hint: keep them with `oah session reopen {closed['id']}`)"
-        )
+    warn_about_unsaved_files(closed)
 
 
 @session.command()

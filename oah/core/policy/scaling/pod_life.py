@@ -7,12 +7,15 @@
                ↓   ↓
                spent
 
-A worker is spent only when the blob store has its files, or when its session was deleted or has continued on another
-disk. Until then it starts its session's runs itself, so that a full pool cannot hold them up.
+A worker is spent only when the blob store has its files, or when its session was deleted, has continued on another
+disk or was released. A user *releases* a session by closing it, and is warned about its unsaved files.
+
+Until it is spent, a worker starts its session's runs itself, so that a full pool cannot hold them up.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from enum import Enum, auto
@@ -23,6 +26,9 @@ from oah.core.model.worker import WorkerUse
 
 START_PATIENCE = timedelta(seconds=30)
 """How long a worker with saved files waits for a ready run that does not start, as under a workspace's limit."""
+RELEASE_DELAY = timedelta(hours=1)
+"""How long a released session's unsaved files are kept, so that its user can reopen it."""
+_USER_ACTORS = ("person:", "key:", "local")
 
 
 class Disk(Enum):
@@ -42,6 +48,10 @@ class Action(Enum):
 
     SAVE = auto()
     """Record the disk as unsaved, and take a snapshot."""
+    SAVE_LAST = auto()
+    """Try once more to save a released session's files."""
+    DISCARD = auto()
+    """Report that the unsaved files end with the pod."""
     TAKE = auto()
     """Move the session to this worker's own lane if it has a ready run."""
 
@@ -61,6 +71,8 @@ class Idle:
         has_left: Whether the session is closed, sleeps or runs on another worker.
         ready_for: How long one of its runs has been ready to start, or None if none is.
         is_accepting: Whether the worker may start a run.
+        released_for: How long ago a user released the session, or None if none has.
+        has_tried_last: Whether `SAVE_LAST` was done since then.
     """
 
     disk: Disk
@@ -68,6 +80,8 @@ class Idle:
     has_idled_out: bool = False
     ready_for: timedelta | None = None
     is_accepting: bool = True
+    released_for: timedelta | None = None
+    has_tried_last: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,11 +128,21 @@ def mark_unsaved(home: SessionHome) -> SessionHome:
     return replace(home, unsaved=True, bound=True, archive=None, generation=home.generation + 1, warnings=warnings)
 
 
+def is_released(history: Iterable[tuple[str, str]]) -> bool:
+    """Return whether a user has closed a closed session, given the actions and actors of its audit, newest first.
+
+    Some automatic closes leave no entry, so a close before the last reopening does not count.
+    """
+    changes = (each for each in history if each[0] in ("session.closed", "session.reopened"))
+    action, actor = next(changes, ("", ""))
+    return action == "session.closed" and actor.startswith(_USER_ACTORS)
+
+
 def _decide_idle(session: Idle) -> Step:
     if session.disk is Disk.AHEAD:
         return Step(WorkerUse.UNSAVED, Action.SAVE)
     if session.disk is Disk.UNSAVED:
-        return Step(WorkerUse.UNSAVED, Action.TAKE if session.is_accepting else None)
+        return _decide_unsaved(session)
     if session.disk is Disk.OBSOLETE or session.has_left:
         return Step(WorkerUse.SPENT)
     if session.ready_for is None:
@@ -126,3 +150,11 @@ def _decide_idle(session: Idle) -> Step:
     if session.is_accepting and session.ready_for < START_PATIENCE:
         return Step(WorkerUse.SERVING, Action.TAKE)
     return Step(WorkerUse.SPENT)
+
+
+def _decide_unsaved(session: Idle) -> Step:
+    if session.released_for is None or session.released_for < RELEASE_DELAY:
+        return Step(WorkerUse.UNSAVED, Action.TAKE if session.is_accepting else None)
+    if not session.has_tried_last:
+        return Step(WorkerUse.UNSAVED, Action.SAVE_LAST)
+    return Step(WorkerUse.SPENT, Action.DISCARD)

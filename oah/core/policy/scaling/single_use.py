@@ -30,12 +30,15 @@ def adapt_scaling(
     """Return the inputs of the scaling policy for a single-use pool. `begun_ready` counts `BEGUN_CLASSES`.
 
     If waiting parents fill the pool, it may have one worker more than those that cannot finish by themselves.
+    Unsaved workers leave room for one more while there is work, up to twice the maximum.
     """
     counts = Counter(use for use in uses if use is not None)
     taken = max(sum(count for use, count in counts.items() if use.has_session), signals.running)
     maximum = rules.maximum
     if counts[WorkerUse.DELEGATING] and (begun_ready or counts[WorkerUse.SERVING]):
         maximum = max(maximum, counts[WorkerUse.DELEGATING] + counts[WorkerUse.UNSAVED] + 1)
+    if signals.ready or signals.running or counts[WorkerUse.SERVING]:
+        maximum = max(maximum, min(counts[WorkerUse.UNSAVED] + 1, 2 * rules.maximum))
     # Wait times are left out, because they mostly measure the start of a pod.
     demand = sizing.Signals(
         ready=signals.ready, running=taken, blocked=spares, starting=signals.starting, sure=signals.sure

@@ -133,6 +133,9 @@ function SessionView(/** @type {Props} */ { session, query: { cursor, tab } }) {
   const inGit = session.repository || session.worktree || latest.some((run) => run.diff);
   // The wide view hides the conversation, which holds the agent's question.
   const wide = useView("wide") && inGit && session.activity !== "waiting" && (tab ?? "changes") === "changes";
+  const closingText = session.file_warnings?.some(({ code }) => code === "files_not_saved")
+    ? "Some of its files are not saved. Retention deletes their only copy, and a single-use pool does so after an hour."
+    : "A new prompt can reopen it until retention deletes its files.";
   const tabs = { ...(inGit && { changes: Changes }), details: Details, ...(can("run") && { files: SessionFiles }) };
   return html`<${PageHeader} title=${sessionTitle(session) || `Session ${shortId(id)}`} state=${sessionState(session)}
       description=${html`<span class="id">${id}</span><${Spending} session=${session} latest=${latest} />`}>
@@ -141,7 +144,7 @@ function SessionView(/** @type {Props} */ { session, query: { cursor, tab } }) {
         isWritable(session) &&
         html`<${ActionButton} label=${words(toggle)} action=${() => post(`sessions/${id}/${toggle}`)} />
         <${ConfirmButton} label="Close session" title="Close this session?"
-          text="A new prompt can reopen it until retention deletes its files." action=${() => remove(`sessions/${id}`)} />`
+          text=${closingText} action=${() => remove(`sessions/${id}`)} />`
       }
     <//>
     <div class="workbench ${wide ? "wide" : inGit ? "even" : ""}">

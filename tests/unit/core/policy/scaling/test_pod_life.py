@@ -9,6 +9,7 @@ import pytest
 from oah.core.model.home import HomeMode, SessionHome
 from oah.core.model.worker import WorkerUse
 from oah.core.policy.scaling.pod_life import (
+    RELEASE_DELAY,
     START_PATIENCE,
     Action,
     Deleted,
@@ -18,6 +19,7 @@ from oah.core.policy.scaling.pod_life import (
     Step,
     classify_disk,
     decide,
+    is_released,
     mark_unsaved,
 )
 
@@ -42,6 +44,10 @@ HOME = SessionHome(mode=HomeMode.ARCHIVED, host="pod-1", place="here", cwd="/wor
         ("serving", Idle(disk=Disk.AHEAD, is_accepting=False), "unsaved", Action.SAVE),
         ("serving", Idle(disk=Disk.UNSAVED, ready_for=START_PATIENCE), "unsaved", Action.TAKE),
         ("serving", Idle(disk=Disk.UNSAVED, ready_for=NOW, is_accepting=False), "unsaved", None),
+        ("unsaved", Idle(disk=Disk.UNSAVED, released_for=RELEASE_DELAY / 2), "unsaved", Action.TAKE),
+        ("unsaved", Idle(disk=Disk.UNSAVED, released_for=RELEASE_DELAY), "unsaved", Action.SAVE_LAST),
+        ("unsaved", Idle(disk=Disk.UNSAVED, released_for=RELEASE_DELAY, has_tried_last=True), "spent", Action.DISCARD),
+        ("unsaved", Idle(disk=Disk.AHEAD, released_for=RELEASE_DELAY), "unsaved", Action.SAVE),
         ("serving", Idle(disk=Disk.SAVED, has_left=True), "spent", None),
         ("serving", Idle(disk=Disk.SAVED, has_idled_out=True), "spent", None),
         ("serving", Idle(disk=Disk.SAVED, is_accepting=False), "serving", None),
@@ -55,7 +61,7 @@ def test_next_step(before, session, after, action):
     assert decide(WorkerUse(before), session) == Step(WorkerUse(after), action)
 
 
-def test_nothing_spends_a_worker_with_the_only_copy():
+def test_only_a_release_spends_a_worker_with_the_only_copy():
     flags = (True, False)
     for disk, left, idled, ready, accepting in itertools.product(
         (Disk.AHEAD, Disk.UNSAVED), flags, flags, (None, NOW, START_PATIENCE), flags
@@ -82,3 +88,20 @@ def test_disk_is_compared_with_the_record(home, is_interrupted, disk):
 def test_marked_session_waits_for_its_disk_with_a_warning():
     home = mark_unsaved(replace(HOME, bound=False))
     assert (home.pinned_location, [each.code for each in home.warnings]) == ("here", ["files_not_saved"])
+
+
+@pytest.mark.parametrize(
+    ("history", "expected"),
+    [
+        ([("session.closed", "person:dev@example.test")], True),
+        ([("session.updated", "system"), ("session.closed", "key:key_1")], True),
+        ([("session.closed", "local")], True),
+        ([("session.closed", "system")], False),
+        ([("session.closed", "watch:shop")], False),
+        ([("session.closed", "run:run_1")], False),
+        ([("session.reopened", "key:key_1"), ("session.closed", "key:key_1")], False),
+        ([], False),
+    ],
+)
+def test_only_a_users_own_close_releases_the_files(history, expected):
+    assert is_released(history) == expected
