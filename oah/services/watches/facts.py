@@ -54,7 +54,7 @@ class SessionReader:
             failure=None if failed is None else _summarize(failed, checkout).error,
             usage=session.usage,
             issue=read_issue_number(session.labels),
-            base=checkout.base_branch or session.options.get("repository", {}).get("base"),
+            base=checkout.base_branch or (session.repository.base if session.repository else None),
             pull_request_url=checkout.pull_request_url,
             superseded=_list_superseded(checkout),
         )
