@@ -40,7 +40,7 @@ def examine_stored_files(store: Store) -> Iterator[Finding]:
 
 def check_unsaved_pods(workers: Sequence[documents.Worker]) -> Iterator[Finding]:
     """Name the single-use workers that stay for unsaved files, whose sessions may be closed."""
-    if names := [each["name"] for each in workers if each.get("use") == WorkerUse.UNSAVED]:
+    if names := [each["name"] for each in workers if each.get("use") == WorkerUse.UNSAVED.value]:
         yield warn(
             "unsaved_pods",
             f"{len(names)} single-use worker(s) have the only copy of their session's files: "
