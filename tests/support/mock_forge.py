@@ -10,11 +10,12 @@ import json
 import re
 import threading
 import uuid
+import zlib
 from datetime import UTC, datetime, timedelta
 from email.utils import format_datetime
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from types import SimpleNamespace
-from urllib.parse import parse_qsl, unquote, urlsplit
+from urllib.parse import parse_qsl, unquote, urlencode, urlsplit
 
 import httpx
 
@@ -49,8 +50,8 @@ class MockRepository:
     def url(self):
         return f"{self.forge.origin}/team/{self.name}.git"
 
-    def open(self, title="Fix it", body="It is broken", by="ann", branch=None, fork=False):
-        """Open an issue, or a pull request if it has a branch."""
+    def open(self, title="Fix it", body="It is broken", by="ann", branch=None, fork=False, base=None):
+        """Open an issue, or a pull request if it has a branch. An issue's `base` is Gitea's branch field."""
         number, now = len(self.items) + 1, self.forge.clock.now()
         self.items[number] = item = SimpleNamespace(
             number=number,
@@ -59,6 +60,7 @@ class MockRepository:
             by=by,
             branch=branch,
             fork=fork,
+            base=base,
             state="open",
             created=now,
             updated=now,
@@ -85,14 +87,22 @@ class MockRepository:
         return entries[-1]
 
     def comment(self, item, text, by="ann"):
-        return self._add(item, item.comments, text=text, by=by)
+        return self._add(item, item.comments, text=text, by=by, hidden=False)
+
+    def mention_privately(self, item):
+        """Add a note that the token may not read. GitLab removes it from a page that it has already cut."""
+        self.comment(item, "mentioned in a private project").hidden = True
 
     def review(self, item, text="", lines=(), by="ann", state="changes"):
         """Submit a review. Each line is a path, a line number or a range, and a text."""
-        review = self._add(item, item.reviews, text=text, by=by, state=state, lines=[])
+        review = self._add(item, item.reviews, text=text, by=by, state=state, lines=[], dismissed=False)
         for path, line, remark in lines:
             self._add(item, review.lines, text=remark, by=by, path=path, line=line, parent=None, resolved=False)
         return review
+
+    def dismiss(self, item, review):
+        review.dismissed = True
+        self._add(item, item.events, kind="dismiss", by="ann", review=review)
 
     def reply(self, item, parent, text, by="ann"):
         """Continue the review thread that the line comment `parent` opens."""
@@ -129,10 +139,16 @@ class MockRepository:
         self._add(item, item.events, kind="edit", by=by or item.by)
 
     def push(self, item):
+        """Move a pull request's head. As under a common branch rule, that dismisses its approvals."""
         self.update(item, head=f"{next(self.forge.ids):040x}")
+        for review in [each for each in item.reviews if each.state == "approved" and not each.dismissed]:
+            self.dismiss(item, review)
 
-    def check(self, revision, name, state, description="", log=None, in_child=False):
-        """Report a check. One with a log is a job of the forge's own CI. On GitHub, it can be `hung` or `cancelled`."""
+    def check(self, revision, name, state, description="", log=None, in_child=False, **on_github):
+        """Report a check. One with a log is a job of the forge's own CI. On GitHub, it can be `hung` or `cancelled`.
+
+        There, each `run` is a check suite that keeps its own latest jobs. It is a number, a workflow and an event.
+        """
         check = SimpleNamespace(
             id=next(self.forge.ids),
             name=name,
@@ -141,8 +157,9 @@ class MockRepository:
             at=self.forge.clock.now(),
             log=log,
             in_child=in_child,
+            **{"run": (0, "ci", "push"), "app": "github-actions", "annotations": (), **on_github},
         )
-        self.checks.setdefault(revision, {})[name] = self.logs[check.id] = check
+        self.checks.setdefault(revision, {})[name, check.run] = self.logs[check.id] = check
 
 
 class MockForge:
@@ -156,6 +173,11 @@ class MockForge:
         self.forbidden = None
         """A pattern for the paths that no token may read."""
         self.is_limited = False
+        self.app_permissions = {"actions": "read"}
+        self.granted = {}
+        """The permissions that the App had when each of its tokens was made."""
+        self.links_unchanged_pages = kind == "gitlab"
+        """Whether a 304 has the `Link` header."""
         self.version = "1.25.5"
 
     def create(self, name="shop"):
@@ -166,7 +188,8 @@ class MockForge:
         parts = urlsplit(url)
         query, sent = dict(parse_qsl(parts.query)), {"Date": format_datetime(self.clock.now(), usegmt=True)}
         self.hook("before", method, parts.path)
-        status, document = self._route(method, parts.path, query, headers, body)
+        paging = {}
+        status, document = self._route(method, parts.path, query, headers, body, paging)
         self.hook("after", method, parts.path)
         content = document if isinstance(document, str | bytes) else json.dumps(document, default=_format)
         content = content.encode() if isinstance(content, str) else content
@@ -176,24 +199,38 @@ class MockForge:
             token = headers.get("Authorization", "").encode()
             sent["ETag"] = f'W/"{hashlib.md5(token + content).hexdigest()}"'
             status, content = (304, b"") if headers.get("If-None-Match") == sent["ETag"] else (status, content)
+        if paging and (status != 304 or self.links_unchanged_pages):
+            address = f"https://public-name.test{parts.path}"  # A forge behind a proxy names another host.
+            links = (f'<{address}?{urlencode(query | {"page": page})}>; rel="{name}"' for name, page in paging.items())
+            sent["Link"] = ", ".join(links)
         self.requests.append((method, parts.path, query, body, status))
         return status, {"Content-Type": "application/json", **sent}, content
 
-    def _route(self, method, path, query, headers, body):
+    def _route(self, method, path, query, headers, body, paging):
         if found := re.fullmatch(r"/storage/(\w+)/(\d+)", path):
             return 200, self.repositories[found[1]].logs[int(found[2])].log + headers.get("Authorization", "")
         if found := re.fullmatch(r"/team/(\w+)/actions/runs/1/jobs/(\d+)/logs", path):  # Gitea's pages take no token.
             repo = self.repositories[found[1]]
             return 200, repo.logs[int(found[2]) + JOB_OFFSET].log if repo.is_public else "<!DOCTYPE html>Sign in"
         if path.endswith("/installation"):
-            return 200, {"id": 9}
+            return 200, {"id": 9, "permissions": self.app_permissions}
         if path.endswith("/access_tokens"):
             self.tokens.add(token := f"ghs_dummy{next(self.ids)}")
-            return 201, {"token": token}
+            self.granted[token] = self.app_permissions
+            return 201, {"token": token, "permissions": self.app_permissions}
+        if found := re.fullmatch(r"/signed/(\w+)/1-(.+)\.png", path):
+            is_valid = "Authorization" not in headers and query == {"jwt": "dummy", "v": "4"}
+            return (
+                (200, self.repositories[found[1]].files[f"/user-attachments/assets/{found[2]}"])
+                if is_valid
+                else (403, {})
+            )
         token = headers.get("Authorization", "").removeprefix("Bearer ")
         files = (data for repo in self.repositories.values() for at, data in repo.files.items() if path.endswith(at))
         found = next(((200, each) for each in files), None)
-        return self._refuse(token, path) or found or self._call(method, path, query, body)
+        if found and token == FINE_GRAINED:
+            return 404, {}
+        return self._refuse(token, path) or found or self._call(method, path, query, headers, body, paging)
 
     def _refuse(self, token, path):
         if token not in self.tokens:
@@ -201,11 +238,12 @@ class MockForge:
         if self.is_limited:  # GitHub does not always add Retry-After.
             return 403, {"message": "You have exceeded a secondary rate limit."}
         by_kind = "/check-runs" if token == FINE_GRAINED else "/user$" if token.startswith("ghs_") else None
-        if any(each and re.search(each, path) for each in (by_kind, self.forbidden)):
+        ungranted = "/actions/" if "actions" not in self.granted.get(token, ["actions"]) else None
+        if any(each and re.search(each, path) for each in (by_kind, ungranted, self.forbidden)):
             return 403, {"message": "Resource not accessible"}
         return None
 
-    def _call(self, method, path, query, body):
+    def _call(self, method, path, query, headers, body, paging):
         if path == "/api/graphql":
             name, number = body["variables"]["id"].split(":")
             edits = [each for each in self.repositories[name].items[int(number)].events if each.kind == "edit"]
@@ -220,7 +258,9 @@ class MockForge:
         found = re.fullmatch(rf"{root}/(?:repos/team/|projects/team%2F)(\w+)/?(.*)", path)
         if not found or found[1] not in self.repositories:
             return 404, {}
-        api = {"github": GitHub, "gitea": Gitea, "gitlab": GitLab}[self.kind](self.repositories[found[1]], query, body)
+        kind = {"github": GitHub, "gitea": Gitea, "gitlab": GitLab}[self.kind]
+        api = kind(self.repositories[found[1]], query, body, paging)
+        api.renders = headers.get("Accept") == "application/vnd.github.full+json"
         for pattern, handler in api.routes().items():
             if arguments := re.fullmatch(pattern, f"{method} {found[2]}"):
                 with contextlib.suppress(KeyError):
@@ -249,15 +289,19 @@ def labellings(item):
 
 
 class Api:
-    def __init__(self, repository, query, body):
-        self.repo, self.query, self.body = repository, query, body
+    def __init__(self, repository, query, body, paging):
+        self.repo, self.query, self.body, self.paging = repository, query, body, paging
 
     def page(self, entries):
         size = min(
             int(self.query.get("per_page") or self.query.get("limit", 30)), 50 if isinstance(self, Gitea) else 100
         )
-        start = (int(self.query.get("page", 1)) - 1) * size
-        return list(entries)[start : start + size]
+        entries, number = list(entries), int(self.query.get("page", 1))
+        if number > 1 or isinstance(self, GitLab):
+            self.paging["first"] = 1
+        if len(entries) > number * size and not isinstance(self, Gitea):  # Gitea omits it from several lists.
+            self.paging["next"] = number + 1
+        return entries[(number - 1) * size : number * size]
 
     def changed(self, parameter):
         since = datetime.fromisoformat(self.query[parameter])
@@ -309,9 +353,12 @@ class GitHub(Api):
             r"GET issues/(\d+)": lambda n: self.issue(items[n]),
             r"GET pulls/(\d+)": lambda n: self.pull_request(items[n]),
             r"GET issues/(\d+)/comments": lambda n: self.page(map(self.plain_comment, items[n].comments)),
+            r"GET issues/comments/(\d+)": lambda n: self.plain_comment(self.find(n, lambda item: item.comments)),
+            r"GET pulls/comments/(\d+)": lambda n: self.line_comment(self.find(n, line_comments)),
+            r"GET pulls/(\d+)/reviews/(\d+)": lambda _, n: self.review(self.find(n, lambda item: item.reviews)),
             r"POST issues/(\d+)/comments": self.post,
             r"PATCH issues/comments/(\d+)": self.patch,
-            r"GET issues/(\d+)/events": lambda n: self.page(map(self.event, labellings(items[n]))),
+            r"GET issues/(\d+)/events": lambda n: self.page(self.events(items[n])),
             r"GET pulls/(\d+)/reviews": lambda n: self.page(map(self.review, items[n].reviews)),
             r"GET pulls/(\d+)/comments": lambda n: self.page(
                 self.line_comment(c) | {"pull_request_review_id": r.id} for r in items[n].reviews for c in r.lines
@@ -319,21 +366,41 @@ class GitHub(Api):
             r"POST pulls/(\d+)/comments": lambda n: self.post_on_line(n, *map(self.body.get, ("path", "line", "body"))),
             r"POST pulls/(\d+)/comments/(\d+)/replies": self.post_reply,
             r"GET check-runs/(\d+)/annotations": self.annotations,
-            "GET actions/runs": lambda: {
-                "workflow_runs": [
-                    each | {"workflow_id": 1, "event": "push"} for each in self.pipelines(self.query["head_sha"])
-                ]
-            },
-            r"GET actions/runs/(\d+)/jobs": lambda n: {
-                "jobs": self.page(self.job(each) for each in self.checks(self.revision(n)) if each.log)
-            },
+            "GET actions/runs": lambda: {"workflow_runs": self.workflow_runs(self.query["head_sha"])},
+            r"GET actions/runs/(\d+)/jobs": lambda n: {"jobs": self.page(self.jobs(n))},
             r"GET collaborators/(.+)/permission": self.permission,
             r"GET commits/(.+)/status": lambda r: {"sha": r, "statuses": self.page(self.statuses(r))},
             r"GET commits/(.+)/check-runs": lambda r: {
-                "check_runs": self.page(self.check_run(each) for each in self.checks(r) if each.log)
+                "check_runs": self.page(self.check_run(r, each) for each in self.checks(r) if each.log)
             },
             r"GET actions/jobs/(\d+)/logs": lambda n: (302, f"{self.storage()}/storage/{self.repo.name}/{n}"),
         }
+
+    def find(self, number, entries):
+        return {each.id: each for item in self.repo.items.values() for each in entries(item)}[number]
+
+    def render(self, text):
+        """Give each uploaded image a signed address, if the request has asked for HTML."""
+        address = f"{self.repo.forge.origin}/signed/{self.repo.name}"
+        images = (
+            f'<img src="{address}/1-{each}.png?jwt=dummy&amp;v=4">' for each in re.findall(r"assets/([\w-]+)", text)
+        )
+        return {"body_html": text + "".join(images)} if self.renders else {}
+
+    def suite(self, revision, check):
+        return list(self.repo.checks).index(revision) * 100 + check.run[0]
+
+    def workflow_runs(self, revision):
+        runs = {self.suite(revision, each): each.run for each in self.checks(revision) if each.app == "github-actions"}
+        return [
+            {"id": n, "check_suite_id": n, "workflow_id": zlib.crc32(name.encode()), "event": event}
+            | {"path": f".github/workflows/{name}.yml"}
+            for n, (_, name, event) in runs.items()
+        ]
+
+    def jobs(self, number):
+        revision = self.revision(number // 100)
+        return [self.job(each) for each in self.checks(revision) if each.log and self.suite(revision, each) == number]
 
     def storage(self):
         """Another origin that leads to the same server."""
@@ -350,6 +417,7 @@ class GitHub(Api):
             "number": item.number,
             "title": item.title,
             "body": item.body,
+            **self.render(item.body),
             "user": self.user(item.by),
             "state": "open" if item.state == "open" else "closed",
             "html_url": item.url,
@@ -369,7 +437,7 @@ class GitHub(Api):
             "merged": item.state == "merged",
             "mergeable": None if item.conflicts is None else not item.conflicts,
             "head": {**self.branch(item), "sha": item.head, "repo": {"id": self.repo.id + item.fork}},
-            "base": {"ref": "main", "repo": {"id": self.repo.id}},
+            "base": {"ref": item.base or "main", "repo": {"id": self.repo.id}},
         }
 
     def branch(self, item):
@@ -378,7 +446,8 @@ class GitHub(Api):
     def comment(self, each):
         link = f"{self.repo.forge.origin}/comments/{each.id}"
         times = {"created_at": each.at, "updated_at": each.edited or each.at}
-        return {"id": each.id, "user": self.user(each.by), "body": each.text, "html_url": link, **times}
+        texts = {"body": each.text, **self.render(each.text)}
+        return {"id": each.id, "user": self.user(each.by), "html_url": link, **texts, **times}
 
     def plain_comment(self, each):
         app = {"oah": {"id": int(APP_ID), "client_id": "Iv1.a"}, "robot": {"id": 8}}.get(each.by)
@@ -399,10 +468,19 @@ class GitHub(Api):
             "label": {"name": "oah"},
         }
 
+    def events(self, item):
+        yield from map(self.event, labellings(item))
+        for each in (each for each in item.events if each.kind == "dismiss"):
+            review = {"review_id": each.review.id, "state": self.review_state(each.review).lower()}
+            yield {"id": each.id, "event": "review_dismissed", "created_at": each.at, "dismissed_review": review}
+
+    def review_state(self, each):
+        return self.REJECTED if each.state == "changes" else each.state.upper()
+
     def review(self, each):
         document = {name: value for name, value in self.comment(each).items() if not name.endswith("_at")}
         return document | {
-            "state": self.REJECTED if each.state == "changes" else each.state.upper(),
+            "state": "DISMISSED" if each.dismissed else self.review_state(each),
             "submitted_at": None if each.state == "pending" else each.at,
         }
 
@@ -424,11 +502,17 @@ class GitHub(Api):
         return f"/team/{self.repo.name}/actions/runs/1/jobs/{check.id - JOB_OFFSET}"
 
     def annotations(self, number):
-        is_hung = self.repo.logs[number].state == "hung"
-        return [{"message": "The job has exceeded the maximum execution time of 5m0s" if is_hung else "Canceled"}]
+        check = self.repo.logs[number]
+        ending = {"hung": "The job has exceeded the maximum execution time of 5m0s", "cancelled": "Canceled"}
+        notes = [*check.annotations, (".github", 1, ending.get(check.state, "Process completed with exit code 1."))]
+        return [
+            {"path": path, "start_line": line, "annotation_level": "failure", "message": text}
+            for path, line, text in notes
+        ]
 
-    def check_run(self, each):
-        return self.result(each) | {"app": {"slug": "github-actions"}, "output": {"title": each.text}}
+    def check_run(self, revision, each):
+        origin = {"app": {"slug": each.app}, "check_suite": {"id": self.suite(revision, each)}, "head_sha": revision}
+        return self.result(each) | origin | {"output": {"title": each.text}}
 
     def job(self, each):
         duration = timedelta(seconds=300 if each.state == "hung" else 5)
@@ -470,7 +554,7 @@ class Gitea(GitHub):
                 if r.id == review
             ],
             r"POST pulls/(\d+)/reviews": self.post_review,
-            "GET actions/runs": lambda: {"workflow_runs": self.page(self.pipelines(self.query["head_sha"]))},
+            "GET actions/runs": lambda: {"workflow_runs": self.page(self.workflow_runs(self.query["head_sha"]))},
             r"GET actions/jobs/(\d+)/logs": lambda n: self.repo.logs[n].log,
         }
 
@@ -482,10 +566,11 @@ class Gitea(GitHub):
         return self.post_on_line(number, *map(self.body["comments"][0].get, ("path", "new_position", "body")))
 
     def item(self, item):
-        return super().item(item) | {"assets": [{"name": name, "uuid": link[-36:]} for name, link in item.assets]}
+        assets = [{"name": name, "uuid": link[-36:]} for name, link in item.assets]
+        return super().item(item) | {"assets": assets, "ref": "" if item.branch else item.base or ""}
 
     def timeline(self, item):
-        events = [self.event(each) for each in item.events if each.kind != "edit"]
+        events = [self.event(each) for each in item.events if each.kind not in ("edit", "dismiss")]
         events += [self.comment(each) | {"type": "comment"} for each in item.comments]
         return sorted(events, key=lambda each: each["id"])
 
@@ -506,19 +591,26 @@ class Gitea(GitHub):
         }
 
     def review(self, each):
-        return super().review(each) | {"submitted_at": each.at, "comments_count": len(each.lines)}
+        fields = {"state": self.review_state(each), "dismissed": each.dismissed, "comments_count": len(each.lines)}
+        return super().review(each) | {"submitted_at": each.at, **fields}
 
 
 class GitLab(Api):
     def routes(self):
         items, item = self.repo.items, r"(?:issues|merge_requests)/(\d+)"
         return {
-            "GET ": lambda: {"id": self.repo.id, "default_branch": "main", "issues_enabled": True},
+            "GET ": lambda: {
+                "id": self.repo.id,
+                "default_branch": "main",
+                "issues_enabled": True,
+                "visibility": "public" if self.repo.is_public else "private",
+            },
             "GET (issues|merge_requests)": lambda name: self.page(
                 self.item(each) for each in self.changed("updated_after") if bool(each.branch) == (name != "issues")
             ),
             f"GET {item}": lambda n: self.item(items[n]),
-            f"GET {item}/discussions": lambda n: self.page(self.discussions(items[n])),
+            f"GET {item}/discussions": lambda n: self.readable(items[n], self.page(self.discussions(items[n]))),
+            f"GET {item}/notes": lambda n: self.readable(items[n], self.page(self.notes(items[n]))),
             f"POST {item}/discussions": lambda n: self.post_on_line(
                 n, *map(self.body["position"].get, ("new_path", "new_line")), self.body["body"]
             ),
@@ -572,7 +664,7 @@ class GitLab(Api):
             "labels": ["oah"] if item.labelled else [],
             "discussion_locked": item.locked,
             "source_branch": item.branch,
-            "target_branch": "main",
+            "target_branch": item.base or "main",
             "has_conflicts": bool(item.conflicts),
             "source_project_id": self.repo.id + item.fork,
             "target_project_id": self.repo.id,
@@ -585,6 +677,10 @@ class GitLab(Api):
         for note in self.notes(item):
             groups.setdefault(parents.get(note["id"]) or note["id"], []).append(note)
         return [{"id": str(first), "notes": notes} for first, notes in groups.items()]
+
+    def readable(self, item, entries):
+        hidden = {each.id for each in item.comments if each.hidden}
+        return [each for each in entries if int(each["id"]) not in hidden]
 
     def notes(self, item):
         def note(each, text, **more):

@@ -18,7 +18,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import cached_property
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 from urllib.parse import urljoin, urlsplit
 
 from oah.core.parsing.retry_after import parse_http_date, parse_retry_after
@@ -38,6 +38,7 @@ _DEFAULT_LIMIT_SECONDS = 60
 _MAX_CACHED_BYTES = 64 * 1024 * 1024
 _MAX_ERROR_BYTES = 300
 _REDIRECTS = (301, 302, 307, 308)
+_LINK = re.compile(r'<([^>]*)>; *rel="?(\w+)')
 _SECONDARY_LIMIT = re.compile("secondary rate limit|abuse detection", re.IGNORECASE)
 
 
@@ -58,6 +59,18 @@ class Response:
     body: bytes
 
 
+@dataclass(frozen=True, slots=True)
+class Page:
+    """A polled document and the addresses in its `Link` header, by relation.
+
+    `has_cached_links` means that a 304 had no such header, so the list may have gained a page since.
+    """
+
+    document: Any
+    links: Mapping[str, str]
+    has_cached_links: bool
+
+
 class ForgeClient:
     """A thread-safe JSON client. `monotonic` is the clock for rate limits.
 
@@ -68,6 +81,7 @@ class ForgeClient:
         self._monotonic = monotonic
         self._limited_until: dict[tuple[str, bytes], float] = {}
         self._backoff_seconds: dict[tuple[str, bytes], float] = {}
+        self._refusals: dict[tuple[str, bytes], set[int]] = {}
         self._cache = _ResponseCache()
 
     @cached_property
@@ -82,13 +96,19 @@ class ForgeClient:
 
     def poll(self, token: str, url: str) -> Any:
         """Return the document at a URL, which is transferred only if it has changed since the last poll."""
+        return self.poll_page(token, url).document
+
+    def poll_page(self, token: str, url: str) -> Page:
+        """Poll a document that may be one page of a list."""
         key = (url, _digest(token))
-        tag, body = self._cache.get(key)
-        response = self.send(token, "GET", url, headers={"If-None-Match": tag} if tag else {})
+        cached = self._cache.get(key)
+        response = self.send(token, "GET", url, headers={"If-None-Match": cached.tag} if cached.tag else {})
+        link = response.headers.get("Link", "")
         if response.status != 304:
-            body = response.body
-            self._cache.put(key, response.headers.get("ETag", ""), body)
-        return parse_json(url, body)
+            cached = _Cached(response.headers.get("ETag", ""), response.body, link)
+            self._cache.put(key, cached)
+        links = {relation: address for address, relation in _LINK.findall(link or cached.link)}
+        return Page(parse_json(url, cached.body), links, has_cached_links=not link)
 
     def download(self, token: str | None, url: str, *, max_bytes: int) -> bytes:
         """Return a file. Forges redirect to their storage, which gets no token."""
@@ -122,9 +142,21 @@ class ForgeClient:
                 self._limited_until[key] = self._monotonic() + wait
                 raise _rate_limit(url, wait)
             if status not in _REDIRECTS:
+                self._refusals.setdefault(key, set()).add(status)
                 raise _refusal(f"{method} {url} returned {status} {detail}".strip(), status)
             url = _follow(url, response.headers.get("Location", ""))
         raise AgentError(f"{url} redirects too often", code="pull_request_failed")
+
+    def take_refusals(self, token: str, url: str) -> set[int]:
+        """Return the statuses with which the forge at `url` has refused a token since the last call."""
+        return self._refusals.pop((urlsplit(url).netloc, _digest(token)), set())
+
+    def pass_on_wait(self, token: str, url: str, *, successor: str) -> None:
+        """Make a token wait for the rate limit of the one that it replaces."""
+        host = urlsplit(url).netloc
+        for waits in (self._limited_until, self._backoff_seconds):
+            if (wait := waits.get((host, _digest(token)))) is not None:
+                waits[host, _digest(successor)] = wait
 
     def _back_off(self, key: tuple[str, bytes], detail: str) -> float | None:
         """Return the wait after a secondary rate limit that names no time. It doubles until a request succeeds."""
@@ -143,25 +175,31 @@ def parse_json(url: str, body: bytes) -> Any:
         raise AgentError(f"{url} did not return JSON", code="pull_request_failed") from None
 
 
+class _Cached(NamedTuple):
+    tag: str = ""
+    body: bytes = b""
+    link: str = ""
+
+
 class _ResponseCache:
-    """The `ETag` and body of the most recently used responses."""
+    """The most recently used responses that have an `ETag`."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._entries: OrderedDict[tuple[str, bytes], tuple[str, bytes]] = OrderedDict()
+        self._entries: OrderedDict[tuple[str, bytes], _Cached] = OrderedDict()
         self._size = 0
 
-    def get(self, key: tuple[str, bytes]) -> tuple[str, bytes]:
+    def get(self, key: tuple[str, bytes]) -> _Cached:
         with self._lock:
             if key in self._entries:
                 self._entries.move_to_end(key)
-            return self._entries.get(key, ("", b""))
+            return self._entries.get(key, _Cached())
 
-    def put(self, key: tuple[str, bytes], tag: str, body: bytes) -> None:
+    def put(self, key: tuple[str, bytes], response: _Cached) -> None:
         with self._lock:
             self._remove(key)
-            if tag:
-                self._entries[key] = (tag, body)
+            if response.tag:
+                self._entries[key] = response
                 self._size += self._measure(key)
             while self._size > _MAX_CACHED_BYTES:
                 self._remove(next(iter(self._entries)))

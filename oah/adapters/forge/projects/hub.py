@@ -21,6 +21,7 @@ from oah.core.model.forge import (
     Labelling,
     Person,
     Revision,
+    TextRef,
 )
 from oah.core.model.watch import LABEL
 
@@ -69,6 +70,7 @@ class HubProject(ABC):
             updated_at=parse_time(found["updated_at"]),
             attachments=self._list_attachments(found),
             is_locked=bool(found.get("locked") or found.get("is_locked")),
+            base=_read_issue_branch(found),
             has_label=has_label,
             labelling=self._find_labelling(ref.number) if has_label else None,
         )
@@ -105,7 +107,9 @@ class HubProject(ABC):
         """Replace a comment's text."""
         self._api.send("PATCH", f"issues/comments/{comment_id}", body=text)
 
-    def read_attachment(self, attachment: Attachment, *, max_bytes: int, anonymous: bool = False) -> bytes:
+    def read_attachment(
+        self, attachment: Attachment, source: TextRef, *, max_bytes: int, anonymous: bool = False
+    ) -> bytes:
         """Download a file that `find_attachment` has located."""
         return self._api.client.download(None if anonymous else self._api.token, attachment.url, max_bytes=max_bytes)
 
@@ -157,6 +161,12 @@ class HubProject(ABC):
     def _find_labelling(self, number: int) -> Labelling | None: ...
     @abstractmethod
     def _read_conflict(self, pull_request: Any) -> bool | None: ...
+
+
+def _read_issue_branch(issue: Any) -> str:
+    """Read Gitea's branch field. It can also name a tag, which no pull request can target."""
+    branch = str(issue.get("ref") or "").removeprefix("refs/heads/")
+    return "" if branch.startswith("refs/") else branch
 
 
 def read_person(user: Any) -> Person:

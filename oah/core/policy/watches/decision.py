@@ -23,6 +23,7 @@ from oah.core.model.forge import Check, Item
 from oah.core.model.run import RunStatus
 from oah.core.model.watch import (
     CLOSED,
+    REBASED,
     REOPENED,
     Note,
     Proposal,
@@ -31,7 +32,7 @@ from oah.core.model.watch import (
     Unfinished,
     read_pull_request_number,
 )
-from oah.core.policy.watches import questions, reviews, steering, texts
+from oah.core.policy.watches import base_branch, questions, reviews, steering, texts
 from oah.core.policy.watches import requests as watch_requests
 from oah.core.policy.watches.requests import Request
 from oah.core.policy.watches.view import (
@@ -82,6 +83,7 @@ def decide(view: View) -> Action | None:
         questions.ask,
         steering.repeat,
         _track_conflict,
+        base_branch.change,
         reviews.start,
         _start_run,
         _send_outbox,
@@ -107,7 +109,7 @@ def note_refusal(view: View, key: str) -> Thread:
     if not gives_up(view):
         return thread
     if key == STATUS_KEY:
-        return replace(thread, refused_status=digest(texts.write_status(view)))
+        return replace(thread, refused_status=texts.digest_status(view))
     return replace(thread, outbox=tuple(each for each in thread.outbox if each.key != key), dropped_comments=True)
 
 
@@ -137,13 +139,17 @@ def follows_checks(thread: Thread, item: Item) -> bool:
 
 
 def list_failures(view: View) -> list[Check]:
-    """Return the failed checks of the head commit that are not handled yet and do not also fail on the base branch."""
-    shared = {each.name for each in view.base_checks if each.state == "failed"}
+    """Return the failed checks of the head commit that are not handled yet and do not also fail on the base branch.
+
+    Other events start the base's checks, so a job counts as failing there only if it has passed for none of them.
+    """
+    shared = {(each.workflow, each.name) for each in view.base_checks if each.state == "failed"}
+    shared -= {(each.workflow, each.name) for each in view.base_checks if each.state == "passed"}
     return [
         each
         for each in (view.checks if _is_current(view) else ())
         if each.state == "failed"
-        and each.name not in shared
+        and (each.workflow, each.name) not in shared
         and (each.finished_at is None or each.finished_at >= view.since)
         and _check_key(view.item, each) not in view.thread.handled
     ]
@@ -330,10 +336,15 @@ def _start_session(view: View, requests: Sequence[Request]) -> Action:
     thread = _handle(replace(_restart(view.thread), created=True, own=view.thread.own), causes, requests)
     if not item.ref.is_issue:
         return Submit(thread=thread, causes=causes, requests=requests, continues=item.ref.number)
+    thread = replace(thread, base=base_branch.find_requested(requests) or thread.base)
+    if view.thread.ended == REBASED:
+        thread = replace(thread, labelled=thread.labelled or view.thread.labelled)
     linked = view.linked if view.has_open_pull_request else None
     if linked is not None and linked.is_live and linked.session_id != view.thread.session_id:
         thread = replace(thread, session_id=linked.session_id, created=linked.created)
-    return Submit(thread=thread, causes=causes, requests=requests, continues=linked.ref.number if linked else None)
+    if linked is not None:
+        return Submit(thread=thread, causes=causes, requests=requests, continues=linked.ref.number)
+    return Submit(thread=thread, causes=causes, requests=requests, base=base_branch.choose(view, requests))
 
 
 def _send_outbox(view: View) -> Action | None:
@@ -349,16 +360,14 @@ def _send_outbox(view: View) -> Action | None:
 def _show_status(view: View) -> Action | None:
     if not (view.thread.active and view.thread.reports) or STATUS_KEY in view.refused:
         return None
-    status = texts.write_status(view)
+    state = texts.digest_status(view)
     if (refused := view.thread.refused_status) is not None:
-        return None if refused == digest(status) else Record(replace(view.thread, refused_status=None))
-    text, shown = (
-        watch_requests.mark(STATUS_KEY, status, digest(status)),
-        watch_requests.find_own(view.item, STATUS_KEY),
-    )
+        return None if refused == state else Record(replace(view.thread, refused_status=None))
+    text = watch_requests.mark(STATUS_KEY, texts.write_status(view), state)
+    shown = watch_requests.find_own(view.item, STATUS_KEY)
     if shown is None:
         return _post(view, Post(STATUS_KEY, text))
-    return None if watch_requests.read_digest(shown) == digest(status) else Edit(shown.id, text)
+    return None if watch_requests.read_digest(shown) == state else Edit(shown.id, text)
 
 
 def _forget_refusals(view: View) -> Action | None:
@@ -395,6 +404,7 @@ def _restart(thread: Thread) -> Thread:
         outbox=thread.outbox,
         posting_until=thread.posting_until,
         linked=thread.linked,
+        base=thread.base,
         approved=thread.approved,
     )
 
