@@ -22,7 +22,7 @@ from oah.cli.supervisor.control import ControlServer, listen, read_token
 from oah.cli.supervisor.local_api import LocalApi
 from oah.cli.supervisor.session_workers import SessionWorker, SessionWorkers, WorkerRequest
 from oah.cli.supervisor.stack import EXEC_LOCK_FILE, REPOSITORIES_VARIABLE, StackPlan
-from oah.core.policy.sessions.exec_pools import POOL_PREFIX, is_exec_pool
+from oah.core.policy.sessions.exec_pools import is_exec_pool
 from oah.errors import Unavailable
 from oah.runtime.exec_records import ExecRecords
 
@@ -75,7 +75,7 @@ class ExecSessions:
         """See `Supervisor`."""
         (self._plan.data_dir / EXEC_LOCK_FILE).touch()
         self._callers.remember(request)
-        if not request.session["pool"].startswith(POOL_PREFIX):
+        if not is_exec_pool(request.session["pool"]):
             return None
         return self._workers.acquire_ready(
             self._build_request(request.session), busy=self._may_be_busy(request.session)

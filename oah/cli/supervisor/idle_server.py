@@ -27,7 +27,7 @@ from oah.cli.supervisor.private_stack import PrivateStack
 from oah.cli.supervisor.session_workers import IDLE_SECONDS, SessionWorker, WorkerRequest
 from oah.cli.supervisor.stack import StackPlan
 from oah.cli.supervisor.unattended_work import UnattendedWork
-from oah.core.policy.sessions.exec_pools import POOL_PREFIX
+from oah.core.policy.sessions.exec_pools import is_exec_pool
 from oah.errors import Unavailable
 from oah.runtime.exec_records import ExecRecords
 
@@ -130,7 +130,7 @@ class IdleServer:
 
     def release(self, worker: SessionWorker, *, finished: bool) -> None:
         """See `Supervisor`. A killed command leaves no agent working, and a shared pool gets no lasting worker."""
-        keep = finished and not self._stopping and str(worker.pool).startswith(POOL_PREFIX)
+        keep = finished and not self._stopping and is_exec_pool(str(worker.pool))
         self._stack.workers.release(worker, keep=keep)
         if keep:
             self._stack.workers.prepare()

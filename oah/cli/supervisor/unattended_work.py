@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, cast
 from oah.cli.supervisor.caller_cache import CallerCache
 from oah.cli.supervisor.local_api import LocalApi
 from oah.cli.supervisor.session_workers import SessionWorker, SessionWorkers, WorkerRequest
-from oah.core.policy.sessions.exec_pools import POOL_PREFIX
+from oah.core.policy.sessions.exec_pools import is_exec_pool
 from oah.errors import AgentError, Unavailable
 from oah.runtime.exec_records import ExecRecords
 
@@ -74,7 +74,7 @@ class UnattendedWork:
         if (worker := self._held.pop(pool, None)) is not None:
             # A worker with one session's keys must not go on to take a shared pool's other sessions.
             asks_for_keys = worker.request is not None and worker.request.secrets is None
-            self._workers.release(worker, keep=asks_for_keys or pool.startswith(POOL_PREFIX))
+            self._workers.release(worker, keep=asks_for_keys or is_exec_pool(pool))
 
     def _start_worker(self, load: documents.Pool) -> SessionWorker | None:
         """Serve the default pool, or a private pool that `oah exec` has recorded, unless another server does."""

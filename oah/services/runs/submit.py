@@ -19,7 +19,7 @@ from oah.core.policy.access import admission
 from oah.core.policy.providers.proxy_routes import explain_unmetered
 from oah.core.policy.providers.resolution import resolve_provider
 from oah.core.policy.sessions.agent_options import requested_options, require_support
-from oah.core.policy.sessions.exec_pools import POOL_PREFIX
+from oah.core.policy.sessions.exec_pools import is_exec_pool
 from oah.core.specs.run import RecoveryBody, RunSpec
 from oah.errors import EpochMismatch, InvalidRequest, RequestError
 from oah.ports.broker.protocol import Broker
@@ -127,7 +127,7 @@ def _require_enforceable_limit(spec: RunSpec, rules: admission.Rules, session: S
         raise InvalidRequest("max_tokens and max_cost_usd cannot be combined with on_busy=steer")
     agent = session.lane.profile
     provider = resolve_provider(rules.providers.get(agent, ProviderRules()), session.env)
-    is_private = session.lane.pool.startswith(POOL_PREFIX)
+    is_private = is_exec_pool(session.lane.pool)
     if agent in rules.agent_options and (reason := explain_unmetered(agent, provider, expects_key=is_private)):
         raise InvalidRequest(f"a limit on tokens or cost cannot be enforced: {reason}", code="limit_unenforceable")
 

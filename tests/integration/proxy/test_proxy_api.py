@@ -59,6 +59,13 @@ def test_limit_that_cannot_be_enforced_is_refused_at_submit(api):
     assert client.run(client.submit(session, "x", max_cost_usd=2))["max_cost_usd"] == 2
 
 
+def test_only_a_pool_of_exec_is_expected_to_bring_its_own_key(api):
+    client = api.client()
+    assert client.submit(client.create_session("codex", pool="private-0123456789ab"), "x", max_tokens=5)
+    with pytest.raises(InvalidRequest, match="cannot be enforced"):
+        client.submit(client.create_session("codex", pool="private-gpu"), "x", max_tokens=5)
+
+
 def test_budget_stops_active_runs_until_that_is_turned_off(api):
     client = api.client()
     assert not client.set_budget("default", max_tokens=5)["budget"]["stop_active_runs"]

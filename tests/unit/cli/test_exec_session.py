@@ -55,6 +55,7 @@ def up(tmp_path, monkeypatch):
         ({"worktree": {"repo": "/allowed/project"}}, "default", True),
         ({"worktree": {"repo": "/other"}}, "private", True),
         ({"pool": "gpu"}, "gpu", False),
+        ({"pool": "private-gpu"}, "private-gpu", False),
         ({"agent": "shell"}, "default", False),
     ],
 )
@@ -148,6 +149,12 @@ def test_unrecorded_session_in_a_private_pool_gets_keys_only_if_the_user_names_i
     assert not up.has_keys()
     up.run(session="ses_1")
     assert up.has_keys() and up.run(resume=True)["id"] == "ses_1"
+
+
+@pytest.mark.parametrize("pool", ["gpu", "private-gpu", "private-0123456789abc"])
+def test_session_in_a_shared_pool_continues_without_keys_whatever_its_name(up, pool):
+    leave_session(up, pool=pool)
+    assert (up.run(resume=True)["id"], up.run(session="ses_1")["id"], up.has_keys()) == ("ses_1", "ses_1", False)
 
 
 def test_discarded_session_is_skipped_until_it_has_run_again(up):

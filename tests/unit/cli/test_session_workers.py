@@ -124,6 +124,11 @@ def test_up_starts_a_worker_only_for_a_session_that_exec_has_recorded(tmp_path, 
     assert [json.loads(child.lifeline.readline())["session"] for child in stack.children] == [session]
 
 
+def test_up_starts_no_worker_in_a_shared_pool_with_a_similar_name(stack, up):
+    supervisor, session = up
+    assert (supervisor.acquire(WorkerRequest(session=session | {"pool": "private-gpu"})), stack.children) == (None, [])
+
+
 @pytest.fixture
 def private(tmp_path, monkeypatch, stack):
     """A private server's unattended work. Its one session has a run, which the pools' load does not show."""

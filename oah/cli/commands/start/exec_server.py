@@ -29,7 +29,7 @@ from oah.cli.connection import Connection, is_inside_run, is_local
 from oah.cli.errors import print_warning
 from oah.cli.notices import print_once
 from oah.cli.supervisor.control import SupervisorLink
-from oah.core.policy.sessions.exec_pools import POOL_PREFIX
+from oah.core.policy.sessions.exec_pools import RANDOM_BYTES, is_exec_pool, name_exec_pool
 from oah.errors import Conflict, InvalidRequest, OahError, Unavailable
 from oah.runtime.exec_records import ExecRecords
 from oah.runtime.project_data import find_shared_git_dir
@@ -320,8 +320,8 @@ def _is_working(worker: documents.Worker) -> bool:
 
 
 def _add_own_pool(spec: Spec) -> Spec:
-    return {**spec, "pool": POOL_PREFIX + secrets.token_hex(6)}
+    return {**spec, "pool": name_exec_pool(secrets.token_bytes(RANDOM_BYTES))}
 
 
 def _has_own_pool(session: documents.Session) -> bool:
-    return session["pool"].startswith(POOL_PREFIX)
+    return is_exec_pool(session["pool"])

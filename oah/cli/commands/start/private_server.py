@@ -34,7 +34,7 @@ from oah.cli.supervisor.session_workers import WorkerRequest
 from oah.cli.supervisor.stack import EMBEDDED_URL, EXEC_LOCK_FILE, StackPlan, free_port, is_port_in_use
 from oah.core.dialogue.profiles import PROFILES_DIR
 from oah.core.model.user_environment import USER_SECRET
-from oah.core.policy.sessions.exec_pools import POOL_PREFIX
+from oah.core.policy.sessions.exec_pools import is_exec_pool
 from oah.errors import OahError, Unavailable
 from oah.runtime.credentials import credentials_path
 from oah.runtime.exec_records import ExecRecords
@@ -101,7 +101,7 @@ def start_for_command(connection: Connection) -> Client | None:
         server.attend(None)
     if command in _WORKER_COMMANDS:
         session, records = client.session(context.params["session_id"]), ExecRecords(server.data_dir)
-        if session["pool"].startswith(POOL_PREFIX) or records.has(session["id"]):
+        if is_exec_pool(session["pool"]) or records.has(session["id"]):
             records.add(session["id"], session["pool"])
             server.serve(build_request(session, server.data_dir))
     return client
