@@ -13,6 +13,11 @@ ASLEEP_KEY = "asleep"
 """Key in a question step's data once its run has fallen asleep. The value is the call's digest, or empty if unknown."""
 HOOKS_KEY = "has_hooks"
 """Key beside `ASLEEP_KEY` that says whether the run has hooks. Release 0.4.0 did not record it."""
+CHECKPOINT_KEY = "checkpoint"
+"""Key beside `ASLEEP_KEY` for the checkpoint taken after the agent was stopped, or an empty text if there is none.
+
+Releases up to 0.5.0 did not record it.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -85,9 +85,12 @@ class QuestionStore(Protocol):
         """
         ...
 
-    def record_sleep(self, fence: RunFence, number: int, call: str, *, has_hooks: bool = False) -> RunTransitionResult:
+    def record_sleep(
+        self, fence: RunFence, number: int, call: str, *, has_hooks: bool = False, checkpoint: str = ""
+    ) -> RunTransitionResult:
         """End the attempt of a run whose processes are gone, and leave its question open. `call` is a digest.
 
+        `checkpoint` is the key of the checkpoint that was taken after those processes had ended, if any.
         A run that has resumed meanwhile is released instead. A repeated call is not applied.
         """
         ...

@@ -342,7 +342,7 @@ class Settler:
         # frees it once its lease has expired.
         for item in items:
             after = self._context.store.questions.record_sleep(
-                item.fence, item.number, item.call, has_hooks=item.has_hooks
+                item.fence, item.number, item.call, has_hooks=item.has_hooks, checkpoint=item.checkpoint
             )
             self._queue_placement(item.fence.session_id, item.fence.token, after)
 

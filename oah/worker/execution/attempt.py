@@ -69,6 +69,7 @@ from oah.worker.state.assignments import (
     FinishedAttempt,
     LeaseLost,
     ReleasedAttempt,
+    SleepingAttempt,
     SuspendedAttempt,
     SuspendedTurn,
 )
@@ -453,8 +454,8 @@ class Attempt:
         if isinstance(ending, Outcome):
             result = self._save_finished(ending, stays_warm=stays_warm, hold=hold)
         else:
-            self._save_interrupted()
-            result = ending
+            checkpoint = self._save_interrupted()
+            result = replace(ending, checkpoint=checkpoint) if isinstance(ending, SleepingAttempt) else ending
         if not stays_warm:
             self._services.leases.set_agent(fence.session_id, fence.token, None)
         self._services.leases.set_ending(fence.session_id, fence.token)  # The end of a child wait may have undone it.
@@ -489,11 +490,15 @@ class Attempt:
         agent = self._agent.process if stays_warm else None
         return FinishedAttempt(settlement, assignment.ready_class, seconds, agent, assignment)
 
-    def _save_interrupted(self) -> None:
-        """Save the work that the next attempt builds on: that of a stopped turn, or the replies to messages."""
+    def _save_interrupted(self) -> str:
+        """Save the work that the next attempt builds on: that of a stopped turn, or the replies to messages.
+
+        Returns the key of the checkpoint, or an empty text if none was recorded.
+        """
         has_work = self._assignment.is_stopped() or self._inbox.replies
         if self._files is not None and self._agent.kind and has_work:
-            self._files.save_interrupted(self._agent.session_ref)
+            return self._files.save_interrupted(self._agent.session_ref)
+        return ""
 
     def _hand_over_lease(self) -> None:
         """Make the settler responsible for the session's owner row, unless the session has left the lease table."""

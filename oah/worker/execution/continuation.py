@@ -49,9 +49,11 @@ class Continuations:
             return Prompt(run.input)
         steps = outlast_outage(lambda: self._read_steps(assignment))
         continuation = policy.plan_continuation(open_turn, restored, steps)
-        # Pass on the answer that woke a sleeping run only if the conversation is complete up to the call that it is
-        # about. An older checkpoint would lack that call.
-        answer = find_answer(steps, run.attempt) if policy.lacks_only_open_call(continuation, steps) else None
+        answer = find_answer(steps, run.attempt)
+        checkpoint = None if restored is None else home.state.snapshot
+        if answer is not None and not policy.reaches_question(answer, checkpoint, continuation, steps):
+            warn("the agent did not get the answer, because its restored conversation may end before the question")
+            answer = None
         if answer is not None:
             continuation = replace(continuation, unknown_steps=())
         notice = policy.write_notice(

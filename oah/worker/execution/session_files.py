@@ -187,17 +187,21 @@ class AttemptFiles:
         if self._conversations.record_files(self._fence, saved, ()):
             self.home = replace(self.home, state=saved)
 
-    def save_interrupted(self, session_ref: str | None) -> None:
-        """Save the work of an attempt whose run another worker will continue."""
+    def save_interrupted(self, session_ref: str | None) -> str:
+        """Save the work of an attempt whose run another worker will continue.
+
+        Returns the key of the checkpoint, or an empty text if the work is in a snapshot or was not saved.
+        """
         try:
             if self._save_idle_checkpoint(session_ref):
-                return
+                return self.home.state.snapshot or ""
             saved = self._take_snapshot(session_ref)
             self._conversations.record_files(self._fence, saved, self._list_added_warnings(saved))
             if self._report.usage:
                 self._conversations.record_checkpoint(self._fence, None, self._report.usage)
         except OahError as error:
             log.warning("run %s: cannot record the interrupted turn's snapshot: %s", self._fence.run_id, error)
+        return ""
 
     def finish(self, outcome: Outcome, session_ref: str | None, *, were_used: bool) -> Outcome:
         """Add the file warnings to the outcome, and a snapshot if an agent has had access to the files."""

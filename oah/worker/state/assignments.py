@@ -152,13 +152,15 @@ class ReleasedAttempt:
 class SleepingAttempt:
     """A run that falls asleep while question `number` stays open. Its process tree is verified empty.
 
-    `call` is the digest of the tool call that awaits approval.
+    `call` is the digest of the tool call that awaits approval. `checkpoint` is the key of the checkpoint that was taken
+    after the agent had stopped, if SQL has recorded one.
     """
 
     fence: RunFence
     number: int
     call: str
     has_hooks: bool
+    checkpoint: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -185,6 +185,37 @@ def test_approval_is_dropped_if_the_directory_may_lack_the_agents_changes(site):
     assert ("may lack changes" in site.agent.texts[1], site.agent.turns[1].request.approval) == (True, None)
 
 
+@pytest.mark.parametrize("cause", ["timer", "drain"])
+def test_approval_survives_a_move_if_a_call_ended_just_before_the_question(site, cause):
+    first = site.start_worker(rules=OFTEN)
+    site.agent.will([EDIT, lambda _: await_checkpoints(first), ASK])
+    run = site.await_question(site.submit())
+    if cause == "drain":
+        site.client.drain(first.id)
+        first.await_empty()
+    else:
+        site.await_sleep(run)
+    first.stop()
+    site.answer(run, "yes")
+    site.start_worker()
+    assert (site.result(run)["warnings"], site.agent.turns[1].request.approval) == ([], Approval(CALL, "1"))
+
+
+def test_approval_is_dropped_with_a_warning_if_the_checkpoint_is_older_than_the_sleep(site):
+    def lose_later_checkpoints(_):
+        await_checkpoints(first)
+        first.store.broken.add("record_checkpoint")
+
+    first = site.start_worker(rules=OFTEN)
+    site.agent.will([lose_later_checkpoints, ASK])
+    run = site.await_sleep(site.submit())
+    first.stop()
+    site.answer(run, "yes")
+    site.start_worker()
+    [warning] = site.result(run)["warnings"]
+    assert ("did not get the answer" in warning, site.agent.turns[1].request.approval) == (True, None)
+
+
 def test_approval_outlasts_database_outages_during_the_wake(site):
     site.agent.will(ASK)
     run = site.await_sleep(site.submit())

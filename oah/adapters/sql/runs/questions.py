@@ -31,7 +31,7 @@ from oah.adapters.sql.runs.steps import (
     update_step,
 )
 from oah.adapters.sql.schema.runs import run_steps
-from oah.core.model.checkpoint import ASLEEP_KEY, HOOKS_KEY
+from oah.core.model.checkpoint import ASLEEP_KEY, CHECKPOINT_KEY, HOOKS_KEY
 from oah.core.model.event import EventType
 from oah.core.model.ids import RunId, SessionId, WorkerId
 from oah.core.model.run import Run, RunStatus, Step
@@ -143,14 +143,17 @@ class QuestionRepository(StepRepository):
         data = {"by": answer_data["by"], "question": number, **_build_choice_data(step, answer_data["text"])}
         return ResumedAnswer(answer_data["text"], answer_data["by"], transitions.resume(transaction, run, data))
 
-    def record_sleep(self, fence: RunFence, number: int, call: str, *, has_hooks: bool = False) -> RunTransitionResult:
+    def record_sleep(
+        self, fence: RunFence, number: int, call: str, *, has_hooks: bool = False, checkpoint: str = ""
+    ) -> RunTransitionResult:
         """See ports.store.questions.QuestionStore."""
         with self._transaction([fence.session_id]) as transaction:
             run = find_fenced_run(transaction, fence)
             step = None if run is None else _find_step(transaction, run, number)
             if run is None or step is None:
                 return build_write_result(MISSING_SESSION_STATE, applied=False)
-            update_step(transaction, run.id, number, {"data": {**step.data, ASLEEP_KEY: call, HOOKS_KEY: has_hooks}})
+            data = {**step.data, ASLEEP_KEY: call, HOOKS_KEY: has_hooks, CHECKPOINT_KEY: checkpoint}
+            update_step(transaction, run.id, number, {"data": data})
             status, event = run.status, 0
             if status is RunStatus.WAITING_TOOL and "withdrawn" not in step.data:
                 sleep.fall_asleep(transaction, run)

@@ -10,6 +10,7 @@ from oah.core.model.checkpoint import Continuation, OpenTurn, TurnPosition
 from oah.core.model.home import FileWarning
 from oah.core.model.run import Run, RunStatus, StartReason, Step
 from oah.core.model.step import StepKind, StepOutcome
+from oah.core.policy.runs.sleep import Answer
 
 NOTICE_START = "[OAH] Your work on the last request was interrupted because its process stopped."
 TRANSCRIPT_LAG = timedelta(seconds=2)
@@ -91,8 +92,14 @@ def plan_continuation(found: OpenTurn, restored: TurnPosition | None, steps: Ite
     return Continuation(attempt=found.attempt, checkpoint_at=saved_at, unknown_steps=unknown)
 
 
-def lacks_only_open_call(continuation: Continuation, steps: Iterable[Step]) -> bool:
-    """Return whether the conversation has the result of every call that had ended."""
+def reaches_question(answer: Answer, restored: str | None, continuation: Continuation, steps: Iterable[Step]) -> bool:
+    """Return whether the conversation is complete up to the call that an answer is about.
+
+    `restored` is the key of the checkpoint that the conversation comes from, or None if it does not come from one. The
+    checkpoint of the sleep follows every call, whatever its timestamp says, and any other checkpoint precedes it.
+    """
+    if restored is not None and answer.checkpoint is not None:
+        return restored == answer.checkpoint
     return not any(step.number in continuation.unknown_steps and step.ended_at is not None for step in steps)
 
 

@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import timedelta
 
-from oah.core.model.checkpoint import ASLEEP_KEY, Approval
+from oah.core.model.checkpoint import ASLEEP_KEY, CHECKPOINT_KEY, Approval
 from oah.core.model.drain import AtDeadline
 from oah.core.model.question import question_from_dict
 from oah.core.model.run import Step
@@ -51,10 +51,16 @@ def is_due(view: View, after: timedelta) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """The answer that woke a run. `approval` is None if the agent must ask again before it makes the call."""
+    """The answer that woke a run.
+
+    Attributes:
+        approval: None if the agent must ask again before it makes the call.
+        checkpoint: The value of the question's `CHECKPOINT_KEY`, or None if an earlier release put the run to sleep.
+    """
 
     approved: bool
     approval: Approval | None = None
+    checkpoint: str | None = None
 
 
 def find_answer(steps: Iterable[Step], attempt: int) -> Answer | None:
@@ -65,5 +71,6 @@ def find_answer(steps: Iterable[Step], attempt: int) -> Answer | None:
             if choice is None:
                 return None
             approved, call = choice.words.partition(":")[0] in ("Yes", "Always"), step.data[ASLEEP_KEY]
-            return Answer(approved, Approval(call, choice.key) if approved and call else None)
+            approval = Approval(call, choice.key) if approved and call else None
+            return Answer(approved, approval, step.data.get(CHECKPOINT_KEY))
     return None

@@ -10,7 +10,15 @@ from oah.core.dialogue.marker import find_input_error
 from oah.core.model.checkpoint import OpenTurn, TurnPosition
 from oah.core.model.home import FileWarning, FileWarningCode
 from oah.core.model.run import COMMAND_METADATA_KEY, StartReason, Step
-from oah.core.policy.runs.continuation import has_begun_turn, may_continue, plan_continuation, turn_key, write_notice
+from oah.core.policy.runs.continuation import (
+    has_begun_turn,
+    may_continue,
+    plan_continuation,
+    reaches_question,
+    turn_key,
+    write_notice,
+)
+from oah.core.policy.runs.sleep import Answer
 from oah.errors import InvalidRequest
 from tests.support.worker_doubles import started
 
@@ -81,6 +89,22 @@ def test_calls_that_the_conversation_may_lack_are_named(steps, answered_in, rest
     assert (continuation.attempt, continuation.unknown_steps) == (answered_in, unknown)
     notice = write_notice(continuation, steps)
     assert tuple(step.number for step in steps if f"make {step.number}" in notice) == unknown
+
+
+@pytest.mark.parametrize(
+    ("slept_with", "restored", "seconds", "expected"),
+    [
+        pytest.param("b", "b", 30, True, id="checkpoint of the sleep with an early timestamp"),
+        pytest.param("b", "a", 50, False, id="older checkpoint with a late timestamp"),
+        pytest.param("", "a", 50, False, id="the sleep saved nothing"),
+        pytest.param("", None, None, True, id="disk kept"),
+        pytest.param(None, "a", 50, True, id="earlier release"),
+        pytest.param(None, "a", 30, False, id="earlier release and a later call"),
+    ],
+)
+def test_answer_needs_the_checkpoint_of_its_sleep(slept_with, restored, seconds, expected):
+    continuation = plan_continuation(OpenTurn(KEY, 1), seconds and position(1, seconds), FIRST)
+    assert reaches_question(Answer(approved=True, checkpoint=slept_with), restored, continuation, FIRST) == expected
 
 
 def test_notice_is_short_valid_input_whatever_the_calls_hold():
