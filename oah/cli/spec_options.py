@@ -132,7 +132,7 @@ SESSION_OPTIONS = (
         "--permissions",
         "permissions",
         "What the agent may do without asking.",
-        type=click.Choice(["read_only", "ask", "edit", "all"]),
+        type=click.Choice(["read_only", "plan", "ask", "edit", "all"]),
     ),
     SpecOption(
         "--mcp-servers",

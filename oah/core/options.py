@@ -6,7 +6,7 @@ from the default. The same types describe SDK arguments, response fields and the
 
 from typing import Annotated, Any, Literal, NotRequired, TypedDict
 
-Permissions = Literal["read_only", "ask", "edit", "all"]
+Permissions = Literal["read_only", "plan", "ask", "edit", "all"]
 """What an agent may do without asking, from least to most."""
 AGENT_SESSION_OPTIONS = ("model", "effort", "instructions", "permissions", "mcp_servers")
 """The session options that a profile must support. A default for one agent does not apply to another."""

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 OPTIONS = [{"optionId": kind, "name": kind, "kind": kind} for kind in ("allow_always", "reject_once", "allow_once")]
+MODES = ["initial"]
 
 
 def send(**message: Any) -> None:
@@ -57,6 +58,14 @@ class Session:
         receive()
         for start in range(0, len(value), 10):
             self.say(value[start : start + 10])
+
+    def mode(self, new: str = "") -> None:
+        """Change the mode, or else say which one is selected."""
+        if new:
+            MODES.append(new)
+            self.update({"sessionUpdate": "current_mode_update", "currentModeId": new})
+        else:
+            self.say(MODES[-1])
 
     def history(self) -> None:
         self.say(",".join(json.loads(line) for line in self.file.read_text().splitlines()[:-1]) or "empty")
@@ -114,6 +123,8 @@ def handle(method: str, params: dict[str, Any]) -> dict[str, Any]:
         return {"result": {"protocolVersion": 1, "agentCapabilities": {"loadSession": True}}}
     if method == "session/prompt":
         return session.prompt(params["prompt"][0]["text"])
+    if method == "session/set_mode":
+        MODES.append(params["modeId"])
     if method == "session/load":
         if not session.file.exists():
             return {"error": {"code": -32002, "message": "Resource not found"}}

@@ -73,6 +73,7 @@ DAILY_WORK = {
     "compaction_usage": "The tokens of a compaction are counted",
     "questions": "Questions take a choice, several choices or free text",
     "plan": "The approval of a plan has the whole plan",
+    "plan_mode": "Plan mode outlasts a restart, and `permissions=plan` starts each run in it",
     "startup_dialog": "A repository's MCP servers or hooks are a named question; cancel changes no settings",
     "worktree": "`EnterWorktree` keeps the reply",
     "options": "`model`, `effort` and `instructions` reach the provider, also after a resume",
@@ -117,7 +118,8 @@ LIMITS = [
         "blocked_prompt custom_subagent stop_hook tool_hook project_settings",
         "The profile does not trust the repository, so its `.codex` is not loaded.",
     ),
-    ("codex*", "plan worktree", "The model has no such tool."),
+    ("codex*", "plan plan_mode worktree", "The model has no such tool."),
+    ("claude-code claude-code-headless", "plan_mode", "The driver cannot read or select the program's mode."),
 ]
 
 PARTIAL = [("codex-headless", "subagent attachments"), ("codex", "questions attachments")]
@@ -141,7 +143,7 @@ DEFAULT_CELLS = [
     ("claude-code", "step_timeout tall_command slash_text blocked_prompt"),
     ("claude-code codex", "subagent odd_prompts"),
     ("claude-code-acp codex-acp", "deny_rule output_schema"),
-    ("claude-code-acp", "allow_rule questions output_limit"),
+    ("claude-code-acp", "allow_rule questions output_limit plan_mode"),
 ]
 
 # The settings below are those that docs/how-to/drive-real-agents.md gives.

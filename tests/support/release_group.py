@@ -26,6 +26,8 @@ MOVED = (
     "system/agents/test_quick_start.py::test_one_command_*[codex]",
     "system/agents/test_session_directories.py::*[claude-code-acp]",
     "system/agents/test_same_as_alone.py::*[codex-acp-*",
+    # A plan keeps its conformance cell, and tests/integration/attempts moves an approval to another disk.
+    "system/agents/test_sleep.py::test_plan_mode_*",
     # test_continuation.py, test_sleep.py and test_watched_repository.py are the short forms.
     "process/agents/test_real_homes.py::test_killed_agent_*",
     "system/agents/test_long_work.py::*",

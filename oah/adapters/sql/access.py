@@ -11,6 +11,7 @@ from sqlalchemy import Connection, delete, func, insert, or_, select, update
 from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
 from oah.adapters.sql.columns import MICROSECOND, now, now_plus_us
 from oah.adapters.sql.db.decoding import decode_readable
+from oah.adapters.sql.db.plan_level import encode_template
 from oah.adapters.sql.db.rows import KEY_COLUMNS, WORKSPACE_COLUMNS, api_key_from_row, workspace_from_row
 from oah.adapters.sql.db.text import require_storable
 from oah.adapters.sql.db.transaction import Repository, pick_columns
@@ -122,7 +123,10 @@ class AccessRepository(Repository):
             if connection.execute(taken).first() is not None:
                 raise Conflict(f"a workspace '{name}' exists")
             if changes:
-                connection.execute(update(workspaces).where(workspaces.c.id == found.id).values(**changes))
+                values = dict(changes)
+                if values.get("defaults"):
+                    values["defaults"] = encode_template(values["defaults"])
+                connection.execute(update(workspaces).where(workspaces.c.id == found.id).values(**values))
                 write_audit_entries(
                     connection,
                     [build_audit_entry(by, "workspace.changed", found.id, {"workspace_id": found.id, **changes})],

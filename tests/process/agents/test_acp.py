@@ -30,7 +30,9 @@ prompt = { when = "prompt", text = "prompt" }
 usage = { when = "tokens", input = "tokens" }
 end = { when = "end" }
 """
+LEVELS = '[options.permissions]\nplan.mode = "plan"\nask.mode = "ask"\nedit.mode = "edit"'
 PROFILES = {
+    "planning": f"argv = {PROGRAM}\n{LEVELS}",
     "minimal": f"argv = {PROGRAM}",
     "full": f'argv = {PROGRAM}\nsteer = true\n[acp]\ntranscript = "{{ref}}.jsonl"\nmode = "ask"\nauth_method = "key"',
     "continuing": f'argv = {PROGRAM}\n[acp]\ntranscript = "{{ref}}.jsonl"\ncontinues = true',
@@ -303,6 +305,40 @@ def test_usage_that_is_logged_after_the_question_is_reported_before_sleep(harnes
         transcript.write('{"tokens": 5}\n')
     assert agent.identify_only_call() is not None
     assert progress[-1].usage.input_tokens == 7
+
+
+@pytest.mark.parametrize(
+    ("level", "changes", "next_level", "next_run", "expected"),
+    [
+        ("edit", ["plan"], "edit", "run_2", "plan"),
+        ("edit", ["plan", "ask"], "edit", "run_2", "edit"),
+        ("ask", ["plan", "bypass"], "ask", "run_2", "ask"),
+        ("ask", ["plan"], "edit", "run_2", "edit"),
+        ("plan", ["bypass"], "plan", "run_1", "ask"),
+        ("plan", ["bypass"], "plan", "run_2", "plan"),
+    ],
+)
+def test_new_process_gets_plan_mode_or_that_of_its_level(
+    harness: Bench, tmp_path: Path, level, changes, next_level, next_run, expected
+) -> None:
+    agent = harness.open("planning", home=str(tmp_path), options={"permissions": level})
+    agent.run_turn(replace(REQUEST, input=script(*(["mode", each] for each in changes), ["exit", 1])), HeldTurn())
+    agent = harness.open("planning", home=str(tmp_path), options={"permissions": next_level}, run_id=next_run)
+    assert agent.run_turn(replace(REQUEST, run_id=next_run, input=script(["mode"])), HeldTurn()).output == expected
+
+
+def test_level_plan_returns_a_warm_agent_to_plan_mode_for_each_run(harness: Bench) -> None:
+    agent = harness.open("planning", options={"permissions": "plan"})
+    request = replace(REQUEST, input=script(["mode"], ["mode", "ask"]))
+    modes = [agent.run_turn(replace(request, run_id=run), HeldTurn()).output for run in ("run_1", "run_1", "run_2")]
+    assert modes == ["plan", "ask", "plan"]
+
+
+def test_unusable_mode_file_gives_plan_mode_and_a_warning(harness: Bench, tmp_path: Path) -> None:
+    (tmp_path / ".oah-plan-mode.json").mkdir()
+    agent = harness.open("planning", home=str(tmp_path), options={"permissions": "plan"})
+    result = harness.turn(agent, script(["mode"], ["mode", "ask"]))
+    assert (result.output, "will not outlast its process" in result.warnings[0]) == ("plan", True)
 
 
 def test_close_lets_the_program_exit_and_leaks_no_descriptor(harness: Bench) -> None:

@@ -312,6 +312,33 @@ def verify_plan(stack, agent):
     assert session.wait(run_id)["output"] == "Approved."
 
 
+def _propose_plan(session, text):
+    """Write the plan's file and ask for its approval. Return the run that waits."""
+    path = re.findall(r"/[^ \"]*/plans/[\w-]+\.md", json.dumps([each.body for each in session.model.requests]))[-1]
+    write = Response(tool="Write", arguments={"file_path": path, "content": text})
+    calls = write, Response(tool="ExitPlanMode"), write_file(session, "a.txt", text)
+    run_id = session.submit(session.model.plan(*calls, "Done."))
+    assert text in session.next_question(run_id)["text"]
+    return run_id
+
+
+def verify_plan_mode(stack, agent):
+    # With IS_SANDBOX, root is offered the mode that bypasses permissions, as any other user is.
+    session, model = stack.new_session(agent, options={"permissions": "edit"}, IS_SANDBOX="1"), stack.model
+    session.complete(model.plan(Response(tool="EnterPlanMode"), "Planning."))
+    session.client.cancel(run_id := _propose_plan(session, "Delete old.py."))  # As `oah exec` sends a plan back.
+    session.wait(run_id)
+    run = session.wait(session.submit(model.plan(write_file(session, "a.txt", "early"), "Tried.")), allow=False)
+    assert (run["diff"]["files"], "You have exited plan mode" in sent(stack)) == (0, False)
+    assert session.wait(_propose_plan(session, "Keep old.py."))["diff"]["files"] == 1
+
+    session = stack.new_session(agent, options={"permissions": "plan"}, IS_SANDBOX="1")
+    early = write_file(session, "a.txt", "early"), shell(session, "touch b.txt")
+    assert session.wait(session.submit(model.plan(*early, "Tried.")), allow=False)["diff"]["files"] == 0
+    assert session.wait(_propose_plan(session, "Add a.txt."))["diff"]["files"] == 1
+    assert session.wait(_propose_plan(session, "Change a.txt."), allow=False)["diff"]["files"] == 0
+
+
 def _add_mcp_server(session):
     return {"command": "python3", "args": [str(session.write("server.py", Path(mcp_server.__file__).read_text()))]}
 

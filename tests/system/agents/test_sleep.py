@@ -1,14 +1,19 @@
 """A real agent's run sleeps without a worker, and its approval covers only the call that the person saw."""
 
+import json
 import os
+import re
 import signal
 from contextlib import closing
 
 import pytest
 
+from oah.adapters.mock_model import Response
 from oah.testing.fleet import Fleet
 from tests.support import eventually, real_agents
+from tests.support.mock_llm import mock_model
 from tests.support.numbered_calls import PROMPT, NumberedCalls
+from tests.support.separate_disks import fleet_with_separate_disks
 from tests.support.warm import warm
 
 pytestmark = pytest.mark.timeout(900)
@@ -51,3 +56,32 @@ def test_answer_wakes_a_run_on_a_new_worker_and_a_changed_call_is_asked_again(tm
         assert (run["status"], run["attempt"]) == ("completed", len(words) + 1)
         assert client.download_file(session, "file").decode() == f"{words[-1]}\n"
         assert (model.calls, model.user_texts.count(PROMPT)) == ([1] * run["attempt"] + [2], 1)
+
+
+@pytest.mark.parametrize("agent", ["claude-code-acp"])
+def test_plan_mode_and_the_approval_of_its_plan_survive_a_sleep_and_a_move(postgres_server, tmp_path, agent):
+    env = {"PATH": real_agents.path(agent), "OAH_WORKER__PROFILES": f'["{agent}"]'}
+    with fleet_with_separate_disks(postgres_server, env) as fleet, mock_model() as model:
+        client = fleet.client
+        variables = real_agents.environment(agent, model.url, tmp_path)
+        session = client.create_session(agent, env=variables, permissions="edit")["id"]
+        write = Response(tool="Write", arguments={"file_path": "a.txt", "content": "a"})
+        client.wait(client.submit(session, model.plan(Response(tool="EnterPlanMode"), "Planning.")), timeout=300)
+        path = re.findall(r"/[^ \"]*/plans/[\w-]+\.md", json.dumps([each.body for each in model.requests]))[-1]
+        plan = Response(tool="Write", arguments={"file_path": path, "content": "Add a file."})
+        prompt = model.plan(plan, *[Response(tool="ExitPlanMode")] * 2, write, "Done.")
+        run_id = client.submit(session, prompt)["id"]
+        eventually(lambda: client.run(run_id)["question"], within=300, every=0.5)
+
+        client.drain(first := client.run(run_id)["worker_id"])
+        eventually(lambda: client.run(run_id)["wait_reason"].get("asleep"), within=120, every=0.5)
+        client.send_input(run_id, "yes")
+
+        def next_question():
+            run = client.run(run_id)
+            assert run["ended_at"] is None
+            return run["attempt"] == 2 and run["question"] and not run["question"]["answered"] and run
+
+        run = eventually(next_question, within=300, every=0.5)
+        assert (run["worker_id"] != first, "a.txt" in run["question"]["text"]) == (True, True), run["question"]
+        assert "not in plan mode" not in str([each.body for each in model.requests])

@@ -11,6 +11,7 @@ from datetime import timedelta
 from oah.adapters.agents.acp.calls import CallDigests
 from oah.adapters.agents.acp.client import AcpClient, Call, UserRequest
 from oah.adapters.agents.acp.handshake import Handshake
+from oah.adapters.agents.acp.modes import SessionMode
 from oah.adapters.agents.acp.pipes import redirect_command
 from oah.adapters.agents.acp.turn import DRAIN_SECONDS, MAX_DRAIN_POLLS, AcpTurn
 from oah.adapters.agents.drivers.agent_files import session_arguments, write_start_files
@@ -58,6 +59,7 @@ class AcpAgent(CodingAgent):
         self._rules = parse_acp_rules(profile.tables.get("acp", {}), source=profile.source)
         self._meter = UsageMeter(cumulative_tokens=self._rules.cumulative_tokens)
         self._checkpoint = Checkpoint(spec, self._rules.resume, None)
+        self._mode = SessionMode(spec, profile.options.permissions, self.launch.warnings.append)
         self._prompted = False
         self._closes_turn = False
         """Whether other steps follow the turn in its attempt. They decide about repeating a completed turn."""
@@ -97,6 +99,7 @@ class AcpAgent(CodingAgent):
         self.write_launch_files()
         if spec.fresh_because is None and self._checkpoint.restore() is Rewind.START_OVER:
             spec = replace(spec, fresh_because="rolled_back")
+        self.launch.mode = self._mode.restore(self.launch.mode)
         write_start_files(self.spec, parse_start_files(self.profile.tables, source=self.profile.source))
         try:
             self._opened_client = AcpClient(self.scratch, uid=self.spec.uid)
@@ -105,8 +108,7 @@ class AcpAgent(CodingAgent):
         self.spawn(
             redirect_command((*self.profile.argv, *self.launch.argv, *arguments), self.scratch), self._build_env()
         )
-        deadline = time.monotonic() + self.profile.ready.total_seconds()
-        handshake = Handshake(self._client, self._rules, lambda call: self._await_startup(call, deadline))
+        handshake = self._create_handshake()
         launch = replace(self.launch, mcp_servers={}) if self.profile.options.mcp_servers else self.launch
         self.conversation.opening = handshake.run(spec, launch)
         self._prompt_capabilities = get_object(handshake.capabilities, "promptCapabilities")
@@ -116,6 +118,10 @@ class AcpAgent(CodingAgent):
             if self._rules.continues:
                 open_turn = self._checkpoint.find_open_turn(self.signal_rules)
                 self.conversation.opening = replace(self.conversation.opening, open_turn=open_turn)
+
+    def _create_handshake(self) -> Handshake:
+        deadline = time.monotonic() + self.profile.ready.total_seconds()
+        return Handshake(self._client, self._rules, lambda call: self._await_startup(call, deadline))
 
     def _build_env(self) -> dict[str, str]:
         """Return the options' variables. Their configuration extends any that the session or profile has."""
@@ -161,8 +167,13 @@ class AcpAgent(CodingAgent):
             if isinstance(message, UserRequest):
                 self._client.answer(message, None)
             else:
-                self._meter.observe(message)
+                self._observe(message)
         return bool(messages)
+
+    def _observe(self, update: Json) -> None:
+        self._meter.observe(update)
+        if self._prompted:  # Until then, the program reports its own initial mode, or replays earlier ones.
+            self._mode.observe(update)
 
     def _skip_backlog(self) -> None:
         for _ in range(MAX_DRAIN_POLLS):
@@ -181,6 +192,9 @@ class AcpAgent(CodingAgent):
             self.write_run_env(request.env)
             files = [] if request.continues else load_attachments(self.spec, request)
             self._skip_backlog()
+            if mode := self._mode.begin_turn(request.run_id):
+                self._create_handshake().select_mode(mode)
+                self._mode.confirm(mode)
         except AgentError as error:
             return self.fail_turn(error)
         process = self.started_process
@@ -194,7 +208,7 @@ class AcpAgent(CodingAgent):
             self._client,
             self._client.prompt(request.input, blocks),
             TurnState(self._rules, command=request.command),
-            meter=self._meter,
+            on_update=self._observe,
             on_progress=lambda progress: self._record_progress(request, progress),
             collector=self.create_collector(request, control, monitor),
             terminal=process.terminal,

@@ -42,8 +42,12 @@ class Handshake:
         else:
             opening = self._create(spec, settings, resumable=resumable)
         if mode := launch.mode or self._rules.mode:
-            self._require(self._client.set_mode(mode), f"select mode {mode!r}")
+            self.select_mode(mode)
         return opening
+
+    def select_mode(self, mode: str) -> None:
+        """Select the open session's mode. Raises AgentError `agent_not_ready`."""
+        self._require(self._client.set_mode(mode), f"select mode {mode!r}")
 
     def _build_settings(self, spec: AgentSpec, launch: Launch) -> Json:
         servers = list_mcp_servers(launch.mcp_servers)

@@ -19,7 +19,6 @@ from oah.core.dialogue.acp.fields import Json, get_object, get_text
 from oah.core.dialogue.acp.forms import FormPrompt
 from oah.core.dialogue.acp.permissions import PermissionPrompt
 from oah.core.dialogue.acp.turn import TurnState
-from oah.core.dialogue.acp.usage import UsageMeter
 from oah.core.model.checkpoint import Approval, TurnProgress
 from oah.core.model.question import Question
 from oah.core.model.usage import UNKNOWN_USAGE
@@ -46,7 +45,7 @@ class AcpTurn:
         prompt: Call,
         state: TurnState,
         *,
-        meter: UsageMeter,
+        on_update: Callable[[Json], None],
         on_progress: Callable[[TurnProgress], None],
         collector: OutputCollector,
         terminal: PtyTerminal,
@@ -69,7 +68,7 @@ class AcpTurn:
         self._expected_prompts = 0
         self._responded = self._extended = False
         self._client = client
-        self._meter = meter
+        self._on_update = on_update
         self._on_progress = on_progress
         self._reported: tuple[bool, float] | None = None
         self._terminal = terminal
@@ -208,7 +207,7 @@ class AcpTurn:
 
     def _apply(self, update: Json, monitor: TurnMonitor) -> None:
         kind, text = get_text(update, "sessionUpdate"), self.state.apply(update)
-        self._meter.observe(update)
+        self._on_update(update)
         if text or kind in _PROGRESS_UPDATES:
             self._active_at = time.monotonic()
             monitor.record_progress()

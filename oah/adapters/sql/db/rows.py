@@ -12,6 +12,7 @@ from typing import Any
 
 from oah.adapters.sql.columns import from_us
 from oah.adapters.sql.db.decoding import decode_or, row_decoder
+from oah.adapters.sql.db.plan_level import decode_options, decode_template
 from oah.core.model.event import Event
 from oah.core.model.home import session_home_from_dict, worktree_from_dict
 from oah.core.model.ids import ClaimToken, KeyId, RunId, SessionId, WorkerId, WorkspaceId
@@ -241,7 +242,7 @@ def session_from_row(row: Sequence[Any]) -> Session:
         checkout=None if checkout is None else from_stored(Checkout, decode_object(checkout)),
         has_uploads=bool(has_uploads),
         actor=actor,
-        options=decode_object(decode_json(options) or {}),
+        options=decode_options(decode_object(decode_json(options) or {})),
         parent_run_id=None if parent is None else RunId(parent),
     )
 
@@ -273,7 +274,7 @@ def workspace_from_row(row: Sequence[Any]) -> Workspace:
         weight=weight,
         runs_per_minute=per_minute,
         runs_burst=burst,
-        defaults=decode_object(defaults) or {},
+        defaults=decode_template(decode_object(defaults) or {}),
         allowed_hosts=_decode_hosts(allowed_hosts),
         max_active_runs=active,
         max_queued_runs=queued,

@@ -11,6 +11,7 @@ from sqlalchemy import Connection, Text, bindparam, cast, func, insert, null, se
 
 from oah.adapters.sql.columns import MICROSECOND, from_us, in_values, now
 from oah.adapters.sql.db.pagination import fetch_page
+from oah.adapters.sql.db.plan_level import decode_options, encode_options
 from oah.adapters.sql.db.rows import SESSION_COLUMNS, session_from_row
 from oah.adapters.sql.db.text import encode_json, require_storable
 from oah.adapters.sql.db.transaction import Repository, Transaction, pick_columns
@@ -58,7 +59,7 @@ def insert_session(connection: Connection, session: Session) -> None:
         "labels": dict(session.labels),
         "metadata": dict(session.metadata),
         "wake": session.wake.value,
-        "options": dict(session.options) or null(),
+        "options": encode_options(session.options) or null(),
         "parent_run_id": session.parent_run_id,
         "actor": session.actor,
     }
@@ -278,8 +279,9 @@ class SessionRepository(Repository):
 def _merge_options(
     transaction: Transaction, session_id: SessionId, changes: Mapping[str, Any], *, by: str
 ) -> dict[str, Any]:
-    """Return the session's new options, and audit those that differ."""
+    """Return the session's new options in their stored form, and audit those that differ."""
     stored = transaction.connection.scalar(select(sessions.c.options).where(sessions.c.id == session_id)) or {}
+    stored = decode_options(stored)
     merged = {name: value for name, value in {**stored, **changes}.items() if value is not None}
     if merged != stored and transaction.hot.active_sessions([session_id]):
         raise Conflict(
@@ -290,7 +292,7 @@ def _merge_options(
     changed = {name: {"from": stored.get(name), "to": new} for name, new in changes.items() if new != stored.get(name)}
     if changed:
         audit_session(transaction, session_id, "session.changed", by=by, data=changed)
-    return merged
+    return encode_options(merged)
 
 
 _SESSION_BY_ID = select(*pick_columns(sessions, SESSION_COLUMNS)).where(sessions.c.id == bindparam("id"))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from datetime import datetime
 from typing import Any
 
@@ -13,6 +13,7 @@ from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
 from oah.adapters.sql.columns import now
 from oah.adapters.sql.db.decoding import row_decoder
 from oah.adapters.sql.db.pagination import fetch_page
+from oah.adapters.sql.db.plan_level import decode_template, encode_template
 from oah.adapters.sql.db.rows import decode_object, to_datetime, to_optional_datetime
 from oah.adapters.sql.db.text import require_storable
 from oah.adapters.sql.db.transaction import Repository
@@ -58,7 +59,7 @@ class ScheduleRepository(Repository):
                 timezone=schedule.timezone,
                 overlap=schedule.overlap.value,
                 session_id=schedule.session_id,
-                template=dict(schedule.template),
+                template=_convert_session(schedule.template, encode_template),
                 paused=schedule.paused,
                 next_at=schedule.next_at,
                 created_by=schedule.by,
@@ -110,6 +111,8 @@ class ScheduleRepository(Repository):
             raise InvalidRequest(f"cannot update schedule fields: {', '.join(sorted(unknown))}")
         values = dict(changes)
         require_storable(by=by, **{name: values.get(name) for name in ("name", "cron", "timezone")})
+        if "template" in values:
+            values["template"] = _convert_session(values["template"], encode_template)
         if "overlap" in values:
             values["overlap"] = Overlap(values["overlap"]).value
         with self._database.write() as connection:
@@ -179,7 +182,7 @@ def schedule_from_row(row: RowMapping) -> Schedule:
         timezone=row["timezone"],
         overlap=Overlap(row["overlap"]),
         session_id=None if row["session_id"] is None else SessionId(row["session_id"]),
-        template=decode_object(row["template"]) or {},
+        template=_convert_session(decode_object(row["template"]) or {}, decode_template),
         paused=bool(row["paused"]),
         next_at=to_optional_datetime(row["next_at"]),
         last_at=to_optional_datetime(row["last_at"]),
@@ -193,3 +196,8 @@ def audit_schedule(connection: Connection, schedule: Schedule, by: str, action: 
     """Write an audit entry for a schedule."""
     audit_data = {"workspace_id": schedule.workspace_id, "name": schedule.name, "cron": schedule.cron, **data}
     write_audit_entries(connection, [build_audit_entry(by, f"schedule.{action}", schedule.id, audit_data)])
+
+
+def _convert_session(template: Mapping[str, Any], convert: Callable[[Any], dict[str, Any]]) -> dict[str, Any]:
+    session = template.get("session")
+    return {**template, "session": convert(session)} if isinstance(session, dict) else dict(template)

@@ -8,6 +8,7 @@ from sqlalchemy import RowMapping, delete, select, update
 
 from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
 from oah.adapters.sql.db.decoding import decode_readable, row_decoder
+from oah.adapters.sql.db.plan_level import decode_template, encode_template
 from oah.adapters.sql.db.text import encode_json, sanitize_optional_text
 from oah.adapters.sql.db.transaction import Repository
 from oah.adapters.sql.schema.results import repositories
@@ -24,7 +25,7 @@ class WatchRepository(Repository):
         """Store a watch, or change the options of the repository's watch of the same project."""
         key = {"workspace_id": watch.workspace_id, "name": watch.name}
         options = {
-            "session": dict(watch.session),
+            "session": encode_template(watch.session),
             "users": list(watch.users),
             "webhook_secret": watch.webhook_secret,
             "run": dict(watch.run),
@@ -102,7 +103,7 @@ def _watch_from_row(row: RowMapping) -> Watch:
         workspace_id=row["workspace_id"],
         name=row["name"],
         project=row["project"],
-        session=dict(options["session"]),
+        session=decode_template(options["session"]),
         run=dict(options.get("run", {})),
         approvals=options.get("approvals") is True,
         users=tuple(options["users"]),

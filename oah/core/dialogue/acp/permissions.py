@@ -68,6 +68,8 @@ class PermissionPrompt:
             return ""
         if self.is_command and isinstance(given, dict):  # The question does not show the model's description.
             given = {name: value for name, value in given.items() if name not in ("description", "cwd")}
+        elif get_text(call, "kind") == "switch_mode" and (plan := get_text(given, "plan")):
+            given = plan  # The path of the plan's file changes with the home.
         tool = [get_text(call, "kind"), get_text(call, "name"), get_text(call, "_meta", "toolName")]
         parts = [tool, given, directory, patch, self.question.to_dict()]
         return hashlib.sha256(json.dumps(parts, sort_keys=True).encode()).hexdigest()

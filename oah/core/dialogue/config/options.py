@@ -96,6 +96,8 @@ class PermissionsTable(Schema):
 
     read_only: LaunchTable | None = None
     """OAH also denies every request."""
+    plan: LaunchTable | None = None
+    """The program changes nothing until its plan is approved. OAH keeps this level's `mode` across restarts."""
     ask: LaunchTable | None = None
     """The program asks before any change."""
     edit: LaunchTable | None = None

@@ -5,7 +5,7 @@ import { html, useLayoutEffect, useRef, useState } from "../lib/preact.js";
 import { ErrorNotice, Notice } from "./basics.js";
 import { Field } from "./dialog.js";
 
-const LEVELS = { read_only: "Read only", ask: "Ask first", edit: "Allow edits", all: "Allow everything" };
+const LEVELS = { read_only: "Read only", plan: "Plan first", ask: "Ask first", edit: "Allow edits", all: "Allow everything" };
 
 function blurOnEnter(event) {
   if (event.key !== "Enter") return;

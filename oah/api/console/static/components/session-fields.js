@@ -128,7 +128,7 @@ export function SessionFields() {
         <${Field} label="Model" name="model" />
         <${Field} label="Effort" name="effort" options=${{ "": "Default", ...stateOptions("low", "medium", "high", "xhigh", "max") }} />
         <${Field} label="Permissions" name="permissions" value=${entered.permissions ?? offer?.permissions ?? ""} onChange=${track}
-          options=${{ "": "Default", ...stateOptions("ask", "edit", "all", "read_only") }} />
+          options=${{ "": "Default", ...stateOptions("ask", "edit", "all", "plan", "read_only") }} />
         <${Field} label="Secrets" name="secrets" value=${secrets} onInput=${track} placeholder="VARIABLE=SECRET_NAME" />
         <${Field} label="Instructions" name="instructions" rows="2" />
         <${Field} label="Variables" name="variables" onInput=${track} rows="2" placeholder="NAME=VALUE, one per line" />

@@ -13,6 +13,7 @@ from oah.core.policy.runs.sleep import Answer, View, find_answer, is_due
 
 OPTIONS = [PermissionOption(kind, kind, "x") for kind in ("allow_once", "allow_always", "reject_once", "reject_always")]
 COMMAND = {"toolCallId": "1", "kind": "execute", "rawInput": {"command": "make", "description": "build"}}
+PLAN = {"kind": "switch_mode", "rawInput": {"plan": "Add a file.", "planFilePath": "/a/plan.md"}}
 PATCH = {"toolCallId": "1", "kind": "edit", "content": [{"type": "diff", "path": "a", "oldText": "1", "newText": "2"}]}
 
 
@@ -68,6 +69,8 @@ def test_only_the_next_attempt_gets_the_answer(choice, call, expected):
         (COMMAND, {}, "sub", False),
         (PATCH, {"toolCallId": "2"}, ".", True),
         (PATCH, {"content": [{"type": "diff", "path": "a", "oldText": "1", "newText": "3"}]}, ".", False),
+        (PLAN, {"rawInput": {"plan": "Add a file.", "planFilePath": "/b/plan.md"}}, ".", True),
+        (PLAN, {"rawInput": {"plan": "Delete it.", "planFilePath": "/a/plan.md"}}, ".", False),
         ({"kind": "other", "rawInput": {"description": "a"}}, {"rawInput": {"description": "b"}}, ".", False),
     ],
 )

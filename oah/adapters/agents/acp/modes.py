@@ -1,0 +1,82 @@
+"""Keep a session's plan mode in its home, so that the mode moves between workers with the conversation."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import asdict, replace
+from pathlib import Path
+
+from oah.adapters.agents.confined_files import ConfinedFile
+from oah.core.dialogue.acp.fields import Json, get_text
+from oah.core.dialogue.acp.planning import Planning, is_planning
+from oah.core.dialogue.config.options import PermissionsTable
+from oah.ports.agent import AgentSpec
+
+_FILE = ".oah-plan-mode.json"
+_MAX_BYTES = 4096
+
+
+class SessionMode:
+    """Selects the mode of one process and follows its changes.
+
+    The agent can edit the file, so the file names no mode. It only decides between plan mode and the profile's mode for
+    the session's level, which is that of `ask` once the level `plan` has had its approval.
+    """
+
+    def __init__(self, spec: AgentSpec, levels: PermissionsTable, warn: Callable[[str], None]) -> None:
+        self._spec = spec
+        self._level: str = spec.options.get("permissions", "")
+        self._plan_mode = levels.plan.mode if levels.plan else ""
+        self._approved_mode = levels.ask.mode if levels.ask else ""
+        self._warn = warn
+        self._file = ConfinedFile(Path(spec.home), _FILE, spec.uid, spec.gid)
+        self._run_id = spec.run_id
+        self._latest: Planning | None = None
+        self._is_planning = False
+
+    def restore(self, configured: str) -> str:
+        """Return the mode for a new process, given that of the session's level. May raise Unavailable."""
+        if not self._plan_mode:
+            return configured
+        self._latest = self._read()
+        self._is_planning = is_planning(self._latest, self._level, self._run_id, self._spec.is_voided)
+        if self._is_planning:
+            return self._plan_mode
+        return self._approved_mode if self._level == "plan" else configured
+
+    def begin_turn(self, run_id: str) -> str | None:
+        """Return the mode to select before a turn, if the process is in another one. Report it with `confirm`."""
+        self._run_id = run_id
+        if self._level != "plan" or self._is_planning:
+            return None
+        return self._plan_mode if is_planning(self._latest, self._level, run_id, self._spec.is_voided) else None
+
+    def observe(self, update: Json) -> None:
+        """Follow a session update."""
+        if get_text(update, "sessionUpdate") == "current_mode_update":
+            self.confirm(get_text(update, "currentModeId"))
+
+    def confirm(self, mode: str) -> None:
+        """Record that the program is in a mode."""
+        if not (mode and self._plan_mode) or (mode == self._plan_mode) == self._is_planning:
+            return
+        self._is_planning = not self._is_planning
+        begun = Planning(self._level, began=self._run_id)
+        self._latest = begun if self._is_planning else replace(self._latest or begun, ended=self._run_id)
+        try:
+            self._file.replace(json.dumps(asdict(self._latest)).encode())
+        except OSError as error:
+            self._warn(f"the agent's change to the mode {mode} will not outlast its process: {error}")
+
+    def _read(self) -> Planning | None:
+        """Return the stored period. One from another level is removed, so that it cannot return with that level."""
+        with suppress(OSError, ValueError, RecursionError):
+            with self._file.open() as file:
+                stored = json.loads(file.read(_MAX_BYTES))
+            latest = Planning(get_text(stored, "level"), get_text(stored, "began"), get_text(stored, "ended"))
+            if latest.level == self._level and latest.began.isidentifier() and f"_{latest.ended}".isidentifier():
+                return latest
+            self._file.unlink()
+        return None
