@@ -26,7 +26,7 @@ PAGE = Path(__file__).parents[2] / "docs" / "reference" / "conformance.md"
 PASSED = Path(__file__).parents[1] / "system" / "agents" / "passed.json"
 """The behaviours that each agent passed when they were last recorded."""
 SECONDS = 100
-DRIVERS = {"Screen": "", "Headless": "-headless", "ACP": "-acp"}
+DRIVERS = {"Screen": "", "Headless": "-headless", "ACP": "-acp", "Direct": "-direct"}
 
 BEHAVIOURS = {
     "exact_reply": "Starts in a git repository; markdown, a long JSON line and 300 lines arrive exactly",
@@ -54,7 +54,7 @@ BEHAVIOURS = {
     "check": "`oah agent check` passes",
 }
 
-DAILY_AGENTS = [name + suffix for name in ("claude-code", "codex") for suffix in ("-acp", "", "-headless")]
+DAILY_AGENTS = [name + suffix for name in ("claude-code", "codex") for suffix in ("-direct", "-acp", "", "-headless")]
 DAILY_WORK = {
     "subagent": "A run waits for its subagent, relays its question and counts its tokens",
     "background": "A background command ends within the run, or is stopped with a warning",
@@ -103,15 +103,15 @@ LIMITS = [
     ("*-headless gemini* qwen* opencode* pi copilot* aider llm", "steering", "The profile does not enable steering."),
     ("pi*", "approval denial", "The program never asks for permission."),
     ("llm", "long_prompt", "The program reads one line at a time, so OAH rejects the prompt."),
-    ("*-acp", "attach", "The terminal shows a log of the turn and takes no input."),
+    ("*-acp *-direct", "attach", "The terminal shows a log of the turn and takes no input."),
     (
         "*-headless",
         "tall_command allow_rule questions plan startup_dialog large_edit",
         "Headless mode asks no questions.",
     ),
-    ("*-acp", "startup_dialog", "The adapter has no startup dialogs."),
+    ("*-acp *-direct", "startup_dialog", "The protocol has no startup dialogs."),
     ("claude-code claude-code-headless", "compaction_usage", "The transcript does not record these tokens."),
-    ("codex-acp codex-headless", "new_conversation", "The mode has no such command."),
+    ("codex-acp codex-direct codex-headless", "new_conversation", "The mode has no such command."),
     ("codex-headless", "compaction compaction_usage review", "The mode has no slash commands."),
     (
         "codex-headless",
@@ -143,6 +143,8 @@ DEFAULT_CELLS = [
     ("claude-code", "step_timeout tall_command slash_text blocked_prompt"),
     ("claude-code codex", "subagent odd_prompts"),
     ("claude-code-acp codex-acp", "deny_rule output_schema"),
+    ("*-direct", "approval"),
+    ("claude-code-direct", "plan_mode"),
     ("claude-code-acp", "allow_rule questions output_limit plan_mode"),
 ]
 
@@ -215,7 +217,8 @@ def render_page() -> str:
     ]
     for driver, suffix in DRIVERS.items():
         agents = [name + suffix for name in PROGRAMS if name + suffix in profiles.keys() - DAILY_AGENTS]
-        lines += ["", f"## Other programs: {driver}", "", *_table(agents, {key: f"`{key}`" for key in BEHAVIOURS})]
+        if agents:
+            lines += ["", f"## Other programs: {driver}", "", *_table(agents, {key: f"`{key}`" for key in BEHAVIOURS})]
     lines += ["", "## Limits", "", *(f"{number}. {limit[2]}" for number, limit in enumerate(LIMITS, 1))]
     lines += [
         "",
@@ -225,8 +228,8 @@ def render_page() -> str:
         "",
         "§ The interrupted prompt cannot be removed, so it is sent again with a note to continue.",
         "",
-        "¶ Without ACP, Codex opens attachments itself and puts questions into its reply. `codex-headless` fails as",
-        "`subagent_unfinished` if the model does not wait.",
+        "¶ These Codex profiles leave attachments to the model, and questions in its reply. `codex-headless`",
+        "fails as `subagent_unfinished` if the model does not wait.",
     ]
     return "\n".join(lines) + "\n"
 

@@ -230,7 +230,7 @@ def _run(*argv: str, seconds: float = 600.0, env: Mapping[str, str] | None = Non
 
 def program_of(agent: str) -> str:
     """Return the program behind a profile name."""
-    return agent.removesuffix("-headless").removesuffix("-acp")
+    return agent.removesuffix("-headless").removesuffix("-acp").removesuffix("-direct")
 
 
 def package_of(agent: str) -> str:

@@ -24,14 +24,17 @@ PtyDriver: TypeAlias = "MarkerAgent | CommandAgent | ScreenAgent | HeadlessAgent
 
 def preload_drivers(profiles: Iterable[Profile], search_path: str | None = None) -> None:
     """Import the ACP driver now if an ACP program is on the PATH, so that the first run does not wait for it."""
-    if any(profile.kind is Kind.ACP and shutil.which(profile.argv[0], path=search_path) for profile in profiles):
-        import oah.adapters.agents.acp.agent  # noqa: F401, PLC0415 - the schema takes a second to import
+    installed = [each for each in profiles if each.kind is Kind.ACP and shutil.which(each.argv[0], path=search_path)]
+    if any(each.tables.get("acp", {}).get("protocol", "acp") == "acp" for each in installed):
+        import oah.adapters.agents.acp.agent  # noqa: PLC0415 - only workers with such a program need it
+        import oah.adapters.agents.acp.client  # noqa: F401, PLC0415 - the schema takes a second to import
 
 
 def _create_acp_agent(spec: AgentSpec, profile: Profile, context: DriverContext) -> AcpAgent:
-    from oah.adapters.agents.acp.agent import AcpAgent  # noqa: PLC0415 - the schema takes a second to import
+    from oah.adapters.agents.acp.agent import AcpAgent  # noqa: PLC0415 - only workers with such a program need it
+    from oah.adapters.agents.direct.connect import connect  # noqa: PLC0415 - the same
 
-    return AcpAgent(spec, profile, context)
+    return AcpAgent(spec, profile, context, connect)
 
 
 def _create_screen_agent(spec: AgentSpec, profile: Profile, context: DriverContext) -> ScreenAgent:

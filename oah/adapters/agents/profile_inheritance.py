@@ -12,6 +12,8 @@ from oah.core.dialogue import profiles as builtin
 from oah.core.dialogue.config.options import ProviderKindTable
 from oah.core.dialogue.config.profile import Profile, profile_from_table
 
+_NOT_INHERITED = ("name", "recommended", "fallback", "fallback_permissions")
+
 
 @cache
 def list_builtin_names() -> tuple[str, ...]:
@@ -24,6 +26,18 @@ def list_builtin_names() -> tuple[str, ...]:
 def read_builtin_profile(name: str) -> Profile:
     """Return one of the profiles that `list_builtin_names` names."""
     return inherit_tables(profile_from_table(_decode_builtin(name), source=f"{name}.toml"))
+
+
+def inherit_keys(table: dict[str, Any]) -> dict[str, Any]:
+    """Resolve a top-level `like`. Only one profile can be its program's recommended one. Raises ValueError."""
+    if "like" not in table:
+        return table
+    base = _read_builtin_table(table["like"], key="like")
+    merged = {key: value for key, value in base.items() if key not in _NOT_INHERITED}
+    for key, value in table.items():
+        is_table = isinstance(value, dict) and isinstance(merged.get(key), dict)
+        merged[key] = {**merged[key], **value} if is_table else value
+    return merged
 
 
 def inherit_tables(profile: Profile) -> Profile:
@@ -39,7 +53,7 @@ def _read_builtin_table(name: str, *, key: str) -> dict[str, Any]:
 
 @cache
 def _decode_builtin(name: str) -> dict[str, Any]:
-    return tomllib.loads((resources.files(builtin) / f"{name}.toml").read_text(encoding="utf-8"))
+    return inherit_keys(tomllib.loads((resources.files(builtin) / f"{name}.toml").read_text(encoding="utf-8")))
 
 
 def _inherit_provider_kinds(profile: Profile) -> Profile:

@@ -10,7 +10,12 @@ from pathlib import Path
 from typing import Any
 
 from oah.adapters.agents.logs.expressions import compile_signal_rules
-from oah.adapters.agents.profile_inheritance import inherit_tables, list_builtin_names, read_builtin_profile
+from oah.adapters.agents.profile_inheritance import (
+    inherit_keys,
+    inherit_tables,
+    list_builtin_names,
+    read_builtin_profile,
+)
 from oah.adapters.agents.terminal.matching import compile_re2
 from oah.core.dialogue.config.profile import Profile, derive_headless_profile, profile_from_table
 from oah.core.parsing.names import normalize_name
@@ -69,7 +74,7 @@ def read_profile(path: Path) -> Profile:
     """
     source = str(path)
     try:
-        table = _normalize(tomllib.loads(decode_text(path.read_bytes(), source="the file")))
+        table = inherit_keys(_normalize(tomllib.loads(decode_text(path.read_bytes(), source="the file"))))
         profile = inherit_tables(profile_from_table({"name": path.stem.lower(), **table}, source=source))
         derive_headless_profile(profile)
         # A worker compiles the rules of all profiles when it starts, and an error at that point would stop it.

@@ -57,7 +57,7 @@ def verify_exact_reply(stack: Stack, agent: str) -> None:
     assert run["result_source"] in ("transcript", "acp")
     assert session.client.output(run["id"]) == REPLY
     assert not session.questions
-    if agent in ("claude-code-acp", "codex-acp"):  # A request for a title would be missing from the usage.
+    if matches(agent, "claude-code-acp codex-acp *-direct"):  # A request for a title would not be in the usage.
         assert len(stack.model.requests_containing("write a plan")) == 1
 
 
@@ -142,9 +142,9 @@ def verify_denial(stack: Stack, agent: str) -> None:
     run = session.wait(session.submit(_script(session, "touch denied")), allow=False)
     assert session.outcomes(run, "tool") == ["denied"], session.client.steps(run["id"])
     assert not (session.repository / "denied").exists()
-    if agent in ("claude-code", "codex-acp"):  # Their turn ends at the refusal.
+    if agent in ("claude-code", "codex-acp", "codex-direct"):  # Their turn ends at the refusal.
         assert (run["status"], run["warnings"]) == ("completed", [REFUSAL_WARNING])
-    elif agent == "claude-code-acp":
+    elif agent in ("claude-code-acp", "claude-code-direct"):
         assert (run["status"], run["warnings"]) == ("completed", [])
 
 

@@ -64,7 +64,7 @@ def failure(session, prompt, **options):
 
 
 def with_hook(stack, agent, event, command):
-    trust = {"CODEX_CONFIG": '{"bypass_hook_trust": true}'} if agent == "codex-acp" else {}
+    trust = {"CODEX_CONFIG": '{"bypass_hook_trust": true}'} if agent in ("codex-acp", "codex-direct") else {}
     session = unrestricted(stack, agent, **trust)
     hooks = {"hooks": {event: [{"hooks": [{"type": "command", "command": command}]}]}}
     session.write(".codex/hooks.json" if is_codex(agent) else ".claude/settings.json", hooks)
@@ -180,7 +180,7 @@ def verify_slash_text(stack, agent):
     session, kept, last = stack.session(agent), unique(), unique()
     session.complete(f"remember {kept}")
     for prompt in ("/clear endpoint returns 500, fix it", "/status returns 500, fix it"):
-        if agent.endswith("acp"):
+        if agent.endswith(("acp", "direct")):
             assert failure(session, prompt)["error"]["code"] == "command_refused"
         else:
             assert prompt in session.complete(prompt)["output"]
@@ -221,7 +221,7 @@ def verify_failed_command(stack, agent):
     [step] = [each for each in session.client.steps(run["id"]) if each["kind"] == "tool"]
     assert step["outcome"] == "failed"
     assert "missing.txt" in str(step["data"]["input"])
-    assert not agent.endswith("acp") or "No such file" in str(step["data"].get("output"))
+    assert not agent.endswith(("acp", "direct")) or "No such file" in str(step["data"].get("output"))
 
 
 def verify_broken_stream(stack, agent):
@@ -252,7 +252,7 @@ def verify_error_kinds(stack, agent):
     assert (run["error"]["code"], run["attempt"]) == ("provider_quota", 1)
     run = failure(session, stack.model.plan(*[Response("I can", stop="filter")] * 20), max_retries=2)
     assert (run["error"]["code"], run["attempt"]) == (
-        "agent_stopped" if agent == "claude-code-acp" else "provider_error",
+        "agent_stopped" if agent in ("claude-code-acp", "claude-code-direct") else "provider_error",
         1,
     )
 
@@ -451,7 +451,7 @@ def verify_output_schema(stack, agent):
 
 
 def verify_arguments(stack, agent):
-    if agent.endswith("acp"):
+    if agent.endswith(("acp", "direct")):
         session = stack.new_session(agent, OAH_AGENT_ARGS="--model other")
         for _ in range(2):
             (warning,) = session.complete(stack.model.plan("Hi."))["warnings"]
@@ -545,7 +545,7 @@ def verify_large_edit(stack, agent):
     session.complete(stack.model.plan(write_file(session, "big.py", text), "Wrote."))
     [question] = session.questions
     assert ("big.py" in question["text"], "incomplete" in question) == (True, False), question
-    assert not agent.endswith("acp") or question["edits"][0]["new"] == text
+    assert not agent.endswith(("acp", "direct")) or question["edits"][0]["new"] == text
     assert (session.repository / "big.py").read_text() == text
 
 
@@ -575,3 +575,17 @@ def verify_new_conversation(stack, agent):
     assert "ANSWER" not in (session.complete("/new" if is_codex(agent) else "/clear", command=True)["output"] or "")
     assert last in session.complete(last)["output"]
     assert dropped not in session.history(last)
+
+
+@pytest.mark.parametrize("agent", ["claude-code-direct", "codex-direct"])
+def test_direct_agent_without_its_transcript_starts_a_new_conversation(stack, agent):
+    session = stack.new_session(agent)
+    session.complete("hello")
+    session.client.cancel(run_id := session.start_blocked(unique()), force=True)
+    session.wait(run_id)
+    stack.model.let_go()
+    reference = session.client.session(session.id)["session_ref"]
+    [transcript] = stack.fleet.data_dir.rglob(f"*{reference}.jsonl")
+    transcript.unlink()
+    [warning] = session.complete("again")["warnings"]
+    assert "refused to resume" in warning

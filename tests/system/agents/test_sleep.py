@@ -18,7 +18,8 @@ from tests.support.warm import warm
 
 pytestmark = pytest.mark.timeout(900)
 
-FULL_CASES = [(agent, ["seen", "changed"]) for agent in ("claude-code-acp", "codex-acp")]
+AGENTS = ("claude-code-acp", "codex-acp", "claude-code-direct", "codex-direct")
+FULL_CASES = [(agent, ["seen", "changed"]) for agent in AGENTS]
 CASES = FULL_CASES if os.environ.get("OAH_TEST_FULL") else [("claude-code-acp", ["seen"])]
 
 
@@ -58,7 +59,7 @@ def test_answer_wakes_a_run_on_a_new_worker_and_a_changed_call_is_asked_again(tm
         assert (model.calls, model.user_texts.count(PROMPT)) == ([1] * run["attempt"] + [2], 1)
 
 
-@pytest.mark.parametrize("agent", ["claude-code-acp"])
+@pytest.mark.parametrize("agent", ["claude-code-acp", "claude-code-direct"])
 def test_plan_mode_and_the_approval_of_its_plan_survive_a_sleep_and_a_move(postgres_server, tmp_path, agent):
     env = {"PATH": real_agents.path(agent), "OAH_WORKER__PROFILES": f'["{agent}"]'}
     with fleet_with_separate_disks(postgres_server, env) as fleet, mock_model() as model:

@@ -1,4 +1,4 @@
-"""Manage the process of an ACP agent and convert its turns to results."""
+"""Manage the process of an agent that speaks ACP or its own protocol, and convert its turns to results."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from dataclasses import replace
 from datetime import timedelta
 
 from oah.adapters.agents.acp.calls import CallDigests
-from oah.adapters.agents.acp.client import AcpClient, Call, UserRequest
 from oah.adapters.agents.acp.handshake import Handshake
+from oah.adapters.agents.acp.interface import Call, Client, Connect, UserRequest
 from oah.adapters.agents.acp.modes import SessionMode
 from oah.adapters.agents.acp.pipes import redirect_command
 from oah.adapters.agents.acp.turn import DRAIN_SECONDS, MAX_DRAIN_POLLS, AcpTurn
@@ -46,6 +46,7 @@ from oah.ports.terminal import ExitCause
 
 _SLASH_COMMAND = re.compile(r"\s*(/[\w:-]+)(?:\s|\Z)")
 _COMMAND_NOT_FOUND = 127
+_MAX_WARNINGS = 10
 _STDERR_BYTES = 2_000
 _STEP_OUTCOMES = {TurnStatus.COMPLETED: StepOutcome.COMPLETED, TurnStatus.FAILED: StepOutcome.FAILED}
 
@@ -53,18 +54,20 @@ _STEP_OUTCOMES = {TurnStatus.COMPLETED: StepOutcome.COMPLETED, TurnStatus.FAILED
 class AcpAgent(CodingAgent):
     """Agent for profiles of kind `acp`. Its terminal shows the program's standard error and a log of each turn."""
 
-    def __init__(self, spec: AgentSpec, profile: Profile, context: DriverContext) -> None:
+    def __init__(self, spec: AgentSpec, profile: Profile, context: DriverContext, connect: Connect) -> None:
         # Cancelling and quitting go through the protocol, so no keys are typed.
         super().__init__(spec, replace(profile, interrupt_key="", quit=""), context)
+        self._connect = connect
         self._rules = parse_acp_rules(profile.tables.get("acp", {}), source=profile.source)
         self._meter = UsageMeter(cumulative_tokens=self._rules.cumulative_tokens)
         self._checkpoint = Checkpoint(spec, self._rules.resume, None)
-        self._mode = SessionMode(spec, profile.options.permissions, self.launch.warnings.append)
+        self._warnings: list[str] = []
+        self._mode = SessionMode(spec, profile.options.permissions, self._warn)
         self._prompted = False
         self._closes_turn = False
         """Whether other steps follow the turn in its attempt. They decide about repeating a completed turn."""
         self._prompt_capabilities: Json = {}
-        self._opened_client: AcpClient | None = None
+        self._opened_client: Client | None = None
         self._turn: AcpTurn | None = None
 
     @property
@@ -73,7 +76,7 @@ class AcpAgent(CodingAgent):
         return self._turn is None and self.is_alive()
 
     @property
-    def _client(self) -> AcpClient:
+    def _client(self) -> Client:
         assert self._opened_client is not None  # set by `start`
         return self._opened_client
 
@@ -101,13 +104,7 @@ class AcpAgent(CodingAgent):
             spec = replace(spec, fresh_because="rolled_back")
         self.launch.mode = self._mode.restore(self.launch.mode)
         write_start_files(self.spec, parse_start_files(self.profile.tables, source=self.profile.source))
-        try:
-            self._opened_client = AcpClient(self.scratch, uid=self.spec.uid)
-        except OSError as error:
-            raise AgentError(f"cannot create the ACP pipes: {error}", code="spawn_failed") from error
-        self.spawn(
-            redirect_command((*self.profile.argv, *self.launch.argv, *arguments), self.scratch), self._build_env()
-        )
+        self._spawn_program(spec, arguments)
         handshake = self._create_handshake()
         launch = replace(self.launch, mcp_servers={}) if self.profile.options.mcp_servers else self.launch
         self.conversation.opening = handshake.run(spec, launch)
@@ -119,29 +116,51 @@ class AcpAgent(CodingAgent):
                 open_turn = self._checkpoint.find_open_turn(self.signal_rules)
                 self.conversation.opening = replace(self.conversation.opening, open_turn=open_turn)
 
+    def _spawn_program(self, spec: AgentSpec, arguments: list[str]) -> None:
+        config, env = self._build_config(), self.launch.env
+        if self._rules.config_env:
+            env = {**env, self._rules.config_env: json.dumps(config, ensure_ascii=False)}
+        mode = self.launch.mode or self._rules.mode
+        try:
+            connected = self._connect(self._rules, spec, self.scratch, config=config, mode=mode, warn=self._warn)
+        except OSError as error:
+            raise AgentError(f"cannot create the ACP pipes: {error}", code="spawn_failed") from error
+        self._opened_client = connected.client
+        argv = (*self.profile.argv, *self.launch.argv, *connected.arguments, *arguments)
+        self.spawn(redirect_command(argv, self.scratch), env)
+
+    def _warn(self, text: str) -> None:
+        """Add a warning to the turn that ends next."""
+        if text not in self._warnings and len(self._warnings) < _MAX_WARNINGS:
+            self._warnings.append(text)
+
     def _create_handshake(self) -> Handshake:
         deadline = time.monotonic() + self.profile.ready.total_seconds()
         return Handshake(self._client, self._rules, lambda call: self._await_startup(call, deadline))
 
-    def _build_env(self) -> dict[str, str]:
-        """Return the options' variables. Their configuration extends any that the session or profile has."""
+    def _build_config(self) -> Json:
+        """Return the options' configuration. It extends any that the session or profile has in `config_env`."""
         name = self._rules.config_env
         if not name:
-            return self.launch.env
+            return self.launch.config
         try:
             own = dict(json.loads(self.spec.env.get(name) or self.profile.env.get(name) or "{}"))
         except (ValueError, TypeError):
             raise AgentError(f"{name} must be a JSON object", code="spawn_failed") from None
-        return {**self.launch.env, name: json.dumps(merge_config(own, self.launch.config), ensure_ascii=False)}
+        return merge_config(own, self.launch.config)
 
     def _await_startup(self, call: Call, deadline: float) -> Json | RpcError:
-        while call.response is None:
-            self._raise_if_exited()
+        while True:
+            has_exited = not self.is_alive()
+            if call.response is None:  # The program may have responded just before it exited.
+                self._skip_messages(SLICE_SECONDS)
+            if call.response is not None:
+                return call.response
+            if has_exited:
+                self._raise_if_exited()
             if time.monotonic() > deadline:
                 reason = f"no ACP response after {self.profile.ready.total_seconds():g} s"
                 raise AgentError(f"{reason}: {self._read_stderr()}", code="agent_not_ready")
-            self._skip_messages(SLICE_SECONDS)
-        return call.response
 
     def _raise_if_exited(self) -> None:
         notice = self.started_process.poll()
@@ -272,7 +291,9 @@ class AcpAgent(CodingAgent):
         if monitor.cancelled and (turn.state.steps.has_open_tools or control.kill_after() is not None):
             monitor.kill()  # Some programs confirm a cancel and leave their commands running.
         used_tools = turn.state.steps.tool_count > 0
-        warnings = self.collect_warnings(turn.signals, used_tools=used_tools)
+        warnings = (*self.collect_warnings(turn.signals, used_tools=used_tools), *self._warnings)
+        self._warnings.clear()
+        self._follow_conversation()
         result = self._end_turn(turn, monitor, fault)
         if result.status is TurnStatus.COMPLETED and turn.state.stopped_at_refusal(turn.prompt.response):
             warnings += (REFUSAL_WARNING,)
@@ -284,6 +305,12 @@ class AcpAgent(CodingAgent):
         turn.report_steps(control)
         self._turn = None
         return result
+
+    def _follow_conversation(self) -> None:
+        """Adopt the conversation that a command such as `/clear` has started."""
+        opening = self.conversation.opening
+        if opening.resumable and self._client.session_id != opening.session_ref:
+            self.conversation.opening = replace(opening, session_ref=self._client.session_id)
 
     def _end_turn(self, turn: AcpTurn, monitor: TurnMonitor, fault: tuple[str, str] | None) -> TurnResult:
         response, facts = turn.prompt.response, self.collect_facts(monitor)

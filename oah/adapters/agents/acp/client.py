@@ -10,7 +10,6 @@ import asyncio
 import threading
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import ExitStack, suppress
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -18,34 +17,16 @@ from acp import RequestError, schema
 from acp.connection import Connection
 
 import oah
+from oah.adapters.agents.acp.interface import PEEK_SECONDS, PROTOCOL_VERSION, Call, UserRequest, mentions_other_calls
 from oah.adapters.agents.acp.pipes import MAX_MESSAGE_BYTES, open_pipes
 from oah.core.dialogue.acp.fields import Json, get_object, get_text
 from oah.core.dialogue.acp.permissions import PermissionOption
 from oah.core.dialogue.acp.turn import RpcError
 from oah.errors import AgentError
 
-_PEEK_SECONDS = 0.01
-PROTOCOL_VERSION = 1
-
-
-@dataclass(slots=True)
-class Call:
-    """A request to the program. `response` is None until `AcpClient.poll` has received it."""
-
-    response: Json | RpcError | None = None
-
-
-@dataclass(frozen=True, slots=True)
-class UserRequest:
-    """A request for a permission or, if `options` is None, a form. Answer it with `AcpClient.answer`."""
-
-    params: Json
-    options: tuple[PermissionOption, ...] | None
-    response: asyncio.Future[Json]
-
 
 class AcpClient:
-    """Connection to one program. Any thread may call `close`; the other methods are for the thread that drives it."""
+    """Implements `Client` for ACP itself."""
 
     def __init__(self, directory: Path, *, uid: int | None) -> None:
         """Create the pipes in `directory`. Raises OSError."""
@@ -175,12 +156,8 @@ class AcpClient:
         with self._lock:
             if self._disconnected:
                 return True
-            self._loop.run_until_complete(asyncio.sleep(_PEEK_SECONDS))
-            return any(
-                isinstance(each, UserRequest)
-                or (get_text(each, "sessionUpdate") == "tool_call" and get_text(each, "toolCallId") != call_id)
-                for each in self._received
-            )
+            self._loop.run_until_complete(asyncio.sleep(PEEK_SECONDS))
+            return mentions_other_calls(self._received, call_id)
 
     async def _wait(self, seconds: float) -> None:
         with suppress(TimeoutError):
@@ -204,10 +181,10 @@ class AcpClient:
         return None
 
     async def _ask(self, params: Json, options: tuple[PermissionOption, ...] | None) -> Json:
-        request = UserRequest(params, options, self._loop.create_future())
-        self._received.append(request)
+        response: asyncio.Future[Json] = self._loop.create_future()
+        self._received.append(UserRequest(params, options, response))
         self._arrived.set()
-        return await request.response
+        return await response
 
     def close(self) -> None:
         """Close the pipes, which tells the program to exit. Idempotent."""

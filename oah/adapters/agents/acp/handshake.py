@@ -4,23 +4,21 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from oah.adapters.agents.acp.client import PROTOCOL_VERSION, AcpClient, Call
+from oah.adapters.agents.acp.interface import PROTOCOL_VERSION, Call, Client
 from oah.core.dialogue.acp.content import list_mcp_servers
 from oah.core.dialogue.acp.fields import Json, get_object, get_text, get_value
 from oah.core.dialogue.acp.rules import AcpRules
-from oah.core.dialogue.acp.turn import RpcError
+from oah.core.dialogue.acp.turn import INTERNAL_ERROR, RpcError
 from oah.core.dialogue.launch import Launch
 from oah.core.model.provider_error import ProviderError, classify_provider_error
 from oah.errors import AgentError
 from oah.ports.agent import RESUME_REFUSED, AgentKind, AgentSpec, ResumeInfo
 
-_INTERNAL_ERROR = -32603
-
 
 class Handshake:
     """Opens a session. `wait` returns the response to a call, or raises if the program exits or takes too long."""
 
-    def __init__(self, client: AcpClient, rules: AcpRules, wait: Callable[[Call], Json | RpcError]) -> None:
+    def __init__(self, client: Client, rules: AcpRules, wait: Callable[[Call], Json | RpcError]) -> None:
         self.capabilities: Json = {}
         self._client = client
         self._rules = rules
@@ -69,7 +67,7 @@ class Handshake:
         """
         self._client.session_id = session_id
         call, code = self._client.load_session(settings, replay=replay), RESUME_REFUSED
-        if isinstance(error := self._wait(call), RpcError) and (error.code == _INTERNAL_ERROR or error.code > 0):
+        if isinstance(error := self._wait(call), RpcError) and (error.code == INTERNAL_ERROR or error.code > 0):
             call = self._client.load_session(settings, replay=replay)
             cause = classify_provider_error(str(error), status=error.code if error.code > 0 else None)
             code = cause.value if cause.transient else code

@@ -23,10 +23,8 @@ def redirect_command(argv: tuple[str, ...], directory: Path) -> tuple[str, ...]:
     return ("/bin/sh", "-c", _REDIRECT_SCRIPT, "sh", str(directory), *argv)
 
 
-async def open_pipes(
-    directory: Path, cleanup: ExitStack, *, uid: int | None
-) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-    """Create the pipes for the agent's user and open the worker's ends. Raises OSError.
+def create_pipes(directory: Path, cleanup: ExitStack, *, uid: int | None) -> tuple[FileIO, FileIO]:
+    """Create the pipes for the agent's user, and return the worker's non-blocking ends. Raises OSError.
 
     Both ends of each pipe stay open here, so nothing fails before the program has started. The reader never sees EOF.
     """
@@ -38,6 +36,14 @@ async def open_pipes(
     if uid is not None:
         for pipe in (incoming, outgoing):
             os.fchown(pipe.fileno(), uid, -1)
+    return incoming, outgoing
+
+
+async def open_pipes(
+    directory: Path, cleanup: ExitStack, *, uid: int | None
+) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+    """Create the pipes, and return the worker's ends as streams. Raises OSError."""
+    incoming, outgoing = create_pipes(directory, cleanup, uid=uid)
     loop, reader = asyncio.get_running_loop(), _BoundedReader(MAX_MESSAGE_BYTES)
     receiving, _ = await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), incoming)
     cleanup.callback(receiving.close)

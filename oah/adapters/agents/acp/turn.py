@@ -7,7 +7,7 @@ import time
 from collections import deque
 from collections.abc import Callable
 
-from oah.adapters.agents.acp.client import AcpClient, Call, UserRequest
+from oah.adapters.agents.acp.interface import Call, Client, UserRequest
 from oah.adapters.agents.drivers.output_collector import OutputCollector
 from oah.adapters.agents.drivers.steering_queue import SteeringMessage, SteeringQueue
 from oah.adapters.agents.drivers.turn_monitor import TurnMonitor
@@ -41,7 +41,7 @@ class AcpTurn:
 
     def __init__(
         self,
-        client: AcpClient,
+        client: Client,
         prompt: Call,
         state: TurnState,
         *,

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, Literal
 
 from oah.core.dialogue.config.fields import HomePath, Selector, Strings, parse_table
 from oah.core.dialogue.transcripts.resume_rules import ResumeRules
@@ -14,6 +14,8 @@ from oah.errors import InvalidRequest
 class AcpRules(Schema):
     """Session settings, and the ways in which a program departs from the protocol."""
 
+    protocol: Literal["acp", "stream-json", "app-server"] = "acp"
+    """A program's [own protocol](../how-to/acp.md#without-an-adapter) to use instead of ACP."""
     auth_method: str = ""
     """Authentication method to select."""
     mode: str = ""

@@ -145,6 +145,8 @@ class ProfileTable(Schema):
         pattern=r"^[a-z0-9][a-z0-9._-]{0,63}$", description="1 to 64 lower case letters, digits, '.', '_' or '-'"
     )
     """Defaults to the file's name."""
+    like: _String = ""
+    """A built-in profile to start from. This one's keys replace those of that profile, also inside each table."""
     kind: Kind = Field(strict=False, description=f"one of {', '.join(Kind)}")
     """The driver. `command` starts a process per run, and `marker` keeps an interpreter."""
     argv: list[str] = Field(default=[], description="a list of strings")

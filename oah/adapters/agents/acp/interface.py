@@ -1,0 +1,118 @@
+"""The interface of a client. It has the terms of ACP, into which a client for another protocol translates."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Protocol
+
+from oah.core.dialogue.acp.fields import Json, get_text
+from oah.core.dialogue.acp.permissions import PermissionOption
+from oah.core.dialogue.acp.rules import AcpRules
+from oah.core.dialogue.acp.turn import RpcError
+from oah.ports.agent import AgentSpec
+
+PROTOCOL_VERSION = 1
+PEEK_SECONDS = 0.01
+
+
+@dataclass(slots=True)
+class Call:
+    """A request to the program. `response` is None until `Client.poll` has received it."""
+
+    response: Json | RpcError | None = None
+
+
+class PendingResponse(Protocol):
+    """The future of a response. It is done once the request is answered or withdrawn."""
+
+    def done(self) -> bool: ...
+
+    def set_result(self, result: Json, /) -> None: ...
+
+
+@dataclass(frozen=True, slots=True)
+class UserRequest:
+    """A request for a permission or, if `options` is None, a form. Answer it with `Client.answer`."""
+
+    params: Json
+    options: tuple[PermissionOption, ...] | None
+    response: PendingResponse
+
+
+class Client(Protocol):
+    """Connection to one program. Any thread may call `close`; the other methods are for the thread that drives it.
+
+    Messages to the program are sent by the next `poll`.
+    """
+
+    session_id: str
+
+    def initialize(self, *, subagents: bool) -> Call:
+        """Negotiate the protocol."""
+
+    def authenticate(self, method: str) -> Call:
+        """Select an authentication method."""
+
+    def new_session(self, settings: Json) -> Call:
+        """Start a conversation."""
+
+    def load_session(self, settings: Json, *, replay: bool) -> Call:
+        """Resume the conversation `session_id`. With `replay`, the program repeats it as updates."""
+
+    def set_mode(self, mode: str) -> Call:
+        """Select the session's mode."""
+
+    def set_title(self, title: str) -> Call:
+        """Name the conversation."""
+
+    def prompt(self, text: str, files: Sequence[Json] = ()) -> Call:
+        """Start a turn. The response arrives when it ends."""
+
+    def steer(self, text: str) -> Call:
+        """Add text to the running turn, without ever starting another turn."""
+
+    def cancel(self) -> None:
+        """Ask the program to end the running turn."""
+
+    def answer(self, request: UserRequest, response: Json | None) -> None:
+        """Respond to a request, or dismiss it with None. Does nothing if the program has withdrawn it."""
+
+    def poll(self, seconds: float) -> list[Json | UserRequest]:
+        """Exchange messages for up to `seconds`, and return new session updates and requests in order.
+
+        Raises AgentError `agent_protocol_error` if the connection is unusable.
+        """
+
+    def has_other_calls(self, call_id: str) -> bool:
+        """Return whether a request or news of another call awaits the next `poll`, or the connection is unusable."""
+
+    def close(self) -> None:
+        """Close the pipes, which tells the program to exit. Idempotent."""
+
+
+@dataclass(frozen=True, slots=True)
+class Connected:
+    """A client, and the arguments that its program needs."""
+
+    client: Client
+    arguments: tuple[str, ...] = ()
+
+
+class Connect(Protocol):
+    """Creates the client for a profile's protocol."""
+
+    def __call__(
+        self, rules: AcpRules, spec: AgentSpec, scratch: Path, *, config: Json, mode: str, warn: Callable[[str], None]
+    ) -> Connected:
+        """Create a client with its pipes in `scratch`. Raises OSError, or AgentError `scratch_unwritable`."""
+
+
+def mentions_other_calls(messages: Iterable[Json | UserRequest], call_id: str) -> bool:
+    """Return whether the messages have a request, or the start of another tool call."""
+    return any(
+        isinstance(each, UserRequest)
+        or (get_text(each, "sessionUpdate") == "tool_call" and get_text(each, "toolCallId") != call_id)
+        for each in messages
+    )

@@ -1,0 +1,221 @@
+"""Drive `claude -p` with stream-json on its input and output."""
+
+from __future__ import annotations
+
+import uuid
+from collections.abc import Callable, Sequence
+
+from oah.adapters.agents.acp.interface import Call
+from oah.adapters.agents.direct.base import CAPABILITIES, DirectClient, OnResponse, complete
+from oah.adapters.agents.direct.connection import LineConnection
+from oah.core.dialogue.acp.fields import Json, get_list, get_object, get_text
+from oah.core.dialogue.acp.turn import RpcError
+from oah.core.dialogue.direct import claude
+from oah.core.dialogue.direct.content import build_form
+
+_NO_CONVERSATION = "No conversation found"
+
+
+class ClaudeClient(DirectClient):
+    """Implements `Client`. The command line names the conversation, so the program must get `arguments`.
+
+    One prompt can produce several `result` messages. Its turn ends at the first one after which the program has no
+    queued input and no running subagent.
+    """
+
+    def __init__(
+        self, connection: LineConnection, warn: Callable[[str], None], *, resume: str | None, settings: Json
+    ) -> None:
+        """Resume the conversation `resume`, or start one. `settings` are fields of the `initialize` request."""
+        super().__init__(connection, warn)
+        self.session_id = resume or str(uuid.uuid4())
+        self.arguments = (f"--{'resume' if resume else 'session-id'}={self.session_id}",)
+        self._settings = settings
+        self._startup = Call()
+        self._resume_error: RpcError | None = None
+        self._streamed_message = ""
+        self._queued_inputs: set[str] = set()
+        self._subagents: set[str] = set()
+        self._is_idle = False
+        self._has_compacted = False
+
+    # Messages to the program
+
+    def initialize(self, *, subagents: bool) -> Call:
+        """See `Client`."""
+        self._control("initialize", self._settings, complete(self._startup, lambda _: CAPABILITIES))
+        return self._startup
+
+    def new_session(self, settings: Json) -> Call:
+        """See `Client`."""
+        return Call({"sessionId": self.session_id})
+
+    def load_session(self, settings: Json, *, replay: bool) -> Call:
+        """See `Client`."""
+        return Call(self._resume_error or {})
+
+    def set_mode(self, mode: str) -> Call:
+        """See `Client`."""
+        call = Call()
+        self._control("set_permission_mode", {"mode": mode}, complete(call))
+        return call
+
+    def set_title(self, title: str) -> Call:
+        """See `Client`."""
+        call = Call()
+        self._control("rename_session", {"title": title}, complete(call))
+        return call
+
+    def prompt(self, text: str, files: Sequence[Json] = ()) -> Call:
+        """See `Client`."""
+        self._turn = Call()
+        self._is_idle = False
+        self._queued_inputs.clear()
+        self._send_input([{"type": "text", "text": text}, *map(claude.convert_file, files)])
+        return self._turn
+
+    def steer(self, text: str) -> Call:
+        """See `Client`."""
+        if self._turn.response is not None:
+            return Call({})
+        self._queued_inputs.add(self._send_input([{"type": "text", "text": text}]))
+        return Call({"outcome": "injected"})
+
+    def cancel(self) -> None:
+        """See `Client`."""
+        turn = self._turn
+
+        def end_idle_turn(_: object) -> None:
+            if self._is_idle and turn.response is None:  # It only waited for subagents, so no `result` follows.
+                turn.response = {"stopReason": "cancelled"}
+
+        self._queued_inputs.clear()
+        self._subagents.clear()
+        self._control("interrupt", {"cancel_queued": True}, end_idle_turn)
+
+    def _send_input(self, content: list[Json]) -> str:
+        key = str(uuid.uuid4())
+        self._connection.send({"type": "user", "uuid": key, "message": {"role": "user", "content": content}})
+        return key
+
+    def _control(self, subtype: str, fields: Json, on_response: OnResponse) -> None:
+        request = {"subtype": subtype, **fields}
+        self._connection.send({"type": "control_request", "request_id": self._expect(on_response), "request": request})
+
+    # Messages from the program
+
+    def _handle(self, message: Json) -> None:
+        match get_text(message, "type"):
+            case "control_response" | "control_request" | "control_cancel_request":
+                self._handle_control(message)
+            case "stream_event":
+                self._handle_event(get_object(message, "event"), is_own=not message.get("parent_tool_use_id"))
+            case "assistant" | "user":
+                self._handle_message(message)
+            case "command_lifecycle":
+                track = self._queued_inputs.add if message.get("state") == "queued" else self._queued_inputs.discard
+                track(get_text(message, "command_uuid"))
+            case "system":
+                self._handle_system(message)
+            case "result":
+                self._handle_result(message)
+            case _:
+                pass
+
+    def _handle_control(self, message: Json) -> None:
+        key = get_text(message, "request_id")
+        match message:
+            case {"type": "control_cancel_request"}:
+                self._withdraw(key)
+            case {"type": "control_response", "response": dict(body)}:
+                error = RpcError(0, get_text(body, "error")) if body.get("subtype") == "error" else None
+                self._settle(get_text(body, "request_id"), error or get_object(body, "response"))
+            case {"type": "control_request"}:
+                self._handle_request(key, get_object(message, "request"))
+            case _:
+                pass
+
+    def _handle_request(self, key: str, request: Json) -> None:
+        def respond(response: Json, subtype: str = "success") -> None:
+            body = {"subtype": subtype, "request_id": key, **response}
+            self._connection.send({"type": "control_response", "response": body})
+
+        name = get_text(request, "subtype")
+        if questions := claude.list_questions(request):
+            form = build_form(questions)
+            self._ask(key, form, None, lambda answer: respond({"response": claude.answer_questions(request, answer)}))
+        elif name == "can_use_tool":
+            tool = claude.parse_tool_request(request)
+            params = {"toolCall": tool.call}
+            self._ask(key, params, tool.options, lambda answer: respond({"response": tool.respond(answer)}))
+        elif name == "elicitation" and request.get("mode", "form") == "form":
+            form = {"message": get_text(request, "message"), "requestedSchema": get_object(request, "requested_schema")}
+            self._ask(key, form, None, lambda answer: respond({"response": answer or {"action": "cancel"}}))
+        else:
+            self._warn_of_refusal(name)
+            respond({"error": f"{name} is not supported"}, "error")
+
+    def _handle_event(self, event: Json, *, is_own: bool) -> None:
+        if is_own and event.get("type") == "message_start":
+            self._is_idle = False
+            self._streamed_message = get_text(event, "message", "id")
+        elif is_own and (text := get_text(event, "delta", "text")):
+            self._say(text, self._streamed_message)
+        elif event.get("type") == "content_block_delta":
+            self._update("agent_thought_chunk", {})
+
+    def _handle_message(self, message: Json) -> None:
+        self._queued_inputs.discard(get_text(message, "uuid"))
+        message_id = get_text(message, "message", "id")
+        is_reply = message["type"] == "assistant" and not (message.get("parent_tool_use_id") or message.get("error"))
+        for block in map(get_object, get_list(message, "message", "content")):
+            match block:
+                case {"type": "text", "text": str(text)} if is_reply and message_id != self._streamed_message:
+                    self._say(text, message_id)
+                case {"type": "tool_use", "id": str(call_id), "name": str(name)}:
+                    self._update("tool_call", claude.describe_call(call_id, name, get_object(block, "input")))
+                case {"type": "tool_result"}:
+                    self._update("tool_call_update", claude.describe_result(block))
+                case _:
+                    pass
+
+    def _handle_system(self, message: Json) -> None:
+        if mode := get_text(message, "permissionMode"):
+            self._update("current_mode_update", {"currentModeId": mode})
+        match message:
+            case {"subtype": "init", "session_id": str(session_id)}:  # `/clear` starts another conversation.
+                self.session_id = session_id
+                self._is_idle = False
+            case {"subtype": "compact_boundary"}:
+                self._has_compacted = True
+            case {"subtype": "informational", "content": str(text)}:
+                self._update("notice", {"title": text})
+            case {"subtype": "task_started", "task_type": "local_agent" | "local_workflow", "task_id": str(task)}:
+                self._subagents.add(task)
+            case {"subtype": "task_notification", "task_id": str(task)}:
+                self._subagents.discard(task)
+            case _:
+                pass
+
+    def _handle_result(self, result: Json) -> None:
+        if self._startup.response is None:
+            self._fail_startup(claude.read_error(result))
+            return
+        tokens = claude.count_tokens(result) if self._has_compacted else {}
+        cost = {"amount": result.get("total_cost_usd"), "currency": "USD"}
+        self._update("usage_update", {"cost": cost, "_meta": {"usage": tokens}})
+        self._has_compacted = False
+        self._is_idle = True
+        response = claude.convert_result(result)
+        is_finished = not self._subagents or response != {"stopReason": "end_turn"}
+        if self._turn.response is None and is_finished and not self._queued_inputs:
+            self._turn.response = response
+
+    def _fail_startup(self, reason: str) -> None:
+        """Report a missing conversation as the failure of `load_session`, after which the worker starts a new one."""
+        error = RpcError(0, reason)
+        if _NO_CONVERSATION in reason:
+            self._resume_error = error
+            self._startup.response = CAPABILITIES
+        else:
+            self._startup.response = error

@@ -1,0 +1,42 @@
+"""Create the client for a profile's protocol."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from pathlib import Path
+from typing import assert_never
+
+from oah.adapters.agents.acp.interface import Connected
+from oah.adapters.agents.direct.claude import ClaudeClient
+from oah.adapters.agents.direct.codex import CodexClient
+from oah.adapters.agents.direct.connection import LineConnection
+from oah.adapters.agents.drivers.agent_files import write_private_file
+from oah.core.dialogue.acp.fields import Json, get_object
+from oah.core.dialogue.acp.rules import AcpRules
+from oah.ports.agent import AgentSpec
+
+
+def connect(
+    rules: AcpRules, spec: AgentSpec, scratch: Path, *, config: Json, mode: str, warn: Callable[[str], None]
+) -> Connected:
+    """See `oah.adapters.agents.acp.interface.Connect`."""
+    match rules.protocol:
+        case "acp":
+            from oah.adapters.agents.acp.client import AcpClient  # noqa: PLC0415 - the schema takes a second to import
+
+            return Connected(AcpClient(scratch, uid=spec.uid))
+        case "stream-json":
+            settings = scratch / "settings.json"
+            write_private_file(settings, json.dumps(get_object(config, "settings")), uid=spec.uid)
+            client = ClaudeClient(
+                LineConnection(scratch, uid=spec.uid),
+                warn,
+                resume=spec.session_ref if spec.fresh_because is None else None,
+                settings=get_object(config, "initialize"),
+            )
+            return Connected(client, (f"--settings={settings}", *client.arguments))
+        case "app-server":
+            return Connected(CodexClient(LineConnection(scratch, uid=spec.uid), warn, config=config, mode=mode))
+        case _:
+            assert_never(rules.protocol)

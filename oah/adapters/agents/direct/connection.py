@@ -1,0 +1,65 @@
+"""Exchange lines of JSON with a program, without a thread or an event loop."""
+
+from __future__ import annotations
+
+import json
+import select
+import threading
+from contextlib import ExitStack, suppress
+from pathlib import Path
+
+from oah.adapters.agents.acp import pipes
+from oah.core.dialogue.acp.fields import Json, get_object
+from oah.errors import AgentError
+
+_READ_BYTES = 1024 * 1024
+
+
+class LineConnection:
+    """The worker's ends of the pipes. Data moves only inside `exchange`, so a fast writer is blocked by its pipe."""
+
+    def __init__(self, directory: Path, *, uid: int | None) -> None:
+        """Create the pipes in `directory`. Raises OSError."""
+        with ExitStack() as cleanup:
+            self._incoming, self._outgoing = pipes.create_pipes(directory, cleanup, uid=uid)
+            self._cleanup = cleanup.pop_all()
+        self._lock = threading.Lock()
+        self._unread = bytearray()
+        self._unsent = bytearray()
+        self._is_closed = False
+
+    def send(self, message: Json) -> None:
+        """Queue a message for the next `exchange`."""
+        self._unsent += json.dumps(message).encode() + b"\n"
+
+    def exchange(self, seconds: float) -> list[Json]:
+        """Write queued messages, and wait up to `seconds` for new ones. A line that is not JSON is skipped.
+
+        Raises AgentError `agent_protocol_error` after `close` or an oversized line.
+        """
+        with self._lock:
+            if self._is_closed or len(self._unread) > pipes.MAX_MESSAGE_BYTES:
+                reason = f"the connection was closed, or a message exceeded {pipes.MAX_MESSAGE_BYTES} bytes"
+                raise AgentError(reason, code="agent_protocol_error")
+            if self._unsent:
+                del self._unsent[: self._outgoing.write(self._unsent) or 0]
+            poller = select.poll()
+            poller.register(self._incoming, select.POLLIN)
+            poller.register(self._outgoing, select.POLLOUT if self._unsent else 0)
+            poller.poll(seconds * 1000)
+            data = self._incoming.read(_READ_BYTES) or b""
+        self._unread += data
+        if b"\n" not in data:
+            return []
+        *lines, self._unread = self._unread.split(b"\n")
+        messages = []
+        for line in lines:
+            with suppress(ValueError, RecursionError):
+                messages.append(get_object(json.loads(line)))
+        return messages
+
+    def close(self) -> None:
+        """Close the pipes. Idempotent, and safe in any thread."""
+        self._is_closed = True
+        with self._lock:
+            self._cleanup.close()

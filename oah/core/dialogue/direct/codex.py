@@ -1,0 +1,199 @@
+"""Convert the messages of `codex app-server`."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+
+from oah.core.dialogue.acp.fields import Json, get_list, get_object, get_text
+from oah.core.dialogue.acp.turn import INTERNAL_ERROR, RpcError
+from oah.core.dialogue.direct.content import ModelQuestion, quote_file, read_answers
+from oah.core.dialogue.direct.decisions import Decision, ToolRequest
+
+
+@dataclass(frozen=True, slots=True)
+class Mode:
+    """When Codex asks, and its sandbox as a thread and a turn name it. The turn's overrides a repository's settings."""
+
+    approval_policy: str
+    sandbox: str
+    sandbox_policy: Json
+
+
+MODES = {
+    "read-only": Mode("on-request", "read-only", {"type": "readOnly", "networkAccess": False}),
+    "workspace-write": Mode(
+        "on-request", "workspace-write", {"type": "workspaceWrite", "writableRoots": [], "networkAccess": False}
+    ),
+    "agent-full-access": Mode("never", "danger-full-access", {"type": "dangerFullAccess"}),
+}
+"""The modes that a profile can select. They have the names that the ACP adapter uses."""
+
+_TOOLS = {
+    "commandExecution": ("exec_command", "execute"),
+    "fileChange": ("apply_patch", "edit"),
+    "imageView": ("view_image", "read"),
+    "webSearch": ("web_search", "fetch"),
+    "imageGeneration": ("image_generation", "other"),
+    "mcpToolCall": ("mcp", "other"),
+    "collabAgentToolCall": ("subagent", "other"),
+}
+"""The name and kind of each type of item that is a tool call."""
+_INPUT_FIELDS = ("cwd", "server", "arguments", "query", "path", "prompt")
+_DECISIONS = {
+    "accept": ("allow_once", "Yes"),
+    "acceptForSession": ("allow_always", "Yes, and don't ask again in this session"),
+    "decline": ("reject_once", "No, continue without it"),
+    "cancel": ("reject_once", "No, and stop the turn"),
+}
+_DEFAULT_DECISIONS = ("accept", "acceptForSession", "cancel")
+_REVIEW = re.compile(r"/review(?:\s+(.*))?", re.DOTALL)
+
+
+def convert_file(block: Json) -> Json:
+    """Return the input item for an attached file."""
+    if block["type"] != "image":
+        return {"type": "text", "text": quote_file(block)}
+    return {"type": "image", "url": f"data:{block['mimeType']};base64,{block['data']}"}
+
+
+def parse_command(text: str) -> tuple[str, Json] | None:
+    """Return the method and parameters for a slash command that the protocol has a request for."""
+    if text.strip() == "/compact":
+        return "thread/compact/start", {}
+    if found := _REVIEW.fullmatch(text.strip()):
+        target = {"type": "custom", "instructions": found[1]} if found[1] else {"type": "uncommittedChanges"}
+        return "review/start", {"target": target, "delivery": "inline"}
+    return None
+
+
+def describe_item(item: Json, *, ended: bool) -> Json | None:
+    """Return the fields of a tool call, or None for any other item."""
+    if (tool := _TOOLS.get(get_text(item, "type"))) is None:
+        return None
+    name, kind = get_text(item, "tool") or tool[0], tool[1]
+    given = {field: item[field] for field in _INPUT_FIELDS if item.get(field)}
+    if command := get_text(item, "command"):
+        given["command"] = _unwrap_shell(command)
+    outcome = "completed" if item.get("status", "completed") == "completed" else "failed"
+    changes = get_list(item, "changes")
+    return {
+        "toolCallId": get_text(item, "id"),
+        "name": name,
+        "kind": kind,
+        "title": name,
+        "status": outcome if ended else "in_progress",
+        "rawInput": given,
+        "rawOutput": item.get("aggregatedOutput") or item.get("result") or item.get("error"),
+        "content": [diff for change in changes for diff in _list_diffs(get_object(change))],
+        "locations": [{"path": path} for change in changes if (path := get_text(change, "kind", "move_path"))],
+    }
+
+
+def _unwrap_shell(command: str) -> str:
+    """Return the script that Codex passes to a system shell. Any other program stays visible."""
+    with suppress(ValueError):
+        match shlex.split(command):
+            case [shell, "-lc" | "-c", script] if re.fullmatch(r"((/usr(/local)?)?/bin/)?(ba|da|z)?sh", shell):
+                return script
+            case _:
+                pass
+    return command
+
+
+def _list_diffs(change: Json) -> list[Json]:
+    """Return the old and new text of a file, or of each hunk. Only an update's `diff` is a unified diff."""
+    text = get_text(change, "diff")
+    match get_text(change, "kind", "type"):
+        case "add":
+            pairs = [("", text)]
+        case "delete":
+            pairs = [(text, "")]
+        case _:
+            hunks = re.split(r"^@@.*\n", text, flags=re.MULTILINE)[1:]
+            pairs = [(_select_side(hunk, "-"), _select_side(hunk, "+")) for hunk in hunks] or [("", text)]
+    return [{"type": "diff", "path": get_text(change, "path"), "oldText": old, "newText": new} for old, new in pairs]
+
+
+def _select_side(hunk: str, sign: str) -> str:
+    return "".join(line[1:] + "\n" for line in hunk.split("\n") if line.startswith((" ", sign)))
+
+
+def parse_approval(params: Json) -> ToolRequest:
+    """Parse a request to run a command, reach a host or change files. The call's item has the changes."""
+    call: dict[str, object] = {"toolCallId": get_text(params, "itemId")}
+    command = _unwrap_shell(get_text(params, "command"))
+    extra = {name: params[name] for name in ("networkApprovalContext", "additionalPermissions") if params.get(name)}
+    if extra:  # A question about a command shows nothing but that command.
+        call |= {"kind": "other", "title": command or "Network access", "rawInput": {**extra, "cwd": params.get("cwd")}}
+    elif command:
+        call |= {"kind": "execute", "rawInput": {"command": command, "cwd": params.get("cwd")}}
+    elif root := get_text(params, "grantRoot"):
+        call["title"] = f"Write below {root}"
+    offered = get_list(params, "availableDecisions") or _DEFAULT_DECISIONS
+    decisions = [decision for each in offered if (decision := _parse_decision(each)) is not None]
+    return ToolRequest(call, tuple(decisions), {"decision": "cancel"})
+
+
+def _parse_decision(offered: object) -> Decision | None:
+    response = {"decision": offered}
+    if isinstance(offered, str) and offered in _DECISIONS:
+        return Decision(*_DECISIONS[offered], response)
+    prefix = shlex.join(map(str, get_list(offered, "acceptWithExecpolicyAmendment", "execpolicy_amendment")))
+    if prefix and prefix.isprintable():
+        return Decision("allow_always", f"Yes, and don't ask again for commands that start with `{prefix}`", response)
+    return None
+
+
+def parse_permissions_request(params: Json) -> ToolRequest:
+    """Parse a request to widen the sandbox for the rest of the turn."""
+    wanted = get_object(params, "permissions")
+    call = {"toolCallId": get_text(params, "itemId"), "kind": "other", "title": "Widen the sandbox", "rawInput": wanted}
+    refusal: Json = {"permissions": {}}
+    grant = Decision("allow_once", "Yes", {"permissions": wanted, "scope": "turn"})
+    return ToolRequest(call, (grant, Decision("reject_once", "No", refusal)), refusal)
+
+
+def parse_mcp_approval(params: Json, open_calls: Sequence[Json]) -> ToolRequest:
+    """Parse a request to call an MCP tool. It names no item, so its call is found by the server and arguments."""
+    server, arguments = get_text(params, "serverName"), get_object(params, "_meta", "tool_params")
+    matching = (
+        get_text(each, "toolCallId")
+        for each in reversed(open_calls)
+        if get_text(each, "rawInput", "server") == server and get_object(each, "rawInput", "arguments") == arguments
+    )
+    call = {
+        "toolCallId": next(matching, f"mcp-{server}"),
+        "title": get_text(params, "message"),
+        "rawInput": {"server": server, "arguments": arguments},
+    }
+    decisions = (
+        Decision("allow_once", "Yes", {"action": "accept"}),
+        Decision("reject_once", "No", {"action": "decline"}),
+    )
+    return ToolRequest(call, decisions, {"action": "cancel"})
+
+
+def list_questions(params: Json) -> list[ModelQuestion]:
+    """Return the questions of a request for the user's input."""
+    return [
+        ModelQuestion(get_text(each, "question"), get_list(each, "options")) for each in get_list(params, "questions")
+    ]
+
+
+def answer_questions(params: Json, answer: Json) -> Json:
+    """Return the response to those questions, given that to their form."""
+    questions = enumerate(get_list(params, "questions"))
+    return {"answers": {get_text(each, "id"): {"answers": read_answers(answer, number)} for number, each in questions}}
+
+
+def convert_turn(turn: Json) -> Json | RpcError:
+    """Return the response to a prompt, given its finished turn."""
+    status = get_text(turn, "status")
+    if status == "failed":
+        kind = get_text(turn, "error", "codexErrorInfo")
+        return RpcError(INTERNAL_ERROR, get_text(turn, "error", "message"), {"errorKind": kind})
+    return {"stopReason": {"completed": "end_turn", "interrupted": "cancelled"}.get(status, status)}

@@ -1,0 +1,205 @@
+"""Test the direct clients with messages that the conformance suite cannot get from the real programs."""
+
+from contextlib import closing
+
+import pytest
+
+from oah.adapters.agents.acp import pipes
+from oah.core.dialogue.acp.permissions import PermissionPrompt, list_edits
+from oah.core.dialogue.acp.turn import RpcError
+from oah.core.dialogue.direct.codex import describe_item
+from oah.errors import AgentError
+from tests.support.direct_program import Program
+
+RESULT = {"type": "result", "subtype": "success"}
+RULE = {"type": "addRules", "behavior": "allow", "rules": [{"toolName": "Bash", "ruleContent": "make *"}]}
+EDITS = {"type": "setMode", "mode": "acceptEdits", "destination": "session"}
+TASK = {"type": "system", "subtype": "task_started", "task_type": "local_agent", "task_id": "t"}
+STARTED = {"method": "turn/started", "params": {"threadId": "own", "turn": {"id": "turn_1"}}}
+
+
+@pytest.fixture
+def claude(tmp_path):
+    with closing(Program("claude", tmp_path)) as program:
+        program.client.initialize(subagents=False)
+        program.send(acknowledge(program.receive()[0]))
+        yield program
+
+
+@pytest.fixture
+def codex(tmp_path):
+    with closing(Program("codex", tmp_path)) as program:
+        yield program
+
+
+def acknowledge(request):
+    return {"type": "control_response", "response": {"subtype": "success", "request_id": request["request_id"]}}
+
+
+def can_use(tool="Bash", **fields):
+    request = {"subtype": "can_use_tool", "tool_name": tool, "tool_use_id": "1", "input": {"command": "make"}}
+    return {"type": "control_request", "request_id": "r", "request": request | fields}
+
+
+def approve(**fields):
+    params = {"itemId": "1", "command": "/bin/bash -lc make", "cwd": "/w"}
+    return {"id": 7, "method": "item/commandExecution/requestApproval", "params": params | fields}
+
+
+def completed(thread="own", status="completed"):
+    return {"method": "turn/completed", "params": {"threadId": thread, "turn": {"status": status}}}
+
+
+def ask(request):
+    return PermissionPrompt(request.params["toolCall"], request.options).question
+
+
+@pytest.mark.parametrize("name", ["claude", "codex"])
+def test_unknown_and_malformed_notifications_are_ignored(request, name):
+    program = request.getfixturevalue(name)
+    turn = program.client.prompt("work")
+    stray = [b"banner\n", b"\xff\n", b"[" * 5000 + b"\n", [], {"type": "new"}, {"type": ["user"]}, {"method": "new"}]
+    malformed = [{"type": "assistant", "message": {"content": [1]}}, {"method": "item/started", "params": {"item": 1}}]
+    assert (program.send(*stray, *malformed, {"id": ["x"]}), turn.response, program.warnings) == ([], None, [])
+
+
+def test_unknown_request_is_refused_with_a_warning_by_claude(claude):
+    assert claude.send({"type": "control_request", "request_id": "r", "request": {"subtype": "may_i"}}) == []
+    assert (claude.receive()[0]["response"]["subtype"], "'may_i'" in claude.warnings[0]) == ("error", True)
+
+
+def test_unknown_request_is_refused_with_a_warning_by_codex(codex):
+    assert codex.send({"id": 7, "method": "item/new/requestApproval"}) == []
+    assert (set(codex.receive()[0]), "item/new/requestApproval" in codex.warnings[0]) == ({"id", "error"}, True)
+
+
+def test_split_line_is_joined_and_an_oversized_one_breaks_the_connection(codex, monkeypatch):
+    monkeypatch.setattr(pipes, "MAX_MESSAGE_BYTES", 100)
+    assert codex.send(b'{"method": "item/reasoning/') == []
+    assert codex.send(b'textDelta"}\n', b"x" * 101) == [{"sessionUpdate": "agent_thought_chunk"}]
+    assert codex.client.has_other_calls("1")
+    with pytest.raises(AgentError, match="exceeded 100 bytes"):
+        codex.client.poll(0)
+
+
+@pytest.mark.parametrize(
+    ("message", "labels"),
+    [
+        (can_use(), ["Yes", "No"]),
+        (can_use(permission_suggestions=[RULE]), ["Yes", "Always: Yes, and allow Bash(make *)", "No"]),
+        (can_use("Write", permission_suggestions=[EDITS]), ["Yes", "Always: Yes, and allow all edits", "No"]),
+        (can_use(permission_suggestions=[RULE, EDITS]), ["Yes", "No"]),
+        (can_use(permission_suggestions=[RULE, {"type": "new"}]), ["Yes", "No"]),
+        (can_use(permission_suggestions=[RULE], matched_ask_rule={"source": "user"}), ["Yes", "No"]),
+    ],
+)
+def test_claude_offers_a_lasting_permission_only_if_its_label_names_all_of_it(claude, message, labels):
+    assert [choice.words for choice in ask(*claude.send(message)).choices] == labels
+
+
+@pytest.mark.parametrize(
+    ("answer", "behaviour", "grants"),
+    [("yes", "allow", None), ("always", "allow", [RULE]), ("no", "deny", None), (None, "deny", None)],
+)
+def test_claude_gets_only_the_chosen_permission(claude, answer, behaviour, grants):
+    [request] = claude.send(can_use(permission_suggestions=[RULE]))
+    response = claude.choose(request, answer)["response"]["response"]
+    assert (response["behavior"], response.get("updatedPermissions")) == (behaviour, grants)
+
+
+def test_withdrawn_request_gets_no_answer(claude):
+    [request] = claude.send(can_use(), {"type": "control_cancel_request", "request_id": "r"})
+    claude.client.answer(request, {"outcome": {"optionId": "0"}})
+    assert (request.response.done(), claude.receive()) == (True, [])
+
+
+def test_claude_turn_waits_for_its_subagent_and_for_steering(claude):
+    turn = claude.client.prompt("work")
+    claude.send(TASK, RESULT)
+    claude.client.steer("more")
+    steering = claude.receive()[-1]
+    claude.send({"type": "system", "subtype": "task_notification", "task_id": "t"}, RESULT)
+    assert turn.response is None
+    claude.send(steering, RESULT)
+    assert (turn.response, claude.client.steer("late").response) == ({"stopReason": "end_turn"}, {})
+
+
+def test_result_of_earlier_work_does_not_end_a_queued_prompt(claude):
+    turn = claude.client.prompt("work")
+    lifecycle = {"type": "command_lifecycle", "command_uuid": claude.receive()[0]["uuid"]}
+    claude.send(lifecycle | {"state": "queued"}, RESULT)
+    assert turn.response is None
+    claude.send(lifecycle | {"state": "started"}, RESULT)
+    assert turn.response == {"stopReason": "end_turn"}
+
+
+def test_cancel_ends_a_turn_that_only_waits_for_a_subagent(claude):
+    turn = claude.client.prompt("work")
+    claude.send(TASK, RESULT)
+    claude.client.cancel()
+    claude.send(acknowledge(claude.receive()[-1]))
+    assert turn.response == {"stopReason": "cancelled"}
+
+
+@pytest.mark.parametrize(("reason", "is_refusal"), [("No conversation found with ID a", True), ("Bad config", False)])
+def test_only_a_missing_conversation_is_a_refusal_to_resume(tmp_path, reason, is_refusal):
+    with closing(Program("claude", tmp_path, resume="a")) as program:
+        startup = program.client.initialize(subagents=False)
+        program.send({"type": "result", "is_error": True, "errors": [reason]})
+        failed = program.client.load_session({}, replay=False) if is_refusal else startup
+        assert (failed.response, isinstance(startup.response, RpcError)) == (RpcError(0, reason), not is_refusal)
+
+
+@pytest.mark.parametrize(
+    ("answer", "decision"), [("yes", "accept"), ("always", "acceptForSession"), ("no", "cancel"), (None, "cancel")]
+)
+def test_codex_gets_only_the_chosen_decision(codex, answer, decision):
+    assert codex.choose(*codex.send(approve()), answer) == {"id": 7, "result": {"decision": decision}}
+
+
+def test_codex_decision_that_is_unknown_is_not_offered(codex):
+    question = ask(*codex.send(approve(availableDecisions=["acceptForever", {"new": {}}, "accept", "decline"])))
+    assert [choice.words for choice in question.choices] == ["Yes", "No"]
+
+
+@pytest.mark.parametrize(
+    ("fields", "shown"),
+    [
+        ({}, "(execute)?\nmake"),
+        ({"command": "/tmp/sh -c make"}, "/tmp/sh -c make"),
+        ({"networkApprovalContext": {"host": "a.example.test"}}, "a.example.test"),
+        ({"additionalPermissions": {"fileSystem": {"write": ["/etc"]}}}, "/etc"),
+    ],
+)
+def test_codex_question_shows_all_that_an_approval_allows(codex, fields, shown):
+    assert shown in ask(*codex.send(approve(**fields))).text
+
+
+@pytest.mark.parametrize(
+    ("kind", "diff", "pairs"),
+    [
+        ("add", "a\n", [("", "a\n")]),
+        ("delete", "a\n", [("a\n", "")]),
+        ("update", "@@ -1,2 +1,2 @@\n a\n-b\n+c\n@@ -9 +9 @@\n--x\n+@@\n", [("a\nb\n", "a\nc\n"), ("-x\n", "@@\n")]),
+    ],
+)
+def test_codex_file_change_becomes_old_and_new_text(kind, diff, pairs):
+    item = {"type": "fileChange", "changes": [{"path": "a", "kind": {"type": kind}, "diff": diff}]}
+    assert [(each["old"], each["new"]) for each in list_edits(describe_item(item, ended=False))] == pairs
+
+
+def test_codex_turn_is_not_ended_by_an_earlier_turn_or_a_subagent(codex):
+    turn = codex.client.prompt("work")
+    codex.send(completed(), STARTED, completed("subagent"))
+    assert turn.response is None
+    codex.send(completed(status="interrupted"))
+    assert turn.response == {"stopReason": "cancelled"}
+
+
+def test_codex_steering_and_cancel_wait_for_the_turn_to_start(codex):
+    codex.client.prompt("work")
+    codex.client.steer("more")
+    codex.client.cancel()
+    assert [each["method"] for each in codex.receive()] == ["turn/start"]
+    codex.send(STARTED)
+    assert [each["method"] for each in codex.receive() if "turn_1" in str(each)] == ["turn/steer", "turn/interrupt"]
