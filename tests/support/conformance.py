@@ -143,8 +143,7 @@ DEFAULT_CELLS = [
     ("claude-code", "step_timeout tall_command slash_text blocked_prompt"),
     ("claude-code codex", "subagent odd_prompts"),
     ("claude-code-acp codex-acp", "deny_rule output_schema"),
-    ("*-direct", "approval"),
-    ("claude-code-direct", "plan_mode"),
+    ("*-direct", " ".join(BEHAVIOURS | DAILY_WORK)),  # Most of these are in the release group.
     ("claude-code-acp", "allow_rule questions output_limit plan_mode"),
 ]
 

@@ -17,7 +17,8 @@ MOVED = (
     "contract/broker/*",
     "integration/maintenance/*[redis7*",
     "model/test_fairness.py::*",
-    # Each ACP or direct agent keeps its conformance cells, and each other driver keeps a turn.
+    # Each ACP agent keeps its conformance cells, each direct one a reply and both answers, and
+    # each other driver keeps a turn.
     "system/agents/test_conformance.py::*",
     "system/agents/test_daily_work.py::*",
     # The same journey stays with the other agent.
@@ -167,7 +168,9 @@ KEPT = (
     "contract/broker/test_claim.py::*",
     "contract/test_blobs.py::test_copy_without_metadata_*[.segments/*",
     "system/agents/test_conformance.py::*-acp:*",
-    "system/agents/test_conformance.py::*-direct:*",
+    "system/agents/test_conformance.py::*-direct:exact_reply]",
+    "system/agents/test_conformance.py::*-direct:approval]",
+    "system/agents/test_conformance.py::*-direct:denial]",
     "system/agents/test_conformance.py::*[claude-code:exact_reply]",
     "system/agents/test_conformance.py::*[claude-code:approval]",
     "system/agents/test_conformance.py::*[codex:exact_reply]",
