@@ -35,7 +35,11 @@ def test_answer_wakes_a_run_on_a_new_worker_and_a_changed_call_is_asked_again(tm
 
         return eventually(is_asleep, within=300, every=0.5)["question"]["text"]
 
-    env = {"PATH": real_agents.path(agent), "OAH_WORKER__PROFILES": f'["{agent}"]', "OAH_WORKER__SLEEP_SECONDS": "2"}
+    env = {
+        "PATH": real_agents.path(real_agents.package_of(agent)),
+        "OAH_WORKER__PROFILES": f'["{agent}"]',
+        "OAH_WORKER__SLEEP_SECONDS": "2",
+    }
     with (
         Fleet(tmp_path / "data", workers=1, lease_seconds=30, env=env, starter=warm(), ready_within=180) as fleet,
         closing(NumberedCalls(agent, 1, "echo seen >> file", escalate=True)) as model,
@@ -61,7 +65,7 @@ def test_answer_wakes_a_run_on_a_new_worker_and_a_changed_call_is_asked_again(tm
 
 @pytest.mark.parametrize("agent", ["claude-code-acp", "claude-code-direct"])
 def test_plan_mode_and_the_approval_of_its_plan_survive_a_sleep_and_a_move(postgres_server, tmp_path, agent):
-    env = {"PATH": real_agents.path(agent), "OAH_WORKER__PROFILES": f'["{agent}"]'}
+    env = {"PATH": real_agents.path(real_agents.package_of(agent)), "OAH_WORKER__PROFILES": f'["{agent}"]'}
     with fleet_with_separate_disks(postgres_server, env) as fleet, mock_model() as model:
         client = fleet.client
         variables = real_agents.environment(agent, model.url, tmp_path)
