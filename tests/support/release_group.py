@@ -17,7 +17,8 @@ MOVED = (
     "contract/broker/*",
     "integration/maintenance/*[redis7*",
     "model/test_fairness.py::*",
-    # Each ACP agent keeps its conformance cells, and each other driver keeps a turn.
+    # Each ACP agent keeps its conformance cells, each direct one a reply and both answers, and
+    # each other driver keeps a turn.
     "system/agents/test_conformance.py::*",
     "system/agents/test_daily_work.py::*",
     # The same journey stays with the other agent.
@@ -26,6 +27,8 @@ MOVED = (
     "system/agents/test_quick_start.py::test_one_command_*[codex]",
     "system/agents/test_session_directories.py::*[claude-code-acp]",
     "system/agents/test_same_as_alone.py::*[codex-acp-*",
+    # A plan keeps its conformance cell, and tests/integration/attempts moves an approval to another disk.
+    "system/agents/test_sleep.py::test_plan_mode_*",
     # test_continuation.py, test_sleep.py and test_watched_repository.py are the short forms.
     "process/agents/test_real_homes.py::test_killed_agent_*",
     "system/agents/test_long_work.py::*",
@@ -168,6 +171,9 @@ KEPT = (
     "contract/broker/test_claim.py::*",
     "contract/test_blobs.py::test_copy_without_metadata_*[.segments/*",
     "system/agents/test_conformance.py::*-acp:*",
+    "system/agents/test_conformance.py::*-direct:exact_reply]",
+    "system/agents/test_conformance.py::*-direct:approval]",
+    "system/agents/test_conformance.py::*-direct:denial]",
     "system/agents/test_conformance.py::*[claude-code:exact_reply]",
     "system/agents/test_conformance.py::*[claude-code:approval]",
     "system/agents/test_conformance.py::*[codex:exact_reply]",
