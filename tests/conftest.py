@@ -38,7 +38,15 @@ def own_state_directory(tmp_path_factory: pytest.TempPathFactory) -> Iterator[No
 
 
 @pytest.fixture(autouse=True, scope="session")
-def fork_server_environment(no_stored_login: None, own_state_directory: None) -> None:
+def no_sandbox_variable() -> Iterator[None]:
+    """Remove a variable that some containers export. As root, Claude Code refuses any other value than OAH's."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.delenv("IS_SANDBOX", raising=False)
+        yield
+
+
+@pytest.fixture(autouse=True, scope="session")
+def fork_server_environment(no_stored_login: None, own_state_directory: None, no_sandbox_variable: None) -> None:
     """Give the fork server the variables of the fixtures above, and none that a single test sets."""
     from tests.support.warm import record_environment
 
