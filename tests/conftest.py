@@ -39,7 +39,7 @@ def own_state_directory(tmp_path_factory: pytest.TempPathFactory) -> Iterator[No
 
 @pytest.fixture(autouse=True, scope="session")
 def no_sandbox_variable() -> Iterator[None]:
-    """Remove a variable that some containers export. As root, Claude Code refuses any other value than OAH's."""
+    """Remove a variable that some containers export. It changes the modes that Claude Code allows for root."""
     with pytest.MonkeyPatch.context() as patch:
         patch.delenv("IS_SANDBOX", raising=False)
         yield
