@@ -8,8 +8,6 @@ import subprocess
 import sys
 from pathlib import Path
 
-import pytest
-
 from tests.support.source import PACKAGE, ROOT, name, pyproject, python, tree
 
 LINT = Path(sys.executable).parent / "lint-imports"
@@ -37,7 +35,6 @@ PLANTED = {
 }
 
 
-@pytest.mark.slow
 def test_contracts_detect_injected_violations(tmp_path: Path) -> None:
     shutil.copytree(PACKAGE, tmp_path / "oah", ignore=shutil.ignore_patterns("__pycache__"))
     shutil.copy(ROOT / "pyproject.toml", tmp_path)

@@ -29,7 +29,7 @@ from tests.support.bus import make_envelope, open_engine, send
 from tests.support.source import ROOT
 from tests.support.waiting import eventually
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.expensive]
 WAIT = 90
 
 
@@ -221,6 +221,7 @@ def test_poison_is_rejected_once_and_cannot_shadow_a_request(stack, caller, engi
     assert any("/wA=" in json.dumps(stack.client.dead_letter(letter["id"])) for letter in letters)
 
 
+@pytest.mark.journey
 def test_python_handlers_answer_fail_cancel_and_expire(stack, caller, engine):
     started = threading.Event()
 
@@ -257,6 +258,7 @@ def test_pruned_key_repeats_its_response_and_unread_responses_are_kept(caller, e
     assert caller.get_response(request.id) == first
 
 
+@pytest.mark.journey
 def test_replaced_key_never_moves_a_request_to_another_workspace(stack, caller, engine):
     stack.client.create_workspace("neighbour")
     old, other = (stack.client.create_key("k", workspace=name, scopes=["run"]) for name in ("default", "neighbour"))

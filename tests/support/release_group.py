@@ -13,7 +13,7 @@ MOVED = (
     # The previous release keeps its stored data, its script and a rolling upgrade.
     "compatibility/test_upgrade*",
     "system/test_upgrade.py::*",
-    # `make test` runs these on Valkey. Redis 7, Sentinel and clusters keep the claim contract and their failovers.
+    # Other suites run these on Valkey. Redis 7, Sentinel and clusters keep the claim contract and their failovers.
     "contract/broker/*",
     "integration/maintenance/*[redis7*",
     "model/test_fairness.py::*",
@@ -150,7 +150,7 @@ MOVED = (
     "process/fleet/test_waiting.py::test_waiting_runs_use_*",
     "process/fleet/test_idle.py::*",
     "process/fleet/test_rollout.py::*",
-    # Redis and PostgreSQL keep their failovers. `make test` refuses a second deployment on the same prefix.
+    # Redis and PostgreSQL keep their failovers. tests/integration refuses a second deployment on the same prefix.
     "system/test_redis_operation.py::test_second_deployment_*",
     "system/test_postgres_operation.py::test_first_calls_*",
     # The leak test with busy threads stays.

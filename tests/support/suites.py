@@ -1,8 +1,11 @@
 """Mark tests by the make target that runs them.
 
 A test is a `system` test if it needs root, a system package, the npm registry, a heavy server or a fleet of processes.
-All other tests run in `make test`. Of those, the unit and contract tests that need no server are `quick`, and also run
-in `make check`. The system tests that `release_group.py` selects run in `make test-release`.
+The system tests that `release_group.py` selects run in `make test-release`.
+
+Of the other tests, the `slow` ones run in `make test-slow` and the rest in `make test`. A test is slow if it is in a
+slow folder or marked `expensive`, unless it is a `journey`. Outside the contracts, a PostgreSQL variant is always slow.
+The unit and contract tests that need no server are `quick`, and also run in `make check`.
 """
 
 import os
@@ -14,6 +17,7 @@ from tests.support import release_group
 SYSTEM_FOLDERS = ("system", "chaos", "process/fleet")
 SYSTEM_FIXTURES = {"redis7", "redis7_server", "certificate"}
 AGENT_FOLDERS = ("system/agents", "process/agents")
+SLOW_FOLDERS = ("architecture", "golden", "model")
 QUICK_FOLDERS = ("unit", "contract")
 POSTGRES = {"postgres_server", "postgres", "postgresql", "postgresql+valkey", "servers"}
 """The fixture that starts PostgreSQL, and the parameters for which other fixtures request it."""
@@ -46,7 +50,8 @@ def pytest_itemcollected(item):
     def is_in(folders):
         return any(item.path.is_relative_to(item.config.rootpath / "tests" / name) for name in folders)
 
-    needs = {*item.fixturenames, *_fixture_parameters(item)}
+    variants = set(_fixture_parameters(item))
+    needs = {*item.fixturenames, *variants}
     if needs & POSTGRES:
         item.add_marker(pytest.mark.postgres)
     if is_in(SYSTEM_FOLDERS) or SYSTEM_FIXTURES.intersection(item.fixturenames):
@@ -58,11 +63,17 @@ def pytest_itemcollected(item):
             item.add_marker(pytest.mark.release)
     elif is_in(QUICK_FOLDERS) and not needs & (POSTGRES | REDIS):
         item.add_marker(pytest.mark.quick)
+    is_expensive = is_in(SLOW_FOLDERS) or item.get_closest_marker("expensive")
+    is_repeat = variants & POSTGRES and not is_in(QUICK_FOLDERS)
+    if is_repeat or (is_expensive and not item.get_closest_marker("journey")):
+        item.add_marker(pytest.mark.slow)
 
 
 def pytest_report_header(config):
     """Say which tests this run leaves out, or which real agent programs it drives."""
     selection = config.option.markexpr
+    if selection == "not system and not slow":
+        return "Expensive variants run in `make test-slow`, and tests that need root or a fleet in `make test-system`."
     if selection == "not system":
         return "Tests that need root, system packages, a fleet or real agents run in `make test-system`."
     if selection.startswith(("system", "release")) or os.environ.get("OAH_TEST_AGENTS"):

@@ -18,6 +18,8 @@ from oah.services.runs import steer
 from oah.services.runs.cancel import CancelChildren
 from tests.support.api import EPOCH, WORKER, Deployment
 
+pytestmark = pytest.mark.expensive
+
 
 @contextmanager
 def answering(api: Deployment, how: Callable[[], InputDelivery]) -> Iterator[list[str]]:
@@ -105,6 +107,7 @@ def test_cancel_is_idempotent(apis: Deployment) -> None:
     assert client.cancel(run)["result"] == "too_late"
 
 
+@pytest.mark.journey
 def test_cancel_grace_sets_kill_delay(apis: Deployment) -> None:
     client, of = apis.client(), session(apis)
     run = client.submit(of, "x")["id"]

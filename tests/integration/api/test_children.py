@@ -28,6 +28,8 @@ from oah.services.runs.children import ChildRunRules
 from tests.support import eventually
 from tests.support.api import Deployment
 
+pytestmark = pytest.mark.expensive
+
 
 class Agent:
     """HTTP client authenticated with an attempt's run key."""
@@ -310,6 +312,7 @@ def test_streams_per_run_key_are_limited(one: Agent, monkeypatch: pytest.MonkeyP
     eventually(another, description="they are counted while they last")
 
 
+@pytest.mark.journey
 def test_stream_limit_holds_under_concurrent_opens(one: Agent, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(stream, "MAX_READERS_PER_RUN", 2)
     path = f"/runs/{one.child()['id']}/events"
@@ -347,6 +350,7 @@ def test_stopping_run_cannot_create_children(api: Deployment, one: Agent) -> Non
     assert code(one.session()) == (409, "run_stopping")
 
 
+@pytest.mark.journey
 def test_sdk_manages_children_with_run_key(api: Deployment, one: Agent) -> None:
     with OwnRun(one.environment) as run:
         child = run.submit("review it", idempotency_key="k", title="t")

@@ -29,6 +29,8 @@ from oah.services.runs.submit import fingerprint
 from tests.support.bus import open_engine, send
 from tests.support.spec_samples import RUN_SAMPLES, SESSION_SAMPLES, Sample
 
+pytestmark = pytest.mark.expensive
+
 TOMORROW = (datetime.now(UTC) + timedelta(days=1)).replace(microsecond=0).isoformat()
 NAMES = (f"case-{number}" for number in count())
 AGENT = {"agent": SESSION_SAMPLES["agent"]}
@@ -227,6 +229,7 @@ def test_entry_point_stores_the_same_as_http(entry, entry_point):
         assert actual == expected
 
 
+@pytest.mark.journey
 @pytest.mark.parametrize("shared_api", ["sqlite"], indirect=True)
 def test_bus_rejects_fields_that_it_cannot_apply(entry):
     first, other, invalid = (AGENT | {"cwd": Sample(path, "")} for path in ("/first", "/other", "relative"))

@@ -17,6 +17,8 @@ from tests.support import eventually
 from tests.support.api import deploy
 from tests.support.servers_redis import FakeServer
 
+pytestmark = pytest.mark.expensive
+
 
 def session_of(client, count=1):
     session = client.create_session("shell")["id"]
@@ -242,6 +244,7 @@ def test_reset_when_older_events_are_gone(api, sqlite_url):
     engine.dispose()
 
 
+@pytest.mark.journey
 def test_position_beyond_last_event_resets_stream(api):
     client = api.client()
     session, _ = session_of(client)

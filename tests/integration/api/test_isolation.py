@@ -26,6 +26,8 @@ from oah.services.access.run_keys import run_key
 from tests.support.api import SECRETS, Deployment
 from tests.support.bus import make_envelope
 
+pytestmark = pytest.mark.expensive
+
 BODIES = {
     ("POST", "/v1/sessions"): {"agent": "shell", "workspace": "default"},
     ("PATCH", "/v1/sessions/{session_id}"): {"title": "taken over"},
@@ -336,6 +338,7 @@ def test_no_parameter_selects_another_workspace(shared_api, ids):
     assert snapshot(shared_api, ids) == before
 
 
+@pytest.mark.journey
 def test_foreign_workspace_ids_return_404(shared_api, call, ids, routes):
     before = snapshot(shared_api, ids)
     tried = 0

@@ -26,6 +26,8 @@ from tests.support import eventually
 from tests.support.api import Deployment
 from tests.support.mail_driver import MINUTE, MailDriver
 
+pytestmark = pytest.mark.expensive
+
 
 @pytest.fixture
 def client(shared_api: Deployment) -> Client:
@@ -346,6 +348,7 @@ def test_waiting_receive_fails_when_mailbox_is_deleted(shared_api: Deployment, c
             waiting.result(20)
 
 
+@pytest.mark.journey
 def test_disconnected_receiver_gets_no_lease(shared_api: Deployment, client: Client, box: str) -> None:
     body = json.dumps({"wait_seconds": 30})
     head = f"POST /v1/mailboxes/{box}/receive HTTP/1.1\r\nhost: x\r\ncontent-type: application/json\r\n"

@@ -22,6 +22,8 @@ from oah.settings import AuthMode
 from tests.support.api import Deployment
 from tests.support.mail_driver import MINUTE, MailDriver
 
+pytestmark = pytest.mark.expensive
+
 EVERY_BYTE = bytes(range(256)) * 3
 
 
@@ -115,6 +117,7 @@ def test_payload_round_trips_unchanged(client: Client, http: httpx.Client, box: 
     assert got == [payload, payload]
 
 
+@pytest.mark.journey
 def test_message_preserves_attributes(client: Client, http: httpx.Client, box: str) -> None:
     headers = {"X-Kind": "test", "Trace": ["a", "b: c"]}
     sent = client.send_message(box, "hi", priority="urgent", headers=headers, ttl=60, key="k", tags=["a", "ü"])
@@ -421,6 +424,7 @@ def agent(shared_api: Deployment) -> Iterator[Client]:
         yield made
 
 
+@pytest.mark.journey
 def test_run_key_can_create_send_and_receive(agent: Client, client: Client) -> None:
     own_address = agent.create_mailbox()["address"]
     public = client.create_mailbox(unique_name("agents"))["address"]
@@ -463,6 +467,7 @@ def test_payload_limit_is_one_mebibyte(client: Client, box: str) -> None:
 # Message tracing
 
 
+@pytest.mark.journey
 def test_a_trace_of_a_message_in_a_mailbox(shared_api: Deployment, client: Client, box: str) -> None:
     sent = client.send_message(box, "x", priority="urgent", ttl=600)
     for group in ("early", "late", "both"):

@@ -31,6 +31,8 @@ from tests.support import eventually
 from tests.support.api import EPOCH, WORKER, deploy
 from tests.support.servers_redis import FakeServer
 
+pytestmark = pytest.mark.expensive
+
 
 def test_port_in_use_raises_port_unavailable(api):
     second = Server(create_app(api.context), port=api.server.port)
@@ -373,6 +375,7 @@ def test_the_recovery_overview(apis):
     assert apis.client("foreigner").recovery()["counts"]["quarantined"] == 0
 
 
+@pytest.mark.journey
 def test_a_long_output_is_read_whole(api):
     client = api.client()
     session = client.create_session("shell")["id"]

@@ -23,6 +23,8 @@ from tests.support.quarantine import quarantine
 from tests.support.servers_redis import FakeServer
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.expensive
+
 LONG = timedelta(minutes=1)
 
 
@@ -244,6 +246,7 @@ def test_requeue_from_the_command_line(system: Deployment, call) -> None:
     assert call("requeue").exit_code == 2 and call("requeue", first, "--status", "failed").exit_code == 2
 
 
+@pytest.mark.journey
 def test_requeue_by_filter_from_the_command_line(system: Deployment, call) -> None:
     runs = create_failed_runs(system, 3)
     dry = call("requeue", "--status", "failed", "--since", "1h", "--dry-run")

@@ -15,6 +15,8 @@ from tests.support import eventually
 from tests.support.api import EPOCH
 from tests.support.run_requests import new_session, problem, submit
 
+pytestmark = pytest.mark.expensive
+
 
 def place(api, session_id):
     [lease] = api.broker.get_leases(EPOCH, [session_id])
@@ -268,6 +270,7 @@ def test_concurrent_submits_with_same_key_create_one_run(apis):
         assert len(http.get("/v1/runs").json()["items"]) == 1
 
 
+@pytest.mark.journey
 def test_on_busy(api):
     with api.http() as http:
         session = new_session(http)["id"]

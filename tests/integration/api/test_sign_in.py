@@ -22,6 +22,8 @@ from oah.runtime.credentials import load_credentials
 from oah.settings.loading import load
 from tests.support.mock_identity import mock_identity
 
+pytestmark = pytest.mark.expensive
+
 CONSOLE = "https://oah.example.test/console/"
 CLAIMS = {"email": "Dev@example.test", "email_verified": True, "groups": ["dev"]}
 ACCESS = [
@@ -249,6 +251,7 @@ def test_sign_in_ends_with_its_lifetime_or_a_sign_out(browser):
     assert "brief@example.test" not in str(browser.api.client().keys())
 
 
+@pytest.mark.journey
 def test_ending_access_revokes_sign_ins_and_the_keys_that_descend_from_them(browser):
     def revoke(key_name, *flags):
         arguments = ["--url", browser.api.url, "key", "revoke", "--person", "Leaver@example.test", *flags]
@@ -275,6 +278,7 @@ def test_person_can_be_revoked_by_their_actor(browser):
     assert [key["person"] for key in browser.api.client().revoke_person(actor)] == ["listed@example.test"]
 
 
+@pytest.mark.journey
 def test_command_says_how_to_renew_an_ended_sign_in(browser):
     started = browser.post("terminal").json()
     browser.finish({"terminal_code": started["code"]}, email="ended@example.test")

@@ -23,6 +23,8 @@ from oah.services.access.run_keys import run_key
 from tests.support import eventually
 from tests.support.api import WORKER, Deployment
 
+pytestmark = pytest.mark.expensive
+
 
 class Agent:
     """HTTP client authenticated with an attempt's run key."""
@@ -46,6 +48,7 @@ def agent(api: Deployment) -> Iterator[Agent]:
     made.http.close()
 
 
+@pytest.mark.journey
 def test_agent_reports_steps(api: Deployment, agent: Agent) -> None:
     begun = agent.say("steps", name="bash", kind="tool", data={"command": "make"})
     assert begun.status_code == 201, begun.text

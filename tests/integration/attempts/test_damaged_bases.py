@@ -13,6 +13,8 @@ from oah.errors import Conflict, RequestError
 from tests.support import eventually
 from tests.support.blob_damage import DAMAGES
 
+pytestmark = pytest.mark.expensive
+
 FILES = {"app": b"1\n", "lock": b"1\n", "gone": b"2\n", "large": random.Random(1).randbytes(600_000)}
 INSTALL = "mkdir node_modules; head -c 99999 /dev/urandom > node_modules/a; echo 1 > node_modules/b; echo 1 > ~/tool"
 LARGE_INSTALL = INSTALL.replace("99999", "600000")
@@ -63,6 +65,7 @@ def take_forge_away(site):
     (site.root / "server.git").rename(site.root / "away.git")
 
 
+@pytest.mark.journey
 @pytest.mark.parametrize(("damage", "chosen"), [("changed", slice(-1, None)), ("removed", slice(None))])
 def test_work_survives_and_no_longer_needs_the_base(site, damage, chosen):
     work(site)

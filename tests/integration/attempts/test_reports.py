@@ -19,6 +19,8 @@ from tests.support import eventually
 from tests.support.scripted_agent import ASK, QUESTION, failure
 from tests.support.worker_doubles import Scripted
 
+pytestmark = pytest.mark.expensive
+
 
 def test_hooks_surround_each_attempt_and_a_retry_sends_the_prompt_again(site):
     calls = []
@@ -133,6 +135,7 @@ def test_check_that_cannot_be_killed_holds_the_session(site):
     assert site.client.run(site.submit())["wait_reason"]["code"] == "session_held"
 
 
+@pytest.mark.journey
 @pytest.mark.parametrize("has_hooks", [True, False])
 def test_sleeping_run_that_ends_in_an_empty_pool_gets_a_worker_for_its_hooks(site, has_hooks):
     calls = []

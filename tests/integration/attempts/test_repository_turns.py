@@ -14,6 +14,8 @@ from tests.support.git_server import BRANCH
 from tests.support.provider import scripted_provider
 from tests.support.scripted_agent import ASK, failure, hold, reply
 
+pytestmark = pytest.mark.expensive
+
 EDIT = "echo > new"
 TEXTS = reply("<commit-message>Add a file</commit-message>", source=ResultSource.SCREEN, recording="description")
 WATCHED = {RUN_METADATA_KEY: {}}
@@ -128,6 +130,7 @@ def test_agent_that_has_exited_starts_again_only_to_describe(site, opening):
     assert not site.agent.programs[-1].warm, "closing the agent stops the background commands of the run's own turn"
 
 
+@pytest.mark.journey
 def test_limit_that_is_reached_while_the_agent_describes_does_not_stop_the_push(site):
     def overspend(turn):
         assert [turn.call_model(), turn.call_model()] == [200, 429]
@@ -150,6 +153,7 @@ def test_refusing_hook_gives_fix_turns_until_none_is_left(site):
     assert ["line too long" in text for text in site.agent.texts] == [False, True]
 
 
+@pytest.mark.journey
 def test_describing_turn_cannot_be_steered_and_its_cancellation_publishes_nothing(site):
     site.open_session(repository=site.repository())
     site.agent.will([EDIT, hold], hold)
@@ -217,6 +221,7 @@ def test_repeated_publication_survives_a_drain(site):
     assert site.server.changes() == {"new"}
 
 
+@pytest.mark.journey
 def test_repeated_publication_fails_if_the_agent_leaves_a_refusing_hook_unfixed(site):
     fail_to_publish(site)
     site.commands.default = failure("exit_nonzero")

@@ -6,6 +6,8 @@ from oah.core.policy.runs.continuation import NOTICE_START
 from oah.errors import Conflict
 from tests.support.scripted_agent import failure, hold
 
+pytestmark = pytest.mark.expensive
+
 APPEND = "echo line >> log"
 
 
@@ -62,6 +64,7 @@ def test_failed_turn_of_a_warm_agent_continues(site):
     assert (site.result(run)["warnings"], site.agent.turns[1].request.continues) == ([], True)
 
 
+@pytest.mark.journey
 @pytest.mark.parametrize("earlier", [set(), {"earlier"}])
 def test_restart_has_the_original_files_and_keeps_the_later_ones(site, earlier):
     for name in earlier:

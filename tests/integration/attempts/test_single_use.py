@@ -13,6 +13,8 @@ from oah.settings import Settings
 from tests.support import eventually
 from tests.support.scripted_agent import ASK, hold, reply
 
+pytestmark = pytest.mark.expensive
+
 
 def start_pod(site, disk=None, *, idle=timedelta(minutes=10), wrap_store=None, **settings):
     settings = {"worker": {"single_use": True, "upload_wait_seconds": 0}, **settings}
@@ -32,6 +34,7 @@ def worker_of(site, run):
     return site.store.runs.list_attempts(run)[-1].worker_id
 
 
+@pytest.mark.journey
 def test_pod_takes_follow_ups_but_no_second_session_even_after_a_restart(site):
     first = start_pod(site)
     site.run()
@@ -201,6 +204,7 @@ def test_parent_reports_its_child_which_a_fresh_pod_takes_before_older_work(site
     assert site.status(older) == "queued"
 
 
+@pytest.mark.journey
 def test_agent_needs_isolation_or_a_user_of_its_own():
     worker = {"single_use": True, "isolation": "off"}
     require_private_credentials(Settings(worker=worker | {"agent_uid": 10002}))

@@ -16,6 +16,8 @@ from tests.support import eventually
 from tests.support.git_server import BRANCH
 from tests.support.scripted_agent import ASK, CALL, failure, hold, reply
 
+pytestmark = pytest.mark.expensive
+
 EDIT = "echo > new"
 OFTEN = {"checkpoint": timedelta(milliseconds=60)}
 
@@ -142,6 +144,7 @@ def test_unkillable_agent_holds_its_session_and_cordons_the_worker(site):
     eventually(lambda: site.client.worker(site.worker.id)["cordoned"])
 
 
+@pytest.mark.journey
 def test_approval_applies_only_to_the_continued_turn_which_sees_no_new_commits(site):
     site.open_session(repository=site.repository(check="cat fixed"))
     site.agent.will([EDIT, ASK], f"! git rev-parse -q --verify origin/{BRANCH}", "echo > fixed")
@@ -332,6 +335,7 @@ def test_restarted_worker_saves_the_files_that_its_predecessor_left_unsaved(site
     assert (site.run()["file_warnings"], site.agent.turns[1].files) == ([], {"new"})
 
 
+@pytest.mark.journey
 def test_unsaved_directory_that_is_gone_is_not_saved_as_an_empty_one(site, caplog):
     leave_unsaved(site).close()
     shutil.rmtree(site.store.sessions.get_session(site.session, None).home.cwd)

@@ -19,6 +19,8 @@ from oah.errors import Conflict
 from oah.services.maintenance.base_collection import collect_base, list_expired_bases
 from tests.support import eventually
 
+pytestmark = pytest.mark.expensive
+
 FILES = {"app": b"1\n", "lock": b"1\n", "large": random.Random(1).randbytes(500_000)}
 SETUP = {"setup": "mkdir node_modules; head -c 500000 /dev/urandom > node_modules/a", "setup_inputs": ["lock"]}
 PUBLISH = {"title": "Mine", "body": ""}
@@ -267,6 +269,7 @@ def test_closed_session_explains_its_refusals(site, storage, command):
         site.client.fork_session(site.session)
 
 
+@pytest.mark.journey
 def test_rule_is_off_by_default_and_both_commands_have_a_dry_run(site, command):
     site.open_session()
     rule = {"OAH_RETENTION__IDLE_SESSIONS_DAYS": "1e-10"}

@@ -9,6 +9,8 @@ import pytest
 from oah.adapters.homes.snapshots import writer
 from tests.support.scripted_agent import reply
 
+pytestmark = pytest.mark.expensive
+
 BUDGETS = {
     "unchanged": {"subprocesses": 16, "stagings": 2, "saves": 1},
     "checked": {"subprocesses": 26, "stagings": 4, "saves": 2},
@@ -51,6 +53,7 @@ def test_turns_stay_within_their_budgets(site, monkeypatch):
     } == BUDGETS
 
 
+@pytest.mark.journey
 def test_unchanged_turn_has_an_empty_diff_and_keeps_the_sessions_diff(site):
     site.open_session(repository=site.repository(check="true"))
     site.agent.will("echo earlier > work", reply())

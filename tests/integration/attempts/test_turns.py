@@ -17,9 +17,12 @@ from tests.support import eventually
 from tests.support.provider import scripted_provider
 from tests.support.scripted_agent import ASK, QUESTION, failure, hold, reply
 
+pytestmark = pytest.mark.expensive
+
 FORGOTTEN = "does not remember earlier prompts"
 
 
+@pytest.mark.journey
 def test_turn_gets_the_runs_input_files_variables_and_limits(site):
     site.client.set_secret("DB", "first-password")
     site.open_session(env={"PLAIN": "1", "DB": {"secret": "DB"}}, model="opus", allowed_hosts=["a.test"])
@@ -148,6 +151,7 @@ def test_messages_come_first_and_get_none_of_the_runs_options(site, exits):
     assert [each.resume_info.kind for each in site.agent.programs] == ["fresh"] + ["resumed"] * 2 * exits
 
 
+@pytest.mark.journey
 def test_wake_replies_with_the_answers_to_its_messages(site):
     site.open_session(wake="lazy")
     for text in ("first", "second"):

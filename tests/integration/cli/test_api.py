@@ -18,6 +18,8 @@ from oah.testing.fleet import Fleet
 from tests.support import eventually
 from tests.support.warm import warm
 
+pytestmark = pytest.mark.expensive
+
 
 @pytest.fixture(scope="module")
 def system() -> Iterator[Fleet]:
@@ -101,6 +103,7 @@ def test_a_run_from_submit_to_recording(session: str, tmp_path: Path) -> None:
     assert len(document("run", "attempts", run["id"])["items"]) == 2
 
 
+@pytest.mark.journey
 def test_messages_for_an_agent(session: str) -> None:
     sent = call("session", "send", session, "-", stdin="words for later")
     assert sent.exit_code == 0, sent.stderr
@@ -313,6 +316,7 @@ def test_failed_attempt_is_retried(session: str) -> None:
     assert call("run", "submit", session, "echo next", "--wait").stdout == "next\n"
 
 
+@pytest.mark.journey
 def test_continue_reopens_the_directorys_last_conversation(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
     assert "no conversation to continue" in call("exec", "-c", "true").stderr

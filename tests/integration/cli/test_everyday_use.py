@@ -16,6 +16,8 @@ from tests.compatibility.deployment import short_directory
 from tests.support import eventually
 from tests.support.warm import warm
 
+pytestmark = pytest.mark.expensive
+
 
 @pytest.fixture(scope="module")
 def system() -> Iterator[Fleet]:
@@ -130,6 +132,7 @@ def test_wait_timeout_leaves_the_run_queued() -> None:
     assert "timed out waiting" in later.stderr
 
 
+@pytest.mark.journey
 def test_batch_keeps_its_order_and_reports_refused_lines() -> None:
     lines = '"echo 1"\r\n\r\n{"Prompt": "echo 2", "timeout": "5min", "class": " Background", "priority": "3"}\n'
     lines += '{"input": "x", "prioriti": 1}\n"echo 3"'
@@ -172,6 +175,7 @@ def test_repeat_with_a_relative_deadline_names_the_cause() -> None:
     assert "relative deadline" in call(*command, "2h", code=4).stderr
 
 
+@pytest.mark.journey
 def test_cancel_by_filter_affects_only_matching_runs() -> None:
     chosen, other = queued_run("--label", "job=a"), queued_run("--label", "job=b")
     assert listed("run", "cancel", "--label", "job=a", "--dry-run") == [chosen]
@@ -247,6 +251,7 @@ def test_invalid_input_is_explained(args: list[str], message: str) -> None:
     assert message in call(*args, code=2).stderr
 
 
+@pytest.mark.journey
 def test_probe_uses_a_reserved_pool_without_workspace_defaults() -> None:
     call("workspace", "create", "probed")
     call("workspace", "defaults", "probed", "--cwd", "/missing", "--secret", "MISSING")

@@ -30,6 +30,8 @@ from oah.runtime.running_stack import publish_settings
 from oah.settings import Settings
 from tests.support.moving_session import Killed, shell
 
+pytestmark = pytest.mark.expensive
+
 
 @pytest.fixture(autouse=True)
 def project(tmp_path, monkeypatch):
@@ -145,6 +147,7 @@ def test_sessions_follow_a_rename_even_if_the_repair_is_repeated(project, inside
     assert_sessions_work()
 
 
+@pytest.mark.journey
 def test_server_moves_the_data_inside_until_the_user_moves_it_out(project, capsys):
     leave_sessions()
     assert load_server_settings().data_dir == data_dir() == project / ".oah"
@@ -213,6 +216,7 @@ def test_data_with_an_open_database_is_neither_moved_nor_deleted():
         server.communicate(b"\n")
 
 
+@pytest.mark.journey
 def test_profiles_that_a_checkout_gains_are_loaded_and_hide_no_data(project):
     outside = use()
     shell(project, "mkdir -p .oah/agents.d; touch .oah/agents.d/own.toml")
@@ -221,6 +225,7 @@ def test_profiles_that_a_checkout_gains_are_loaded_and_hide_no_data(project):
     assert (project / ".oah/admin.key").exists() and (project / ".oah/agents.d/own.toml").exists()
 
 
+@pytest.mark.journey
 def test_delete_asks_first_and_keeps_only_the_branches(project):
     leave_sessions()
     [listed] = json.loads(data("list", "--json").stdout)["items"]
@@ -239,6 +244,7 @@ def test_sandbox_hides_the_data_of_other_projects(tmp_path, monkeypatch):
     assert build_sandbox(Settings(data_dir=tmp_path / "own")).policy.hides(str(other / "admin.key"))
 
 
+@pytest.mark.journey
 @pytest.mark.parametrize("place", ["second", "notes/drafts"])
 def test_command_in_a_project_without_data_names_the_nearby_one(project, tmp_path, monkeypatch, place):
     shell(project, "git commit -qm first --allow-empty; git worktree add -q ../second; mkdir -p ../notes/drafts")

@@ -13,6 +13,8 @@ from oah.cli.supervisor.stack import free_port
 from oah.testing.fleet import CONTROLLER, Fleet
 from tests.support import eventually
 
+pytestmark = pytest.mark.expensive
+
 
 def call(*args: str) -> Result:
     result = CliRunner().invoke(oah, list(args))
@@ -75,6 +77,7 @@ def test_doctor_and_repair(fleet: Fleet) -> None:
     assert json.loads(call("queue", "repair", "--direct", "--dry-run", "--json").stdout)["faults"] == {}
 
 
+@pytest.mark.journey
 def test_doctor_sees_eviction_a_flush_and_a_missing_leader(fleet: Fleet) -> None:
     decided = json.loads(call("controller", "decisions", "--at", ":", "--json").stdout)["items"]
     assert "epoch" in {decision["kind"] for decision in decided}

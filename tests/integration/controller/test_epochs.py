@@ -21,6 +21,8 @@ from tests.model.world import LEASE, SECOND, World
 from tests.support.servers_redis import REDIS_7, FakeServer, RealServer
 from tests.support.worlds import MakeWorld, warm_up
 
+pytestmark = pytest.mark.expensive
+
 L = LEASE / SECOND
 
 
@@ -81,6 +83,7 @@ def test_flush_with_runs_in_all_states(make_world: MakeWorld) -> None:
     world.check()
 
 
+@pytest.mark.journey
 def test_flush_preserves_runs_of_slow_workers(make_world: MakeWorld) -> None:
     """The leader polls every second, while workers do not renew for almost a lease period."""
     world = make_world()

@@ -14,6 +14,8 @@ from oah.services.runs.cancel import cancel
 from tests.model.world import LEASE, SECOND, Entry, World
 from tests.support.worlds import MakeWorld
 
+pytestmark = pytest.mark.expensive
+
 L = LEASE / SECOND
 
 
@@ -154,6 +156,7 @@ def test_confirmation_by_either_store_keeps_lease(make_world: MakeWorld) -> None
         assert world.workers["w1"].living() == [run.session_id], witness
 
 
+@pytest.mark.journey
 def test_restored_lease_expires_with_sql_mark(make_world: MakeWorld) -> None:
     """A worker killed between a mark and a renewal must not gain a full lease period."""
     world = make_world()

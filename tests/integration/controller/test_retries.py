@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from datetime import timedelta
 
+import pytest
+
 from oah.core.model.ids import RunId, SessionId
 from oah.core.model.run import OrderMode
 from oah.core.model.session import Placement
@@ -13,6 +15,8 @@ from oah.services.runs.cancel import cancel
 from oah.services.runs.sessions import close
 from tests.model.world import LEASE, SECOND, World
 from tests.support.worlds import MakeWorld
+
+pytestmark = pytest.mark.expensive
 
 BACKOFF = timedelta(hours=1)
 """Longer than any test, so that backoff ends only when a test advances time."""
@@ -180,6 +184,7 @@ def test_a_worker_dies_between_the_settle_and_the_free(make_world: MakeWorld) ->
             assert done[0] == (a, 2)
 
 
+@pytest.mark.journey
 def test_a_worker_dies_with_its_warm_agent_during_the_backoff(make_world: MakeWorld) -> None:
     world = make_world()
     session = world.sessions[0]

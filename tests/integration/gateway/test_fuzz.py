@@ -5,11 +5,14 @@ import socket
 import threading
 
 import psutil
+import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from tests.support.gateway import Gateway, RawNatsClient, subject
 from tests.support.waiting import eventually
+
+pytestmark = pytest.mark.expensive
 
 VERBS = [b"PUB", b"HPUB", b"SUB", b"UNSUB", b"PING", b"PONG", b"CONNECT", b"INFO", b"+OK", b"-ERR", b"MSG"]
 WORDS = [

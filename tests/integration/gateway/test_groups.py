@@ -9,6 +9,8 @@ from tests.support.gateway import Gateway, MakeGateway, Message, RawNatsClient, 
 from tests.support.mail_driver import MINUTE, SECOND, MailDriver
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.expensive
+
 LIST = "$mq9.AI.MAILBOX.LIST."
 DELETE = "$mq9.AI.MAILBOX.DELETE."
 
@@ -129,6 +131,7 @@ def test_groups_are_independent_and_a_plain_reader_gets_all(gateways: MakeGatewa
     assert len(plain.messages(5)) == 5
 
 
+@pytest.mark.journey
 def test_responsive_member_keeps_lease(gateways: MakeGateway) -> None:
     """The gateway pings and extends as it would for a lease of one second, but the stored lease lasts a minute."""
     gateway = gateways(lease=SECOND, mail=MailRules(lease=MINUTE))

@@ -16,6 +16,8 @@ from tests.support.gateway import Gateway, MakeGateway, RawNatsClient, subject
 from tests.support.mail_driver import MINUTE, MailDriver
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.expensive
+
 LIST = "$mq9.AI.MAILBOX.LIST."
 DELETE = "$mq9.AI.MAILBOX.DELETE."
 CREATE = "$mq9.AI.MAILBOX.CREATE"
@@ -213,6 +215,7 @@ def test_message_expiry_is_consistent(gateways: MakeGateway) -> None:
     assert line.ask(DELETE + box + ".1") == {"deleted": False}
 
 
+@pytest.mark.journey
 def test_mailbox_expiry_notifies_readers(gateways: MakeGateway) -> None:
     gateway = gateways()
     line, reader, member = gateway.line(), gateway.line(headers=True), gateway.line()

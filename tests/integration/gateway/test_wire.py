@@ -13,6 +13,8 @@ from oah.services.access import api_keys, workspaces
 from tests.support.gateway import Gateway, MakeGateway, RawNatsClient, subject
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.expensive
+
 
 def refusal(name: str) -> bytes:
     return b"-ERR 'Permissions Violation for Subscription to \"%b\"'" % name.encode()
@@ -322,6 +324,7 @@ def test_unanswered_pings_disconnect_client(make_gateway: MakeGateway) -> None:
 # Authentication
 
 
+@pytest.mark.journey
 def test_token_password_and_api_key_authenticate(make_gateway: MakeGateway) -> None:
     gateway = make_gateway(allow_anonymous=False, token="t0ken", user="u", password="p")
     other = workspaces.create(gateway.store.access, gateway.ids, "other")

@@ -9,6 +9,8 @@ from oah.adapters.git import worktree
 from oah.errors import AgentError
 from tests.support.moving_session import MovingSession, shell
 
+pytestmark = pytest.mark.expensive
+
 STATE = "git status --short --branch; git log --format=%H; git diff --cached; git stash list --format=%H; git tag"
 
 

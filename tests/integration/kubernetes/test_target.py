@@ -17,6 +17,8 @@ from tests.support.kube_api import COST, KubeApi
 from tests.support.kube_world import KubeWorld, cluster_of
 from tests.support.scale_world import QUICK, bounds
 
+pytestmark = pytest.mark.expensive
+
 KINDS = ("Deployment", "StatefulSet")
 LABELS = {"app": "oah", "process": "worker"}
 SCALING = {
@@ -189,6 +191,7 @@ def test_size_comes_from_spec(kube: KubeApi, cluster: KubernetesClient, kind: st
     assert kube.get(resource, "w")["spec"]["replicas"] == 2
 
 
+@pytest.mark.journey
 def test_labels_must_match_exactly_one(kube: KubeApi, cluster: KubernetesClient) -> None:
     kube.workload("Deployment", "w", size=1, labels=LABELS)
     kube.workload("StatefulSet", "other", size=1, labels=LABELS | {"canary": "yes"})
@@ -239,6 +242,7 @@ def test_foreign_and_terminating_pods_are_excluded(kube: KubeApi, cluster: Kuber
 # Choosing pods to remove
 
 
+@pytest.mark.journey
 def test_statefulset_selection_stops_at_missing_ordinal(kube: KubeApi, cluster: KubernetesClient) -> None:
     kube.workload("StatefulSet", "w", size=12, labels=LABELS, ordinals={"start": 5})
     target = target_of(cluster)

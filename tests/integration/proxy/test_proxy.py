@@ -37,6 +37,8 @@ from tests.support.cloud import EVENT_STREAM, encode_chunk, encode_frame
 from tests.support.provider import ProxyWorker, Reply, scripted_provider
 from tests.support.store_driver import StoreDriver
 
+pytestmark = pytest.mark.expensive
+
 KEY = "sk-dummy-Zq81mVx07LbT4cRw"
 BOUND = {"KEY": {"secret": "bound"}}
 EVENTS = {"content-type": "text/event-stream"}
@@ -249,6 +251,7 @@ def test_unreachable_provider_is_a_retryable_error(site):
     assert (response.status_code, response.headers["x-should-retry"]) == (502, "true")
 
 
+@pytest.mark.journey
 def test_compressed_response_is_metered_in_bounded_parts(site, monkeypatch):
     sizes, feed, body = [], exchange.KeyFilter.feed, START + b":" * 2_000_000
     monkeypatch.setattr(exchange.KeyFilter, "feed", lambda self, data: sizes.append(len(data)) or feed(self, data))
@@ -342,6 +345,7 @@ def test_usage_is_counted_by_model_during_the_turn(site):
     assert (site.usage(attempt).cost_usd, site.usage(attempt).unpriced_tokens) == (0.5, 15)
 
 
+@pytest.mark.journey
 def test_cost_at_the_end_of_a_stream_makes_an_alias_fit_for_a_cost_limit(site):
     events = [START.replace(b"gpt-5", b"alias"), b'data: {"usage": {"output_tokens": 3, "cost": 1}}\n\n']
     site.provider.replies.extend([Reply(body=events, headers=EVENTS)] * 2)
@@ -499,6 +503,7 @@ def test_exhausted_quota_reaches_the_agent(site):
     assert (response.status_code, response.json()["error"]["code"]) == (429, "insufficient_quota")
 
 
+@pytest.mark.journey
 def test_rate_limit_holds_only_its_model_and_shows_the_providers_message(site):
     error = json.dumps({"error": {"message": f"{KEY}\0is too fast"}}).encode()
     site.provider.replies.append(Reply(429, [error], {"retry-after": "600"}))

@@ -24,6 +24,8 @@ from oah.services.runs.cancel import cancel
 from tests.model.world import LEASE, SECOND, World
 from tests.support.worlds import MakeWorld
 
+pytestmark = pytest.mark.expensive
+
 MAX_ATTEMPTS = 3
 """Recovery limit per run. A "spent" run has reached it."""
 
@@ -287,6 +289,7 @@ def test_profile_policy_applies_only_when_known(make_world: MakeWorld) -> None:
     assert world.store.runs.get_run(runs[unknown].id, None).status is RunStatus.RUNNING
 
 
+@pytest.mark.journey
 def test_recovery_stops_at_max_attempts(make_world: MakeWorld) -> None:
     """Check each strategy with limits of one to three, and the ready class between attempts."""
     world = make_world(sessions=0)

@@ -5,10 +5,14 @@ from __future__ import annotations
 import random
 from collections import Counter
 
+import pytest
+
 from oah.core.model.ids import RunId, SessionId
 from oah.core.model.run import RecoveryState, Run, RunStatus
 from tests.model.world import LEASE, SECOND, SimWorker, World
 from tests.support.worlds import MakeWorld
+
+pytestmark = pytest.mark.expensive
 
 L = LEASE / SECOND
 

@@ -36,6 +36,8 @@ from tests.support.broker_driver import INTERACTIVE, LANE, LEASE, ORDER, W1, W2,
 from tests.support.servers_redis import REDIS_7, RealServer, open_epoch, valkey_binary
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.expensive
+
 SHORT = BrokerOptions(
     connect_timeout=timedelta(seconds=0.5),
     answer_timeout=timedelta(seconds=0.5),
@@ -375,6 +377,7 @@ class DroppingProxy:
                 pass
 
 
+@pytest.mark.journey
 def test_lost_replies_cause_no_duplicate_or_stuck_sessions(real_driver: BrokerDriver, tmp_path: Path) -> None:
     """The worker retries over a connection that loses 15% of replies."""
     broker_driver = real_driver

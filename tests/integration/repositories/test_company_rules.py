@@ -9,6 +9,8 @@ from tests.support.git_repos import create_repository, git
 from tests.support.git_server import BRANCH
 from tests.support.gitea import generate_key
 
+pytestmark = pytest.mark.expensive
+
 COMMIT = "git add -A; git commit -qm"
 
 
@@ -39,6 +41,7 @@ def test_new_branch_has_the_chosen_name_and_base(published):
     assert (log(session, "%s", "release..bot/ses_1"), session.server.head()) == (["Run 2"], None)
 
 
+@pytest.mark.journey
 def test_default_branch_replaces_a_base_that_was_deleted(published):
     session = published(base="lower")
     session.server.git("push", "-q", "origin", "main:lower")

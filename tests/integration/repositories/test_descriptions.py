@@ -5,6 +5,8 @@ import pytest
 from tests.support.git_repos import git
 from tests.support.git_server import BRANCH
 
+pytestmark = pytest.mark.expensive
+
 TEMPLATE = {".github/PULL_REQUEST_TEMPLATE.md": b"## Risks\n", "app": b"1\n"}
 
 
@@ -34,6 +36,7 @@ def test_texts_follow_the_change_until_a_person_edits_them(published):
     assert session.server.subjects() == ["Add a", "Add b", "Run 4"]
 
 
+@pytest.mark.journey
 def test_describing_changes_no_files_and_is_not_repeated_after_a_kill(published):
     session = published(setup="echo local > app")
 

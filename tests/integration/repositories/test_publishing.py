@@ -8,6 +8,8 @@ import pytest
 from tests.support.git_repos import git
 from tests.support.git_server import BRANCH
 
+pytestmark = pytest.mark.expensive
+
 COMMIT = "git add -A; git commit -qm"
 
 
@@ -51,6 +53,7 @@ def test_file_that_changes_while_the_check_is_recorded_is_not_pushed(published):
     assert (lines(session), result.warned("not published: `app`")) == (["good", "formatted"], True)
 
 
+@pytest.mark.journey
 def test_check_files_stay_out_after_a_kill_during_the_check(published):
     session = published(check="echo x > log")
     result = session.run("echo a > a", kill_at=(session.work / "log").exists)

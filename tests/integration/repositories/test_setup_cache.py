@@ -10,6 +10,8 @@ from tests.support.git_repos import create_repository, git
 from tests.support.git_server import BRANCH
 from tests.support.published_session import PublishedSession
 
+pytestmark = pytest.mark.expensive
+
 FILES = {"lock": b"1\n", "app": b"1\n", "lib/code": b"1\n"}
 
 
@@ -41,6 +43,7 @@ class Workspace:
         return result, bool((self.root / "setups").read_text())
 
 
+@pytest.mark.journey
 def test_later_session_gets_its_own_copy_with_its_own_paths_on_another_commit(open_site):
     setup = """
         mkdir -p lib/node_modules ~/.cache/tool .git/hooks; echo installed >> lock; echo hook > .git/hooks/pre-commit

@@ -21,6 +21,8 @@ from oah.ports.store.scaling import ScaleOutcome
 from oah.services.scaling.observation import NAME_MISMATCH
 from tests.support.scale_world import POOL, QUICK, ScaleWorld, Unit, bounds
 
+pytestmark = pytest.mark.expensive
+
 
 @pytest.fixture
 def world(tmp_path: Path, sqlite_template: Path) -> Iterator[ScaleWorld]:

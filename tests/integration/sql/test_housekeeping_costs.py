@@ -15,6 +15,8 @@ from tests.support.query_plans import pages
 from tests.support.retention import done
 from tests.support.store_driver import StoreDriver
 
+pytestmark = pytest.mark.expensive
+
 
 @pytest.fixture
 def driver(postgres_fresh_url):

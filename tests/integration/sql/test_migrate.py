@@ -27,6 +27,8 @@ from oah.ports.store.protocol import RunFence
 from tests.support.servers_sql import PostgresServer
 from tests.support.store_driver import StoreDriver
 
+pytestmark = pytest.mark.expensive
+
 
 @pytest.fixture(params=["sqlite", "postgresql"])
 def empty_url(request: pytest.FixtureRequest, tmp_path: Path):  # type: ignore[no-untyped-def]
@@ -111,6 +113,7 @@ def test_migrations_match_table_metadata(store_url: str) -> None:
     store.close()
 
 
+@pytest.mark.journey
 def test_newer_schema_is_refused_only_if_it_needs_a_newer_release(empty_url: str) -> None:
     store = open_store(empty_url)
     store.migrate()

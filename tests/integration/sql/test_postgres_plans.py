@@ -28,6 +28,8 @@ from tests.support import eventually
 from tests.support.query_plans import nodes, pages
 from tests.support.store_driver import EPOCH, StoreDriver
 
+pytestmark = pytest.mark.expensive
+
 SESSIONS = 40
 BURST = 250
 """Runs per session after the burst, for 10,000 in total."""

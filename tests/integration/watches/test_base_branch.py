@@ -4,13 +4,14 @@ import pytest
 
 from tests.support.watch_world import comments, start_issue, start_pull_request
 
-pytestmark = pytest.mark.parametrize("store_url", ["sqlite"], indirect=True)
+pytestmark = [pytest.mark.parametrize("store_url", ["sqlite"], indirect=True), pytest.mark.expensive]
 
 
 def starting_point(session):
     return [session.options["repository"].get(name) for name in ("ref", "base")]
 
 
+@pytest.mark.journey
 @pytest.mark.parametrize("field", ["release/1.x", "refs/heads/release/1.x"])
 def test_branch_field_chooses_the_base(world, repo, field):
     issue, session = start_issue(world, repo, base=field)

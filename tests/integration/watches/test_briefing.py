@@ -9,7 +9,7 @@ from oah.core.policy.watches.prompts import THREAD_FILE
 from tests.support.mock_forge import FINE_GRAINED, KINDS
 from tests.support.watch_world import comments, start_issue, start_pull_request
 
-pytestmark = pytest.mark.parametrize("store_url", ["sqlite"], indirect=True)
+pytestmark = [pytest.mark.parametrize("store_url", ["sqlite"], indirect=True), pytest.mark.expensive]
 PNG = b"\x89PNG\r\n\x1a\n"
 
 
@@ -212,6 +212,7 @@ def test_bots_finding_is_data_if_it_opens_the_thread_of_the_request(world, repo,
     assert reply.parent == finding.id and "Done." in reply.text and comments(pull, "reply") == []
 
 
+@pytest.mark.journey
 @pytest.mark.parametrize("kind", ["gitlab"])
 def test_referenced_issues_give_only_writers_text_that_is_not_confidential(world, repo):
     repo.comment(repo.open(body="The design"), "SECRET", by="eve")

@@ -19,6 +19,8 @@ from oah.services.runs import sessions, submit
 from tests.support.mock_forge import KINDS
 from tests.support.watch_world import comments, start_issue
 
+pytestmark = pytest.mark.expensive
+
 on_sqlite = pytest.mark.parametrize("store_url", ["sqlite"], indirect=True)
 
 
@@ -342,6 +344,7 @@ class TestErrors:
         assert len(world.runs()) == 1 and not world.store.watches.list_watches(None)[0].woken
 
 
+@pytest.mark.journey
 def test_watch_is_unique_keeps_its_cursor_and_goes_with_its_repository(world, repo):
     start_issue(world, repo)
     [before] = world.store.watches.list_watches(None)

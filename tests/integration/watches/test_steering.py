@@ -13,7 +13,7 @@ from oah.ports.store.steps import RunCaller
 from tests.support.mock_forge import KINDS, line_comments
 from tests.support.watch_world import WORKER, comments, start_issue, start_pull_request
 
-pytestmark = pytest.mark.parametrize("store_url", ["sqlite"], indirect=True)
+pytestmark = [pytest.mark.parametrize("store_url", ["sqlite"], indirect=True), pytest.mark.expensive]
 CHOICES = (Choice("1", "Yes"), Choice("2", "Always: allow rm"), Choice("3", "No"))
 PERMISSION = Question(name="permission", kind=DialogKind.PERMISSION, text="Allow?\nrm -r build", choices=CHOICES)
 CURRENCY = Question(name="ask-user", kind=DialogKind.QUESTION, text="Which currency?", free=True)
@@ -203,6 +203,7 @@ def test_reply_has_the_agents_words_the_warnings_and_what_was_pushed(world, repo
     assert all(each in failure for each in ("The test is wrong.", "check_failed", "refused a.test", "`/oah retry`"))
 
 
+@pytest.mark.journey
 def test_retry_uses_the_corrected_keys_hosts_and_limits(world, repo):
     issue, session = start_issue(world, repo)
     world.finish(world.start(session), error="provider_auth", files=0)
@@ -218,6 +219,7 @@ def test_retry_uses_the_corrected_keys_hosts_and_limits(world, repo):
     assert world.sessions()[0].options["allowed_hosts"] == []
 
 
+@pytest.mark.journey
 @pytest.mark.parametrize("kind", ["github"])
 def test_unreadable_checks_are_an_error_that_blocks_no_request(world, repo):
     *_, pull = start_pull_request(world, repo)

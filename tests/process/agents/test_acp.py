@@ -23,6 +23,8 @@ from oah.testing.turns import HeldTurn
 from tests.support import acp_agent, eventually
 from tests.support.terminals import Bench, bench, sleep_argument, sleeping_pids
 
+pytestmark = pytest.mark.expensive
+
 PROGRAM = json.dumps([sys.executable, "-I", "-S", acp_agent.__file__])
 SIGNALS = """[signals]
 files = ["{ref}.jsonl"]
@@ -122,6 +124,7 @@ def test_forced_cancel_kills_commands_that_the_program_leaves_running(harness: B
     assert (result.status, result.tree_empty, sleeping_pids(7402)) == ("cancelled", True, [])
 
 
+@pytest.mark.journey
 def test_cancel_kills_a_program_whose_tool_call_stays_open(harness: Bench) -> None:
     text = script(["update", {"sessionUpdate": "tool_call", "toolCallId": "a"}], ["say", "go"], ["wait"])
     result = harness.turn(harness.open("minimal"), text, control=HeldTurn(cancel_when="go"))
@@ -139,6 +142,7 @@ def test_lease_expiry_kills_the_program(harness: Bench) -> None:
     eventually(lambda: not harness.host.live_agent_ids())
 
 
+@pytest.mark.journey
 def test_steering_reaches_the_running_turn(harness: Bench) -> None:
     agent, patience = harness.open("full"), timedelta(seconds=30)
     with ThreadPoolExecutor(1) as pool:
@@ -203,6 +207,7 @@ def test_new_process_resumes_without_a_rolled_back_turn(
     assert (second.resume_info.kind, harness.turn(second, script(["history"])).output) == (kind, history)
 
 
+@pytest.mark.journey
 @pytest.mark.parametrize(
     ("profile", "responses", "code", "message"),
     [
@@ -255,6 +260,7 @@ def test_continued_turn_survives_a_second_interruption_and_rolls_back_whole(harn
     assert (later.resume_info.open_turn, harness.turn(later, script(["history"])).output) == (None, "one")
 
 
+@pytest.mark.journey
 def test_turn_after_a_continued_one_is_not_marked_as_a_repeat(harness: Bench, tmp_path: Path) -> None:
     request = TurnRequest(run_id="run_1", attempt=1, input=script(["say", "half"], ["exit", 1]), turn="key")
     ref = harness.open("continuing", home=str(tmp_path)).run_turn(request, HeldTurn()).session_ref
@@ -263,6 +269,7 @@ def test_turn_after_a_continued_one_is_not_marked_as_a_repeat(harness: Bench, tm
     assert agent.run_turn(replace(request, attempt=2, input="fix it", turn=""), HeldTurn()).output == "fix it"
 
 
+@pytest.mark.journey
 def test_approval_answers_only_the_same_call_in_the_same_directory_once(harness: Bench) -> None:
     def ask(agent, *commands, directory="/a", approval=None):
         actions = [["log", {"id": command, "cwd": directory}] for command in commands]
@@ -297,6 +304,7 @@ def test_turn_that_cannot_continue_or_has_other_calls_stays_awake(harness: Bench
     eventually(lambda: agent.identify_only_call() is None)
 
 
+@pytest.mark.journey
 def test_usage_that_is_logged_after_the_question_is_reported_before_sleep(harness: Bench, tmp_path: Path) -> None:
     agent, progress = harness.open("logging", home=str(tmp_path)), []
     text = script(["log", {"prompt": "work"}], ["log", {"tokens": 2}], ["ask", "make"])

@@ -16,6 +16,8 @@ from oah.worker.profile_checks import PENDING
 from tests.support.terminals import bench
 from tests.support.warm import warm
 
+pytestmark = pytest.mark.expensive
+
 PROFILE = """
 name = "logger"
 kind = "screen"
@@ -64,6 +66,7 @@ def find_fault(profile: Profile, directory: Path) -> str | None:
     return ProgramGate(path=str(directory), data_dir=directory).find_fault(profile)
 
 
+@pytest.mark.journey
 def test_new_version_that_behaves_is_served_and_checked_once(tmp_path: Path) -> None:
     profile = install(tmp_path)
     assert [find_fault(profile, tmp_path) for _ in range(2)] == [None, None]

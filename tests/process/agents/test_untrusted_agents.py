@@ -9,7 +9,7 @@ import pytest
 from oah.cli.supervisor.process import spawn_child
 from oah.testing.fleet import Fleet
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.expensive]
 
 ROOT = os.getuid() == 0
 # Only root can switch users. Other users exercise the same code with their own UID.

@@ -21,6 +21,8 @@ from oah.testing.processes import stopped
 from tests.support import eventually
 from tests.support.terminals import LONG, pass_time, pty_host, read_until, sleep_argument, sleeping_pids, spec
 
+pytestmark = pytest.mark.expensive
+
 TICKING = "(sleep {0}; echo never) & while :; do sleep 0.05; echo tick; done"
 TREE = "trap '' HUP INT TERM; setsid sleep {0} & (env -i setsid sleep {0} &); echo up; sleep {0}"
 
@@ -206,6 +208,7 @@ def test_thaw_leaves_previously_stopped_process_stopped(tmp_path: Path) -> None:
         assert processes.state(sleeper) == "T"
 
 
+@pytest.mark.journey
 def test_an_interactive_shell_does_not_notice_a_freeze(tmp_path: Path) -> None:
     """Parents stop first and resume last. Otherwise the shell would treat its foreground job as suspended."""
     with pty_host(tmp_path, margin=6.0) as host:

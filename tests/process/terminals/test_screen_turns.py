@@ -30,6 +30,8 @@ from oah.testing.turns import HeldTurn
 from tests.support import eventually
 from tests.support.terminals import QUICK_LADDER, TESTING_AGENTS, Bench, bench, sleep_argument, sleeping_pids
 
+pytestmark = pytest.mark.expensive
+
 DONE, FAILED, CANCELLED, WAITING = TurnStatus.COMPLETED, TurnStatus.FAILED, TurnStatus.CANCELLED, TurnStatus.WAITING
 _STARTS = {
     "inky-login": "echo Select login method; sleep 60",
@@ -158,6 +160,7 @@ def test_unsubmitted_input_fails_delivery(harness: Bench, path: Path) -> None:
     assert (result.keep_warm, result.tree_empty) == (False, True)
 
 
+@pytest.mark.journey
 def test_user_draft_is_not_merged_with_input(harness: Bench, path: Path, monkeypatch: Any) -> None:
     inky = Inky(harness, path, draft="half a li")
     rules = inky.agent.screen.rules
@@ -423,6 +426,7 @@ def test_a_dialog_that_answers_itself_is_left_and_no_answer_is_typed(harness: Be
     assert len(inky.texts) == 1
 
 
+@pytest.mark.journey
 def test_unrecognized_countdown_raises_bounded_questions(harness: Bench, path: Path) -> None:
     inky = Inky(harness, path)
     paused = [inky.turn("[[countdown 1000 0.7 patience {}]]")]
@@ -449,6 +453,7 @@ def test_a_policy_answers_without_a_wait(harness: Bench, path: Path) -> None:
     assert len(control.asked) == 2
 
 
+@pytest.mark.journey
 def test_a_trust_dialog_at_the_start_asks_before_the_text_is_given(harness: Bench, path: Path) -> None:
     inky = Inky(harness, path, trust=True)
     paused = inky.turn("hello")
@@ -486,6 +491,7 @@ def test_a_waiting_turn_can_be_cancelled_timed_out_and_closed(harness: Bench, pa
     assert inky.agent.close(timedelta(seconds=0.2))
 
 
+@pytest.mark.journey
 def test_login_prompt_fails_as_agent_blocked(harness: Bench, path: Path) -> None:
     result = Inky(harness, path).turn("[[login]]")
     assert (result.status, result.error_code) == (FAILED, "agent_blocked")
@@ -506,6 +512,7 @@ def start_turn(inky: Inky, pool: ThreadPoolExecutor, text: str) -> Future[TurnRe
     return turn
 
 
+@pytest.mark.journey
 def test_steer_is_delivered_to_live_turn(harness: Bench, path: Path, pool: ThreadPoolExecutor) -> None:
     inky = Inky(harness, path)
     gate = path.with_name("gate")
@@ -567,6 +574,7 @@ def test_resize_reaches_agent_and_screen(harness: Bench, path: Path) -> None:
 # Startup failures
 
 
+@pytest.mark.journey
 def test_startup_failures_have_distinct_codes(harness: Bench, path: Path) -> None:
     for profile, code in (
         ("inky-login", "agent_blocked"),

@@ -22,6 +22,8 @@ from tests.support import eventually
 from tests.support.ordering import FULL
 from tests.support.terminals import LONG, Bench, bench, read_until, sleep_argument, sleeping_pids, spec, watched_memory
 
+pytestmark = pytest.mark.expensive
+
 DONE, FAILED, CANCELLED = TurnStatus.COMPLETED, TurnStatus.FAILED, TurnStatus.CANCELLED
 FLOOD_BYTES = 200_000_000 if FULL else 50_000_000
 MIB = 1024

@@ -18,7 +18,7 @@ from tests.support.doc_examples import console_examples
 from tests.support.source import ROOT
 from tests.support.up import Up
 
-pytestmark = [pytest.mark.process, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.process, pytest.mark.timeout(400), pytest.mark.expensive]
 
 ACTIVATED_PATH = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
 SETUP = re.compile(r"\. \.venv/bin/activate|(OAH_SECRET_\w+=\S+ )?oah up")
@@ -80,6 +80,7 @@ class Terminal:
         return str(pid)
 
 
+@pytest.mark.journey
 def test_readme_commands_work(up: Up) -> None:
     assert "hello" in Terminal(up).follow("README.md")
 

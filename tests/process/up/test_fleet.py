@@ -10,7 +10,7 @@ from oah.testing.fleet import CONTROLLER, Fleet
 from oah.testing.processes import alive
 from tests.support import eventually
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.expensive]
 
 
 def test_a_worker_that_is_killed_and_comes_back_recovers_its_own_run(start_fleet: Callable[..., Fleet]) -> None:

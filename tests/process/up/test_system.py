@@ -15,7 +15,7 @@ from oah.cli.supervisor.stack import free_port
 from tests.support import eventually
 from tests.support.up import OAH, Up
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.expensive]
 
 
 Start = Callable[..., Up]
