@@ -34,7 +34,7 @@ def upgraded(request):
 def test_archive_has_a_session_on_a_shared_base(archive, tmp_path):
     """Without its checkout, this session can therefore continue only if the base is readable."""
     shop = restored.unpack(archive, tmp_path)["work"]["shop"]
-    [pin] = tmp_path.glob(f"blobs/bases/*/*/*/pins/{shop}")
+    [pin] = tmp_path.glob(f"blobs/bases/*/*/*/pins/{shop}.*")
     assert list(pin.parents[1].glob("packs/*"))
 
 
