@@ -141,8 +141,16 @@ def find_project() -> Path:
 
 def find_checkout(path: Path) -> Path | None:
     """Return the root of this user's git checkout that contains a path."""
-    roots = (each for each in (path, *path.parents) if os.path.exists(each / ".git"))
+    roots = (each for each in (path, *path.parents) if _is_checkout(each))
     return next((each for each in roots if each.stat().st_uid == os.geteuid()), None)
+
+
+def _is_checkout(directory: Path) -> bool:
+    """An empty `.git` does not count. Codex's sandbox creates one in each writable directory, such as `/tmp`."""
+    try:
+        return bool(os.listdir(directory / ".git"))
+    except OSError:  # A worktree's `.git` is a file.
+        return os.path.exists(directory / ".git")
 
 
 def find_shared_git_dir(checkout: Path) -> Path:

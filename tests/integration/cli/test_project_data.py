@@ -253,3 +253,13 @@ def test_command_in_a_project_without_data_names_the_nearby_one(project, tmp_pat
     (data_dir() / "exec.lock").touch()
     monkeypatch.chdir(tmp_path / place)
     assert f"for the sessions of {used}, run the command there" in CliRunner().invoke(oah, ["down"]).stderr
+
+
+def test_empty_git_directory_above_does_not_take_over_a_project(tmp_path, monkeypatch):
+    """Codex's sandbox leaves one in each writable directory, such as /tmp, if it is killed."""
+    shell(tmp_path, "mkdir -p shared/.git shared/a shared/b")
+    monkeypatch.chdir(tmp_path / "shared/a")
+    first = data_dir()
+    monkeypatch.chdir(tmp_path / "shared/b")
+    assert data_dir() != first
+    assert list((tmp_path / "shared/.git").iterdir()) == []

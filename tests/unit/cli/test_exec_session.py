@@ -65,8 +65,8 @@ def test_session_stays_in_the_default_pool_if_its_workers_can_run_it(up, spec, p
 
 
 def test_worktree_of_a_subdirectory_is_of_its_checkout(up, tmp_path, monkeypatch):
-    for name in (".git", "src"):
-        (tmp_path / name).mkdir()
+    for name in (".git/objects", "src"):
+        (tmp_path / name).mkdir(parents=True)
     monkeypatch.chdir(tmp_path / "src")
     session = up.run(agent="shell", worktree={"repo": str(tmp_path / "src"), "ref": "main"})
     assert session["worktree"] == {"repo": str(tmp_path), "ref": "main"}
