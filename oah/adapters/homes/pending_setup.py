@@ -1,19 +1,22 @@
-"""Keep a session's files in directories such as `node_modules` safe while the setup creates those again.
+"""Keep a session's own files safe while its setup runs again.
 
-A restore that lacks files of a cached setup moves these directories aside and leaves a note. After the setup, their
-files are put back. The note is on disk, so a later attempt completes an interrupted one.
+A restore that lacks files of a cached setup moves directories such as `node_modules` aside, copies the session's other
+own files, and leaves a note. After the setup, both are put back. The note is on disk, so a later attempt completes an
+interrupted one.
 """
 
 from __future__ import annotations
 
 import json
 import os
+import shutil
 import stat
 from collections.abc import Collection
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
 from oah.adapters.homes.layout import discard, resolve_path, sidecar
+from oah.adapters.homes.workdir.agent_user import AgentUser
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -40,13 +43,18 @@ class PendingSetup:
         self._directory = directory
         self._held = sidecar(directory, "held")
         self._note = self._held / "note"
+        self._copies = self._held / "own"
 
-    def begin(self, staged: Path, note: SetupNote) -> None:
-        """Move directories out of a restored copy that is about to take the directory's place."""
+    def begin(self, staged: Path, note: SetupNote, *, shared: Collection[str], user: AgentUser) -> None:
+        """Secure the files of a restored copy that is about to take the directory's place.
+
+        `shared` has the unchanged files of a base, which the setup may overwrite.
+        """
         self._held.mkdir(mode=0o700)
         for number, path in enumerate(note.held):
             if _is_plain_directory(staged, path):
                 (staged / path).rename(self._held / str(number))
+        _copy_own_files(staged, self._copies, shared, user)
         self._note.write_text(json.dumps(asdict(note)), encoding="ascii")
 
     def read_damage(self) -> str | None:
@@ -67,6 +75,8 @@ class PendingSetup:
         note, root = self._read(), resolve_path(self._directory)
         if note is None:
             return []
+        for name in os.listdir(self._copies):
+            _put_back(self._copies / name, root, name, ())
         installed = set(note.installed)
         for number, path in enumerate(note.held):
             if not os.path.lexists(held := self._held / str(number)):
@@ -86,6 +96,20 @@ class PendingSetup:
             return SetupNote(**json.loads(self._note.read_text(encoding="ascii")))
         except FileNotFoundError:
             return None
+
+
+def _copy_own_files(root: Path, target: Path, shared: Collection[str], user: AgentUser) -> None:
+    """Copy a directory without `.git` and the shared files. Hard links would not survive a write in place."""
+
+    def list_ignored(directory: str, names: list[str]) -> list[str]:
+        parent = Path(directory).relative_to(root)
+        return [name for name in names if (path := str(parent / name)) == ".git" or path in shared]
+
+    shutil.copytree(root, target, symlinks=True, ignore=list_ignored)
+    target.chmod(0o700)
+    for directory, directories, files in os.walk(target):
+        for name in (*directories, *files):
+            user.give_link(os.path.join(directory, name))
 
 
 def _is_plain_directory(root: Path, path: str) -> bool:

@@ -62,7 +62,7 @@ class Rebuild:
     """Lives for one restore. Methods raise BaseLost, SnapshotDamaged for a session's own blob, OSError or Unavailable.
 
     Attributes:
-        setups: For each tree that lacks files of a cached setup, what to do around the next setup.
+        shared_files: For each tree with a base, the files whose whole content came from it.
         losses: With `accepts_loss`, descriptions of the content that could not be replaced.
         omitted: The paths at or below which files are missing for that reason.
     """
@@ -79,7 +79,8 @@ class Rebuild:
         self._clone: list[Node] | None = None
         self._clone_failure: str | None = None
         self._lacks_history = False
-        self.setups: dict[str, SetupNote] = {}
+        self._setups: dict[str, SetupNote] = {}
+        self.shared_files: dict[str, set[str]] = {}
         self.losses: list[str] = []
         self.omitted: list[str] = []
 
@@ -92,7 +93,8 @@ class Rebuild:
         damaged = self._find_damaged_chunks(stored)
         self._substitutes.search_neighbours(directory, {chunk.digest for chunk in damaged})
         unfound = (chunk for chunk in damaged if self._substitutes.find(chunk.digest) is None)
-        if lost_checkout or any(is_from_checkout(chunk.pack) for chunk in unfound):
+        # Equal chunks are stored once, so a checked-out file can also depend on a pack of the setup.
+        if lost_checkout or any(is_from_checkout(chunk.pack) or tree.commit is not None for chunk in unfound):
             self._fetch_clone(tree.commit, rules)
         parts |= self._match_parts(tree, lost_checkout)
 
@@ -108,10 +110,18 @@ class Rebuild:
             self._replace_history(nodes, history)
         of_setup = [node for node in incomplete if _is_from_setup(node) and not is_git_store(node.path)]
         if of_setup or len(lost_checkout) < len(lost_parts):
-            self.setups[name] = _plan_setup(stored, of_setup, self._damage)
+            self._setups[name] = _plan_setup(stored, of_setup, self._damage)
         if others := [node.path for node in incomplete if not (_is_from_setup(node) or is_git_store(node.path))]:
             self._lose(name_paths(others), others)
+        own = {node.path for node in stored if not all(map(is_shared, node.packs))}
+        self.shared_files[name] = {path for path, node in nodes.items() if node.chunks} - own
         return RebuiltTree(list(nodes.values()), self._store, self._substitutes)
+
+    def find_setup(self, name: str) -> SetupNote | None:
+        """Return a tree's note if the setup must run again. It also writes to a tree that lacks none of its files."""
+        if not self._setups:
+            return None
+        return self._setups.get(name, SetupNote(damage=self._damage, held=[], installed=[], lost=[]))
 
     def verify_history(self, top: Path) -> None:
         """Check a restored clone that has lost git objects. If the loss is accepted, remove a broken `.git`."""

@@ -196,8 +196,9 @@ class SessionTrees:
             scatter(self._config.own, self._session.id)  # Another worker may still have an outdated warm agent.
             warnings = self._remove(self._compare(paths.keys() - {GIT_STATE}))
             for name, directory in reversed(staged.items()):
-                if rebuild is not None and name in rebuild.setups:
-                    PendingSetup(paths[name]).begin(directory, rebuild.setups[name])
+                if rebuild is not None and name != GIT_STATE and (note := rebuild.find_setup(name)):
+                    shared = rebuild.shared_files.get(name, ())
+                    PendingSetup(paths[name]).begin(directory, note, shared=shared, user=self._config.user)
                 if name == WORK and self.worktree is not None:
                     notes = self._config.worktrees.adopt(paths[name], directory, self._session.id, self.worktree)
                     warnings += [FileWarning(FileWarningCode.GIT, note) for note in notes]

@@ -142,6 +142,20 @@ def test_setup_runs_again_and_keeps_the_sessions_edits(site, chosen):
     assert check_work(site, script) == []
 
 
+@pytest.mark.parametrize("chosen", [slice(-1, None), slice(None)])
+def test_repeated_setup_overwrites_no_file_of_the_session(site, chosen):
+    """`lock` has the content of an installed file, so saving it again refers to a pack of the setup."""
+    setup = f"{INSTALL}; mkdir -p conf; echo example > conf/env; echo line >> log; echo full > emptied; ln -sf app link"
+    edits = "echo mine > conf/env; echo mine > ~/tool; echo mine >> log; : > emptied; ln -sf mine link"
+    state = "{ cat conf/env ~/tool log emptied; readlink link; }"
+    work(site, f"{WORK}; {edits}; touch lock; {state} > ~/edits", **SETUP | {"setup": setup})
+    for pack in list_packs(site, bases.is_from_setup)[chosen]:
+        DAMAGES["removed"](site.resources.blobs, pack)
+    move(site)
+    assert check_work(site, f"{state} | diff - ~/edits; test -s node_modules/a") == ["files_rebuilt"]
+    assert len(site.commands.turns) == 2, "the setup did not run again"
+
+
 def test_failed_setup_overwrites_nothing(site):
     blocker = site.root / "blocker"
     work(site, f"{WORK}; echo patched > node_modules/b", **SETUP | {"setup": f"test ! -e {blocker}; {INSTALL}"})
