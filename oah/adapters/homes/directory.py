@@ -150,7 +150,7 @@ class DirectoryHomes:
         if self._directories.hold:
             return AgentError(problem, code=FILES_MISSING)
         hint = (
-            "the session's own files are safe; restore that blob from a backup and run again, "
+            "the session's own files are safe; run again once git or a backup can supply that content, "
             f"or continue without it: oah blobs accept-loss {session.id}"
         )
         return AgentError(f"cannot restore the session's files: {problem}", code="home_unavailable", hint=hint)
