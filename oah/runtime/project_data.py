@@ -146,7 +146,7 @@ def find_checkout(path: Path) -> Path | None:
 
 
 def _is_checkout(directory: Path) -> bool:
-    """An empty `.git` does not count. Codex's sandbox creates one in each writable directory, such as `/tmp`."""
+    """An empty `.git` does not count. An agent's own sandbox can leave one in a writable directory such as `/tmp`."""
     try:
         return bool(os.listdir(directory / ".git"))
     except OSError:  # A worktree's `.git` is a file.
