@@ -43,7 +43,7 @@ async def run_bridged(function: Callable[[], T]) -> T:
 
 
 def awaitable(method: Callable[Concatenate[Any, P], T]) -> Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]:
-    """Derive a coroutine method that calls `method` on `self._sync`, with the same signature and docstring."""
+    """Turn a method of the synchronous client into an async method with the same signature and docstring."""
 
     @wraps(method)
     async def call(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> T:

@@ -69,7 +69,7 @@ def fail(check: str, message: str, hint: str | None = None) -> Finding:
 
 
 def check_settings(settings: Settings, ignored: Sequence[str]) -> Iterator[Finding]:
-    """Check for conflicting settings, and report the warnings about `ignored` ones."""
+    """Report conflicting settings. `ignored` holds warnings about unused settings, which are reported too."""
     found = [*_check_storage_settings(settings), *_check_policy_settings(settings), *_check_timing_settings(settings)]
     found += [warn("settings", warning, "oah config show lists all settings") for warning in ignored]
     yield from found or [ok("settings", "no conflicts")]

@@ -45,7 +45,7 @@ class AuditFilter:
 
 
 class AuditStore(Protocol):
-    """Access to the `audit` table."""
+    """Records and lists the entries of the audit log."""
 
     def list_audit_entries(self, where: AuditFilter) -> Page[AuditRow]:
         """List entries, newest first. Raises InvalidRequest for an invalid cursor."""

@@ -106,7 +106,7 @@ class TurnMonitor:
         return reason if reason is not TimeoutReason.IDLE or self._confirm_idle(idle, now) else None
 
     def _confirm_idle(self, seen: timedelta, now: float) -> bool:
-        """Return whether the idle timeout has passed when the run's activity outside the terminal is also counted."""
+        """Return whether the run has reached its idle timeout. Activity outside the terminal resets the idle time."""
         quiet = self._control.idle_for(seen)
         if quiet is None:
             return False

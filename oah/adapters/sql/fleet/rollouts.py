@@ -32,7 +32,7 @@ _MAX_ERROR_CHARS = 2_000
 
 
 class RolloutRepository(Repository):
-    """Repository for rollouts."""
+    """Stores the rolling restarts of worker pools."""
 
     def create_rollout(
         self, rollout_id: str, pool: str, members: Sequence[Member], rules: RolloutRules, *, by: str, reason: str | None

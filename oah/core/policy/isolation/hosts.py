@@ -83,7 +83,7 @@ def find_endpoint(url: str | None) -> Endpoint | None:
 
 
 def explain_refused_address(host: str, address: str) -> str | None:
-    """Return why a connection is refused although its host is allowed, given the address that the host resolves to.
+    """Check the IP address that an allowed host resolves to, and return the reason if it is refused.
 
     A loopback address is allowed only if the host is that very address. Returns None if the connection may proceed.
     """

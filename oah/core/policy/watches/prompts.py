@@ -92,7 +92,7 @@ def write_prompt(item: Item, action: Submit, passages: Sequence[Passage], receiv
 
 
 def write_passages(passages: Sequence[Passage], edited: Mapping[str, str] = {}) -> str:
-    """Write passages below the names of their items."""
+    """Format quoted descriptions and comments as Markdown, with a heading for each issue or pull request."""
     parts = []
     for ref, group in itertools.groupby(passages, key=lambda each: each.ref):
         parts.append(f"## {str(ref).capitalize()}")

@@ -60,7 +60,7 @@ def write_refusal(reason: str) -> str:
 
 
 def write_new_base(base: str, thread: Thread) -> str:
-    """Write the comment that says why a session is replaced."""
+    """Write the comment that announces a new session on another base branch."""
     return (
         f"OAH starts a new session on {span(one_line(base))}."
         f" `oah session diff {thread.session_id}` shows any work of the earlier one, which was not pushed."
