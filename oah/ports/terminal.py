@@ -228,11 +228,11 @@ class AgentHost(Protocol):
         Agents frozen after a stall resume only if the mark began after the freeze.
         """
 
-    def acknowledged_at(self) -> float:
-        """Return the CLOCK_BOOTTIME at which the last acknowledged `extend` or `confirm_mark` was sent.
+    def responded_at(self) -> float:
+        """Return the last CLOCK_BOOTTIME at which the host was known to work.
 
-        If this is more than one renewal period ago, the worker stops confirming leases in Redis and SQL and calls
-        `abandon`.
+        Every message counts, because the host enforces its deadlines before each step. So does a message that the
+        worker has yet to read. If the host does not respond to `extend`, the worker calls `abandon`.
         """
 
     def abandon(self, reason: str) -> None:

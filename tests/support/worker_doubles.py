@@ -133,7 +133,7 @@ def context(store: Any, broker: Any, *, clock: ManualClock | None = None, **rest
         "ids": SimpleNamespace(nonce=lambda: "f" * 32, random_fraction=lambda: 0.0, new=lambda kind: f"{kind}_1"),
         "telemetry": NullTelemetry(),
         "agent_host": Scripted(
-            live_agent_ids=[()], extend=[None], confirm_mark=[None], acknowledged_at=[1e9], abandon=[None]
+            live_agent_ids=[()], extend=[None], confirm_mark=[None], responded_at=[1e9], abandon=[None]
         ),
         "agents": None,
         "outcomes": Log(),

@@ -64,15 +64,15 @@ class HealthMonitor:
         return True
 
     def _is_host_hung(self, witness: str, now: float) -> bool:
-        """Return whether the PTY host has stopped acknowledging deadlines.
+        """Return whether the PTY host has stopped responding.
 
-        An acknowledgement must be one renewal period late, and still be missing half a period after that was noticed.
+        A response must be one renewal period late, and still be missing half a period after that was noticed.
         The second wait is needed because the whole machine may have been paused during the first.
         """
         host, period = self._context.agent_host, self._context.rules.period.total_seconds()
         with self._lock:
             requested_at = self._requested_at.get(witness)
-            if requested_at is None or not host.live_agent_ids() or host.acknowledged_at() >= requested_at:
+            if requested_at is None or not host.live_agent_ids() or host.responded_at() >= requested_at:
                 self._requested_at[witness] = now
                 self._overdue_at.pop(witness, None)
                 return False

@@ -170,7 +170,7 @@ def test_extending_keeps_an_agent_alive_and_is_acknowledged(host: PtyHostClient)
     process = host.spawn(spec("sleep", sleep_argument(7107), life=3.0))
     requested = boottime()
     host.extend({process.agent_id: requested + 6.0, "stranger": requested})
-    eventually(lambda: host.acknowledged_at() >= requested, description="an acknowledgement")
+    eventually(lambda: host.responded_at() >= requested, description="an acknowledgement")
     notice = process.wait(LONG)
     assert notice is not None
     assert notice.cause is ExitCause.DEADLINE
@@ -385,7 +385,7 @@ def test_busy_terminal_reader_delays_no_acknowledgement_or_exit(own_host, monkey
         assert blocked.wait(60)
         requested = boottime()
         own_host.extend({})
-        eventually(lambda: own_host.acknowledged_at() >= requested, description="an acknowledgement")
+        eventually(lambda: own_host.responded_at() >= requested, description="an acknowledgement")
         process = own_host.spawn(spec("echo", "last words"))
         assert process.wait(LONG).exit_code == 0
         assert b"last words" in read_all(process)

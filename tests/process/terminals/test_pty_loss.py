@@ -13,7 +13,8 @@ from typing import Any
 
 import pytest
 
-from oah.adapters.agents.host_client.connection import boottime
+from oah.adapters.agents.host_client.connection import Connection, boottime
+from oah.adapters.agents.terminal.io import TerminalReader
 from oah.errors import Unavailable
 from oah.ports.terminal import ExitCause, HostLost
 from oah.testing import processes
@@ -251,7 +252,7 @@ def test_a_host_that_does_not_answer_can_be_abandoned(tmp_path: Path) -> None:
         requested = boottime()
         host.extend({})
         pass_time(0.3)
-        assert host.acknowledged_at() < requested
+        assert host.responded_at() < requested
         host.abandon("no acknowledgement")
         notice = process.wait(LONG)
         assert notice is not None
@@ -305,3 +306,28 @@ def test_agents_outlive_deadline_without_deadman(workers: Any, monkeypatch: pyte
         assert len(sleeping_pids(7215)) == 3
     os.kill(worker.process.pid, signal.SIGKILL)
     eventually(lambda: none_left(7215), description="without a worker they die all the same")
+
+
+def test_a_host_responds_even_if_the_worker_is_late_in_reading_it():
+    """A slow disk or a burst of starts can hold up the thread that reads the host. That must not cost the agents."""
+    reader = TerminalReader()  # It is never started.
+    connection = Connection(
+        margin_seconds=60, deadman_enabled=True, reader=reader, on_message=print, on_gone=lambda *_: None
+    )
+    try:
+        connection.open()
+        requested = boottime()
+        assert connection.responded_at() < requested
+        connection.send_best_effort("extend", {})
+        eventually(lambda: connection.responded_at() >= requested, description="a response")
+    finally:
+        connection.destroy()
+        reader.stop()
+
+
+def test_a_host_responds_by_starting_agents(tmp_path):
+    """In a burst of starts, an acknowledgement waits behind all of them."""
+    with pty_host(tmp_path) as host:
+        requested = boottime()
+        host.spawn(spec("cat"))
+        assert host.responded_at() >= requested

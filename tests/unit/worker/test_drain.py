@@ -50,7 +50,7 @@ def worker(store: ScriptedStore, *, on_drain: Any = None, **broker: Any) -> tupl
     freed = [lambda epoch, frees: [FreeResult(Placement.IDLE) for _ in frees]]
     redis = Scripted(**{**quiet, "free": freed, **broker})
     host = Scripted(
-        live_agent_ids=[()], extend=[None], confirm_mark=[None], acknowledged_at=[1e9], abandon=[None], stop=[None]
+        live_agent_ids=[()], extend=[None], confirm_mark=[None], responded_at=[1e9], abandon=[None], stop=[None]
     )
     store.answers.setdefault("get_cordon", [None])
     store.answers.setdefault("take_owed_hooks", [[]])

@@ -14,14 +14,14 @@ PERIOD = 5.0
 
 def make_monitor(clock: ManualClock, **answers: Any) -> tuple[HealthMonitor, Scripted]:
     host = Scripted(
-        **{"live_agent_ids": [("a",)], "extend": [None], "abandon": [None], "acknowledged_at": [0.0], **answers}
+        **{"live_agent_ids": [("a",)], "extend": [None], "abandon": [None], "responded_at": [0.0], **answers}
     )
     return HealthMonitor(context(None, None, clock=clock, agent_host=host)), host
 
 
 def test_a_host_that_acknowledges_is_kept() -> None:
     clock = ManualClock()
-    watch, host = make_monitor(clock, acknowledged_at=[lambda: clock.seconds])
+    watch, host = make_monitor(clock, responded_at=[lambda: clock.seconds])
     for _ in range(5):
         assert watch.check("mark")
         watch.report_progress()
@@ -61,7 +61,7 @@ def test_host_without_agents_is_not_abandoned() -> None:
 
 def test_hung_main_loop_stops_renewals_and_marks() -> None:
     clock = ManualClock()
-    watch, host = make_monitor(clock, acknowledged_at=[lambda: clock.seconds])
+    watch, host = make_monitor(clock, responded_at=[lambda: clock.seconds])
     for _ in range(3):
         assert watch.check("renew")
         clock.seconds += PERIOD + 0.1
@@ -72,7 +72,7 @@ def test_hung_main_loop_stops_renewals_and_marks() -> None:
 
 def test_suspend_of_the_whole_worker_is_not_a_hang():
     clock = ManualClock()
-    watch, host = make_monitor(clock, acknowledged_at=[0.0])
+    watch, host = make_monitor(clock, responded_at=[0.0])
     assert watch.check("mark")
     clock.seconds += 3600
     assert watch.check("renew") and watch.check("mark")
@@ -81,7 +81,7 @@ def test_suspend_of_the_whole_worker_is_not_a_hang():
 
 def test_short_pause_of_the_machine_is_not_a_hang():
     clock, acknowledged = ManualClock(), [0.0]
-    watch, host = make_monitor(clock, acknowledged_at=[lambda: acknowledged[0]])
+    watch, host = make_monitor(clock, responded_at=[lambda: acknowledged[0]])
     for _ in range(3):
         assert watch.check("mark")
         clock.seconds += 1.5 * PERIOD  # the pause begins before the host answers

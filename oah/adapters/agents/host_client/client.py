@@ -255,10 +255,10 @@ class PtyHostClient:
         if connection is not None:
             connection.send_best_effort("mark", begun_boottime)
 
-    def acknowledged_at(self) -> float:
+    def responded_at(self) -> float:
         """See ports.terminal.AgentHost."""
         connection = self._connection
-        return 0.0 if connection is None else connection.acknowledged
+        return 0.0 if connection is None else connection.responded_at()
 
     # Signals and exits
 

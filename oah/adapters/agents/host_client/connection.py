@@ -61,9 +61,8 @@ class Connection:
         self._request_ids = itertools.count(1)
         self._lock = threading.Lock()
         self._pending: dict[int, tuple[Future[Any], ReplyHandler]] = {}
-        self._sent: dict[int, float] = {}
         self._lost_reason: str | None = None
-        self.acknowledged = boottime()
+        self._received_at = boottime()
         self.opened = False
         self.recovered = threading.Event()
         """Set by the owner when it has finished killing the processes that this host left behind."""
@@ -79,6 +78,18 @@ class Connection:
     def gone(self) -> bool:
         return self._lost_reason is not None
 
+    def responded_at(self) -> float:
+        """Return the last time at which the host was known to work. See ports.terminal.AgentHost."""
+        return boottime() if self._has_unread_messages() else self._received_at
+
+    def _has_unread_messages(self) -> bool:
+        poller = select.poll()
+        try:
+            poller.register(self._socket, select.POLLIN)
+        except ValueError:  # The socket is closed.
+            return False
+        return any(events == select.POLLIN for _, events in poller.poll(0))
+
     def open(self) -> None:
         """Wait until the host is ready, then register it with the reader thread. Raises Unavailable."""
         poller = select.poll()
@@ -91,7 +102,7 @@ class Connection:
                 code="host_lost",
                 hint="look for the host's error in the worker's standard error output",
             )
-        self.acknowledged = boottime()
+        self._received_at = boottime()
         self.opened = True
         self._reader.watch(self._socket.fileno(), self._read_messages)
         if self._pidfd >= 0:
@@ -170,10 +181,6 @@ class Connection:
         The message is dropped if the host is not reading, because another follows in the next period.
         """
         request_id = next(self._request_ids)
-        with self._lock:
-            self._sent[request_id] = boottime()
-            while len(self._sent) > 1000:
-                del self._sent[next(iter(self._sent))]
         with contextlib.suppress(Unavailable):
             self._try_send(
                 marshal.dumps((kind, request_id, argument if isinstance(argument, float) else dict(argument)))
@@ -203,6 +210,7 @@ class Connection:
             message, fds = received
             if not message:
                 return
+            self._received_at = boottime()
             self._dispatch(message, fds)
 
     def _receive(self) -> tuple[tuple[Any, ...], list[int]] | None:
@@ -223,11 +231,8 @@ class Connection:
 
     def _dispatch(self, message: tuple[Any, ...], fds: list[int]) -> None:
         match message:
-            case ("ack", request_id):
-                with self._lock:
-                    sent = self._sent.pop(request_id, None)
-                if sent is not None:
-                    self.acknowledged = max(self.acknowledged, sent)
+            case ("ack", _):
+                pass  # Its arrival is all that counts.
             case ("spawned" | "refused" | "signalled", request_id, *_):
                 self._resolve_request(request_id, message, fds)
             case _:
