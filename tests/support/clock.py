@@ -1,6 +1,7 @@
-"""A clock that the test moves."""
+"""Clocks for tests that must not depend on the machine's speed."""
 
-from datetime import UTC, datetime
+import time
+from datetime import UTC, datetime, timedelta
 
 
 class ManualClock:
@@ -17,3 +18,16 @@ class ManualClock:
 
     def boottime(self) -> float:
         return self.seconds
+
+
+class Countdown:
+    """A period that begins after this object is made, in a store whose clock the test cannot hold."""
+
+    def __init__(self, total):
+        self._total = total
+        self._begun = time.monotonic()
+
+    def may_have(self, left):
+        """Return whether so much can be left of the period, however slow the machine has been."""
+        rounding = timedelta(milliseconds=50)
+        return self._total - timedelta(seconds=time.monotonic() - self._begun) - rounding <= left <= self._total

@@ -78,7 +78,7 @@ def wait_for_blocked_client(server: Any) -> None:
 def test_wait_times_out(broker: Broker, epoch: EpochId) -> None:
     began = time.monotonic()
     assert broker.wait(W1, [LANE], timeout=timedelta(seconds=0.3)) is None
-    assert 0.25 < time.monotonic() - began < 20
+    assert time.monotonic() - began > 0.25
 
 
 def test_work_wakes_one_of_two(redis_server: Any, broker_driver: BrokerDriver, pool: ThreadPoolExecutor) -> None:

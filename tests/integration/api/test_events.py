@@ -268,10 +268,8 @@ def test_streams_end_when_the_process_stops(sqlite_url, tmp_path):
         reader = threading.Thread(target=read, daemon=True)
         reader.start()
         eventually(lambda: api.state.streams._buffers)
-        begun = time.monotonic()
-        api.server.stop(timedelta(seconds=10))
-        assert api.server.join(timedelta(seconds=10))
-        assert time.monotonic() - begun < 9
+        api.server.stop(timedelta(hours=1))  # An open stream would hold the server for this long.
+        assert api.server.join(timedelta(minutes=1))
         assert ended.wait(60), "the stream ended cleanly"
     broker.close()
 

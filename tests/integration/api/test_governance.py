@@ -14,6 +14,7 @@ from oah.errors import Forbidden, InvalidRequest, LimitReached, NotFound
 from oah.ports.broker.protocol import ClaimRequest, FreeRequest, TargetPlacement
 from tests.support import eventually
 from tests.support.api import EPOCH, WORKER
+from tests.support.clock import Countdown
 
 LANE = Lane("default", "shell")
 
@@ -90,6 +91,7 @@ def test_invalid_pause_or_cap_is_rejected(api) -> None:
 
 
 def test_rate_limit_returns_429_with_retry_after(api) -> None:
+    countdown = Countdown(timedelta(seconds=30))
     admin, client = api.client(), api.client("runner", retries=0)
     session = client.create_session("shell")["id"]
     admin.update_workspace("default", runs_per_minute=2, runs_burst=1)
@@ -101,9 +103,10 @@ def test_rate_limit_returns_429_with_retry_after(api) -> None:
     with pytest.raises(LimitReached) as caught:
         client.submit(session, "echo hi")
     assert caught.value.code == "rate_limited"
-    assert caught.value.retry_after is not None and 25 <= caught.value.retry_after.total_seconds() <= 30
+    assert caught.value.retry_after is not None and countdown.may_have(caught.value.retry_after)
     [item] = client.submit_many([{"session_id": session, "input": "echo hi"}])
-    assert item["error"]["code"] == "rate_limited" and 25 < item["error"]["retry_after_seconds"] <= 30
+    assert item["error"]["code"] == "rate_limited"
+    assert countdown.may_have(timedelta(seconds=item["error"]["retry_after_seconds"]))
     admin.update_workspace("default", runs_per_minute=None)
     client.submit(session, "echo hi", priority=7)
     assert client.runs(limit=1)[0]["priority"] == 7

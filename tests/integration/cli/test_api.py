@@ -175,15 +175,21 @@ def test_busy_session_supports_steer_interrupt_and_force_cancel(session: str) ->
     waiting = call("run", "submit", session, "echo second").stdout.strip()
     urgent = call("run", "submit", session, "echo first", "--on-busy", "interrupt").stdout.strip()
     assert [run["id"] for run in document("session", "queue", session)["items"]] == [live, urgent, waiting]
-    begun = time.monotonic()
     answers = call("run", "cancel", live, waiting, "run_none", "--force")
     assert (answers.exit_code, answers.stdout) == (3, f"{live} signalled\n{waiting} removed\n")
     assert "run_none" in answers.stderr
     assert call("run", "wait", urgent).exit_code == 0
-    assert time.monotonic() - begun < 14, "kill escalation alone takes 15 s"
     assert document("run", "show", live)["stop_reason"] == "interrupt"
     items = json.loads(call("run", "cancel", live, waiting, "--json").stdout)["items"]
     assert [item["result"] for item in items] == ["too_late", "too_late"]
+
+
+def test_forced_cancel_cuts_a_grace_short(session):
+    live = call("run", "submit", session, "trap '' INT TERM; echo re''ady; while :; do sleep 1; done").stdout.strip()
+    eventually(lambda: "ready" in call("run", "logs", live).stdout, within=30)
+    assert call("run", "cancel", live, "--grace", "3600").exit_code == 0
+    assert call("run", "cancel", live, "--force").exit_code == 0
+    eventually(lambda: document("run", "show", live)["status"] == "cancelled", within=30)
 
 
 def test_steer_is_rejected_while_exec_agent_runs() -> None:

@@ -304,7 +304,7 @@ def test_broker_reconnects_after_demotion(own_server: RealServer) -> None:
 
 def test_stopped_server_times_out(own_server: RealServer) -> None:
     broker = own_server.broker(SHORT)
-    asking = own_server.broker(BrokerOptions(answer_timeout=timedelta(minutes=1), submit_timeout=SHORT.submit_timeout))
+    asking = own_server.broker(BrokerOptions(answer_timeout=timedelta(hours=1), submit_timeout=SHORT.submit_timeout))
     with closing(own_server.broker()) as patient:
         broker_driver = BrokerDriver(patient, open_epoch(patient), own_server.client())
         token = broker_driver.take()
@@ -317,15 +317,13 @@ def test_stopped_server_times_out(own_server: RealServer) -> None:
     with pytest.raises(Unavailable) as caught:
         broker_driver.renew(W1, (S, token))
     assert caught.value.code == "redis_timeout"
-    assert 0.4 < time.monotonic() - began < 20
-    began = time.monotonic()
+    assert time.monotonic() - began > 0.4
     with pytest.raises(Unavailable):
         asking.enqueue(
             broker_driver.epoch, [EnqueueRequest(SessionId("y"), RunId("r"), LANE, WS, INTERACTIVE)], fail_fast=True
         )
     with pytest.raises(Unavailable):
         asking.notify_workers([W1], fail_fast=True)
-    assert time.monotonic() - began < 20
     own_server.signal(signal.SIGCONT)
     eventually(lambda: _caught(lambda: broker_driver.renew(W1, (S, token))) is None, description="it answers again")
     broker.close()

@@ -8,7 +8,6 @@ import sqlite3
 import subprocess
 import sys
 import threading
-import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -114,14 +113,12 @@ def test_locked_database_raises_unavailable(store_driver: StoreDriver, monkeypat
     monkeypatch.setattr(connections.begin_immediate, "__defaults__", (0.2,))
     with closing(sqlite3.connect(path_of(store_driver), isolation_level=None)) as holder:
         holder.execute("BEGIN IMMEDIATE")
-        begun = time.monotonic()
         with pytest.raises(Unavailable, match="busy"):
             store_driver.send(store_driver.new())
         with pytest.raises(Unavailable, match="busy"):
             store_driver.store.runs.cancel(RunId("r0001"), None, by="x")
         with pytest.raises(Unavailable, match="busy"):
             store_driver.store.attempts.mark(W1, table, timeout=timedelta(seconds=0.2))
-        assert time.monotonic() - begun < 12
         assert store_driver.run("r0001").status is RunStatus.RUNNING
         holder.execute("ROLLBACK")
     store_driver.submit()

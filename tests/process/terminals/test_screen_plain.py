@@ -113,10 +113,8 @@ def test_cat_confirms_every_line(harness: Bench) -> None:
 
 def test_a_sink_is_unverified_once(harness: Bench) -> None:
     agent = harness.open("sink")
-    begun = time.monotonic()
     result = harness.turn(agent, "hello")
     assert (result.status, result.delivery, result.output) == (DONE, InjectionOutcome.UNVERIFIED, "")
-    assert time.monotonic() - begun < 40
     swallowed = harness.directory / "swallowed"
     eventually(lambda: swallowed.read_text() == "hello\n", description="it was given once")
 

@@ -193,12 +193,10 @@ def test_slash_command_requires_command_flag(harness: Bench, path: Path) -> None
 def test_write_to_non_reading_agent_times_out(harness: Bench, path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     inky = Inky(harness, path)
     inky.turn("[[no-read]]", timeout=0.7)
-    inky = Inky(harness, path, hold=60)
-    begun = time.monotonic()
+    inky = Inky(harness, path, hold=3600)
     result = inky.turn("x" * 200_000)
     assert result.error_code == "agent_not_reading"
-    assert time.monotonic() - begun < 40
-    inky = Inky(harness, path, hold=60)
+    inky = Inky(harness, path, hold=3600)
     control, typing = HeldTurn(), threading.Event()
     write = ScreenTerminal.write
 
@@ -210,10 +208,8 @@ def test_write_to_non_reading_agent_times_out(harness: Bench, path: Path, monkey
     with ThreadPoolExecutor(1) as one:
         turn = one.submit(inky.turn, "x" * 200_000, control=control)
         assert typing.wait(30)
-        begun = time.monotonic()
         control.cancel()
         assert turn.result().status is CANCELLED
-        assert time.monotonic() - begun < 40
 
 
 # Turn completion
@@ -304,13 +300,11 @@ def test_screen_summary_keeps_the_start_of_a_long_error(before):
 def test_a_cancel_interrupts_and_keeps_the_program(harness: Bench, path: Path, pool: ThreadPoolExecutor) -> None:
     inky = Inky(harness, path)
     control = HeldTurn()
-    request = TurnRequest(run_id="run_0", attempt=1, input="[[sleep 30]]")
+    request = TurnRequest(run_id="run_0", attempt=1, input="[[sleep 3600]]")
     turn = pool.submit(inky.agent.run_turn, request, control)
     eventually(lambda: inky.texts, description="it is submitted")
-    begun = time.monotonic()
     control.cancel()
     result = turn.result()
-    assert time.monotonic() - begun < 20
     assert (result.status, result.keep_warm) == (CANCELLED, True)
     assert inky.turn("again").status is DONE
 
@@ -318,13 +312,11 @@ def test_a_cancel_interrupts_and_keeps_the_program(harness: Bench, path: Path, p
 def test_a_cancel_of_a_program_that_ignores_keys_kills_it(harness: Bench, path: Path, pool: ThreadPoolExecutor) -> None:
     inky = Inky(harness, path)
     control = HeldTurn()
-    turn = pool.submit(inky.turn, f"[[grandchild {sleep_argument(7501)}]]\n[[no-read]]", control=control)
+    turn = pool.submit(inky.turn, f"[[grandchild {sleep_argument(7501)}]]\n[[no-read]]", control=control, timeout=None)
     eventually(lambda: sleeping_pids(7501), description="a grandchild")
-    begun = time.monotonic()
     control.cancel()
     result = turn.result()
     assert (result.status, result.tree_empty) == (CANCELLED, True)
-    assert time.monotonic() - begun < 40
     assert sleeping_pids(7501) == []
 
 

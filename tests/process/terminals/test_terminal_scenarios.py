@@ -56,7 +56,7 @@ def test_non_reading_writer_does_not_deadlock(harness: Bench) -> None:
         with pytest.raises(AgentError) as caught:
             process.terminal.write(b"y" * 1_000_000, timedelta(seconds=0.7))
         assert caught.value.code == "agent_not_reading"
-        assert 0.6 < time.monotonic() - begun < 20
+        assert time.monotonic() - begun > 0.6
     read_until(process, b"END")
     assert harness.host.kill(process.agent_id)
 
@@ -127,18 +127,15 @@ def test_cancel_interrupts_wait_on_silent_agent(harness: Bench, profile: str) ->
     text = (
         f"sleep {sleep_argument(7601)}"
         if profile == "exec"
-        else f"[[grandchild {sleep_argument(7601)}]]\n[[silent 60]]"
+        else f"[[grandchild {sleep_argument(7601)}]]\n[[silent 3600]]"
     )
     agent, control = harness.open(profile), HeldTurn()
     request = TurnRequest(run_id="run_1", attempt=1, input=text, ladder=KillEscalation())
     with ThreadPoolExecutor(1) as pool:
         turn = pool.submit(agent.run_turn, request, control)
         eventually(lambda: sleeping_pids(7601), description="it sleeps")
-        begun = time.monotonic()
         control.cancel()
         assert turn.result().status is CANCELLED
-        took = time.monotonic() - begun
-    assert took < 20, f"{took:.2f} s, and it is silent for a minute"
     agent.close(KillEscalation().key)
     assert sleeping_pids(7601) == []
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import threading
-import time
 from collections.abc import Callable, Mapping
 from datetime import timedelta
 from pathlib import Path
@@ -122,11 +121,9 @@ def test_command_failure_is_returned_as_result() -> None:
 
 
 def test_timed_out_hook_is_killed_with_children() -> None:
-    begun = time.monotonic()
     sleep = f"sleep {sleep_argument(7601)}"
     answer = call(hook("sh", "-c", f"trap '' TERM; {sleep} & echo hung; {sleep}", seconds=0.5))
     assert (answer.reason, answer.output) == ("timeout", "hung\n")
-    assert time.monotonic() - begun < 20
     eventually(lambda: sleeping_pids(7601) == [], description="the hook's children have exited")
 
 

@@ -10,6 +10,7 @@ from oah.core.model.ids import WorkspaceId
 from oah.core.model.run import OnBusy
 from oah.errors import LimitReached, RequestError
 from oah.ports.store.protocol import AcceptedRun
+from tests.support.clock import Countdown
 from tests.support.store_driver import StoreDriver
 
 WS = WorkspaceId("ws_rate")
@@ -33,6 +34,7 @@ def accepted(answers: list[AcceptedRun | RequestError]) -> list[bool]:
 
 
 def test_submit_over_burst_gets_retry_after(store_driver: StoreDriver) -> None:
+    countdown = Countdown(timedelta(minutes=1))
     limited(store_driver)
     assert accepted(send(store_driver, "a", "b")) == [True, True]
     answers = send(store_driver, "a", "a", "b")
@@ -40,7 +42,7 @@ def test_submit_over_burst_gets_retry_after(store_driver: StoreDriver) -> None:
     refused = answers[1]
     assert isinstance(refused, LimitReached) and refused.code == "rate_limited"
     assert refused.retry_after is not None
-    assert timedelta(seconds=50) < refused.retry_after <= timedelta(minutes=1)
+    assert countdown.may_have(refused.retry_after)
     store_driver.audit()
 
 

@@ -21,6 +21,7 @@ from oah.core.model.run import (
 )
 from oah.core.model.session import HoldReason, SessionState
 from oah.ports.store.protocol import RetryPlan, RunFence, RunTransitionResult, SessionHeld, Settlement, StartedRun
+from tests.support.clock import Countdown
 from tests.support.store_driver import EPOCH, StoreDriver, fence_of, started
 
 S1 = SessionId("s1")
@@ -53,11 +54,12 @@ def pass_time(store_driver: StoreDriver) -> None:
 
 
 def test_strict_order_holds_session_for_retry(store_driver: StoreDriver) -> None:
+    countdown = Countdown(MINUTE)
     for run_id in ("a", "b", "c"):
         store_driver.submit(run_id=run_id)
     after = fail(store_driver, store_driver.start())
     assert (after.applied, after.status, after.held) == (True, RunStatus.QUEUED, (HoldReason.BACKOFF,))
-    assert after.until_in is not None and timedelta(seconds=55) < after.until_in <= MINUTE
+    assert after.until_in is not None and countdown.may_have(after.until_in)
     assert after.due is None
     held = store_driver.try_start(store_driver.claim())[0]
     assert isinstance(held, SessionHeld) and held.until_in is not None and held.until_in <= MINUTE
@@ -72,13 +74,14 @@ def test_strict_order_holds_session_for_retry(store_driver: StoreDriver) -> None
 
 
 def test_skip_failed_lets_later_runs_proceed(store_driver: StoreDriver) -> None:
+    countdown = Countdown(MINUTE)
     store_driver.submit(run_id="a", order_mode=OrderMode.SKIP_FAILED, run_class=RunClass.BACKGROUND)
     store_driver.submit(run_id="b")
     after = fail(store_driver, store_driver.start())
     assert (after.held, after.waiting) == ((), ReadyClass.INTERACTIVE)
     assert after.due is not None
     assert (after.due.run_id, after.due.session_id, after.due.ready_class) == ("a", S1, ReadyClass.BACKGROUND)
-    assert timedelta(seconds=55) < after.due.due_in <= MINUTE
+    assert countdown.may_have(after.due.due_in)
     assert [run.run_id for run in store_driver.store.queues.list_deferred_runs(after=None, limit=9)] == ["a"]
     assert [
         each.run.id for each in store_driver.store.queues.pending_enqueue(EPOCH, older_than=timedelta(0), limit=9)
@@ -106,6 +109,7 @@ def test_delay_counts_from_the_recorded_end_of_the_attempt(store_driver: StoreDr
 
 
 def test_retry_records_failed_attempt(store_driver: StoreDriver) -> None:
+    countdown = Countdown(MINUTE)
     store_driver.submit(run_id="a", start_timeout=timedelta(hours=1))
     after = fail(store_driver, store_driver.start())
     run = store_driver.run("a")
@@ -113,7 +117,7 @@ def test_retry_records_failed_attempt(store_driver: StoreDriver) -> None:
     assert (run.worker_id, run.claim_token, run.started_at, run.ended_at) == (None, None, None, None)
     assert (run.error, run.exit_code) == (RunError("exit_nonzero", "exit status 3"), 3)
     assert (run.max_retries, run.position, run.start_by) == (3, 1, None)
-    assert run.due_at is not None and timedelta(seconds=50) < run.due_at - datetime.now(UTC) < 2 * MINUTE
+    assert run.due_at is not None and countdown.may_have(run.due_at - datetime.now(UTC))
     (attempt,) = store_driver.store.runs.list_attempts(RunId("a"))
     assert (attempt.outcome, attempt.recording_blob) == ("failed", "rec") and attempt.ended_at is not None
     assert store_driver.store.owners.get_owners([S1]) == []

@@ -24,6 +24,7 @@ from oah.ports.store.protocol import (
     StartClaim,
     StartedRun,
 )
+from tests.support.clock import Countdown
 from tests.support.store_driver import EPOCH, StoreDriver, fence_of, started
 
 
@@ -45,6 +46,7 @@ def test_start_picks_first_eligible_run_and_records_owner(store_driver: StoreDri
 
 
 def test_every_session_of_a_batch_gets_its_own_answer(store_driver: StoreDriver) -> None:
+    countdown = Countdown(timedelta(minutes=30))
     for name in ("active", "held", "suspect", "empty", "parked", "good"):
         store_driver.session(name)
         if name != "empty":
@@ -55,17 +57,17 @@ def test_every_session_of_a_batch_gets_its_own_answer(store_driver: StoreDriver)
     store_driver.start("suspect")
     store_driver.recover(store_driver.owner("suspect"), suspect=True)
     store_driver.store.sessions.hold_session(
-        SessionId("held"), None, HoldReason.BACKOFF, until_in=timedelta(seconds=30)
+        SessionId("held"), None, HoldReason.BACKOFF, until_in=timedelta(minutes=30)
     )
     names = ["good", "held", "active", "nowhere", "suspect", "empty", "parked"]
     replies = store_driver.try_start(*(store_driver.claim(name, suspect=False) for name in names), worker="w.3")
     good, held, active, nowhere, suspect, empty, parked = replies
     assert started(good).run.id == "good-1"
     assert isinstance(held, SessionHeld) and held.reasons == (HoldReason.BACKOFF,)
-    assert held.until_in is not None and timedelta(seconds=25) < held.until_in <= timedelta(seconds=30)
+    assert held.until_in is not None and countdown.may_have(held.until_in)
     assert isinstance(active, AlreadyActive)
     assert (active.worker_id, active.token, active.parked) == ("w.1", running.run.claim_token, False)
-    assert timedelta(0) <= active.age < timedelta(seconds=20)
+    assert countdown.may_have(timedelta(minutes=30) - active.age)
     assert nowhere == NothingEligible(SessionId("nowhere"))
     assert suspect == SessionSuspect(SessionId("suspect"))
     assert empty == NothingEligible(SessionId("empty"))

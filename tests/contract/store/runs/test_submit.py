@@ -14,6 +14,7 @@ from oah.core.model.run import OnBusy, ReadyClass, RunClass, RunStatus
 from oah.core.model.session import HoldReason
 from oah.errors import Conflict, InvalidRequest, LimitReached, NotFound
 from oah.ports.store.protocol import SubmitLimits
+from tests.support.clock import Countdown
 from tests.support.store_driver import LANE, StoreDriver, accepted
 
 
@@ -90,6 +91,7 @@ def test_a_session_of_another_workspace_is_not_found(store_driver: StoreDriver) 
 
 
 def test_a_delayed_run_is_deferred_with_its_remaining_time(store_driver: StoreDriver) -> None:
+    countdown = Countdown(timedelta(minutes=1))
     late, soon, past, none = (
         accepted(answer)
         for answer in store_driver.send(
@@ -100,7 +102,7 @@ def test_a_delayed_run_is_deferred_with_its_remaining_time(store_driver: StoreDr
         )
     )
     assert late.run.deferred and late.due_in is not None
-    assert timedelta(seconds=59) < late.due_in <= timedelta(seconds=60)
+    assert countdown.may_have(late.due_in)
     assert soon.run.deferred and soon.due_in is not None and timedelta(minutes=59) < soon.due_in
     assert not past.run.deferred and past.due_in is None
     assert not none.run.deferred and none.due_in is None

@@ -58,10 +58,9 @@ def test_zero_width_characters_do_not_hide_text() -> None:
 
 @pytest.mark.parametrize("marks", ["\u0301", "\u0301\u0316"])
 def test_combining_character_flood_is_not_quadratic(marks: str) -> None:
-    begun = time.monotonic()
+    """A quadratic scan would take hours, and reach the time limit of every test."""
     screen = render_screen(("e" + marks * 100_000).encode() + b"x", piece=100)
     assert screen.lines[0].endswith("x") and len(screen.lines[0]) < 20
-    assert time.monotonic() - begun < 20, "a quadratic scan would take hours"
 
 
 def test_cursor_report_accounts_for_wide_characters() -> None:

@@ -1,7 +1,6 @@
 """Tests for locating agent programs and checking their versions."""
 
 import os
-import time
 from datetime import timedelta
 from pathlib import Path
 
@@ -48,11 +47,9 @@ def test_a_missing_program_is_a_fault(tmp_path: Path) -> None:
 
 
 def test_slow_or_failing_version_check_yields_no_version(tmp_path: Path) -> None:
-    _program(tmp_path, "slow", "sleep 60")
+    _program(tmp_path, "slow", "sleep 60; echo 1.2.3")
     _program(tmp_path, "dumb", "exit 3")
-    begun = time.monotonic()
     found = VersionProbe(f"{tmp_path}:/usr/bin:/bin").probe_all([_profile("slow"), _profile("dumb")], within=SHORT)
-    assert time.monotonic() - begun < 10
     assert [found[name].version for name in ("slow", "dumb")] == [None, None]
     assert [found[name].mismatch for name in ("slow", "dumb")] == [None, None]
 
