@@ -17,6 +17,7 @@ from oah.errors import InvalidRequest
 from oah.ports.store.scaling import ScaleTarget
 from oah.services.monitoring.pool_load import PoolLoadReader
 from oah.services.scaling.autoscaler import Autoscaler, ScaleRules, SingleUsePool
+from oah.services.scaling.pod_keeper import PodKeeper
 from oah.settings import PoolScaleSettings, Settings
 
 
@@ -43,15 +44,16 @@ def build_autoscalers(resources: ProcessResources, *, trust: timedelta) -> list[
             ids=resources.ids,
             telemetry=resources.telemetry,
             holder=resources.holder,
-            single_use=_build_single_use(resources.settings, pool, pool_settings),
+            single_use=_build_single_use(resources, pool, pool_settings),
         )
         for pool, pool_settings in resolve_scaled_pools(resources.settings).items()
     ]
 
 
-def _build_single_use(settings: Settings, pool: str, own: PoolScaleSettings) -> SingleUsePool | None:
+def _build_single_use(resources: ProcessResources, pool: str, own: PoolScaleSettings) -> SingleUsePool | None:
     if not own.single_use:
         return None
+    settings = resources.settings
     section = apply_pool_overrides(settings.kubernetes, own)
     if settings.scale.target != "kubernetes" or section.kind != "Deployment":
         raise InvalidRequest(
@@ -60,7 +62,17 @@ def _build_single_use(settings: Settings, pool: str, own: PoolScaleSettings) -> 
             hint="set OAH_SCALE__TARGET=kubernetes, and the pool's kind to Deployment",
         )
     target = build_kubernetes_target(settings.model_copy(update={"kubernetes": section}))
-    return SingleUsePool(spares=own.spares, delete_worker=target.delete_worker)
+    keeper = PodKeeper(
+        pool=pool,
+        pods=target,
+        owners=resources.store.owners,
+        commands=resources.store.commands,
+        broker=resources.broker,
+        recover=resources.build_recovery(),
+        telemetry=resources.telemetry,
+        holder=resources.holder,
+    )
+    return SingleUsePool(spares=own.spares, delete_worker=target.delete_worker, keep_pods=keeper)
 
 
 def _capped_slot_weights(resources: ProcessResources, own: PoolScaleSettings) -> Callable[[str], int]:

@@ -5,10 +5,12 @@ from __future__ import annotations
 import logging
 import os
 import socket
+import tempfile
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from functools import partial
+from pathlib import Path
 
 from oah import __version__
 from oah.adapters.agents.drivers.base import DriverContext
@@ -25,6 +27,7 @@ from oah.adapters.inprocess.noop import AgentsByProfile, NoopAgentFactory
 from oah.adapters.sql.outcome_spool import SqliteOutcomeSpool
 from oah.adapters.system.cipher import sign_rs256
 from oah.adapters.system.container import CgroupContainer
+from oah.adapters.system.disk_quota import DiskQuota
 from oah.adapters.system.host_stats import HostStatsSampler
 from oah.adapters.system.process_stats import ProcessStatsSampler
 from oah.bootstrap.agent_path import agent_path
@@ -142,10 +145,12 @@ def build_worker(
     context = build_worker_context(replace(resources, blobs=blobs), identity, worker_id, programs, callbacks)
     serves_own_sandbox = any(context.profile(lane.profile).has_own_sandbox for lane in context.lanes)
     disks = {settings.data_dir, settings.work_dir or settings.data_dir}
+    ephemeral = {*disks, Path(tempfile.gettempdir())}
+    quota = DiskQuota(section.disk_bytes, ephemeral, resources.clock) if section.disk_bytes else None
     context = replace(
         context,
         protection=probe_protection(settings, serves_own_sandbox=serves_own_sandbox),
-        container=CgroupContainer(disks) if section.guard_limits else None,
+        container=CgroupContainer(disks, quota=quota) if section.guard_limits else None,
         token=None if endpoint is None else endpoint.token,
         preflight=build_worker_preflight(resources, host, worker_id),
         embedded=on_drain is None,

@@ -81,6 +81,8 @@ class WorkerSettings(Section):
     """Limit on the number of each session's processes. Above it, the run fails with `process_limit`."""
     guard_limits: bool = True
     """Stop the largest session when the worker's container is about to run out of memory, processes or disk space."""
+    disk_bytes: int | None = Field(default=None, ge=0)
+    """The pod's limit on ephemeral storage, which the Helm chart sets. The guard then acts before the kubelet does."""
     affinity_seconds: float = Field(default=2, ge=0)
     """How long a run waits for the worker that has its session's warm agent."""
     class_weights: ClassWeights = ClassWeights()

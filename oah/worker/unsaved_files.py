@@ -49,6 +49,10 @@ class UnsavedFiles:
         """Remember a session whose snapshot has failed."""
         self._pending.add(session_id)
 
+    def is_waiting(self) -> bool:
+        """Return whether a snapshot is being taken, or may still succeed."""
+        return bool(self._pending) or self._pass_lock.locked()
+
     def retry(self) -> None:
         """Try each session once, unless the outage continues."""
         with self._pass_lock:

@@ -241,7 +241,7 @@ class Worker(ThreadComponent):
             self._warm_agents,
             self._evictor,
             self._hooks,
-            save_unsaved=self._unsaved.retry,
+            unsaved=self._unsaved,
             crashed=lambda: self._crash is not None,
             grace=lambda: self.grace,
         )

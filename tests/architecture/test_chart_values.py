@@ -165,3 +165,37 @@ def test_seccomp_profile_is_opt_in_and_yields_to_a_pools_own():
     assert profiles == {"default": {"type": "Localhost", "localhostProfile": "oah/worker-v1.json"}, "own": own}
     assert by_name(render(SECRET | {"seccomp": {"enabled": True}}), "DaemonSet")
     assert not by_name(render(SECRET), "DaemonSet")
+
+
+@pytest.mark.parametrize(
+    ("worker", "pool", "grace", "unavailable"),
+    [
+        ({}, {"singleUse": True}, 14400, 0),
+        ({"singleUse": True}, {"drainGraceSeconds": 0}, 0, 0),
+        ({"drainGraceSeconds": 20}, {"singleUse": True}, 20, 0),
+        ({}, {"kind": "Deployment"}, 60, 1),
+    ],
+)
+def test_only_single_use_pods_finish_their_runs_in_an_upgrade_by_default(worker, pool, grace, unavailable):
+    documents = render(SECRET | {"worker": worker, "pools": {"default": pool}})
+    spec = by_name(documents, "Deployment")["oah-worker-default"]["spec"]
+    pod = spec["template"]["spec"]
+    assert spec["strategy"]["rollingUpdate"]["maxUnavailable"] == unavailable
+    assert settings(documents, pod["containers"][0]).worker.drain_grace_seconds == grace
+    assert pod["terminationGracePeriodSeconds"] == grace + 30
+
+
+def test_disk_size_is_requested_and_reaches_the_guard_of_pods_without_a_volume():
+    documents = render(SECRET | {"pools": {"small": {"singleUse": True, "diskSize": "2Gi"}}})
+    [small] = by_name(documents, "Deployment")["oah-worker-small"]["spec"]["template"]["spec"]["containers"]
+    [kept] = by_name(documents, "StatefulSet")["oah-worker-default"]["spec"]["template"]["spec"]["containers"]
+    assert small["resources"] == {
+        "requests": {"cpu": "1", "memory": "1Gi", "ephemeral-storage": "2Gi"},
+        "limits": {"memory": "8Gi", "ephemeral-storage": "2Gi"},
+    }
+    assert settings(documents, small).worker.disk_bytes and not settings(documents, kept).worker.disk_bytes
+
+
+def test_cluster_can_assign_the_user_ids():
+    assert "10001" in str(render(SECRET | {"worker": {"restricted": True}}))
+    assert "10001" not in str(render(SECRET | {"worker": {"restricted": True}, "fixedUserIds": False}))

@@ -45,6 +45,7 @@ PATH = re.compile(
     r"/(?:api/v1|apis/(?P<group>[\w.]+)/v1)/namespaces/(?P<namespace>[\w-]+)/(?P<resource>[a-z]+)"
     r"(?:/(?P<name>[\w.-]+)(?:/(?P<sub>\w+))?)?"
 )
+_WRITES = {"POST": "create", "PUT": "update", "PATCH": "patch", "DELETE": "delete"}
 REVIEWS = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews"
 
 
@@ -309,7 +310,7 @@ class KubeApi:
         key = (found["group"] or "", found["resource"]) if found else ("", "")
         if found is None or key not in KINDS or found["namespace"] != NAMESPACE or found["sub"] not in (None, "scale"):
             raise Refusal(404, "NotFound", "the server could not find the requested resource")
-        verb = {"POST": "create", "PUT": "update", "PATCH": "patch", "GET": "get" if found["name"] else "list"}[method]
+        verb = _WRITES.get(method) or ("get" if found["name"] else "list")
         whole = found["resource"] + (f"/{found['sub']}" if found["sub"] else "")
         self._allow(account, f"{verb} {whole}{'.' + key[0] if key[0] else ''}")
         with self.lock:
@@ -346,6 +347,9 @@ class KubeApi:
         if (resource, name) not in self.objects:
             raise Refusal(404, "NotFound", f'{resource} "{name}" not found')
         now = self.objects[resource, name]
+        if verb == "delete":
+            self._delete(name)
+            return now
         if verb == "get":
             return _scale(now) if sub else now
         _same(kind if sub is None else "Scale", name, data)
@@ -438,7 +442,7 @@ class _Handler(BaseHTTPRequestHandler):
         except (BrokenPipeError, ConnectionResetError):
             self.close_connection = True
 
-    do_GET = do_POST = do_PUT = do_PATCH = handle_one
+    do_GET = do_POST = do_PUT = do_PATCH = do_DELETE = handle_one
 
     def _send(self, code: int, headers: Mapping[str, str], body: bytes) -> None:
         self.send_response(code)
@@ -468,7 +472,7 @@ _JSON = {"Content-Type": "application/json"}
 
 
 def _body(method: str, headers: Mapping[str, str], body: bytes) -> Document:
-    if method == "GET":
+    if method in ("GET", "DELETE"):
         return {}
     kind = headers.get("Content-Type", "")
     if method != "PATCH" and kind != "application/json":

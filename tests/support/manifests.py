@@ -151,7 +151,10 @@ def environment(documents: list[Document], container: Document) -> dict[str, str
         if "configMapRef" in source:
             found |= by_name(documents, "ConfigMap")[source["configMapRef"]["name"]]["data"]
     for each in container.get("env") or ():
-        found[each["name"]] = each.get("value") or each["valueFrom"]["fieldRef"]["fieldPath"]
+        if "resourceFieldRef" in each.get("valueFrom", ()):
+            found[each["name"]] = str(2**30)
+        else:
+            found[each["name"]] = each.get("value") or each["valueFrom"]["fieldRef"]["fieldPath"]
     return found
 
 

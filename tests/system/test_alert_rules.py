@@ -49,6 +49,8 @@ FAULTS = {
     "OahRolloutFailed": {'oah_rollouts_total{state="failed"}': "0+1"},
     "OahRolloutStuck": {"oah_rollouts_open": 1},
     "OahScalingFails": {"oah_scale_target_failures_total": "0+1"},
+    "OahPodsCannotStart": {"oah_pods_cannot_start": 1},
+    "OahPodsExceedLimits": {'oah_dead_pods_total{cause="disk_limit"}': "0+1"},
     "OahDrainsForHours": {'oah_scale_units{what="going"}': 1},
     "OahBusDeadLetters": {"oah_bus_dlq_messages": 1},
     "OahBusUndelivered": {"oah_bus_oldest_undelivered_seconds": 3601},

@@ -58,6 +58,9 @@ sharedStorage:
   storageClass: ""
   size: 50Gi
 
+# Run as user and group 10001. Turn this off where the cluster assigns the IDs, as OpenShift does.
+fixedUserIds: true
+
 serviceAccount:
   annotations: {} # applied to all service accounts
 
@@ -170,7 +173,9 @@ worker:
   slots: 8
   slotsMin: null # if set, slots open on demand between this and `slots`
   # Time for runs to finish when a pod stops, after which drainThen applies. The pod's grace period is 30 s longer.
-  drainGraceSeconds: 60
+  drainGraceSeconds: null # 60, or 4 hours with singleUse
+  # The disk that a pod without a persistent volume requests and may use, such as 20Gi. It includes /tmp and sidecars.
+  diskSize: ""
   drainThen: requeue # or fail, or wait until the pod is killed
   image: {} # overrides parts of `image`, for example {repository: oah-agents}
   # Pass the Pod Security level `restricted`. Worker and agents then share uid 10001, and agentUid is ignored.

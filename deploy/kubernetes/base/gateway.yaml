@@ -50,4 +50,4 @@ metadata:
   labels: {app: oah, process: gateway}
 spec:
   selector: {app: oah, process: gateway}
-  ports: [{name: nats, port: 4222, targetPort: nats}, {name: http, port: 8222, targetPort: http}]
+  ports: [{name: nats, port: 4222, targetPort: nats, appProtocol: tcp}, {name: http, port: 8222, targetPort: http}]

@@ -61,7 +61,7 @@ def parse_ordinal(name: str) -> int:
 
 def parse_workload_pods(documents: Iterable[Mapping[str, Any]], *, kind: str, name: str) -> list[Pod]:
     """Return the workload's live pods in removal order, newest first on ties."""
-    found = [_parse_pod(each) for each in documents if _is_alive(each) and _is_owned_by(each, kind=kind, name=name)]
+    found = [_parse_pod(each) for each in documents if is_alive(each) and is_owned_by(each, kind=kind, name=name)]
     found.sort(key=lambda pod: pod.created, reverse=True)
     return sorted(found, key=lambda pod: pod.rank())
 
@@ -81,12 +81,13 @@ def find_pods_at_risk(pods: Sequence[Pod], *, keep: int, victims: frozenset[str]
     return [pod for pod in pods if removed and rank(pod) <= removed[-1] and pod.name not in victims]
 
 
-def _is_alive(document: Mapping[str, Any]) -> bool:
+def is_alive(document: Mapping[str, Any]) -> bool:
+    """Return whether a pod has neither ended nor begun to terminate."""
     ended = (document.get("status") or {}).get("phase") in ("Succeeded", "Failed")
     return not ended and not document["metadata"].get("deletionTimestamp")
 
 
-def _is_owned_by(document: Mapping[str, Any], *, kind: str, name: str) -> bool:
+def is_owned_by(document: Mapping[str, Any], *, kind: str, name: str) -> bool:
     """Return whether the workload controls the pod.
 
     A Deployment's ReplicaSet is matched by its name, `<deployment>-<hash>`, because fetching it would need another

@@ -7,11 +7,13 @@ known to be idle could be removed.
 
 from __future__ import annotations
 
+import contextlib
 import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import timedelta
 from typing import Any
 
+from oah.adapters.kubernetes import pod_status
 from oah.adapters.kubernetes.client import KubernetesClient, KubernetesConflict, KubernetesNotFound, KubernetesRejected
 from oah.adapters.kubernetes.pods import (
     DELETION_COST,
@@ -19,10 +21,13 @@ from oah.adapters.kubernetes.pods import (
     READY_RANK,
     Pod,
     find_pods_at_risk,
+    is_alive,
+    is_owned_by,
     parse_ordinal,
     parse_workload_pods,
 )
 from oah.adapters.kubernetes.workload import Workload, WorkloadSelector, find_workload
+from oah.core.model.pods import Restart
 from oah.errors import Broken, Unavailable
 from oah.ports.store.scaling import TargetState
 
@@ -42,7 +47,7 @@ milliseconds but is not guaranteed.
 
 
 class KubernetesTarget:
-    """`ScaleTarget` that identifies workers by pod name. Not thread-safe."""
+    """`ScaleTarget` and `PodControl` that identifies workers by pod name. Not thread-safe."""
 
     name = "kubernetes"
 
@@ -104,19 +109,32 @@ class KubernetesTarget:
 
     def delete_worker(self, name: str) -> None:
         """Delete a member's pod, which the workload then replaces. Raises Unavailable or Broken."""
-        try:
+        with _changing_pod(name):
             self._cluster.delete_pod(name)
-        except KubernetesNotFound:
-            log.debug("pod %s is already gone", name)
-        except KubernetesRejected as error:
-            raise Broken(error.message, code=error.code, hint=error.hint) from error
+
+    def keep_node(self, name: str) -> None:
+        """Ask node autoscalers not to evict a pod. Raises Unavailable or Broken."""
+        with _changing_pod(name):
+            self._cluster.annotate(name, pod_status.KEEP_NODE)
+
+    def mark_reported(self, name: str, restart: Restart) -> None:
+        """Record in the pod that a restart was reported. Raises Unavailable or Broken."""
+        with _changing_pod(name):
+            self._cluster.annotate(name, {pod_status.REPORTED_RESTART + restart.container: str(restart.count)})
 
     def close(self) -> None:
         """Close the connections."""
         self._cluster.close()
 
     def _state(self, workload: Workload) -> TargetState:
-        pods = self._pods(workload)
+        documents = [
+            each
+            for each in self._cluster.list_pods(workload.selector)
+            if is_owned_by(each, kind=workload.kind, name=workload.name)
+        ]
+        pods = parse_workload_pods(documents, kind=workload.kind, name=workload.name)
+        starts = [pod_status.read_start(each) for each in documents if is_alive(each)]
+        starts.append(pod_status.read_refused_creation(workload.document))
         pod_count = len(pods)
         if workload.kind == "StatefulSet":
             end = workload.first_ordinal + workload.size
@@ -137,6 +155,8 @@ class KubernetesTarget:
             members={pod.name: pod.name for pod in pods},
             settled=workload.observed and same and pod_count == workload.size,
             detail=detail,
+            starts=tuple(filter(None, starts)),
+            pods=tuple(pod_status.read_pod(each) for each in documents if not pod_status.is_vanishing(each)),
         )
 
     def _pods(self, workload: Workload) -> list[Pod]:
@@ -209,6 +229,18 @@ class KubernetesTarget:
             log.info("scaled", extra={"workload": f"{kind}/{name}", "was": previous_size, "size": size})
             return
         raise Unavailable(f"cannot scale {kind} {name}: too many conflicting updates", code="kubernetes_conflict")
+
+
+@contextlib.contextmanager
+def _changing_pod(name: str) -> Iterator[None]:
+    try:
+        yield
+    except KubernetesNotFound:
+        log.debug("pod %s is already gone", name)
+    except KubernetesConflict as error:
+        raise Unavailable(error.message, code="kubernetes_conflict") from error
+    except KubernetesRejected as error:
+        raise Broken(error.message, code=error.code, hint=error.hint) from error
 
 
 def _highest_ordinals(members: Sequence[str], end: int, count: int) -> list[str]:

@@ -114,6 +114,14 @@ SCALING = (
         outcome=of("begun", "scaled", "draining", "held", "overtaken", "failed"),
     ),
     counter("oah_scale_target_failures_total", "Failed calls to a scale target", pool=None, target=None),
+    gauge("oah_pods_cannot_start", "1 while new pods of a pool cannot start (leader)", pool=None),
+    counter(
+        "oah_dead_pods_total",
+        "Single-use pods that Kubernetes ended, by the limit that they exceeded",
+        pool=None,
+        cause=of("disk_limit", "memory_limit", "other"),
+    ),
+    counter("oah_pod_restarts_total", "Container restarts in single-use pods that were reported to runs", pool=None),
 )
 
 

@@ -10,9 +10,15 @@ from pathlib import Path
 
 import psutil
 
+from oah.adapters.system.disk_quota import DiskQuota
 from oah.adapters.system.hidden_task_limit import HiddenTaskLimit
 from oah.adapters.system.host_stats import CGROUPS, MEMBERSHIP, list_cgroups, read_counters, read_used_memory
 from oah.core.policy.fleet.container_limits import Limited, Supply
+
+_UNLIMITED_BYTES = 2**62
+"""Version 1 shows the absence of a limit as a number close to 2**63."""
+_NODE_MEMORY_SHARE = 0.1
+"""The share of a node's memory that is left to the kubelet's threshold, if the node is smaller than the limit."""
 
 
 class CgroupContainer:
@@ -22,13 +28,18 @@ class CgroupContainer:
         self,
         directories: Collection[Path],
         *,
+        quota: DiskQuota | None = None,
         groups: Path = CGROUPS,
         membership: Path = MEMBERSHIP,
         free_swap: Callable[[], int] = lambda: psutil.swap_memory().free,
+        machine_memory: Callable[[], tuple[int, int]] = lambda: psutil.virtual_memory()[:2],
     ) -> None:
+        """Initialise the container. `machine_memory` returns the machine's total and available bytes."""
+        self._quota = quota
+        self._machine_memory = machine_memory
         self._directories = directories
         self._free_swap = free_swap
-        self._machine_bytes = psutil.virtual_memory().total
+        self._machine_bytes = machine_memory()[0]
         self._memory_cgroups = list(list_cgroups(groups, membership, "memory"))
         self._task_cgroups = [each for each in list_cgroups(groups, membership, "pids") if (each / "pids.max").exists()]
         # The machine's root cgroup has no pids.max. A mount point that has one hides its ancestors.
@@ -48,7 +59,8 @@ class CgroupContainer:
 
     def disk(self) -> Supply | None:
         """Return the space on the fullest disk. A disk without free inodes has none."""
-        return _find_tightest(_read_each(_read_disk, self._directories))
+        disk = _find_tightest(_read_each(_read_disk, self._directories))
+        return disk if disk is None or self._quota is None else self._quota.narrow(disk)
 
     def count_oom_kills(self) -> int:
         """See ports.resources.Container."""
@@ -61,8 +73,11 @@ class CgroupContainer:
     def _read_memory(self, cgroup: Path) -> Supply | None:
         is_v2 = (cgroup / "memory.max").exists()
         limit = _read_number(cgroup / ("memory.max" if is_v2 else "memory.limit_in_bytes"), sys.maxsize)
-        if limit >= self._machine_bytes:
+        if limit >= _UNLIMITED_BYTES:
             return None
+        if limit >= self._machine_bytes:
+            total, available = self._machine_memory()
+            return Supply(Limited.MEMORY, available + self._free_swap() - int(total * _NODE_MEMORY_SHARE), total)
         used = read_used_memory(cgroup, "memory.current" if is_v2 else "memory.usage_in_bytes")
         # Version 1 does not say which kernel memory is reclaimable. After a build, most of it is.
         used -= _read_number(cgroup / "memory.kmem.usage_in_bytes", 0)

@@ -8,11 +8,13 @@ from typing import TYPE_CHECKING
 
 from oah.cli.doctor.findings import Finding, fail, ok, warn
 from oah.cli.output import format_age
+from oah.core.policy.scaling import pod_start
 
 if TYPE_CHECKING:
     from oah.core import documents
 
 _HINT = "oah controller decisions"
+_START_HINT = "correct the pool's image, sidecars or resources, or the namespace's quota"
 _MAXIMUM_HINT = "raise OAH_SCALE__MAXIMUM, or the pool's scaling.maximum in the Helm chart"
 
 SLOW_DRAIN_THRESHOLD = timedelta(hours=1)
@@ -62,7 +64,12 @@ def is_scaled_to_zero(decisions: Sequence[documents.ScaleDecision]) -> bool:
 def _check_pool(pool: str, decision: documents.ScaleDecision, ready: int, now: datetime) -> Iterator[Finding]:
     detail, inputs = decision.get("detail") or {}, decision.get("inputs") or {}
     outcome, target = decision.get("outcome"), decision.get("target")
-    if outcome == "failed":
+    new_workers = pod_start.read_detail(detail)
+    if new_workers is not None and new_workers.can_start:
+        yield ok("scaling", f"pool {pool}: a new worker is starting: {new_workers.reason}")
+    if detail.get("code") == pod_start.CANNOT_START:
+        yield fail("scaling", f"pool {pool}: new workers cannot start: {detail.get('error')}", _START_HINT)
+    elif outcome == "failed":
         error = detail.get("error") or "the requested size was not applied"
         yield fail("scaling", f"pool {pool}: {target} failed {format_age(decision['at'], now=now)} ago: {error}", _HINT)
     since = [str(each["since"]) for each in (decision.get("going") or {}).values()]

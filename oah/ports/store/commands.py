@@ -32,6 +32,8 @@ class CommandKind(StrEnum):
     """Close the warm agent of session `data.session_id`, which accepts no more runs."""
     LEND = "lend"
     """Free the run's slot while it waits for its children. `data.number` identifies the wait step."""
+    WARN = "warn"
+    """Add the warning `data.text` to every active run."""
     KILL = "kill"
     """Kill a stopping run's agent if it is still alive `data.after_ms` after the worker learned of the stop."""
 

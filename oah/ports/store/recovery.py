@@ -9,7 +9,7 @@ from enum import StrEnum
 
 from oah.core.model.ids import ClaimToken, RunId, SessionId, WorkerId, WorkspaceId
 from oah.core.model.lane import Lane
-from oah.core.model.run import ReadyClass, RunStatus
+from oah.core.model.run import ReadyClass, RunError, RunStatus
 from oah.core.model.session import HoldReason
 from oah.core.policy.recovery.lost_runs import NO_OVERRIDE, Override
 
@@ -71,6 +71,8 @@ class RecoveryWrite:
     """Whether the loss uses a recovery attempt."""
     suspect: bool = False
     """Whether a counted loss makes the run a suspect. An uncounted loss leaves that unchanged."""
+    error: RunError | None = None
+    """The error of a run that fails, if more is known than that its worker was lost."""
 
 
 @dataclass(frozen=True, slots=True)

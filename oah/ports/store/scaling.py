@@ -12,6 +12,7 @@ from datetime import datetime
 from enum import StrEnum
 from typing import Any, Protocol
 
+from oah.core.model.pods import DeadPod, LivePod, PodStart, Restart
 from oah.core.model.scaling import PendingRemoval
 from oah.ports.store.rollouts import NewWorkerCommand
 from oah.ports.store.types import Page
@@ -45,6 +46,8 @@ class TargetState:
         members: Worker names mapped to pod or process names, excluding terminating workers.
         settled: Whether no replica is starting or terminating.
         host: The host of all members, or None if a name alone identifies a worker.
+        starts: The pods whose workers have not started.
+        pods: All pods, including those that are terminating or have ended.
     """
 
     size: int
@@ -52,6 +55,29 @@ class TargetState:
     settled: bool = True
     host: str | None = None
     detail: Mapping[str, Any] = field(default_factory=dict)
+    starts: tuple[PodStart, ...] = ()
+    pods: tuple[LivePod | DeadPod, ...] = ()
+
+
+class PodControl(Protocol):
+    """Changes single pods of a target. A pod that is gone is ignored. Methods raise Unavailable or Broken."""
+
+    @property
+    def name(self) -> str:
+        """The target type."""
+        ...
+
+    def delete_worker(self, name: str) -> None:
+        """Delete a pod. Its workload replaces it."""
+        ...
+
+    def keep_node(self, name: str) -> None:
+        """Ask node autoscalers not to evict a pod."""
+        ...
+
+    def mark_reported(self, name: str, restart: Restart) -> None:
+        """Leave a restart out of the pod's later states."""
+        ...
 
 
 class ScaleTarget(Protocol):

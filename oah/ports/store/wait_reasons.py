@@ -11,6 +11,7 @@ from oah.core.model.group import Pause
 from oah.core.model.home import SessionHome
 from oah.core.model.ids import RunId, SessionId, WorkerId, WorkspaceId
 from oah.core.model.lane import Lane
+from oah.core.model.pods import NewWorkers
 from oah.core.model.session import HoldReason
 from oah.core.policy.monitoring.wait_reasons import BlockingRun, CapUsage
 
@@ -34,6 +35,7 @@ class WaitDetails:
     over_budget_until: datetime | None = None
     subagent: bool = False
     home: SessionHome | None = None
+    new_workers: NewWorkers | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -124,6 +124,7 @@ def _explain_wait(facts: WaitDetails, at: DispatchState) -> WaitReason:
             suspect=facts.suspect,
             subagent=facts.subagent,
             home=facts.home,
+            new_workers=facts.new_workers,
             holds=facts.holds,
             before=facts.before,
             pause=facts.pause,

@@ -7,9 +7,10 @@ killing its leftover processes. An error for one run does not stop the rest of t
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from oah.core.model.ids import WorkerId
+from oah.core.model.run import RunError
 from oah.core.policy.recovery import lost_runs
 from oah.core.policy.recovery.lost_runs import Cancel, DropOwner, Fail, Quarantine, Requeue
 from oah.errors import EpochMismatch, LeaseError, OahError, Unavailable
@@ -83,6 +84,15 @@ class RecoverOwners:
             )
             for owner in orphans
         ]
+        return self._carry_out(writes)
+
+    def fail_runs(self, owners: Sequence[OwnerRow], error: RunError, *, by: str) -> list[RecoveryResult]:
+        """Fail the runs of a worker that is known to be dead through their own fault, whatever their strategy."""
+        failing = [replace(each, run_policy=lost_runs.Override(lost_runs.Strategy.FAIL)) for each in owners]
+        writes = [self._decide(each, cause=error.code, by=by, announced=False, isolate=False) for each in failing]
+        return self._carry_out([replace(each, error=error) for each in writes])
+
+    def _carry_out(self, writes: Sequence[RecoveryWrite]) -> list[RecoveryResult]:
         results = [self._record_result(write, reply) for write, reply in zip(writes, self._apply(writes), strict=True)]
         applied = [DeadLease(each.owner.session_id, each.owner.token) for each in results if each.applied]
         self._release_leases(applied)

@@ -67,10 +67,14 @@ class ScaleRules:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SingleUsePool:
-    """The additions for a pool of single-use workers. After `delete_worker`, the target starts a fresh one."""
+    """The additions for a pool of single-use workers.
+
+    After `delete_worker`, the target starts a fresh one. `keep_pods` acts on what else happened to the pods.
+    """
 
     spares: int
     delete_worker: Callable[[str], None]
+    keep_pods: Callable[[PoolObservation], None]
 
 
 class Autoscaler:
@@ -170,6 +174,7 @@ class Autoscaler:
         signals = replace(observation.view.signals, starting=starting, kept=self._count_kept(observation))
         rules = self._rules.scaling
         if self._single_use is not None:
+            self._single_use.keep_pods(observation)
             uses = [each.use for each in observation.members]
             signals, rules = single_use.adapt_scaling(
                 signals, rules, uses, spares=self._single_use.spares, begun_ready=observation.view.begun_ready
@@ -186,6 +191,8 @@ class Autoscaler:
             self._apply_decision(observation, decision, decision_inputs)
         self._history = decision.history
         self._next_evaluation_at = now + (self._rules.every - DRAIN_POLL_INTERVAL / 2).total_seconds()
+        if self._target is not None:
+            self._recorder.record_start(observation, decision_inputs)
 
     def _replace_spent(self, observation: PoolObservation, pool: SingleUsePool, *, maximum: int) -> None:
         """Delete the spent workers, except those by which the pool is about to shrink to its maximum."""

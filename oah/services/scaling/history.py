@@ -8,6 +8,7 @@ from dataclasses import asdict, replace
 from datetime import timedelta
 from typing import Any
 
+from oah.core.policy.scaling import pod_start
 from oah.core.policy.scaling.sizing import Decision, History, Reason, Rules, Signals
 from oah.errors import OahError
 from oah.ports.clock import Ids
@@ -19,6 +20,9 @@ from oah.services.scaling.observation import PoolObservation
 _DURATIONS = ("oldest_wait", "wait_p95")
 EXTERNAL_RESIZE_REASON = "outside"
 """Decision reason for a resize made outside the autoscaler."""
+
+POD_START_REASON = "pods"
+"""Decision reason for a pool whose new pods cannot start."""
 
 UNAPPLIED_OUTCOMES = (ScaleOutcome.FAILED, ScaleOutcome.HELD)
 
@@ -114,11 +118,13 @@ class ScalingRecorder:
         """The last target size checked against the stored decisions."""
         self._size = 0
         self._may_show_failure = True
+        self._may_show_start = True
 
     def clear(self) -> None:
         """Remove the gauges after losing leadership."""
         for label in _UNIT_LABELS:
             self._telemetry.remove_gauge("oah_scale_units", pool=self._pool, what=label)
+        self._telemetry.remove_gauge("oah_pods_cannot_start", pool=self._pool)
 
     def build_decision(self, current: int, desired: int, reason: str, outcome: ScaleOutcome) -> NewDecision:
         """Build an unsaved decision row."""
@@ -171,10 +177,32 @@ class ScalingRecorder:
         if not self._may_show_failure:
             return
         rows = self._store.list_scale_decisions(DecisionFilter(pool=self._pool, limit=1)).items
-        if rows and rows[0].outcome is ScaleOutcome.FAILED:
+        if rows and rows[0].outcome is ScaleOutcome.FAILED and rows[0].reason != POD_START_REASON:
             row = self.build_decision(size, size, Reason.STEADY, ScaleOutcome.SCALED)
             self._store.add_decision(replace(row, inputs=decision_inputs))
         self._may_show_failure = False
+
+    def record_start(self, observation: PoolObservation, decision_inputs: Mapping[str, Any]) -> None:
+        """Make the last decision say whether the pool's new pods are starting or cannot start.
+
+        Only the beginning and the end of a failure add a decision, because pods start all the time.
+        """
+        workers, size = observation.new_workers, observation.state.size
+        cannot_start = workers is not None and not workers.can_start
+        self._telemetry.gauge("oah_pods_cannot_start", int(cannot_start), pool=self._pool)
+        if workers is None and not self._may_show_start:
+            return
+        last = next(iter(self._store.list_scale_decisions(DecisionFilter(pool=self._pool, limit=1)).items), None)
+        is_first = last is None and workers is not None
+        if is_first or cannot_start != (last is not None and last.reason == POD_START_REASON):
+            reason = POD_START_REASON if cannot_start else Reason.STEADY
+            row = self.build_decision(size, size, reason, ScaleOutcome.FAILED if cannot_start else ScaleOutcome.SCALED)
+            inputs = {**decision_inputs, "staying": size}
+            self._store.add_decision(replace(row, inputs=inputs, detail=pod_start.write_detail({}, workers)))
+            self._telemetry.count("oah_scale_decisions_total", pool=self._pool, reason=reason, outcome=str(row.outcome))
+        elif last is not None and (detail := pod_start.write_detail(last.detail, workers)) != last.detail:
+            self._store.update_decision(last, outcome=last.outcome, detail=detail, going=last.going, by=self._holder)
+        self._may_show_start = workers is not None
 
     def record_failure(self, error: OahError) -> None:
         """Count a target failure. Log and store it only if it differs from the ongoing failure."""

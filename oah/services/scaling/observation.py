@@ -8,8 +8,10 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 
 from oah.core.model.ids import WorkerId, worker_name
+from oah.core.model.pods import NewWorkers, StartStage
 from oah.core.model.scaling import PendingRemoval
 from oah.core.model.worker import WorkerReport
+from oah.core.policy.scaling import pod_start
 from oah.core.policy.scaling.pool_capacity import sum_capacity
 from oah.core.policy.scaling.scale_down import Member
 from oah.errors import Broken, Conflict, OahError, Unavailable
@@ -61,6 +63,7 @@ class PoolObservation:
     """How long requested units have been missing from the target."""
     foreign_for: timedelta | None = None
     """How long the open decision has belonged to another target, or None if it does not."""
+    new_workers: NewWorkers | None = None
 
     @property
     def reliable(self) -> bool:
@@ -138,7 +141,9 @@ class PoolObserver:
         members = tuple(self._build_member(name, reports.get(name), row, db_now) for name in state.members)
         if view.signals.waiting and state.host is None:  # on a single host, any worker can wake a run
             members = _mark_tied(members, self._store.questions.list_tied_workers())
-        observation = PoolObservation(state, self._block_drained(view, members), members, row)
+        observation = PoolObservation(
+            state, self._block_drained(view, members), members, row, new_workers=self._summarize_starts(state)
+        )
         foreign = row is not None and row.target != (NO_SCALE_TARGET if target is None else target.name)
         foreign_for = timedelta(seconds=self.track_duration("foreign", "", holds=foreign))
         pending_for = timedelta(seconds=self.track_duration("lacking", "", holds=observation.pending_units > 0))
@@ -156,6 +161,13 @@ class PoolObserver:
     def database_now(self) -> datetime:
         """Return the database's current time."""
         return datetime.fromtimestamp(self._store.now(), UTC)
+
+    def _summarize_starts(self, state: TargetState) -> NewWorkers | None:
+        waited = {
+            each.pod: self.track_duration("unscheduled", each.pod, holds=each.stage is StartStage.UNSCHEDULED)
+            for each in state.starts
+        }
+        return pod_start.summarize_starts(state.starts, lambda pod: timedelta(seconds=waited[pod]))
 
     def _block_drained(self, view: PoolView, members: Iterable[Member]) -> PoolView:
         """Treat a worker that stays after an operator's drain like a cordoned one.

@@ -89,7 +89,7 @@ class ContainerGuard:
             # The killed process is gone, so only the peaks still show which session was the largest.
             largest = max(meters, key=lambda meter: meter.peak_memory_bytes, default=None)
             self._was_largest = WeakKeyDictionary({meter: meter is largest for meter in meters})
-            _warn_active_runs(self._context, container_limits.KERNEL_KILL_WARNING)
+            warn_active_runs(self._context, container_limits.KERNEL_KILL_WARNING)
 
     def _relieve(self, supply: Supply) -> None:
         if self._awaits_exit() or self._kill_idle_agents():
@@ -140,7 +140,7 @@ class DiskGuard:
             self._measure_below = math.inf
             return _IDLE_INTERVAL if supply is None or supply.free > 8 * supply.reserve else None
         if supply.free < _FULL_DISK_BYTES:
-            _warn_active_runs(self._context, container_limits.DISK_FULL_WARNING)
+            warn_active_runs(self._context, container_limits.DISK_FULL_WARNING)
         if supply.free < self._measure_below:  # Measuring reads every directory, so it waits for further growth.
             self._measure_below = 0
             self._stop_fastest(supply)
@@ -162,7 +162,8 @@ def _stop(context: WorkerContext, session_id: str, supply: Supply, used: int) ->
     context.telemetry.count("oah_sessions_stopped_total", resource=supply.resource.value)
 
 
-def _warn_active_runs(context: WorkerContext, text: str) -> None:
+def warn_active_runs(context: WorkerContext, text: str) -> None:
+    """Add a warning to the result of every attempt that the worker is running."""
     for meter in context.resources.meters().values():
         if text not in meter.warnings:
             meter.warnings.append(text)

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from oah.core.model.drain import parse_drain_options
 from oah.errors import Unavailable
 from oah.ports.store.commands import CommandKind, WorkerCommand
+from oah.worker.capacity.container_guard import warn_active_runs
 from oah.worker.context import WorkerContext
 from oah.worker.control.cordons import CordonState
 from oah.worker.control.drain import DrainController
@@ -76,5 +77,7 @@ class CommandHandler:
                 self._cordons.cordon_until_restart()
             case CommandKind.ROLLOUT:
                 self._rollout.begin()
+            case CommandKind.WARN:
+                warn_active_runs(self._context, str(command.data["text"]))
             case CommandKind.KILL | CommandKind.CLOSE | CommandKind.STEER | CommandKind.INPUT | CommandKind.LEND:
                 self._run_commands(command)

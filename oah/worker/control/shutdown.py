@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import math
 import threading
 from collections.abc import Callable, Sequence
 from datetime import timedelta
@@ -29,6 +30,7 @@ from oah.worker.leases.renewal import HealthMonitor
 from oah.worker.state.assignments import Drain
 from oah.worker.state.waiting_runs import WaitingRuns
 from oah.worker.state.warm_agents import WarmAgents
+from oah.worker.unsaved_files import UnsavedFiles
 
 log = logging.getLogger(__name__)
 
@@ -73,7 +75,7 @@ class WorkerShutdown:
         evictor: WarmAgentEvictor,
         hooks: HookRunner,
         *,
-        save_unsaved: Callable[[], None],
+        unsaved: UnsavedFiles,
         crashed: Callable[[], bool],
         grace: Callable[[], timedelta],
     ) -> None:
@@ -86,7 +88,7 @@ class WorkerShutdown:
         self._warm_agents = parked
         self._evictor = evictor
         self._hooks = hooks
-        self._save_unsaved = save_unsaved
+        self._unsaved = unsaved
         self._crashed = crashed
         self._grace = grace
         self.drains = DrainController(
@@ -101,6 +103,7 @@ class WorkerShutdown:
 
     def __call__(self, components: Sequence[Component]) -> None:
         """Drain the worker, record the outcomes, then stop the components in the given order."""
+        started_at = self._context.clock.monotonic()
         self._claimer.draining = True
         self.questions.begin_shutdown()
         log.info("worker %s drains", self._context.worker_id)
@@ -119,7 +122,7 @@ class WorkerShutdown:
         self._close_warm_agents()
         self.wait_idle(KILL_TIMEOUT_SECONDS)
         self._flush()
-        self._retry_snapshots()
+        self._retry_snapshots(started_at)
         self._wait_until(lambda: self._hooks.idle, HOOK_TIMEOUT_SECONDS)
         self._stop_components(components)
         self._context.agent_host.stop()
@@ -176,10 +179,20 @@ class WorkerShutdown:
             log.warning("the database or Redis is unavailable; saving finished results to disk")
             self._settler.spool_pending()
 
-    def _retry_snapshots(self) -> None:
-        """Give failed snapshots a last try, because this disk may end with the worker."""
-        thread = start_thread(self._save_unsaved, name="last-saves")
+    def _retry_snapshots(self, shutdown_at: float) -> None:
+        """Give failed snapshots a last try, because this disk may end with the worker.
+
+        A single-use worker's disk certainly does, so that worker waits out an outage for the rest of its grace period.
+        """
+        thread = start_thread(self._unsaved.retry, name="last-saves")
         self._wait_until(lambda: not thread.is_alive(), SAVE_TIMEOUT_SECONDS)
+
+        def is_over() -> bool:
+            is_late = self._context.clock.monotonic() - shutdown_at >= self._grace().total_seconds()
+            return is_late or self._crashed() or not self._unsaved.is_waiting()
+
+        if self._context.sole_session is not None:
+            self._wait_until(is_over, math.inf)
 
     def _stop_components(self, components: Sequence[Component]) -> None:
         for component in components:

@@ -84,6 +84,22 @@ def test_idle_pod_stays_until_its_files_are_saved(site):
     assert worker_of(site, site.submit()) == second.id
 
 
+def test_terminating_pod_waits_out_an_outage_of_the_blob_store(site):
+    pod = start_pod(site)
+    site.agent.will(["touch kept", lambda turn: pod.blobs.off(), reply(keep_warm=False)], "test -e kept")
+    site.run()
+    pod.process.stop(timedelta(hours=4))
+    eventually(pod.process.unready_reasons)
+    for _ in range(3):  # More tries than a shutdown alone would make.
+        calls = len(pod.blobs.calls)
+        eventually(lambda calls=calls: len(pod.blobs.calls) > calls)
+    assert warnings(site) == ["files_not_saved"]
+    pod.blobs.on()
+    assert pod.process.join(timedelta(seconds=90))
+    fresh = start_pod(site)
+    assert worker_of(site, site.submit()) == fresh.id
+
+
 @pytest.mark.parametrize("is_saved", [True, False])
 def test_pod_takes_its_next_run_without_another_pod(site, is_saved):
     pod = start_pod(site)

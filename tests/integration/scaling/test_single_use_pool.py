@@ -25,7 +25,8 @@ def lead(world, uses, *, maximum, spares=1):
     world.have(0, len(uses))
     for unit, use in zip(world.units.values(), uses, strict=True):
         unit.use = WorkerUse(use)
-    return world.leader(bounds(0, maximum), single_use=SingleUsePool(spares=spares, delete_worker=delete))
+    pool = SingleUsePool(spares=spares, delete_worker=delete, keep_pods=lambda _: None)
+    return world.leader(bounds(0, maximum), single_use=pool)
 
 
 def test_only_spent_workers_are_replaced_and_idle_sessions_count_as_load(world):

@@ -88,7 +88,10 @@ class PodSandbox:
         fields = {"metadata.name": self.name, "status.podIP": self.address}
         for each in container.get("env", ()):
             reference = each.get("valueFrom")
-            env[each["name"]] = fields[reference["fieldRef"]["fieldPath"]] if reference else each.get("value", "")
+            if reference and "resourceFieldRef" in reference:
+                env[each["name"]] = "0"  # This node has no allocatable storage, as with rootless kubelets.
+            else:
+                env[each["name"]] = fields[reference["fieldRef"]["fieldPath"]] if reference else each.get("value", "")
         return env
 
     def _volume(self, name):

@@ -1,10 +1,14 @@
 """The limits of a container, read from imitated cgroup files."""
 
+import os
+
 import pytest
 
 from oah.adapters.system.container import CgroupContainer
+from oah.adapters.system.disk_quota import DiskQuota
 from oah.adapters.system.hidden_task_limit import HiddenTaskLimit, count_startable_threads
 from oah.core.policy.fleet.container_limits import Limited, Supply
+from tests.support.clock import ManualClock
 
 V1 = {
     "membership": "4:memory:/pod/worker\n8:pids:/pod/worker\n",
@@ -71,3 +75,54 @@ def test_hidden_limit_is_found_early_and_reached_by_only_one_probe():
     assert (found[700], found[900], found[990]) == (None, 1024, 1024)
     assert sum(each > 1024 for each in probes) == 1
     assert count_startable_threads(3) == 3
+
+
+@pytest.mark.parametrize(("limit", "free"), [(8000, 500), (4000, 500), ("max", None)])
+def test_node_that_is_smaller_than_the_limit_is_the_limit(tmp_path, limit, free):
+    open_container(tmp_path, {"membership": "0::/\n", "memory.max": limit})
+    container = CgroupContainer(
+        [],
+        groups=tmp_path,
+        membership=tmp_path / "membership",
+        free_swap=lambda: 0,
+        machine_memory=lambda: (4000, 900),
+    )
+    assert container.memory() == (free and Supply(Limited.MEMORY, free, 4000))
+
+
+MIB, GIB = 2**20, 2**30
+
+
+def disk(free):
+    return Supply(Limited.DISK, free, 100 * GIB)
+
+
+def test_kubelets_share_of_the_node_is_not_free(tmp_path):
+    quota = DiskQuota(95 * GIB, [tmp_path], ManualClock())
+    assert not quota.narrow(disk(12 * GIB)).is_short
+    assert quota.narrow(disk(10 * GIB + 100 * MIB)).is_exhausted
+
+
+def test_pods_limit_counts_only_its_own_files_and_each_once(tmp_path):
+    clock = ManualClock()
+    (tmp_path / "build").mkdir()
+    quota = DiskQuota(8 * MIB, [tmp_path, tmp_path / "build", tmp_path / "absent"], clock)
+    (tmp_path / "build/a").write_bytes(os.urandom(3 * MIB))
+    (tmp_path / "build/link").hardlink_to(tmp_path / "build/a")
+    assert not quota.narrow(disk(50 * GIB)).is_short
+    clock.seconds += 1
+    assert not quota.narrow(disk(40 * GIB)).is_short, "another pod has written"
+    (tmp_path / "b").write_bytes(os.urandom(4 * MIB))
+    clock.seconds += 1
+    assert quota.narrow(disk(40 * GIB - 4 * MIB)).is_exhausted
+
+
+def test_growth_that_another_pods_deletion_hides_is_found_within_ten_seconds(tmp_path):
+    clock = ManualClock()
+    quota = DiskQuota(4 * MIB, [tmp_path], clock)
+    quota.narrow(disk(50 * GIB))
+    (tmp_path / "a").write_bytes(os.urandom(4 * MIB))
+    clock.seconds += 9
+    assert not quota.narrow(disk(60 * GIB)).is_short
+    clock.seconds += 1
+    assert quota.narrow(disk(60 * GIB)).is_exhausted

@@ -161,9 +161,11 @@ topologySpreadConstraints:
 
 {{- define "oah.unprivileged" -}}
 securityContext:
+  {{- if ne (toString .Values.fixedUserIds) "false" }}
   runAsUser: 10001
   runAsGroup: 10001
   fsGroup: 10001
+  {{- end }}
   fsGroupChangePolicy: OnRootMismatch
   runAsNonRoot: true
   seccompProfile: {type: RuntimeDefault}
@@ -210,6 +212,11 @@ spec:
 {{- $_ := mergeOverwrite $of (dict "kind" "Deployment" "slots" 1 "scaling" (dict "by" "controller" "perWorker" 1)) -}}
 {{- $_ := unset $of "slotsMin" -}}
 {{- end -}}
+{{- if kindIs "invalid" $of.drainGraceSeconds }}{{ $_ := set $of "drainGraceSeconds" (ternary 14400 60 (not (not $of.singleUse))) }}{{ end -}}
+{{- with $of.diskSize -}}
+{{- $disk := dict "ephemeral-storage" . -}}
+{{- $_ := set $of "resources" (merge (deepCopy (default dict $of.resources)) (dict "requests" $disk "limits" (deepCopy $disk))) -}}
+{{- end -}}
 {{- toJson $of -}}
 {{- end -}}
 
@@ -254,8 +261,8 @@ spec:
 
 {{- /* The default security contexts of a worker. Root and its capabilities serve to run agents under another uid. */ -}}
 {{- define "oah.workerSecurity" -}}
-{{- if .restricted }}
-pod: {{ (include "oah.unprivileged" . | fromYaml).securityContext | toJson }}
+{{- if .of.restricted }}
+pod: {{ (include "oah.unprivileged" .root | fromYaml).securityContext | toJson }}
 container: {{ (include "oah.confined" . | fromYaml).securityContext | toJson }}
 {{- else }}
 pod: {seccompProfile: {type: RuntimeDefault}}

@@ -58,7 +58,7 @@ spec:
   type: {{ .Values.gateway.service.type }}
   selector: {{ include "oah.selector" $scope | nindent 4 }}
   ports:
-    - {name: nats, port: {{ .Values.gateway.service.port }}, targetPort: nats}
+    - {name: nats, port: {{ .Values.gateway.service.port }}, targetPort: nats, appProtocol: tcp} # the server speaks first, so a mesh cannot detect it
     - {name: http, port: 8222, targetPort: http}
 {{- include "oah.pdb" $scope }}
 {{- end }}

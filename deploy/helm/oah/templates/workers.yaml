@@ -13,7 +13,7 @@ no preStop hook.
 {{- $images := list $root.Values.image $root.Values.worker.image (get $root.Values.pools $pool | default dict).image }}
 {{- $image := include "oah.imageOf" (dict "root" $root "layers" $images) }}
 {{- $pullPolicy := default $root.Values.image.pullPolicy ($of.image).pullPolicy }}
-{{- $security := include "oah.workerSecurity" $of | fromYaml }}
+{{- $security := include "oah.workerSecurity" $scope | fromYaml }}
 {{- if ($root.Values.seccomp).enabled }}
 {{- $_ := set $security.container "seccompProfile" (dict "type" "Localhost" "localhostProfile" "oah/worker-v1.json") }}
 {{- end }}
@@ -42,6 +42,9 @@ spec:
   {{- if eq $of.kind "StatefulSet" }}
   serviceName: {{ $name }}
   podManagementPolicy: Parallel
+  {{- else if $of.singleUse }}
+  # No pod stops before a new one is ready. A pod that is finishing its session does not hold up the rollout.
+  strategy: {rollingUpdate: {maxUnavailable: 0, maxSurge: 100%}}
   {{- else }}
   strategy: {rollingUpdate: {maxUnavailable: 1, maxSurge: 1}}
   {{- end }}
@@ -105,6 +108,10 @@ spec:
             - {name: OAH_WORKER__AGENT_GID, value: {{ include "oah.text" $of.agentGid | quote }}}
             {{- end }}
             {{- $own := merge (dict) $of.env $root.Values.config }}
+            {{- if not (or $keeps (hasKey $own "OAH_WORKER__DISK_BYTES")) }}
+            # Without a limit, this is the node's allocatable storage.
+            - {name: OAH_WORKER__DISK_BYTES, valueFrom: {resourceFieldRef: {resource: limits.ephemeral-storage, divisor: "1"}}}
+            {{- end }}
             {{- if $of.singleUse }}
             - {name: OAH_WORKER__SINGLE_USE, value: "true"}
             {{- if not (hasKey $own "OAH_WORKER__WARM_IDLE_SECONDS") }}

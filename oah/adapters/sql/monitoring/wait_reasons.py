@@ -10,11 +10,12 @@ from sqlalchemy import ColumnElement, Connection, Text, and_, func, literal, sel
 
 from oah.adapters.sql.columns import MICROSECOND, age_us, now
 from oah.adapters.sql.db.decoding import decode_readable, row_decoder
-from oah.adapters.sql.db.rows import decode_holds, decode_object, to_optional_datetime
+from oah.adapters.sql.db.rows import decode_description, decode_holds, decode_object, to_optional_datetime
 from oah.adapters.sql.db.transaction import Repository
 from oah.adapters.sql.messaging.agent_recovery import select_overdue_sessions
 from oah.adapters.sql.pauses import PausesAndCaps, read_pauses_and_caps
 from oah.adapters.sql.recovery.owners import ACTIVE
+from oah.adapters.sql.schema.fleet import scale_decisions
 from oah.adapters.sql.schema.results import budgets
 from oah.adapters.sql.schema.runs import dispatch_epochs, run_attempts, runs, session_owners, sessions, workspaces
 from oah.adapters.sql.usage import HOLD_MESSAGE
@@ -25,6 +26,7 @@ from oah.core.model.run import RunClass, RunStatus, StartReason
 from oah.core.model.session import HoldReason
 from oah.core.policy.monitoring.wait_reasons import BlockingRun, CapUsage
 from oah.core.policy.recovery.lost_runs import is_suspect
+from oah.core.policy.scaling import pod_start
 from oah.ports.store.wait_reasons import Diagnosis, ProviderWait, StuckItem, WaitDetails
 
 _SQLITE_HAS_HOLD = "json_type(sessions.holds, '$.' || :held_for) IS NOT NULL"
@@ -102,6 +104,14 @@ def _select_wait_state(ids: Sequence[RunId]) -> Any:
     over_budget_until = select(budgets.c.exhausted_until).where(
         budgets.c.workspace_id == runs.c.workspace_id, budgets.c.exhausted_until > now()
     )
+    last_decision = (
+        select(scale_decisions.c.detail)
+        .where(scale_decisions.c.pool == sessions.c.pool)
+        .order_by(scale_decisions.c.at.desc(), scale_decisions.c.id.desc())
+        .limit(1)
+        .correlate(sessions)
+        .scalar_subquery()
+    )
     ahead = (
         select(other.c.id)
         .where(
@@ -132,6 +142,7 @@ def _select_wait_state(ids: Sequence[RunId]) -> Any:
             workspaces.c.max_active_runs,
             over_budget_until.correlate(runs).label("over_budget_until"),
             ahead.label("ahead"),
+            last_decision.label("scaling"),
             active(other.c.id).label("active"),
             active(other.c.status).label("active_status"),
         )
@@ -167,6 +178,7 @@ def _wait_state_from_row(row: Any, active: dict[str, int], restrictions: PausesA
     of_workspace = () if max_active is None else (CapUsage(active.get(row.workspace_id, 0), max_active),)
     return WaitDetails(
         home=session_home_from_dict(decode_object(row.home)),
+        new_workers=pod_start.read_detail(decode_description(row.scaling or {})),
         lane=lane,
         deferred=bool(row.deferred),
         due_at=to_optional_datetime(row.due_at),

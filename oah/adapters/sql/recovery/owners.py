@@ -53,6 +53,12 @@ class OwnerRepository(Repository):
             statement = _select_owners().where(in_values(connection, session_owners.c.worker_id, workers))
             return read_owners(self._database, connection, statement)
 
+    def list_owners_by_name(self, name: str) -> list[OwnerRow]:
+        """Return the owner rows of every process that has had the given worker name."""
+        ids = select(workers.c.id).where(workers.c.name == name)
+        with self._database.read() as connection:
+            return read_owners(self._database, connection, _select_owners().where(session_owners.c.worker_id.in_(ids)))
+
     def filter_names_owning_sessions(self, names: Collection[str], *, host: str | None = None) -> set[str]:
         """Return those of the worker names under which some process owns a session, optionally only on one host."""
         statement = select(workers.c.name).join(session_owners, session_owners.c.worker_id == workers.c.id).distinct()

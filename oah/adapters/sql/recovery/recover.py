@@ -35,7 +35,7 @@ from oah.adapters.sql.schema.runs import (
 )
 from oah.core.model.event import EventType
 from oah.core.model.ids import EpochId, WorkerId
-from oah.core.model.run import RecoveryState, Run, RunStatus, StartReason
+from oah.core.model.run import RecoveryState, Run, RunError, RunStatus, StartReason
 from oah.core.policy.recovery.lost_runs import is_suspect
 from oah.errors import RequestError
 from oah.ports.store.commands import CommandKind
@@ -266,8 +266,8 @@ def _recover_run(transaction: Transaction, run: Run, write: RecoveryWrite, actio
     if action is RecoveryAction.QUARANTINE:
         append_run_event(transaction, run, EventType.RUN_QUARANTINED, data)
         dead_letter_run(transaction, run, code=WORKER_LOST, reason=write.reason, recovery=record)
-    change = transitions.Change(run, {"error": {"code": WORKER_LOST, "message": "its worker was lost"}, **data})
-    columns.update(
-        error_code=WORKER_LOST, error_message=f"its worker {write.owner.worker_id} was lost ({write.reason})"
-    )
+    error = write.error or RunError(WORKER_LOST, f"its worker {write.owner.worker_id} was lost ({write.reason})")
+    summary = error.message if write.error else "its worker was lost"
+    change = transitions.Change(run, {"error": {"code": error.code, "message": summary}, **data})
+    columns.update(error_code=error.code, error_message=error.message)
     return transitions.end(transaction, [change], RunStatus.FAILED, **columns)[0]

@@ -24,6 +24,7 @@ _COLUMNS = (
     ("READY", lambda item: (item.get("inputs") or {}).get("ready")),
     ("RUNNING", lambda item: (item.get("inputs") or {}).get("running")),
     ("ERROR", lambda item: (item.get("detail") or {}).get("error")),
+    ("STARTING", lambda item: (item.get("detail") or {}).get("starting")),
 )
 _RECOVERY_COLUMNS = (
     ("AT", field("at")),

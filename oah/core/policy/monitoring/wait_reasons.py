@@ -18,6 +18,7 @@ from oah.core.model.group import GroupKind, Pause
 from oah.core.model.home import SessionHome
 from oah.core.model.ids import RunId
 from oah.core.model.lane import Lane
+from oah.core.model.pods import NewWorkers
 from oah.core.model.run import RunStatus
 from oah.core.model.session import HoldReason
 from oah.core.model.worker import WorkerReport, WorkerState, describe_pressure
@@ -27,7 +28,10 @@ MAX_WITHDRAWAL_REASONS = 5
 
 
 class WaitCode(StrEnum):
-    """Reasons for waiting. Each member lists the keys that it sets in `WaitReason.data`."""
+    """Reasons for waiting. Each member lists the keys that it sets in `WaitReason.data`.
+
+    While a scaled pool lacks pods, the reasons that concern workers also have `new_workers`: `can_start` and `reason`.
+    """
 
     WAITING_INPUT = "waiting_input"
     """The agent is waiting for an answer. Data: `asked`, `since`."""
@@ -121,6 +125,7 @@ class View:
     over_budget_until: datetime | None = None
     caps: Sequence[CapUsage] = ()
     workers: Sequence[WorkerReport] = ()
+    new_workers: NewWorkers | None = None
     broker_unavailable: bool = False
     rebuilding: bool = False
     leader: bool = True
@@ -147,7 +152,17 @@ def find_wait_reason(view: View) -> WaitReason | None:
         return WaitReason(WaitCode.WAITING_INPUT, "waiting for an answer to the agent's question")
     if view.status is not RunStatus.QUEUED:
         return None
-    return _check_run(view) or _check_pause(view) or _check_budget(view) or _check_broker(view) or _check_workers(view)
+    blocked = _check_run(view) or _check_pause(view) or _check_budget(view) or _check_broker(view)
+    return blocked or _add_new_workers(_check_workers(view), view.new_workers)
+
+
+def _add_new_workers(reason: WaitReason, workers: NewWorkers | None) -> WaitReason:
+    """Say whether more workers are on their way, if the run waits for one."""
+    if workers is None or reason.code not in (WaitCode.NO_WORKER, WaitCode.NO_FREE_SLOT, WaitCode.PRESSURE):
+        return reason
+    state = "a new worker is starting" if workers.can_start else "new workers cannot start"
+    data = {**reason.data, "new_workers": {"can_start": workers.can_start, "reason": workers.reason}}
+    return WaitReason(reason.code, f"{reason.message}; {state}: {workers.reason}", data)
 
 
 def _check_run(view: View) -> WaitReason | None:
