@@ -1,11 +1,17 @@
 """Lint the files that ruff does not cover, and build the documentation site."""
 
 import json
+import os
+import re
 import shutil
 import subprocess
 
+import pytest
+
+from oah import __version__
 from oah.api.app import ROUTERS
 from oah.api.openapi.document import build_openapi
+from tests.support.cluster.control_plane import PACKAGES
 from tests.support.conda import conda_bin
 from tests.support.real_agents import node, npm
 from tests.support.source import ROOT
@@ -18,8 +24,8 @@ def run(*command):
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-def test_workflow_passes_actionlint():
-    run(conda_bin("actionlint") / "actionlint", ".github/workflows/ci.yml")
+def test_workflows_pass_actionlint():
+    run(conda_bin("actionlint") / "actionlint", *ROOT.glob(".github/workflows/*.yml"))
 
 
 def test_git_scripts_pass_shellcheck():
@@ -49,3 +55,15 @@ def test_console_agrees_with_the_openapi_types(tmp_path):
 def test_site_builds_without_broken_links():
     run("make", "docs")
     assert "requeue_running" in (ROOT / "build/site/search/search_index.json").read_text()
+
+
+def test_released_chart_names_the_released_images(tmp_path, monkeypatch):
+    monkeypatch.setenv("PATH", f"{conda_bin(*PACKAGES)}:{os.environ['PATH']}")
+    monkeypatch.setenv("DIST", str(tmp_path))
+    monkeypatch.setenv("PYTHON", "true")  # test_wheel.py builds the wheel.
+    with pytest.raises(AssertionError, match="does not match the version"):
+        run("deploy/release.sh", "v0.0.1", "images.example.com/team")
+    run("deploy/release.sh", f"v{__version__}", "images.example.com/team")
+    command = ["helm", "template", tmp_path / f"oah-{__version__}.tgz", "--set", "secret.existing=oah"]
+    images = set(re.findall(r"image: (\S+)", subprocess.check_output(command, text=True)))
+    assert images == {f"images.example.com/team/{name}:{__version__}" for name in ("oah", "oah-agents")}
