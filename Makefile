@@ -52,7 +52,7 @@ DEV_OK := $(VENV)/.installed-dev
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo check bytecode test test-slow repeat-failed test-oldest-postgres system-packages system-programs test-system test-release test-full test-image test-pods agents test-agents chaos lint format reference docs coverage hooks bench clean
+.PHONY: help setup demo check bytecode test test-slow repeat-failed test-oldest-postgres system-packages system-programs test-system test-release test-full test-image test-pods agents test-agents chaos lint format reference docs coverage mutants hooks bench clean
 
 help: ## List the targets
 	@grep -E '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /  make \1\t/' | expand -t 30
@@ -163,11 +163,16 @@ coverage: $(DEV_OK) ## Run `make test` and `make test-slow`, and write their cov
 	@$(PIP) pytest-cov
 	@$(call PYTEST,$(SLOW_JOBS)) -m "not system" --cov --cov-report=html --cov-report=term:skip-covered $(ARGS)
 
+mutants: $(DEV_OK) ## List the changes to oah/core/policy that no unit test notices (ARGS="oah.core.policy.runs.*" for a part)
+	@$(PIP) mutmut
+	@set -f; $(VENV)/bin/mutmut run $(ARGS)
+	@$(VENV)/bin/mutmut results
+
 hooks: $(DEV_OK) ## Install the pre-commit hooks
 	@$(PIP) pre-commit
 	@$(VENV)/bin/pre-commit install
 
-bench: $(DEV_OK) ## Compare OAH with other queues and write the results into docs/explanation/performance.md
+bench: $(DEV_OK) ## Compare OAH with other queues and write the results into docs/reference/performance.md
 	@$(BENCH)
 
 clean: ## Remove the environment and caches (never data directories)
