@@ -1,1 +1,1 @@
-"""Benchmarks. See docs/explanation/performance.md for the commands, methods and results."""
+"""Benchmarks. See docs/reference/performance.md for the commands, methods and results."""

@@ -24,7 +24,7 @@ BENCHMARKS = {
 @click.argument("name", type=click.Choice(list(BENCHMARKS)), default="compare")
 @click.option("--quick", is_flag=True, help="Check the benchmark with a small workload, and leave the docs unchanged.")
 def main(name: str, *, quick: bool) -> None:
-    """Run a benchmark and write its section of docs/explanation/performance.md."""
+    """Run a benchmark and write its section of docs/reference/performance.md."""
     report = BENCHMARKS[name](quick=quick)
     click.echo(report.text)
     if not quick:

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import psutil
 
-PAGE = Path(__file__).parents[1] / "docs" / "explanation" / "performance.md"
+PAGE = Path(__file__).parents[1] / "docs" / "reference" / "performance.md"
 PLOT_NAME = "throughput.svg"
 _LOAD_AT_START = os.getloadavg()[0]
 

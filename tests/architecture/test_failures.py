@@ -5,7 +5,7 @@ import re
 
 from tests.support.source import ROOT, python, tree
 
-PAGE = ROOT / "docs" / "explanation" / "failures.md"
+PAGE = ROOT / "docs" / "reference" / "failures.md"
 INDEX = ROOT / "tests" / "scenarios.md"
 
 

@@ -68,6 +68,6 @@ def test_every_classified_error_code_has_a_message() -> None:
 
 
 def test_every_released_error_code_is_documented() -> None:
-    pages = (REFERENCE / "errors.md").read_text() + (ROOT / "docs/how-to/find-what-waits.md").read_text()
+    pages = (REFERENCE / "errors.md").read_text() + (ROOT / "docs/reference/runs.md").read_text()
     for path in ROOT.glob("tests/compatibility/releases/*/error_codes.txt"):
         assert not [code for code in path.read_text().split() if f"`{code}`" not in pages]

@@ -9,7 +9,7 @@ from tests.support.source import ROOT, files, name, pyproject, python, tree
 
 REQUIRED = (
     *("pyproject.toml", "Procfile", "Makefile", "README.md", "CHANGELOG.md", "CONTRIBUTING.md", "LICENSE", ".ci/run"),
-    *("constraints.txt", "docs/glossary.md", "docs/explanation/guarantees.md", "docs/explanation/dependencies.md"),
+    *("constraints.txt", "docs/glossary.md", "docs/explanation/guarantees.md", "docs/reference/dependencies.md"),
     *("docs/explanation/design-decisions.md", "docs/how-to", "docs/reference", "docs/tutorials", "deploy", "grafana"),
 )
 
@@ -72,7 +72,7 @@ def test_constraints_pin_every_dependency_and_name_no_host() -> None:
 
 
 def test_every_dependency_is_explained() -> None:
-    page = (ROOT / "docs" / "explanation" / "dependencies.md").read_text().lower()
+    page = (ROOT / "docs" / "reference" / "dependencies.md").read_text().lower()
     assert not {one for one in _declared() if f"`{one}`" not in page}
 
 

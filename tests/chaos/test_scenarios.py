@@ -1,4 +1,4 @@
-"""Reproduce failure scenarios from docs/explanation/failures.md."""
+"""Reproduce failure scenarios from docs/reference/failures.md."""
 
 import os
 import signal

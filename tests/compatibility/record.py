@@ -59,7 +59,7 @@ def error_codes() -> set[str]:
     for body in re.findall(r"^class (?:WaitCode|TimeoutReason)\b(.*?)^\S", source, re.MULTILINE | re.DOTALL):
         codes.update(re.findall(r'= "([a-z_]+)"', body))
     codes.update(fact.split()[-1] for fact in surface.metrics() if fact.startswith("oah_retries_total reason ="))
-    retries = (PACKAGE.parent / "docs" / "explanation" / "retries.md").read_text()
+    retries = (PACKAGE.parent / "docs" / "reference" / "retries.md").read_text()
     codes.update(re.findall(r"`(\w+_\w+)`", retries.partition("| error code |")[2].partition("\n\n")[0]))
     not_codes = {"other", "failed_code", "landlock_restrict_self"}  # The last is system call 446, not an HTTP status.
     return (codes - not_codes) & surface.string_literals()

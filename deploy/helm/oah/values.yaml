@@ -104,7 +104,7 @@ controller:
   election: redis # or kubernetes, which uses a Lease
   terminationGraceSeconds: 30
   # Timing for pools with `scaling.by: controller`. Pods start slowly, so a pool shrinks only to the largest size needed
-  # in the last `downWindow` polls (5 minutes). See docs/explanation/scaling.md.
+  # in the last `downWindow` polls (5 minutes). See docs/reference/scaling.md.
   scaling:
     everySeconds: 5
     upWindow: 2

@@ -46,7 +46,7 @@ def check_cluster(facts: ClusterDiagnostics, settings: Settings) -> Iterator[Fin
         yield fail(
             "rbac",
             f"missing permission to {right}",
-            "add it to the controller's Role; see docs/explanation/kubernetes.md",
+            "add it to the controller's Role; see docs/reference/kubernetes.md",
         )
     if not facts.missing:
         yield ok("rbac", "all required permissions are granted")

@@ -33,7 +33,7 @@ def _check_retryable(code: str) -> str:
 
 
 class RetryTable(Schema):
-    """Options for [retries](../explanation/retries.md)."""
+    """Options for [retries](../reference/retries.md)."""
 
     max_retries: int | None = Field(default=None, ge=0, le=MAX_RETRIES, description=f"0 to {MAX_RETRIES}")
     """Most retries."""

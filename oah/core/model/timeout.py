@@ -1,4 +1,4 @@
-"""Timeout error codes, shared by SQL, events, metrics and API responses. See docs/explanation/timeouts.md."""
+"""Timeout error codes, shared by SQL, events, metrics and API responses. See docs/reference/timeouts.md."""
 
 from __future__ import annotations
 

@@ -137,7 +137,7 @@ def test_key_prefix_separates_deployments_on_one_redis(tmp_path):
 
 @pytest.mark.parametrize("kind", BROKERS)
 def test_documented_permissions_confine_a_caller(kind, tmp_path, monkeypatch):
-    page = (ROOT / "docs/explanation/event-bus.md").read_text()
+    page = (ROOT / "docs/reference/event-bus.md").read_text()
     own = "resp_out.shop.IDENTITY"
     with running_broker(kind, tmp_path, re.search(r"^authorization \{.*?^\}", page, re.M | re.S)[0]) as server:
         if kind == "redis":

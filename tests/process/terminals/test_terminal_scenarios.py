@@ -1,4 +1,4 @@
-"""Test known terminal failure modes from docs/explanation/failures.md."""
+"""Test known terminal failure modes from docs/reference/failures.md."""
 
 from __future__ import annotations
 

@@ -235,6 +235,19 @@ groups:
         annotations:
           summary: "Pool {{ $labels.pool }} cannot be scaled through {{ $labels.target }}"
           runbook_url: docs/how-to/runbooks.md#oahscalingfails
+      - alert: OahPodsCannotStart
+        expr: max by (namespace, oah_deployment, pool) (oah_pods_cannot_start) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "New pods of pool {{ $labels.pool }} cannot start; oah doctor quotes the reason"
+          runbook_url: docs/how-to/runbooks.md#oahpodscannotstart
+      - alert: OahPodsExceedLimits
+        expr: sum by (namespace, oah_deployment, pool, cause) (increase(oah_dead_pods_total{cause!="other"}[1h])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Kubernetes ended a pod of pool {{ $labels.pool }} for its {{ $labels.cause }}"
+          runbook_url: docs/how-to/runbooks.md#oahpodsexceedlimits
       - alert: OahDrainsForHours
         expr: max by (namespace, oah_deployment, pool) (oah_scale_units{what="going"}) > 0
         for: 6h

@@ -8,7 +8,7 @@ spec:
   metrics:
     - type: External
       external:
-        # Queued plus running runs. docs/how-to/kubernetes.md has the adapter rule.
+        # Queued plus running runs. docs/reference/kubernetes.md has the adapter rule.
         metric: {name: oah_pool_load, selector: {matchLabels: {pool: default}}}
         target: {type: AverageValue, averageValue: "8"}
   behavior:

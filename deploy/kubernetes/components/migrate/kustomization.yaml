@@ -1,5 +1,5 @@
 # A Job that upgrades the schema. Jobs are immutable and kubectl does not wait for them, so follow the upgrade steps in
-# docs/how-to/kubernetes.md.
+# docs/reference/kubernetes.md.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 resources: [job.yaml]

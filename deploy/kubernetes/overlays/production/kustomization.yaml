@@ -1,5 +1,5 @@
 # For production: autoscaling, monitoring and network policies. Requires the Secret `oah`, a ReadWriteMany storage class
-# and the Prometheus operator's CRDs. See docs/how-to/kubernetes.md.
+# and the Prometheus operator's CRDs. See docs/reference/kubernetes.md.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: oah

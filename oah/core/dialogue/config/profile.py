@@ -182,7 +182,7 @@ class ProfileTable(Schema):
     interrupt_again_seconds: Annotated[float | None, _POSITIVE] = None
     """Delay before a second interrupt key."""
     idle_timeout_seconds: Annotated[float | None, _POSITIVE] = None
-    """Default [idle timeout](../explanation/timeouts.md)."""
+    """Default [idle timeout](../reference/timeouts.md)."""
     wait_timeout_seconds: Annotated[float | None, _POSITIVE] = None
     """Longest wait for an answer."""
     input_eof_seconds: Annotated[float | None, _POSITIVE] = None

@@ -5,7 +5,7 @@ from __future__ import annotations
 from oah.core.model.protection import Protection
 
 AGENT_SANDBOX_REMEDY = (
-    "allow user namespaces for the workers; on Kubernetes, use the seccomp profile in docs/how-to/kubernetes.md"
+    "allow user namespaces for the workers; on Kubernetes, use the seccomp profile in docs/reference/kubernetes.md"
 )
 
 

@@ -4,7 +4,7 @@ A run is retried at most `max_retries` times, never after cancellation, and neve
 exponentially up to a maximum, and jitter only shortens them. Recovery from a lost worker does not use up a retry.
 
 Every error code, including a profile's `failed_code`, is retried by default unless it is in `NON_RETRYABLE_CODES` or
-`OPT_IN_RETRY_CODES`. See docs/explanation/retries.md.
+`OPT_IN_RETRY_CODES`. See docs/reference/retries.md.
 """
 
 from __future__ import annotations
