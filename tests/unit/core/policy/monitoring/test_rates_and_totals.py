@@ -1,0 +1,36 @@
+"""When a pool counts as failing, and which usage no actor accounts for."""
+
+import pytest
+
+from oah.core.model.usage import Usage
+from oah.core.policy.monitoring.attribution import add_unattributed
+from oah.core.policy.monitoring.failure_rates import PoolOutcomes
+
+
+@pytest.mark.parametrize(
+    ("finished", "errors", "expected"),
+    [
+        (20, {"worker_lost": 2, "spawn_failed": 3}, True),
+        (21, {"worker_lost": 5}, False),
+        (4, {"worker_lost": 4}, False),
+        (20, {"worker_lost": 4, "check_failed": 16}, False),
+    ],
+)
+def test_pool_fails_at_five_faults_and_a_quarter_of_its_runs(finished, errors, expected):
+    assert PoolOutcomes("default", finished, errors).is_failing is expected
+
+
+@pytest.mark.parametrize(
+    ("tokens", "cost", "rest"),
+    [(30, 0.3, None), (30, 0.3000004, None), (31, 0.3, (1, 0)), (30, 0.300001, (0, 0.000001))],
+)
+def test_unknown_actor_gets_the_rest_but_no_rounding_error(tokens, cost, rest):
+    by_actor = {
+        "key:a": {"codex": Usage(input_tokens=10, cost_usd=0.1)},
+        "key:b": {"codex": Usage(input_tokens=20, cost_usd=0.2)},
+        "key:c": {},
+    }
+    found = dict(add_unattributed(by_actor, {"codex": Usage(input_tokens=tokens, cost_usd=cost)}))
+    unknown = found.pop("unknown", {}).get("codex")
+    assert found == by_actor
+    assert (unknown and (unknown.total_tokens, round(unknown.cost_usd or 0, 6))) == rest

@@ -1,0 +1,47 @@
+"""The size of a single-use pool, and the work that its fresh workers take first."""
+
+from dataclasses import replace
+from datetime import timedelta
+
+import pytest
+
+from oah.core.model.run import ReadyClass
+from oah.core.model.worker import WorkerUse
+from oah.core.policy.scaling import sizing
+from oah.core.policy.scaling.single_use import adapt_scaling, prefer_begun_work
+
+RULES = sizing.Rules(minimum=0, maximum=2)
+
+
+def adapt(uses, *, begun_ready=0, **signals):
+    uses = [None, *map(WorkerUse, uses.split())]
+    return adapt_scaling(sizing.Signals(**signals), RULES, uses, spares=1, begun_ready=begun_ready)
+
+
+@pytest.mark.parametrize(("running", "taken"), [(0, 3), (4, 4)])
+def test_demand_is_the_workers_with_a_session_and_the_spares(running, taken):
+    found = adapt("fresh serving serving delegating spent", ready=5, running=running, starting=2, sure=False, slots=9)
+    assert found[0] == sizing.Signals(ready=5, running=taken, blocked=1, starting=2, sure=False)
+    assert found[1] == replace(RULES, memory=timedelta(0))
+
+
+@pytest.mark.parametrize(
+    ("uses", "signals", "maximum"),
+    [
+        ("delegating delegating", {"ready": 5}, 2),
+        ("delegating delegating", {"begun_ready": 1}, 3),
+        ("delegating delegating unsaved serving", {}, 4),
+        ("unsaved unsaved", {"begun_ready": 1}, 2),
+        ("unsaved unsaved", {"ready": 1}, 3),
+        ("unsaved unsaved", {"running": 1}, 3),
+        ("unsaved unsaved serving", {}, 3),
+        ("unsaved " * 5, {"ready": 1}, 4),
+    ],
+)
+def test_pool_exceeds_its_maximum_only_for_workers_that_cannot_finish_alone(uses, signals, maximum):
+    assert adapt(uses, **signals)[1].maximum == maximum
+
+
+def test_begun_work_goes_first_in_its_own_order():
+    new, child, resumed = ((0, each) for each in (ReadyClass.INTERACTIVE, ReadyClass.SUBAGENT, ReadyClass.RESUME))
+    assert prefer_begun_work((new, child, resumed)) == (child, resumed, new)
