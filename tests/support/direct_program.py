@@ -7,7 +7,7 @@ from contextlib import suppress
 from oah.adapters.agents.direct.claude import ClaudeClient
 from oah.adapters.agents.direct.codex import CodexClient
 from oah.adapters.agents.direct.connection import LineConnection
-from oah.core.dialogue.acp.permissions import PermissionPrompt
+from oah.core.dialogue.protocol.permissions import PermissionPrompt
 
 
 class Program:

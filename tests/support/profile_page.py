@@ -5,7 +5,6 @@ import inspect
 import json
 from itertools import pairwise
 
-from oah.core.dialogue.acp.rules import AcpRules
 from oah.core.dialogue.config.conversation import RecordTable, ResumeTable
 from oah.core.dialogue.config.hooks import HookTable
 from oah.core.dialogue.config.options import LaunchTable
@@ -13,6 +12,7 @@ from oah.core.dialogue.config.profile import ProfileTable
 from oah.core.dialogue.config.program import CheckTable, StartFile, VersionTable
 from oah.core.dialogue.config.screen_tables import HeadlessTable, ScreenTable
 from oah.core.dialogue.config.signals import EVENTS, SignalsTable
+from oah.core.dialogue.protocol.rules import ProtocolRules
 from oah.core.parsing.validation import describe_type, nested_schema
 from oah.core.policy.runs.answer_schema import AnswerTable
 
@@ -21,7 +21,7 @@ PARSED_BY_DRIVERS = {
     "answers": AnswerTable,
     "files": StartFile,
     "screen": ScreenTable,
-    "acp": AcpRules,
+    "acp": ProtocolRules,
     "resume": ResumeTable,
     "record": RecordTable,
     "signals": SignalsTable,

@@ -16,25 +16,24 @@ from oah.errors import NotFound
 from oah.ports.agent import AgentSpec
 
 if TYPE_CHECKING:
-    from oah.adapters.agents.acp.agent import AcpAgent
     from oah.adapters.agents.drivers.screen import ScreenAgent
+    from oah.adapters.agents.protocol.agent import ProtocolAgent
 
-PtyDriver: TypeAlias = "MarkerAgent | CommandAgent | ScreenAgent | HeadlessAgent | AcpAgent"
+PtyDriver: TypeAlias = "MarkerAgent | CommandAgent | ScreenAgent | HeadlessAgent | ProtocolAgent"
 
 
 def preload_drivers(profiles: Iterable[Profile], search_path: str | None = None) -> None:
     """Import the ACP driver now if an ACP program is on the PATH, so that the first run does not wait for it."""
     installed = [each for each in profiles if each.kind is Kind.ACP and shutil.which(each.argv[0], path=search_path)]
     if any(each.tables.get("acp", {}).get("protocol", "acp") == "acp" for each in installed):
-        import oah.adapters.agents.acp.agent  # noqa: PLC0415 - only workers with such a program need it
-        import oah.adapters.agents.acp.client  # noqa: F401, PLC0415 - the schema takes a second to import
+        pass
 
 
-def _create_acp_agent(spec: AgentSpec, profile: Profile, context: DriverContext) -> AcpAgent:
-    from oah.adapters.agents.acp.agent import AcpAgent  # noqa: PLC0415 - only workers with such a program need it
+def _create_protocol_agent(spec: AgentSpec, profile: Profile, context: DriverContext) -> ProtocolAgent:
     from oah.adapters.agents.direct.connect import connect  # noqa: PLC0415 - the same
+    from oah.adapters.agents.protocol.agent import ProtocolAgent  # noqa: PLC0415 - only workers with such a program need it
 
-    return AcpAgent(spec, profile, context, connect)
+    return ProtocolAgent(spec, profile, context, connect)
 
 
 def _create_screen_agent(spec: AgentSpec, profile: Profile, context: DriverContext) -> ScreenAgent:
@@ -48,7 +47,7 @@ _DRIVERS: Mapping[Kind, Callable[[AgentSpec, Profile, DriverContext], PtyDriver]
     Kind.COMMAND: CommandAgent,
     Kind.SCREEN: _create_screen_agent,
     Kind.HEADLESS: HeadlessAgent,
-    Kind.ACP: _create_acp_agent,
+    Kind.ACP: _create_protocol_agent,
 }
 
 

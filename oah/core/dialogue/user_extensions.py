@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from oah.core.dialogue.acp.fields import Json, get_list, get_object, get_text
+from oah.core.dialogue.protocol.fields import Json, get_list, get_object, get_text
 
 _FRONT_MATTER = re.compile(r"\s*---(.*?)^---", re.DOTALL | re.MULTILINE)
 # YAML has many spellings for one value, so any mode counts unless it is a harmless one in plain form.

@@ -9,7 +9,7 @@ import tomllib
 from dataclasses import dataclass, field
 from typing import Any, Literal
 
-from oah.core.dialogue.acp.fields import get_object, get_text
+from oah.core.dialogue.protocol.fields import get_object, get_text
 from oah.core.model.provider_rules import MODEL_VARIABLE
 from oah.errors import InvalidRequest
 

@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from oah.adapters.agents.acp import pipes
 from oah.adapters.agents.host_client.connection import boottime
 from oah.adapters.agents.logs.checkpoint import REPEAT_NOTE
+from oah.adapters.agents.protocol import pipes
 from oah.core.model.checkpoint import Approval, OpenTurn
 from oah.errors import AgentError, InvalidRequest, LeaseError
 from oah.ports.agent import TurnRequest
@@ -213,7 +213,7 @@ def test_new_process_resumes_without_a_rolled_back_turn(
     [
         ("missing", {}, "program_not_found", "no-such-program"),
         ("crashing", {}, "agent_not_ready", "status 2 during startup: unknown flag"),
-        ("silent", {}, "agent_not_ready", "no ACP response after 0.3 s"),
+        ("silent", {}, "agent_not_ready", "no response after 0.3 s"),
         ("minimal", {}, "resume_refused", "Resource not found"),
         ("minimal", {"initialize": {"result": {"protocolVersion": 9}}}, "agent_not_ready", "ACP version 9"),
         ("full", {"authenticate": {"error": {"code": -32000}}}, "provider_authentication", "with 'key'"),

@@ -1,1 +1,1 @@
-"""Driver for programs that speak the Agent Client Protocol (ACP)."""
+"""The client for programs that speak the Agent Client Protocol (ACP)."""

@@ -17,11 +17,17 @@ from acp import RequestError, schema
 from acp.connection import Connection
 
 import oah
-from oah.adapters.agents.acp.interface import PEEK_SECONDS, PROTOCOL_VERSION, Call, UserRequest, mentions_other_calls
-from oah.adapters.agents.acp.pipes import MAX_MESSAGE_BYTES, open_pipes
-from oah.core.dialogue.acp.fields import Json, get_object, get_text
-from oah.core.dialogue.acp.permissions import PermissionOption
-from oah.core.dialogue.acp.turn import RpcError
+from oah.adapters.agents.protocol.interface import (
+    PEEK_SECONDS,
+    PROTOCOL_VERSION,
+    Call,
+    UserRequest,
+    mentions_other_calls,
+)
+from oah.adapters.agents.protocol.pipes import MAX_MESSAGE_BYTES, open_pipes
+from oah.core.dialogue.protocol.fields import Json, get_object, get_text
+from oah.core.dialogue.protocol.permissions import PermissionOption
+from oah.core.dialogue.protocol.turn import RpcError
 from oah.errors import AgentError
 
 

@@ -8,11 +8,17 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable
 from concurrent.futures import Future
 
-from oah.adapters.agents.acp.interface import PEEK_SECONDS, PROTOCOL_VERSION, Call, UserRequest, mentions_other_calls
 from oah.adapters.agents.direct.connection import LineConnection
-from oah.core.dialogue.acp.fields import Json
-from oah.core.dialogue.acp.permissions import PermissionOption
-from oah.core.dialogue.acp.turn import METHOD_NOT_FOUND, RpcError
+from oah.adapters.agents.protocol.interface import (
+    PEEK_SECONDS,
+    PROTOCOL_VERSION,
+    Call,
+    UserRequest,
+    mentions_other_calls,
+)
+from oah.core.dialogue.protocol.fields import Json
+from oah.core.dialogue.protocol.permissions import PermissionOption
+from oah.core.dialogue.protocol.turn import METHOD_NOT_FOUND, RpcError
 from oah.errors import AgentError
 
 CAPABILITIES = {
@@ -28,7 +34,7 @@ OnResponse = Callable[[Json | RpcError], None]
 
 
 class DirectClient(ABC):
-    """The shared part of `oah.adapters.agents.acp.interface.Client`. `warn` adds a warning to the run."""
+    """The shared part of `oah.adapters.agents.protocol.interface.Client`. `warn` adds a warning to the run."""
 
     def __init__(self, connection: LineConnection, warn: Callable[[str], None]) -> None:
         self.session_id = ""

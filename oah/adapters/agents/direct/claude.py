@@ -5,13 +5,13 @@ from __future__ import annotations
 import uuid
 from collections.abc import Callable, Sequence
 
-from oah.adapters.agents.acp.interface import Call
 from oah.adapters.agents.direct.base import CAPABILITIES, DirectClient, OnResponse, complete
 from oah.adapters.agents.direct.connection import LineConnection
-from oah.core.dialogue.acp.fields import Json, get_list, get_object, get_text
-from oah.core.dialogue.acp.turn import RpcError
+from oah.adapters.agents.protocol.interface import Call
 from oah.core.dialogue.direct import claude
 from oah.core.dialogue.direct.content import build_form
+from oah.core.dialogue.protocol.fields import Json, get_list, get_object, get_text
+from oah.core.dialogue.protocol.turn import RpcError
 
 _NO_CONVERSATION = "No conversation found"
 

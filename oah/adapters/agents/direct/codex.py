@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 import oah
-from oah.adapters.agents.acp.interface import Call
 from oah.adapters.agents.direct.base import CAPABILITIES, DirectClient, OnResponse, complete
 from oah.adapters.agents.direct.connection import LineConnection
-from oah.core.dialogue.acp.fields import Json, get_list, get_object, get_text
-from oah.core.dialogue.acp.turn import METHOD_NOT_FOUND, RpcError
+from oah.adapters.agents.protocol.interface import Call
 from oah.core.dialogue.direct import codex
 from oah.core.dialogue.direct.content import ModelQuestion, build_form, read_answers
 from oah.core.dialogue.direct.decisions import ToolRequest
 from oah.core.dialogue.launch import merge_config
+from oah.core.dialogue.protocol.fields import Json, get_list, get_object, get_text
+from oah.core.dialogue.protocol.turn import METHOD_NOT_FOUND, RpcError
 
 _PROGRESS = ("item/reasoning/summaryTextDelta", "item/reasoning/textDelta", "item/commandExecution/outputDelta")
 

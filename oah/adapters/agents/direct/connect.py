@@ -7,20 +7,20 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import assert_never
 
-from oah.adapters.agents.acp.interface import Connected
 from oah.adapters.agents.direct.claude import ClaudeClient
 from oah.adapters.agents.direct.codex import CodexClient
 from oah.adapters.agents.direct.connection import LineConnection
 from oah.adapters.agents.drivers.agent_files import write_private_file
-from oah.core.dialogue.acp.fields import Json, get_object
-from oah.core.dialogue.acp.rules import AcpRules
+from oah.adapters.agents.protocol.interface import Connected
+from oah.core.dialogue.protocol.fields import Json, get_object
+from oah.core.dialogue.protocol.rules import ProtocolRules
 from oah.ports.agent import AgentSpec
 
 
 def connect(
-    rules: AcpRules, spec: AgentSpec, scratch: Path, *, config: Json, mode: str, warn: Callable[[str], None]
+    rules: ProtocolRules, spec: AgentSpec, scratch: Path, *, config: Json, mode: str, warn: Callable[[str], None]
 ) -> Connected:
-    """See `oah.adapters.agents.acp.interface.Connect`."""
+    """See `oah.adapters.agents.protocol.interface.Connect`."""
     match rules.protocol:
         case "acp":
             from oah.adapters.agents.acp.client import AcpClient  # noqa: PLC0415 - the schema takes a second to import

@@ -8,8 +8,8 @@ import threading
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
-from oah.adapters.agents.acp import pipes
-from oah.core.dialogue.acp.fields import Json, get_object
+from oah.adapters.agents.protocol import pipes
+from oah.core.dialogue.protocol.fields import Json, get_object
 from oah.errors import AgentError
 
 _READ_BYTES = 1024 * 1024

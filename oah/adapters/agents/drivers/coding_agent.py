@@ -29,7 +29,7 @@ BACKGROUND_WARNING = "a background command was still running when the run ended,
 
 
 class CodingAgent(PtyAgent):
-    """Base of the screen, headless and ACP drivers. `launch` holds what the session's options add to the program."""
+    """Base of the screen, headless and protocol drivers. `launch` holds what the options add to the program."""
 
     def __init__(self, spec: AgentSpec, profile: Profile, context: DriverContext) -> None:
         super().__init__(spec, profile, context)

@@ -9,9 +9,9 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 
 from oah.adapters.agents.confined_files import ConfinedFile
-from oah.core.dialogue.acp.fields import Json, get_object
 from oah.core.dialogue.config.profile import Profile, build_provider_rules
 from oah.core.dialogue.launch import Launch
+from oah.core.dialogue.protocol.fields import Json, get_object
 from oah.core.policy.providers.resolution import resolve_provider
 from oah.ports.agent import AgentSpec
 

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from urllib.parse import urlencode
 
-from oah.core.dialogue.acp.fields import Json, get_object, get_text
+from oah.core.dialogue.protocol.fields import Json, get_object, get_text
 from oah.core.model.provider_rules import HEADERS_VARIABLE, MODEL_VARIABLE, QUERY_VARIABLE
 from oah.core.model.settings_layout import SettingsLayout
 

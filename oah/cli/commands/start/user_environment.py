@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from oah.cli.commands.start.caller_environment import find_checkout, has_settings_directory
 from oah.cli.commands.start.user_settings import find_settings_directory
-from oah.core.dialogue.acp.fields import get_object, get_text
+from oah.core.dialogue.protocol.fields import get_object, get_text
 from oah.core.dialogue.user_extensions import (
     ServerList,
     has_own_permissions,

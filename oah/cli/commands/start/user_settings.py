@@ -14,7 +14,7 @@ from pathlib import Path
 
 from oah.cli.commands.start.provider_settings import parse_toml_provider
 from oah.core.dialogue import profiles
-from oah.core.dialogue.acp.fields import get_object, get_text
+from oah.core.dialogue.protocol.fields import get_object, get_text
 from oah.core.dialogue.user_settings import (
     format_login_provider,
     parse_json_settings,

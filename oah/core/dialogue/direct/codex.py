@@ -8,10 +8,10 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
-from oah.core.dialogue.acp.fields import Json, get_list, get_object, get_text
-from oah.core.dialogue.acp.turn import INTERNAL_ERROR, RpcError
 from oah.core.dialogue.direct.content import ModelQuestion, quote_file, read_answers
 from oah.core.dialogue.direct.decisions import Decision, ToolRequest
+from oah.core.dialogue.protocol.fields import Json, get_list, get_object, get_text
+from oah.core.dialogue.protocol.turn import INTERNAL_ERROR, RpcError
 
 
 @dataclass(frozen=True, slots=True)

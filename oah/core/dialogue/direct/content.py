@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from oah.core.dialogue.acp.fields import Json, get_list, get_text
+from oah.core.dialogue.protocol.fields import Json, get_list, get_text
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from oah.core.dialogue.acp.fields import Json, get_text
-from oah.core.dialogue.acp.permissions import PermissionOption
+from oah.core.dialogue.protocol.fields import Json, get_text
+from oah.core.dialogue.protocol.permissions import PermissionOption
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,10 +4,10 @@ from contextlib import closing
 
 import pytest
 
-from oah.adapters.agents.acp import pipes
-from oah.core.dialogue.acp.permissions import PermissionPrompt, list_edits
-from oah.core.dialogue.acp.turn import RpcError
+from oah.adapters.agents.protocol import pipes
 from oah.core.dialogue.direct.codex import describe_item
+from oah.core.dialogue.protocol.permissions import PermissionPrompt, list_edits
+from oah.core.dialogue.protocol.turn import RpcError
 from oah.errors import AgentError
 from tests.support.direct_program import Program
 

@@ -11,9 +11,9 @@ from oah.adapters.agents.logs.expressions import compile_signal_rules
 from oah.adapters.agents.logs.tool_hook import ToolHook
 from oah.adapters.agents.profiles import load_profiles
 from oah.adapters.agents.tool_guard import describe_call
-from oah.core.dialogue.acp.forms import FormPrompt
 from oah.core.dialogue.config.profile import list_recommended
 from oah.core.dialogue.launch import plan_launch
+from oah.core.dialogue.protocol.forms import FormPrompt
 from oah.core.dialogue.screens.classify import Dialog
 from oah.core.dialogue.tool_calls import ToolCall
 from oah.core.dialogue.tool_question import complete_question

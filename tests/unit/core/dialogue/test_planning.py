@@ -2,7 +2,7 @@
 
 import pytest
 
-from oah.core.dialogue.acp.planning import Planning, is_planning
+from oah.core.dialogue.protocol.planning import Planning, is_planning
 from oah.core.policy.sessions.agent_options import child_permissions
 from oah.errors import Forbidden
 

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from oah.core.dialogue.acp.permissions import PermissionOption, PermissionPrompt
+from oah.core.dialogue.protocol.permissions import PermissionOption, PermissionPrompt
 from oah.core.dialogue.tool_calls import ToolCall
 from oah.core.dialogue.tool_question import add_commands
 from oah.core.model.question import Choice, DialogKind, Question, question_from_dict

@@ -5,8 +5,8 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from oah.core.dialogue.acp.rules import parse_acp_rules
 from oah.core.dialogue.marker import find_input_error
+from oah.core.dialogue.protocol.rules import parse_protocol_rules
 from oah.core.model.checkpoint import OpenTurn, TurnPosition
 from oah.core.model.home import FileWarning, FileWarningCode
 from oah.core.model.run import COMMAND_METADATA_KEY, StartReason, Step
@@ -122,4 +122,4 @@ def test_notice_warns_of_missing_calls_and_files_without_any_steps():
 
 def test_profile_that_continues_must_name_its_transcript():
     with pytest.raises(InvalidRequest, match="continues needs transcript"):
-        parse_acp_rules({"continues": True}, source="p.toml")
+        parse_protocol_rules({"continues": True}, source="p.toml")

@@ -4,7 +4,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from oah.core.dialogue.acp.permissions import PermissionOption, PermissionPrompt
+from oah.core.dialogue.protocol.permissions import PermissionOption, PermissionPrompt
 from oah.core.model.checkpoint import Approval, Continuation
 from oah.core.model.drain import AtDeadline
 from oah.core.model.run import Step

@@ -5,11 +5,11 @@ import re
 import pytest
 
 from oah.adapters.agents.profiles import load_profiles
-from oah.core.dialogue.acp.permissions import PermissionOption, PermissionPrompt
-from oah.core.dialogue.acp.rules import parse_acp_rules
-from oah.core.dialogue.acp.steps import StepLog
-from oah.core.dialogue.acp.turn import RpcError, TurnEnding, TurnState
-from oah.core.dialogue.acp.usage import UsageMeter, parse_tokens
+from oah.core.dialogue.protocol.permissions import PermissionOption, PermissionPrompt
+from oah.core.dialogue.protocol.rules import parse_protocol_rules
+from oah.core.dialogue.protocol.steps import StepLog
+from oah.core.dialogue.protocol.turn import RpcError, TurnEnding, TurnState
+from oah.core.dialogue.protocol.usage import UsageMeter, parse_tokens
 from oah.core.model.usage import Usage
 from oah.core.policy.runs import auto_answer
 from oah.core.policy.runs.answer_schema import parse_answer_rules
@@ -30,7 +30,7 @@ def tool(call_id: str, status: str) -> dict:
 
 
 def play(*updates: dict, program: str = "gemini") -> TurnState:
-    state = TurnState(parse_acp_rules(PROFILES[f"{program}-acp"].tables.get("acp", {}), source=program))
+    state = TurnState(parse_protocol_rules(PROFILES[f"{program}-acp"].tables.get("acp", {}), source=program))
     for update in updates:
         state.apply(update)
     return state
@@ -127,7 +127,7 @@ def test_resumed_session_is_not_charged_for_earlier_runs() -> None:
 @pytest.mark.parametrize("table", [{"mod": "x"}, {"mode": 1}, {"failure_update": "a if b"}, {"transcript": "../x"}])
 def test_invalid_table_names_the_file_and_key(table: dict) -> None:
     with pytest.raises(InvalidRequest, match=f"my.toml.*{next(iter(table))}"):
-        parse_acp_rules(table, source="my.toml")
+        parse_protocol_rules(table, source="my.toml")
 
 
 @pytest.mark.parametrize("given", [None, {"filePath": "a.py", "oldString": "x", "newString": "y"}])

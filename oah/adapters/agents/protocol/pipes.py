@@ -1,6 +1,6 @@
 """Connect a program's standard input and output to named pipes, leaving its standard error on the terminal.
 
-The PTY host therefore starts, limits and kills an ACP program like any other agent.
+The PTY host therefore starts, limits and kills such a program like any other agent.
 """
 
 from __future__ import annotations

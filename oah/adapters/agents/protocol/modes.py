@@ -9,9 +9,9 @@ from dataclasses import asdict, replace
 from pathlib import Path
 
 from oah.adapters.agents.confined_files import ConfinedFile
-from oah.core.dialogue.acp.fields import Json, get_text
-from oah.core.dialogue.acp.planning import Planning, is_planning
 from oah.core.dialogue.config.options import PermissionsTable
+from oah.core.dialogue.protocol.fields import Json, get_text
+from oah.core.dialogue.protocol.planning import Planning, is_planning
 from oah.ports.agent import AgentSpec
 
 _FILE = ".oah-plan-mode.json"

@@ -1,15 +1,15 @@
-"""Initialize an ACP connection, then resume the session's conversation or start a new one."""
+"""Initialize a connection, then resume the session's conversation or start a new one."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 
-from oah.adapters.agents.acp.interface import PROTOCOL_VERSION, Call, Client
-from oah.core.dialogue.acp.content import list_mcp_servers
-from oah.core.dialogue.acp.fields import Json, get_object, get_text, get_value
-from oah.core.dialogue.acp.rules import AcpRules
-from oah.core.dialogue.acp.turn import INTERNAL_ERROR, RpcError
+from oah.adapters.agents.protocol.interface import PROTOCOL_VERSION, Call, Client
 from oah.core.dialogue.launch import Launch
+from oah.core.dialogue.protocol.content import list_mcp_servers
+from oah.core.dialogue.protocol.fields import Json, get_object, get_text, get_value
+from oah.core.dialogue.protocol.rules import ProtocolRules
+from oah.core.dialogue.protocol.turn import INTERNAL_ERROR, RpcError
 from oah.core.model.provider_error import ProviderError, classify_provider_error
 from oah.errors import AgentError
 from oah.ports.agent import RESUME_REFUSED, AgentKind, AgentSpec, ResumeInfo
@@ -18,7 +18,7 @@ from oah.ports.agent import RESUME_REFUSED, AgentKind, AgentSpec, ResumeInfo
 class Handshake:
     """Opens a session. `wait` returns the response to a call, or raises if the program exits or takes too long."""
 
-    def __init__(self, client: Client, rules: AcpRules, wait: Callable[[Call], Json | RpcError]) -> None:
+    def __init__(self, client: Client, rules: ProtocolRules, wait: Callable[[Call], Json | RpcError]) -> None:
         self.capabilities: Json = {}
         self._client = client
         self._rules = rules

@@ -1,4 +1,4 @@
-"""Read optional fields of ACP messages. A field of the wrong type counts as missing."""
+"""Read optional fields of messages. A field of the wrong type counts as missing."""
 
 from __future__ import annotations
 

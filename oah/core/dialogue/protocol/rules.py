@@ -11,7 +11,7 @@ from oah.core.parsing.validation import Schema
 from oah.errors import InvalidRequest
 
 
-class AcpRules(Schema):
+class ProtocolRules(Schema):
     """Session settings, and the ways in which a program departs from the protocol."""
 
     protocol: Literal["acp", "stream-json", "app-server"] = "acp"
@@ -52,9 +52,9 @@ class AcpRules(Schema):
         return ResumeRules(argv=(), record=self.transcript, root=(variable, directory))
 
 
-def parse_acp_rules(table: Mapping[str, Any], *, source: str) -> AcpRules:
+def parse_protocol_rules(table: Mapping[str, Any], *, source: str) -> ProtocolRules:
     """Parse and validate the table. Raises InvalidRequest `invalid_profile`, naming the file and key."""
-    rules = parse_table(AcpRules, table, "acp", source)
+    rules = parse_table(ProtocolRules, table, "acp", source)
     if rules.continues and not rules.transcript:
         reason = "acp.continues needs transcript, the glob for the conversation's file"
         raise InvalidRequest(f"profile {source}: {reason}", code="invalid_profile")

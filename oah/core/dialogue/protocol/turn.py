@@ -1,12 +1,12 @@
-"""Assemble the reply of an ACP turn and decide whether the turn failed."""
+"""Assemble the reply of a turn and decide whether the turn failed."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 
-from oah.core.dialogue.acp.fields import Json, get_text
-from oah.core.dialogue.acp.rules import AcpRules
-from oah.core.dialogue.acp.steps import StepLog
+from oah.core.dialogue.protocol.fields import Json, get_text
+from oah.core.dialogue.protocol.rules import ProtocolRules
+from oah.core.dialogue.protocol.steps import StepLog
 from oah.core.dialogue.terminal.text import format_gap
 from oah.core.dialogue.transcripts.json_paths import parse_selector
 from oah.core.dialogue.turn_log import TurnLog
@@ -50,7 +50,7 @@ class TurnEnding:
 class TurnState:
     """Accumulates the updates of one turn. The reply is the agent's last message; earlier ones are only progress."""
 
-    def __init__(self, rules: AcpRules, *, command: bool = False) -> None:
+    def __init__(self, rules: ProtocolRules, *, command: bool = False) -> None:
         """Start a turn. A slash `command` may succeed without a reply."""
         self.steps = StepLog()
         self._rules = rules

@@ -8,30 +8,30 @@ import time
 from dataclasses import replace
 from datetime import timedelta
 
-from oah.adapters.agents.acp.calls import CallDigests
-from oah.adapters.agents.acp.handshake import Handshake
-from oah.adapters.agents.acp.interface import Call, Client, Connect, UserRequest
-from oah.adapters.agents.acp.modes import SessionMode
-from oah.adapters.agents.acp.pipes import redirect_command
-from oah.adapters.agents.acp.turn import DRAIN_SECONDS, MAX_DRAIN_POLLS, AcpTurn
 from oah.adapters.agents.drivers.agent_files import session_arguments, write_start_files
 from oah.adapters.agents.drivers.attachments import load_attachments
 from oah.adapters.agents.drivers.base import DriverContext
 from oah.adapters.agents.drivers.coding_agent import CodingAgent
 from oah.adapters.agents.drivers.turn_monitor import TurnMonitor
 from oah.adapters.agents.logs.checkpoint import Checkpoint, Rewind
+from oah.adapters.agents.protocol.calls import CallDigests
+from oah.adapters.agents.protocol.handshake import Handshake
+from oah.adapters.agents.protocol.interface import Call, Client, Connect, UserRequest
+from oah.adapters.agents.protocol.modes import SessionMode
+from oah.adapters.agents.protocol.pipes import redirect_command
+from oah.adapters.agents.protocol.turn import DRAIN_SECONDS, MAX_DRAIN_POLLS, ProtocolTurn
 from oah.adapters.agents.terminal.io import BUFFER_BYTES
 from oah.adapters.agents.terminal.matching import SLICE_SECONDS
-from oah.core.dialogue.acp.content import build_file_block
-from oah.core.dialogue.acp.fields import Json, get_object
-from oah.core.dialogue.acp.rules import parse_acp_rules
-from oah.core.dialogue.acp.turn import RpcError, TurnEnding, TurnState
-from oah.core.dialogue.acp.usage import UsageMeter
 from oah.core.dialogue.config.profile import Profile
 from oah.core.dialogue.config.program import parse_start_files
 from oah.core.dialogue.launch import merge_config
 from oah.core.dialogue.marker import find_input_error
 from oah.core.dialogue.outcome import TurnFacts
+from oah.core.dialogue.protocol.content import build_file_block
+from oah.core.dialogue.protocol.fields import Json, get_object
+from oah.core.dialogue.protocol.rules import parse_protocol_rules
+from oah.core.dialogue.protocol.turn import RpcError, TurnEnding, TurnState
+from oah.core.dialogue.protocol.usage import UsageMeter
 from oah.core.dialogue.terminal.text import strip_escapes
 from oah.core.dialogue.turn_log import REFUSAL_WARNING
 from oah.core.model.checkpoint import TurnProgress
@@ -51,14 +51,14 @@ _STDERR_BYTES = 2_000
 _STEP_OUTCOMES = {TurnStatus.COMPLETED: StepOutcome.COMPLETED, TurnStatus.FAILED: StepOutcome.FAILED}
 
 
-class AcpAgent(CodingAgent):
+class ProtocolAgent(CodingAgent):
     """Agent for profiles of kind `acp`. Its terminal shows the program's standard error and a log of each turn."""
 
     def __init__(self, spec: AgentSpec, profile: Profile, context: DriverContext, connect: Connect) -> None:
         # Cancelling and quitting go through the protocol, so no keys are typed.
         super().__init__(spec, replace(profile, interrupt_key="", quit=""), context)
         self._connect = connect
-        self._rules = parse_acp_rules(profile.tables.get("acp", {}), source=profile.source)
+        self._rules = parse_protocol_rules(profile.tables.get("acp", {}), source=profile.source)
         self._meter = UsageMeter(cumulative_tokens=self._rules.cumulative_tokens)
         self._checkpoint = Checkpoint(spec, self._rules.resume, None)
         self._warnings: list[str] = []
@@ -68,7 +68,7 @@ class AcpAgent(CodingAgent):
         """Whether other steps follow the turn in its attempt. They decide about repeating a completed turn."""
         self._prompt_capabilities: Json = {}
         self._opened_client: Client | None = None
-        self._turn: AcpTurn | None = None
+        self._turn: ProtocolTurn | None = None
 
     @property
     def warm(self) -> bool:
@@ -124,7 +124,7 @@ class AcpAgent(CodingAgent):
         try:
             connected = self._connect(self._rules, spec, self.scratch, config=config, mode=mode, warn=self._warn)
         except OSError as error:
-            raise AgentError(f"cannot create the ACP pipes: {error}", code="spawn_failed") from error
+            raise AgentError(f"cannot create the pipes: {error}", code="spawn_failed") from error
         self._opened_client = connected.client
         argv = (*self.profile.argv, *self.launch.argv, *connected.arguments, *arguments)
         self.spawn(redirect_command(argv, self.scratch), env)
@@ -159,7 +159,7 @@ class AcpAgent(CodingAgent):
             if has_exited:
                 self._raise_if_exited()
             if time.monotonic() > deadline:
-                reason = f"no ACP response after {self.profile.ready.total_seconds():g} s"
+                reason = f"no response after {self.profile.ready.total_seconds():g} s"
                 raise AgentError(f"{reason}: {self._read_stderr()}", code="agent_not_ready")
 
     def _raise_if_exited(self) -> None:
@@ -223,7 +223,7 @@ class AcpAgent(CodingAgent):
         self.record_input(request.input)
         process.terminal.display(f"\n> {request.input}\n\n")
         monitor = self.create_monitor(process, request, control)
-        self._turn = AcpTurn(
+        self._turn = ProtocolTurn(
             self._client,
             self._client.prompt(request.input, blocks),
             TurnState(self._rules, command=request.command),
@@ -277,7 +277,7 @@ class AcpAgent(CodingAgent):
             status=status, error_code=code, error_message=message, keep_warm=self.warm, recording=recording
         )
 
-    def _drive(self, turn: AcpTurn, monitor: TurnMonitor, control: TurnControl) -> TurnResult:
+    def _drive(self, turn: ProtocolTurn, monitor: TurnMonitor, control: TurnControl) -> TurnResult:
         fault = None
         self.steering.begin()
         try:
@@ -312,7 +312,7 @@ class AcpAgent(CodingAgent):
         if opening.resumable and self._client.session_id != opening.session_ref:
             self.conversation.opening = replace(opening, session_ref=self._client.session_id)
 
-    def _end_turn(self, turn: AcpTurn, monitor: TurnMonitor, fault: tuple[str, str] | None) -> TurnResult:
+    def _end_turn(self, turn: ProtocolTurn, monitor: TurnMonitor, fault: tuple[str, str] | None) -> TurnResult:
         response, facts = turn.prompt.response, self.collect_facts(monitor)
         log = turn.signals.log if turn.signals else None
         ending = TurnEnding(turn.state.reply) if response is None else turn.state.end(response, log)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 from collections.abc import Mapping
 
-from oah.core.dialogue.acp.fields import Json
+from oah.core.dialogue.protocol.fields import Json
 from oah.core.options import McpServer
 
 _IMAGE_SIGNATURES = {"png": (0, b"\x89PNG"), "jpeg": (0, b"\xff\xd8\xff"), "gif": (0, b"GIF8"), "webp": (8, b"WEBP")}

@@ -7,9 +7,9 @@ import os
 from pathlib import Path
 
 from oah.adapters.agents.logs.files import FileTail, LogFiles
-from oah.core.dialogue.acp.fields import get_text
-from oah.core.dialogue.acp.permissions import PermissionPrompt
-from oah.core.dialogue.acp.rules import AcpRules
+from oah.core.dialogue.protocol.fields import get_text
+from oah.core.dialogue.protocol.permissions import PermissionPrompt
+from oah.core.dialogue.protocol.rules import ProtocolRules
 from oah.ports.agent import AgentSpec
 
 _TAIL_BYTES = 1024 * 1024
@@ -18,7 +18,7 @@ _TAIL_BYTES = 1024 * 1024
 class CallDigests:
     """Computes a digest of each tool call that asks for permission, so that an answer applies only to that call."""
 
-    def __init__(self, spec: AgentSpec, rules: AcpRules, ref: str | None) -> None:
+    def __init__(self, spec: AgentSpec, rules: ProtocolRules, ref: str | None) -> None:
         self._cwd, self._transcript, self._ref = spec.cwd, rules.transcript, ref
         self._logs = LogFiles(spec, Path(spec.home), rules.transcript_root)
 

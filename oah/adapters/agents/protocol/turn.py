@@ -1,4 +1,4 @@
-"""Drive one ACP prompt until its work has ended or it needs a user's answer."""
+"""Drive one prompt until its work has ended or it needs a user's answer."""
 
 from __future__ import annotations
 
@@ -7,18 +7,18 @@ import time
 from collections import deque
 from collections.abc import Callable
 
-from oah.adapters.agents.acp.interface import Call, Client, UserRequest
 from oah.adapters.agents.drivers.output_collector import OutputCollector
 from oah.adapters.agents.drivers.steering_queue import SteeringMessage, SteeringQueue
 from oah.adapters.agents.drivers.turn_monitor import TurnMonitor
 from oah.adapters.agents.logs.reader import SignalReader
 from oah.adapters.agents.logs.tool_hook import ToolHook
+from oah.adapters.agents.protocol.interface import Call, Client, UserRequest
 from oah.adapters.agents.terminal.io import PtyTerminal
 from oah.adapters.agents.terminal.matching import SLICE_SECONDS
-from oah.core.dialogue.acp.fields import Json, get_object, get_text
-from oah.core.dialogue.acp.forms import FormPrompt
-from oah.core.dialogue.acp.permissions import PermissionPrompt
-from oah.core.dialogue.acp.turn import TurnState
+from oah.core.dialogue.protocol.fields import Json, get_object, get_text
+from oah.core.dialogue.protocol.forms import FormPrompt
+from oah.core.dialogue.protocol.permissions import PermissionPrompt
+from oah.core.dialogue.protocol.turn import TurnState
 from oah.core.model.checkpoint import Approval, TurnProgress
 from oah.core.model.question import Question
 from oah.core.model.usage import UNKNOWN_USAGE
@@ -36,7 +36,7 @@ _FOLLOW_UP_SECONDS = 300
 _PROGRESS_UPDATES = frozenset({"agent_thought_chunk", "tool_call", "tool_call_update", "plan"})
 
 
-class AcpTurn:
+class ProtocolTurn:
     """One prompt. It may be continued by another slot thread after each question."""
 
     def __init__(

@@ -1,4 +1,4 @@
-"""Derive a turn's steps from ACP tool call updates.
+"""Derive a turn's steps from tool call updates.
 
 The protocol does not report model calls. A model step covers each period in which no tool call is open.
 """
@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from oah.core.dialogue.acp.fields import Json, get_list, get_text
-from oah.core.dialogue.acp.permissions import list_edits
+from oah.core.dialogue.protocol.fields import Json, get_list, get_text
+from oah.core.dialogue.protocol.permissions import list_edits
 from oah.core.model.step import StepKind, StepOutcome, StepReport
 
 _OUTCOMES = {"completed": StepOutcome.COMPLETED, "failed": StepOutcome.FAILED}

@@ -1,4 +1,4 @@
-"""Present an ACP permission request as a question.
+"""Present a permission request as a question.
 
 Programs order and label their options differently. Choices are sorted by kind, and the one-time options are always
 `Yes` and `No`, so the same answer or rule works for every program and never grants a lasting permission by accident.
@@ -11,7 +11,7 @@ import json
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from oah.core.dialogue.acp.fields import Json, get_list, get_text
+from oah.core.dialogue.protocol.fields import Json, get_list, get_text
 from oah.core.dialogue.tool_calls import find_commands
 from oah.core.model.question import MAX_QUESTION_CHARACTERS, Choice, DialogKind, Question
 from oah.errors import InvalidRequest

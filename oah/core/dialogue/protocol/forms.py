@@ -1,4 +1,4 @@
-"""Present an ACP form (an elicitation) as a series of questions, one for each field."""
+"""Present a form (an elicitation) as a series of questions, one for each field."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import math
 import re
 from typing import Any
 
-from oah.core.dialogue.acp.fields import Json, get_list, get_object, get_text, get_value, has_extension
+from oah.core.dialogue.protocol.fields import Json, get_list, get_object, get_text, get_value, has_extension
 from oah.core.model.question import Choice, DialogKind, Question
 from oah.core.parsing.structured_output import compile_schema
 from oah.errors import InvalidRequest

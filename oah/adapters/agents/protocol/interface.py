@@ -7,10 +7,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
 
-from oah.core.dialogue.acp.fields import Json, get_text
-from oah.core.dialogue.acp.permissions import PermissionOption
-from oah.core.dialogue.acp.rules import AcpRules
-from oah.core.dialogue.acp.turn import RpcError
+from oah.core.dialogue.protocol.fields import Json, get_text
+from oah.core.dialogue.protocol.permissions import PermissionOption
+from oah.core.dialogue.protocol.rules import ProtocolRules
+from oah.core.dialogue.protocol.turn import RpcError
 from oah.ports.agent import AgentSpec
 
 PROTOCOL_VERSION = 1
@@ -104,7 +104,14 @@ class Connect(Protocol):
     """Creates the client for a profile's protocol."""
 
     def __call__(
-        self, rules: AcpRules, spec: AgentSpec, scratch: Path, *, config: Json, mode: str, warn: Callable[[str], None]
+        self,
+        rules: ProtocolRules,
+        spec: AgentSpec,
+        scratch: Path,
+        *,
+        config: Json,
+        mode: str,
+        warn: Callable[[str], None],
     ) -> Connected:
         """Create a client with its pipes in `scratch`. Raises OSError, or AgentError `scratch_unwritable`."""
 
