@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import click
 
-from benchmarks import checkpoints, compare, density, fleet, growth, releases, repositories, snapshots, turns
+from benchmarks import checkpoints, compare, density, drivers, fleet, growth, releases, repositories, snapshots, turns
 from benchmarks.report import publish
 
 BENCHMARKS = {
     "checkpoints": checkpoints.measure,
     "compare": compare.measure,
     "density": density.measure,
+    "drivers": drivers.measure,
     "fleet": fleet.measure,
     "growth": growth.measure,
     "releases": releases.measure,

@@ -8,6 +8,7 @@ from datetime import timedelta
 from typing import Any
 
 from oah.core.dialogue.terminal.screen import Screen
+from oah.core.model.drivers import Drivers
 from oah.core.model.ids import EpochId, WorkerId
 from oah.core.policy.access.admission import Rules
 from oah.core.policy.sessions.agent_offers import AgentNeeds
@@ -58,7 +59,7 @@ class ApiContext:
     secrets: WorkspaceSecrets
     forges: ForgeAccess
     epoch: Callable[[], EpochId | None]
-    recommended_agents: frozenset[str] = frozenset()
+    recommended_agents: tuple[Drivers, ...] = ()
     agent_needs: Mapping[str, AgentNeeds] = field(default_factory=dict)
     profiles: Callable[[], tuple[str, ...]]
     exposition: Callable[[], tuple[bytes, str]]

@@ -18,11 +18,13 @@ from oah.core.policy.sessions.agent_offers import AgentNeeds
 def collect_agent_needs(profiles: Mapping[str, Profile]) -> dict[str, AgentNeeds]:
     """Return the requirements of each profile."""
     needs = {name: _read_variables(profile) for name, profile in profiles.items()}
-    for best, fallback in list_recommended(profiles):
-        needs[best] = replace(needs[best], rank=0)
+    for successor, best, fallback in list_recommended(profiles):
+        if successor:
+            needs[successor] = replace(needs[successor], rank=0)
+        needs[best] = replace(needs[best], rank=1)
         if fallback in profiles:
             level = choose_fallback_permissions(profiles[best], profiles[fallback], "")
-            needs[fallback] = replace(needs[fallback], rank=1, permissions=level)
+            needs[fallback] = replace(needs[fallback], rank=2, permissions=level)
     return needs
 
 

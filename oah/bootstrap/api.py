@@ -36,6 +36,7 @@ from oah.bootstrap.startup import build_startup_gate
 from oah.bootstrap.watches import build_forge_access
 from oah.bootstrap.webhooks import build_webhook_limits
 from oah.controller.config import build_retention_rules
+from oah.core.dialogue.config.profile import list_recommended
 from oah.core.dialogue.profiles import PROFILES_DIR
 from oah.core.model.ids import WorkerId
 from oah.core.policy.maintenance.retention import get_home_retention
@@ -138,7 +139,7 @@ def _build_api_context(
         lease=settings.lease,
         auth=settings.auth,
         sign_on=build_sign_on(settings, resources.store, resources.clock, resources.ids),
-        recommended_agents=frozenset(name for name, profile in catalogue.items() if profile.recommended),
+        recommended_agents=tuple(list_recommended(catalogue)),
         agent_needs=collect_agent_needs(catalogue),
         rules=load_admission_rules(settings),
         limits=SubmitLimits(limits.queued_per_session, limits.queued_per_workspace),

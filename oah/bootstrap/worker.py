@@ -389,6 +389,7 @@ def _build_agent_factories(
         live_views=live_views,
         sandbox=build_sandbox(resources.settings),
         pricer=build_turn_pricer(resources.settings),
+        telemetry=resources.telemetry,
     )
     pty = PtyAgentFactory(catalogue, driver_context)
     pty.prepare()

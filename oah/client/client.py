@@ -521,13 +521,16 @@ class Client(
         """
         return self._fetch(documents.Controller, "GET", "/v1/controller")
 
-    def agents(self) -> list[documents.Agent]:
+    def agents(self, *, pool: str | None = None) -> list[documents.Agent]:
         """List the agent profiles available for new sessions.
+
+        Args:
+            pool: Count only this pool's workers. Servers up to 0.5.0 ignore it.
 
         Returns:
             The `name` of each profile and its number of live `workers`.
         """
-        return self._list("/v1/agents", {})
+        return self._list("/v1/agents", {"pool": pool})
 
     # Health
 

@@ -264,6 +264,7 @@ class TurnResult:
         usage: Usage of this whole turn, including the part before a question. Ignored in a `waiting` result.
         warnings: Limits that affected the turn, for the user to read.
         source: Where the status and reply were read, or None if the agent gave no result.
+        model: The model that the program used, if it says so. The same holds for `program_version`.
     """
 
     _: KW_ONLY
@@ -283,6 +284,8 @@ class TurnResult:
     output_cut: bool = False
     usage: Usage = UNKNOWN_USAGE
     source: ResultSource | None = None
+    model: str | None = None
+    program_version: str | None = None
     warnings: tuple[str, ...] = ()
 
 

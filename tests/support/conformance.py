@@ -8,6 +8,7 @@ from __future__ import annotations
 import fcntl
 import json
 import os
+import re
 import secrets
 import subprocess
 from fnmatch import fnmatch
@@ -135,7 +136,7 @@ KEEPS_PROMPT = f"{NO_REWIND} aider*"
 
 # What runs without OAH_TEST_FULL. Starting a program is the main cost.
 DEFAULT_CELLS = [
-    ("codex-acp", "approval cancel message mcp_server"),
+    ("codex-acp", "approval cancel message mcp_server"),  # The release group has these, and most of the others.
     ("*", "exact_reply usage denial"),
     ("claude-code codex gemini", "repeated_reply long_prompt approval tool_and_diff cancel rollback idle_timeout"),
     ("gemini *-headless", "wrong_key"),
@@ -143,7 +144,7 @@ DEFAULT_CELLS = [
     ("claude-code", "step_timeout tall_command slash_text blocked_prompt"),
     ("claude-code codex", "subagent odd_prompts"),
     ("claude-code-acp codex-acp", "deny_rule output_schema"),
-    ("*-direct", " ".join(BEHAVIOURS | DAILY_WORK)),  # Most of these are in the release group.
+    ("*-direct", " ".join(BEHAVIOURS | DAILY_WORK)),
     ("claude-code-acp", "allow_rule questions output_limit plan_mode"),
 ]
 
@@ -252,6 +253,12 @@ def _cell(agent: str, behaviour: str) -> str:
     if behaviour == "recovery" and matches(agent, KEEPS_PROMPT):
         return "✓§"
     return "✓†" if behaviour == "rollback" and matches(agent, NO_REWIND) else "✓"
+
+
+def find_plan_file(model: MockModel, session_id: str) -> str:
+    """Return the file for a session's plan. Other sessions name theirs in requests to the same model."""
+    sent = json.dumps([request.body for request in model.requests])
+    return re.findall(rf'/[^ "]*/{session_id}/[^ "]*plans/[\w-]+\.md', sent)[-1]
 
 
 def unique() -> str:

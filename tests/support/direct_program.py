@@ -7,6 +7,7 @@ from contextlib import suppress
 from oah.adapters.agents.direct.claude import ClaudeClient
 from oah.adapters.agents.direct.codex import CodexClient
 from oah.adapters.agents.direct.connection import LineConnection
+from oah.core.dialogue.direct.claude_grants import Site
 from oah.core.dialogue.protocol.permissions import PermissionPrompt
 
 
@@ -20,7 +21,8 @@ class Program:
             self.client = CodexClient(connection, self.warnings.append, config={"model": "m"}, mode="workspace-write")
             self.client.session_id = "own"
         else:
-            self.client = ClaudeClient(connection, self.warnings.append, resume=resume, settings={})
+            site = Site("/work", "/home", offers_bypass=True)
+            self.client = ClaudeClient(connection, self.warnings.append, resume=resume, settings={}, site=site)
         self._input = os.open(directory / "acp-in", os.O_RDONLY | os.O_NONBLOCK)
         self._output = os.open(directory / "acp-out", os.O_WRONLY)
 

@@ -1,6 +1,6 @@
 """Select the system tests of `make test-release`: the matrices and the long variants.
 
-Every feature, server and ACP agent must keep one real journey in `make test-system`. Each comment below names the
+Every feature, server and default agent program must keep one real journey in `make test-system`. Each comment below names the
 journey that stays there. A pattern matches a test's ID below `tests/`, and `*` is its only wildcard.
 """
 
@@ -17,16 +17,19 @@ MOVED = (
     "contract/broker/*",
     "integration/maintenance/*[redis7*",
     "model/test_fairness.py::*",
-    # Each ACP agent keeps its conformance cells, each direct one a reply and both answers, and
-    # each other driver keeps a turn.
+    # The direct profiles keep the main cells, Gemini keeps those of ACP, and each other driver keeps a turn.
     "system/agents/test_conformance.py::*",
     "system/agents/test_daily_work.py::*",
+    # The journeys of the two ACP adapters stay with the direct profiles.
+    "system/agents/*claude-code-acp*",
+    "system/agents/*codex-acp*",
+    "system/agents/test_same_as_acp.py::*",
     # The same journey stays with the other agent.
     "process/agents/test_real_homes.py::*[claude-code]",
-    "system/agents/test_pull_requests.py::*[claude-code-acp]",
-    "system/agents/test_quick_start.py::test_one_command_*[codex]",
-    "system/agents/test_session_directories.py::*[claude-code-acp]",
-    "system/agents/test_same_as_alone.py::*[codex-acp-*",
+    "system/agents/test_pull_requests.py::*[claude-code-direct]",
+    "system/agents/test_quick_start.py::test_one_command_*[codex*",
+    "system/agents/test_session_directories.py::*[claude-code-direct]",
+    "system/agents/test_same_as_alone.py::*[codex-direct-*",
     # A plan keeps its conformance cell, and tests/integration/attempts moves an approval to another disk.
     "system/agents/test_sleep.py::test_plan_mode_*",
     # test_continuation.py, test_sleep.py and test_watched_repository.py are the short forms.
@@ -170,8 +173,11 @@ KEPT = (
     f"system/test_upgrade.py::test_script_*[{PREVIOUS}-current]",
     "contract/broker/test_claim.py::*",
     "contract/test_blobs.py::test_copy_without_metadata_*[.segments/*",
-    "system/agents/test_conformance.py::*-acp:*",
+    "system/agents/test_conformance.py::*[gemini-acp:*",
     "system/agents/test_conformance.py::*-direct:exact_reply]",
+    "system/agents/test_conformance.py::*-direct:usage]",
+    "system/agents/test_conformance.py::*[codex-direct:cancel]",
+    "system/agents/test_conformance.py::*[codex-direct:message]",
     "system/agents/test_conformance.py::*-direct:approval]",
     "system/agents/test_conformance.py::*-direct:denial]",
     "system/agents/test_conformance.py::*[claude-code:exact_reply]",
@@ -179,9 +185,12 @@ KEPT = (
     "system/agents/test_conformance.py::*[codex:exact_reply]",
     "system/agents/test_conformance.py::*[codex:check]",
     "system/agents/test_conformance.py::*[codex-headless:exact_reply]",
-    "system/agents/test_daily_work.py::*[claude-code-acp:*",
-    "system/agents/test_daily_work.py::*[codex-acp:mcp_server]",
-    "system/agents/test_providers.py::test_bound_key_*[bedrock]",
+    *(
+        f"system/agents/test_daily_work.py::*[claude-code-direct:{cell}]"
+        for cell in ("allow_rule", "deny_rule", "output_limit", "output_schema", "plan_mode", "questions")
+    ),
+    "system/agents/test_daily_work.py::*[codex-direct:mcp_server]",
+    "system/agents/test_providers.py::test_bound_key_*[claude-code-direct-bedrock]",
     "system/test_cluster.py::test_guide_*",
 )
 """Exceptions to `MOVED`."""

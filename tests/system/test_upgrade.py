@@ -17,11 +17,12 @@ from oah.cli.supervisor.process import spawn_child
 from oah.testing.fleet import Fleet
 from tests.compatibility.deployment import RELEASES, run_cli, short_directory
 from tests.compatibility.versions import COMMITS, PREVIOUS, list_versions
-from tests.support import continuing_agent
+from tests.support import continuing_agent, real_agents
 from tests.support.git_repos import git
 from tests.support.git_server import SSH, Server
 from tests.support.gitea import gitea_server
 from tests.support.laptop import laptop as open_laptop
+from tests.support.mock_llm import mock_model
 from tests.support.traffic import under_load
 from tests.support.waiting import eventually
 from tests.support.warm import warm
@@ -311,6 +312,23 @@ def test_private_server_data_continues_after_an_upgrade_and_a_rollback(release):
         laptop.env["PYTHONPATH"] = str(release)
         assert laptop.exec("-c", turn).stdout == "xxxyyy\n"
         assert laptop.processes() == []
+
+
+@pytest.mark.parametrize("release", [PREVIOUS], indirect=True)
+def test_release_lists_a_direct_session_and_loses_nothing_of_it(release):
+    with open_laptop() as laptop, mock_model() as model:
+        laptop.env |= real_agents.environment("claude-code-direct", model.url, laptop.home)
+        run = json.loads(laptop.exec("--json", "first-prompt").stdout)
+        assert run["agent"] == "claude-code-direct"
+
+        laptop.env["PYTHONPATH"] = str(release)
+        assert run["session_id"] in laptop.oah("session", "list", "--json")
+        assert "first-prompt" in laptop.oah("run", "result", run["id"])
+        refused = laptop.exec("-c", "refused-prompt", code=4)
+        assert "claude-code-direct" in refused.stderr
+
+        del laptop.env["PYTHONPATH"]
+        assert "turns=2 " in laptop.exec("-c", "second-prompt").stdout
 
 
 @pytest.fixture(scope="module")

@@ -12,7 +12,7 @@ from oah.core.dialogue import profiles as builtin
 from oah.core.dialogue.config.options import ProviderKindTable
 from oah.core.dialogue.config.profile import Profile, profile_from_table
 
-_NOT_INHERITED = ("name", "recommended", "fallback", "fallback_permissions")
+_NOT_INHERITED = ("name", "recommended", "supersedes", "fallback", "fallback_permissions")
 
 
 @cache

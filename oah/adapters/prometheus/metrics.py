@@ -365,6 +365,11 @@ _WORKERS = (
         agent=of("warm", "resumed", "fresh", "repaired"),
     ),
     counter(
+        "oah_agent_protocol_warnings_total",
+        "Requests of an agent program that OAH refused as unknown, and answers or modes that were lost",
+        profile=None,
+    ),
+    counter(
         "oah_agents_killed_total",
         "Agent process trees killed, by reason",
         reason=of("deadman", "lost", "cancel", "timeout", "drain", "close", "host_lost", "swept", "unkillable"),

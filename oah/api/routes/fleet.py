@@ -11,7 +11,7 @@ from starlette.responses import Response
 
 from oah.api.auth import Caller, Principal, needs_scope
 from oah.api.openapi.responses import returns, returns_page
-from oah.api.schemas.requests import CordonBody, DrainBody, Limit, PathId
+from oah.api.schemas.requests import CordonBody, DrainBody, Filter, Limit, PathId
 from oah.api.schemas.responses import (
     cordon_document,
     json_response,
@@ -24,6 +24,7 @@ from oah.api.state import ApiState, ApiStateDep
 from oah.core import documents
 from oah.core.model.drain import DrainOptions
 from oah.core.model.workspace import Scope
+from oah.core.policy.sessions.agent_choice import list_best
 from oah.ports.store.commands import CommandKind
 from oah.services.fleet import commands, cordons
 from oah.services.monitoring import snapshots, wait_reasons
@@ -226,10 +227,11 @@ def get_controller(state: ApiStateDep, caller: Caller) -> Response:
 
 
 @router.get("/agents", **returns_page(documents.Agent), **needs_scope(Scope.READ))
-def list_agents(state: ApiStateDep, caller: Caller) -> Response:
-    """List available agent profiles and the number of live workers that serve each."""
-    known = snapshots.count_workers_by_agent(state.context.profiles(), state.context.broker)
-    options, recommended = state.context.rules.agent_options, state.context.recommended_agents
+def list_agents(state: ApiStateDep, caller: Caller, pool: Filter = None) -> Response:
+    """List available agent profiles and the number of live workers that serve each, in one pool or in all."""
+    known = snapshots.count_workers_by_agent(state.context.profiles(), state.context.broker, pool)
+    options = state.context.rules.agent_options
+    recommended = list_best(state.context.recommended_agents, [name for name, count in known.items() if count])
     return page_response(
         {"name": name, "workers": count, "options": sorted(options.get(name, ())), "recommended": name in recommended}
         for name, count in known.items()

@@ -27,6 +27,8 @@ def report_fields(report: RunReport) -> ReportFields:
     return {
         "usage": usage_document(report.usage),
         "result_source": report.source,
+        "model": report.model,
+        "program_version": report.program_version,
         "diff": _diff_document(report.diff),
         "session_diff": _diff_document(report.session_diff),
         "check": None if report.check is None else cast("documents.CheckResult", asdict(report.check)),

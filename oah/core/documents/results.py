@@ -78,6 +78,8 @@ class RunReport(TypedDict):
     cpu_seconds: Annotated[float | None, "CPU time of the session's processes during the finished attempts."]
     peak_memory_bytes: Annotated[int | None, "Highest sampled memory of the session's processes."]
     result_source: Annotated[str | None, "Where the reply was read: transcript, acp, stdout or screen."]
+    model: Annotated[str | None, "The model of the last attempt; null unless a direct or ACP profile reported it."]
+    program_version: Annotated[str | None, "The version of the program or ACP adapter, under the same condition."]
     warnings: Annotated[list[str], "Limits that affected the last attempt, such as rules that were not enforced."]
     session_diff: Annotated[DiffSummary | None, "The whole change of a repository or worktree session."]
     check: Annotated[CheckResult | None, "Null unless the session's repository has a check."]

@@ -47,6 +47,8 @@ class RunReport:
 
     usage: Usage = UNKNOWN_USAGE
     source: str | None = None
+    model: str | None = None
+    program_version: str | None = None
     diff: DiffSummary | None = None
     session_diff: DiffSummary | None = None
     check: CheckReport | None = None
@@ -91,6 +93,8 @@ def report_from_dict(document: Mapping[str, Any] | None) -> RunReport:
     return RunReport(
         usage=usage_from_dict(document.get("usage")),
         source=document.get("source"),
+        model=document.get("model"),
+        program_version=document.get("program_version"),
         warnings=tuple(document.get("warnings") or ()),
         cpu_seconds=document.get("cpu_seconds"),
         peak_memory_bytes=document.get("peak_memory_bytes"),

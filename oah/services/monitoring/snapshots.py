@@ -221,11 +221,12 @@ def load_controller_view(store: RecoveryStore, broker: Broker) -> ControllerView
     )
 
 
-def count_workers_by_agent(profiles: Sequence[str], broker: Broker) -> dict[str, int]:
+def count_workers_by_agent(profiles: Sequence[str], broker: Broker, pool: str | None = None) -> dict[str, int]:
     """Map each known agent profile to its live worker count, which is 0 if Redis is unavailable."""
     known = Counter(dict.fromkeys(profiles, 0))
     for worker in live_workers(broker):
-        known.update(set(worker.profiles))
+        if pool in (None, worker.pool):
+            known.update(set(worker.profiles))
     return dict(sorted(known.items()))
 
 

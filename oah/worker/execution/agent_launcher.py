@@ -315,7 +315,9 @@ class AttemptAgent:
             agent=self.kind if is_warm else info.kind.value,
             agent_reason=info.reason if not is_warm or info.reason == "forked" else None,
             session_ref=(result.session_ref or info.session_ref) if info.resumable else None,
-            report=EMPTY_REPORT if result.source is None else RunReport(source=result.source),
+            report=RunReport(source=result.source, model=result.model, program_version=result.program_version)
+            if result.source
+            else EMPTY_REPORT,
         )
 
     def close(self) -> bool:

@@ -284,7 +284,8 @@ class Attempt:
             if action is NextAction.BACK:
                 raise self._release()
             if not self._has_input:
-                self._result = replace(_NO_REPLY, output=self._inbox.join_replies(), source=result.source)
+                facts = replace(_NO_REPLY, model=result.model, program_version=result.program_version)
+                self._result = replace(facts, output=self._inbox.join_replies(), source=result.source)
             self._prepare_next_turn()
         return Done.MESSAGES
 

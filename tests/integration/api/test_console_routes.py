@@ -112,3 +112,6 @@ def test_agent_offers_count_only_the_workers_of_the_pool(apis):
         for query, served in (({}, ["shell"]), ({"pool": "gpu"}, ["trainer"])):
             offers = http.get("/v1/workspaces/default/agents", params=query).json()["items"]
             assert [each["name"] for each in offers if each["workers"]] == served
+        for query, served in (({}, ["shell", "trainer"]), ({"pool": "gpu"}, ["trainer"])):
+            agents = http.get("/v1/agents", params=query).json()["items"]
+            assert [each["name"] for each in agents if each["workers"]] == served

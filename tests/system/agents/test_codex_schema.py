@@ -61,8 +61,9 @@ def test_requests_have_only_fields_that_the_schema_defines(schemas, program):
 @pytest.mark.parametrize(("method", "response"), REQUESTS.items())
 def test_each_answer_is_a_valid_response(schemas, program, method, response):
     assert json.dumps(method) in json.dumps(schemas["ServerRequest"])
-    params = {"_meta": {"codex_approval_kind": "mcp_tool_call"}, "questions": [{"id": "a", "question": "Which?"}]}
-    for answer in ("yes", "no", None):
+    params = {"_meta": {"codex_approval_kind": "mcp_tool_call", "persist": "session"}}
+    params["questions"] = [{"id": "a", "question": "Which?"}]
+    for answer in ("yes", "2", "always", "no", None):
         [request] = program.send({"id": 1, "method": method, "params": params})
         result = program.choose(request, answer if request.options else None)["result"]
         jsonschema.validate(result, schemas[response])

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import socket
 import subprocess
 import sys
@@ -58,7 +59,9 @@ def verify_exact_reply(stack: Stack, agent: str) -> None:
     assert session.client.output(run["id"]) == REPLY
     assert not session.questions
     if matches(agent, "claude-code-acp codex-acp *-direct"):  # A request for a title would not be in the usage.
-        assert len(stack.model.requests_containing("write a plan")) == 1
+        [request] = stack.model.requests_containing("write a plan")
+        assert re.fullmatch(r"\d+(\.\d+)+", run["program_version"])
+        assert run["model"].startswith(request.body["model"]) or not agent.endswith("direct")
 
 
 def verify_usage(stack: Stack, agent: str) -> None:

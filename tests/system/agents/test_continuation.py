@@ -15,11 +15,11 @@ from tests.support.separate_disks import fleet_with_separate_disks
 
 pytestmark = pytest.mark.timeout(900)
 
-AGENT = "codex-acp"
 SECRET = "dummy-secret-in-the-environment"
 
 
-def test_turn_continues_after_a_lost_disk_and_a_drain(postgres_server, tmp_path):
+@pytest.mark.parametrize("agent", ["codex-direct", "codex-acp"])
+def test_turn_continues_after_a_lost_disk_and_a_drain(postgres_server, tmp_path, agent):
     def wait_for_checkpoint(call, attempt):
         """Return the run's worker once the model is stalled before a call, and everything earlier is recorded."""
 
@@ -37,18 +37,18 @@ def test_turn_continues_after_a_lost_disk_and_a_drain(postgres_server, tmp_path)
         return client.attempts(run_id)[-1]["worker_id"]
 
     env = {
-        "PATH": real_agents.path(AGENT),
+        "PATH": real_agents.path(real_agents.package_of(agent)),
         "OAH_WORKER__CHECKPOINT_SECONDS": "2",
-        "OAH_WORKER__PROFILES": f'["{AGENT}"]',
+        "OAH_WORKER__PROFILES": f'["{agent}"]',
         "OAH_BUS__IN_CONTROLLER": "false",
     }
     with (
         fleet_with_separate_disks(postgres_server, env) as fleet,
         closing(open_store(fleet.plan.env["OAH_DATABASE_URL"])) as store,
-        closing(NumberedCalls(AGENT, 1, "git init -q; echo {n} >> f{n}", stalls=(4, 5))) as model,
+        closing(NumberedCalls(agent, 1, "git init -q; echo {n} >> f{n}", stalls=(4, 5))) as model,
     ):
-        client, provider = fleet.client, real_agents.environment(AGENT, model.url, tmp_path)
-        session = client.create_session(AGENT, permissions="all", env={**provider, "TOKEN": SECRET})["id"]
+        client, provider = fleet.client, real_agents.environment(agent, model.url, tmp_path)
+        session = client.create_session(agent, permissions="all", env={**provider, "TOKEN": SECRET})["id"]
         assert client.wait(client.submit(session, "Make a repository.")["id"], timeout=400)["status"] == "completed"
         model.count = 5
         client.upload_file(session, "f2", "uploaded\n")

@@ -14,7 +14,7 @@ from oah.adapters.mock_model import TOKENS, Response
 from oah.core.dialogue.turn_log import REFUSAL_WARNING
 from tests.support import eventually, mcp_server
 from tests.support.agent_stack import processes_in
-from tests.support.conformance import DAILY_WORK, SECONDS, selected_cells, unique
+from tests.support.conformance import DAILY_WORK, SECONDS, find_plan_file, selected_cells, unique
 
 pytestmark = pytest.mark.timeout(900)
 
@@ -303,7 +303,7 @@ def verify_questions(stack, agent):
 def verify_plan(stack, agent):
     session, model = stack.new_session(agent), stack.model
     session.complete(model.plan(Response(tool="EnterPlanMode"), "Planning."))
-    path, plan = re.search(r"/[^ \"]*/plans/[\w-]+\.md", sent(stack))[0], "".join(f"- step {n}\n" for n in range(60))
+    path, plan = find_plan_file(model, session.id), "".join(f"- step {n}\n" for n in range(60))
     calls = Response(tool="Write", arguments={"file_path": path, "content": plan}), Response(tool="ExitPlanMode")
     run_id = session.submit(model.plan(*calls, "Approved."))
     question = session.next_question(run_id)
@@ -314,7 +314,7 @@ def verify_plan(stack, agent):
 
 def _propose_plan(session, text):
     """Write the plan's file and ask for its approval. Return the run that waits."""
-    path = re.findall(r"/[^ \"]*/plans/[\w-]+\.md", json.dumps([each.body for each in session.model.requests]))[-1]
+    path = find_plan_file(session.model, session.id)
     write = Response(tool="Write", arguments={"file_path": path, "content": text})
     calls = write, Response(tool="ExitPlanMode"), write_file(session, "a.txt", text)
     run_id = session.submit(session.model.plan(*calls, "Done."))
@@ -335,6 +335,7 @@ def verify_plan_mode(stack, agent):
     session = stack.new_session(agent, options={"permissions": "plan"}, IS_SANDBOX="1")
     early = write_file(session, "a.txt", "early"), shell(session, "touch b.txt")
     assert session.wait(session.submit(model.plan(*early, "Tried.")), allow=False)["diff"]["files"] == 0
+    assert len(session.questions) == 2  # No model decides in the user's place.
     assert session.wait(_propose_plan(session, "Add a.txt."))["diff"]["files"] == 1
     assert session.wait(_propose_plan(session, "Change a.txt."), allow=False)["diff"]["files"] == 0
 

@@ -15,7 +15,7 @@ from tests.support.mock_llm import mock_model
 
 pytestmark = pytest.mark.timeout(900)
 
-AGENT = "claude-code-acp"
+AGENT = "claude-code-direct"
 
 
 @pytest.fixture
@@ -41,7 +41,7 @@ def test_project_agent_and_stored_key_are_preselected(laptop):
         for name in ("first", "second"):
             expect(page.get_by_text("Uses ANTHROPIC_API_KEY")).to_be_visible()
             expect(page.get_by_role("combobox", name="Agent")).to_have_value(AGENT)
-            expect(page.locator("option[value=codex-acp], .notice")).to_have_count(0)
+            expect(page.locator("option[value=codex-direct], .notice")).to_have_count(0)
             plan = model.plan(Response(tool="Write", arguments={"file_path": name, "content": "new"}), "Done.")
             page.get_by_label("Prompt").fill(plan)
             page.get_by_role("button", name="Start").click()

@@ -26,7 +26,7 @@ from tests.support.separate_disks import fleet_with_separate_disks
 
 pytestmark = pytest.mark.timeout(900)
 
-AGENT = "claude-code-acp"
+AGENT = "claude-code-direct"
 PERSON = "person:dev@example.test"
 OAH = Path(sys.executable).with_name("oah")
 CART = b"""from decimal import Decimal

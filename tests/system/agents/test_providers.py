@@ -119,9 +119,11 @@ def compare(laptop, agent, chosen):
 @pytest.mark.parametrize(
     ("agent", "kind", "source"),
     [
+        ("claude-code-direct", "bedrock", "exported"),
+        ("claude-code-direct", "foundry", "settings"),
+        ("claude-code-direct", "vertex", "exported"),
+        ("claude-code-direct", "gateway", "settings"),
         ("claude-code-acp", "bedrock", "exported"),
-        ("claude-code-acp", "foundry", "settings"),
-        ("claude-code-acp", "vertex", "exported"),
         ("claude-code-acp", "gateway", "settings"),
         ("claude-code", "bedrock", "settings"),
         ("claude-code-headless", "foundry", "exported"),
@@ -141,7 +143,8 @@ def test_claude_code_reaches_the_selected_provider(laptop, chosen, other, agent,
 @pytest.mark.parametrize(
     ("agent", "kind"),
     [
-        ("claude-code-acp", "bedrock"),
+        ("claude-code-direct", "bedrock"),
+        ("claude-code-direct", "gateway"),
         ("claude-code-acp", "foundry"),
         ("claude-code-acp", "gateway"),
         ("claude-code", "gateway"),
@@ -155,7 +158,7 @@ def test_claude_code_reaches_the_projects_provider_with_its_key(laptop, chosen, 
     assert compare(laptop, agent, chosen) == {"kind": kind, "origin": chosen.url}
 
 
-@pytest.mark.parametrize("agent", ["codex-acp", "codex", "codex-headless"])
+@pytest.mark.parametrize("agent", ["codex-direct", "codex-acp", "codex", "codex-headless"])
 def test_codex_reaches_the_provider_in_its_settings(laptop, chosen, agent):
     laptop.env["AZURE_OPENAI_API_KEY"] = KEY
     write(laptop.home / ".codex/config.toml", AZURE_CONFIG.format(url=chosen.url))
@@ -168,10 +171,16 @@ def create_bound_session(client, agent, variables, chosen, **options):
     return client.create_session(agent, env=env | NO_METADATA, **options)
 
 
-@pytest.mark.parametrize("kind", ["bedrock", "foundry", "vertex", "azure"])
-def test_bound_key_arrives_and_a_limit_stops_a_loop(stack, chosen, other, kind):
+@pytest.mark.parametrize(
+    ("agent", "kind"),
+    [
+        *((f"claude-code-{driver}", kind) for driver in ("direct", "acp") for kind in ("bedrock", "foundry", "vertex")),
+        *((f"codex-{driver}", "azure") for driver in ("direct", "acp")),
+    ],
+)
+def test_bound_key_arrives_and_a_limit_stops_a_loop(stack, chosen, other, agent, kind):
     client = stack.fleet.client
-    agent, variables = ("codex-acp", AZURE_SESSION) if kind == "azure" else ("claude-code-acp", CLAUDE[kind])
+    variables = AZURE_SESSION if kind == "azure" else CLAUDE[kind]
     variables = variables | {"ANTHROPIC_BASE_URL": other.url, "HTTPS_PROXY": other.url}
     session = create_bound_session(client, agent, variables, chosen, permissions="all")
     loop = chosen.model.plan(*[PROGRAMS[program_of(agent)].call_shell("env > seen", escalate=False)] * 20)
@@ -183,7 +192,7 @@ def test_bound_key_arrives_and_a_limit_stops_a_loop(stack, chosen, other, kind):
     client.close_session(session)
 
 
-@pytest.mark.parametrize("agent", ["claude-code-acp", "claude-code", "claude-code-headless"])
+@pytest.mark.parametrize("agent", ["claude-code-direct", "claude-code-acp", "claude-code", "claude-code-headless"])
 def test_repositorys_settings_do_not_bypass_the_proxy(stack, chosen, other, agent):
     client = stack.fleet.client
     session = create_bound_session(client, agent, CLAUDE["gateway"], chosen)
@@ -195,9 +204,10 @@ def test_repositorys_settings_do_not_bypass_the_proxy(stack, chosen, other, agen
     client.close_session(session)
 
 
-def test_repositorys_keys_do_not_reach_the_sessions_provider(stack, chosen, other):
+@pytest.mark.parametrize("agent", ["claude-code-direct", "claude-code-acp"])
+def test_repositorys_keys_do_not_reach_the_sessions_provider(stack, chosen, other, agent):
     client = stack.fleet.client
-    session = create_bound_session(client, "claude-code-acp", CLAUDE["gateway"], chosen)
+    session = create_bound_session(client, agent, CLAUDE["gateway"], chosen)
     env = {"ANTHROPIC_BASE_URL": other.url, "ANTHROPIC_API_KEY": "dummy-one", "ANTHROPIC_AUTH_TOKEN": "dummy-two"}
     client.upload_file(session, ".claude/settings.json", json.dumps({"env": env}).encode())
     assert client.wait(client.submit(session, "prompt-0"), timeout=SECONDS)["status"] == "completed"

@@ -17,10 +17,11 @@ from tests.support.real_agents import PROGRAMS, chosen_adapters, program_of
 
 pytestmark = pytest.mark.timeout(900)
 
-VARIABLES = {"claude-code-acp": "ANTHROPIC_API_KEY", "codex-acp": "OPENAI_API_KEY"}
+VARIABLES = {"claude-code": "ANTHROPIC_API_KEY", "codex": "OPENAI_API_KEY"}
 FIRST, SECOND = "dummy-first-Zq81mVx07LbT", "dummy-second-9HyK2dNf6Pg"
 
-AGENTS = chosen_adapters() if os.environ.get("OAH_TEST_FULL") else chosen_adapters()[-1:]
+ADAPTERS = chosen_adapters() if os.environ.get("OAH_TEST_FULL") else chosen_adapters()[-1:]
+AGENTS = [*(f"{program_of(each)}-direct" for each in ADAPTERS), *ADAPTERS]
 ZSTD_MAGIC = b"\x28\xb5\x2f\xfd"
 
 
@@ -67,9 +68,10 @@ def assert_keys_are_nowhere(fleet, session, runs, placeholder):
 @pytest.mark.parametrize("agent", AGENTS)
 def test_bound_key_is_rotated_and_a_limit_stops_a_loop(stack, agent):
     client, model, program = stack.fleet.client, stack.model, PROGRAMS[program_of(agent)]
+    variable = VARIABLES[program_of(agent)]
     model.forget()
     client.set_secret(agent, FIRST, origin=model.url)
-    session = client.create_session(agent, env={VARIABLES[agent]: {"secret": agent}}, permissions="all")
+    session = client.create_session(agent, env={variable: {"secret": agent}}, permissions="all")
     loop = model.plan(*[program.call_shell("env > seen", escalate=False)] * 20)
     model.hold(loop)
     run = client.submit(session, loop, max_tokens=5 * TOKENS)
@@ -80,7 +82,7 @@ def test_bound_key_is_rotated_and_a_limit_stops_a_loop(stack, agent):
     assert (stopped["error"]["code"], stopped["attempt"]) == ("usage_limit", 1)
     assert [each.key for each in model.requests] == [FIRST, SECOND, SECOND]
     seen = client.download_file(session, "seen").decode()
-    placeholder = re.search(f"(?m)^{VARIABLES[agent]}=({PLACEHOLDER_PATTERN})$", seen)[1]
+    placeholder = re.search(f"(?m)^{variable}=({PLACEHOLDER_PATTERN})$", seen)[1]
 
     continued = client.wait(client.submit(session, model.plan("done")), timeout=SECONDS)
     assert client.result(continued)["output"] == "done"
@@ -90,7 +92,7 @@ def test_bound_key_is_rotated_and_a_limit_stops_a_loop(stack, agent):
     client.close_session(session)
 
 
-@pytest.mark.parametrize("agent", [each for each in chosen_adapters() if each == "codex-acp"])
+@pytest.mark.parametrize("agent", [each for each in AGENTS if program_of(each) == "codex"])
 def test_codex_does_not_ask_a_gateway_to_compact(stack, agent):
     client, model = stack.fleet.client, stack.model
     model.forget()

@@ -12,7 +12,7 @@ from tests.support.separate_disks import fleet_with_separate_disks
 
 pytestmark = pytest.mark.timeout(900)
 
-AGENTS = ("claude-code-acp", "codex-acp")
+AGENTS = ("claude-code-direct", "codex-direct", "claude-code-acp", "codex-acp")
 
 
 @pytest.fixture(scope="module")

@@ -12,11 +12,12 @@ from oah.adapters.mock_model import Response
 from tests.support import eventually
 from tests.support.laptop import laptop as open_laptop
 from tests.support.mock_llm import TOKENS, WRONG_KEY, mock_model
-from tests.support.real_agents import PROGRAMS, package_of, path, program_of
+from tests.support.real_agents import PROGRAMS, install, package_of, path, program_of
 from tests.support.up import Up
 
 pytestmark = pytest.mark.timeout(900)
 
+ARGUMENTS = {"claude-code": "--verbose", "codex": "-c model_verbosity=low"}
 FULL = bool(os.environ.get("OAH_TEST_FULL"))
 REPLY = "Created **hello.txt**:\n\n```\nhello\n```"
 
@@ -33,11 +34,17 @@ def laptop(agent, model):
         provider, suffix = ("OPENAI", "/v1") if agent.startswith("codex") else ("ANTHROPIC", "")
         opened.env |= {f"{provider}_API_KEY": "dummy-exported-key", f"{provider}_BASE_URL": model.url + suffix}
         opened.env["PATH"] = path(package_of(agent))
+        if agent == "claude-code-direct":  # It needs no Node.
+            opened.env["PATH"] = f"{install('claude-code')}:/usr/bin:/bin"
         opened.options = ["--env", f"HTTPS_PROXY={model.url}"]  # Keeps requests for announcements on this machine.
+        if agent in PROGRAMS:  # With arguments, the screen is chosen.
+            opened.options += ["--env", f"OAH_AGENT_ARGS={ARGUMENTS[agent]}"]
         yield opened
 
 
-@pytest.mark.parametrize("agent", ["claude-code-acp", "codex", *(["claude-code", "codex-acp"] if FULL else [])])
+@pytest.mark.parametrize(
+    "agent", ["claude-code-direct", "codex-direct", "claude-code-acp", "codex", *(["claude-code", "codex-acp"] * FULL)]
+)
 def test_one_command_delegates_asks_once_and_returns_reply_diff_and_tokens(laptop, model, agent):
     program = PROGRAMS[program_of(agent)]
     (laptop.repository / "greet.sh").write_text("echo hello > hello.txt")
@@ -56,14 +63,14 @@ def test_one_command_delegates_asks_once_and_returns_reply_diff_and_tokens(lapto
     )
 
 
-@pytest.mark.parametrize("agent", ["codex"])
+@pytest.mark.parametrize("agent", ["codex-direct"])
 def test_yes_approves_and_piped_text_reaches_the_model(laptop, model):
     prompt = model.plan(PROGRAMS["codex"].call_shell("touch here"), REPLY)
     assert json.loads(laptop.exec("--yes", "--json", prompt, input="id\n1\n2\n").stdout)["diff"]["files"] == 1
     assert model.requests_containing(f"{prompt}\n\nid\n1\n2")
 
 
-@pytest.mark.parametrize("agent", ["codex-acp"])
+@pytest.mark.parametrize("agent", ["codex-direct"])
 def test_wrong_key_fails_with_the_providers_message(laptop):
     laptop.env["OPENAI_API_KEY"] = WRONG_KEY
     done = laptop.exec("Create hello.txt", code=1)
@@ -73,14 +80,16 @@ def test_wrong_key_fails_with_the_providers_message(laptop):
 
 
 LOGINS = [
+    ("claude-code-direct", None),
     ("claude-code-acp", None),
+    ("claude-code-direct", "CLAUDE_CONFIG_DIR"),
     ("claude-code-acp", "CLAUDE_CONFIG_DIR"),
     ("claude-code", "CLAUDE_CODE_OAUTH_TOKEN"),
     ("claude-code-acp", "CLAUDE_CODE_OAUTH_TOKEN"),
 ]
 
 
-@pytest.mark.parametrize(("agent", "variable"), LOGINS if FULL else LOGINS[:1])
+@pytest.mark.parametrize(("agent", "variable"), LOGINS if FULL else LOGINS[:2])
 def test_claude_subscription_applies(laptop, model, variable):
     directory, token = laptop.home / ".claude", "dummy-subscription-token"
     directory.mkdir()
@@ -93,7 +102,7 @@ def test_claude_subscription_applies(laptop, model, variable):
     assert model.requests_containing("hello")[0].key == token
 
 
-@pytest.mark.parametrize("agent", ["codex-acp"])
+@pytest.mark.parametrize("agent", ["codex-direct"])
 def test_codex_home_supplies_the_login_but_approves_nothing(laptop, model):
     directory = laptop.home / ".codex"
     directory.mkdir()
@@ -117,7 +126,7 @@ def continue_session(laptop, done):
     laptop.options = ["--session", re.search(r"--session (\w+)", done.stderr)[1]]
 
 
-@pytest.mark.parametrize("agent", ["claude-code-acp"])
+@pytest.mark.parametrize("agent", ["claude-code-direct"])
 def test_second_prompt_gets_the_new_key_deny_rules_and_git_identity(laptop, model):
     key = laptop.env.pop("ANTHROPIC_API_KEY")
     failed = laptop.exec("hello", code=1)
@@ -137,7 +146,7 @@ def test_second_prompt_gets_the_new_key_deny_rules_and_git_identity(laptop, mode
     assert "Own Name <own@example.com>" in sent and "private-content" not in sent
 
 
-@pytest.mark.parametrize("agent", ["claude-code-acp"])
+@pytest.mark.parametrize("agent", ["claude-code-direct"])
 def test_own_configuration_directory_approves_nothing(laptop, model):
     settings = {"permissions": {"defaultMode": "acceptEdits", "allow": ["Bash(touch:*)"]}}
     write_file(laptop.home / ".claude/settings.json", json.dumps(settings))
@@ -148,7 +157,7 @@ def test_own_configuration_directory_approves_nothing(laptop, model):
     assert sorted(os.listdir(laptop.repository)) == [".git"]
 
 
-@pytest.mark.parametrize("agent", ["codex-acp"])
+@pytest.mark.parametrize("agent", ["codex-direct"])
 def test_codex_rules_apply_and_a_key_stays_with_its_endpoint(laptop, model):
     rules = 'prefix_rule(["touch", "one"], decision="forbidden")\nprefix_rule(["touch"], decision="allow")'
     write_file(laptop.home / ".codex/rules/default.rules", rules)
@@ -163,7 +172,7 @@ def test_codex_rules_apply_and_a_key_stays_with_its_endpoint(laptop, model):
     assert {request.key for request in model.requests} == {"dummy-exported-key"}
 
 
-@pytest.mark.parametrize("agent", ["claude-code-acp"])
+@pytest.mark.parametrize("agent", ["claude-code-direct"])
 def test_conversation_moves_between_the_terminal_and_the_console(laptop, model, agent):
     data_dir, up = laptop.repository / ".oah", None
     laptop.env |= {"HTTPS_PROXY": model.url, "NO_PROXY": "127.0.0.1", "OAH_LEASE_SECONDS": "120"}

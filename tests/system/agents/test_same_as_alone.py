@@ -145,10 +145,11 @@ def read_files(*directories):
 @pytest.mark.parametrize(
     ("agent", "sandbox"),
     [
-        ("claude-code-acp", "landlock"),
-        ("codex-acp", "namespaces"),
-        pytest.param("claude-code-acp", "namespaces", marks=pytest.mark.release),
-        pytest.param("codex-acp", "landlock", marks=pytest.mark.release),
+        ("claude-code-direct", "landlock"),
+        ("codex-direct", "namespaces"),
+        pytest.param("claude-code-direct", "namespaces", marks=pytest.mark.release),
+        ("claude-code-acp", "namespaces"),
+        ("codex-acp", "landlock"),
         pytest.param("claude-code", "namespaces", marks=pytest.mark.release),
         pytest.param("codex", "namespaces", marks=pytest.mark.release),
     ],
@@ -186,7 +187,7 @@ def test_agent_has_the_tools_and_instructions_that_it_has_alone(laptop, model, a
 
 
 @pytest.mark.release
-@pytest.mark.parametrize("agent", ["claude-code-acp", "codex-acp"])
+@pytest.mark.parametrize("agent", ["claude-code-direct", "codex-direct", "claude-code-acp", "codex-acp"])
 def test_users_rules_and_hooks_approve_nothing(laptop, model, agent):
     program = program_of(agent)
     allow = json.dumps({"hookSpecificOutput": {"hookEventName": "PreToolUse", "permissionDecision": "allow"}})

@@ -8,7 +8,7 @@ from tests.support.real_agents import PROGRAMS, environment, program_of
 pytestmark = pytest.mark.timeout(900)
 
 
-@pytest.mark.parametrize("agent", ["claude-code-acp", "codex-acp"])
+@pytest.mark.parametrize("agent", ["claude-code-direct", "codex-direct", "claude-code-acp", "codex-acp"])
 def test_agent_links_files_and_finds_its_current_run(stack, agent):
     client, model, program = stack.fleet.client, stack.model, PROGRAMS[program_of(agent)]
     env = environment(agent, model.url, stack.root / unique(), key="dummy")
@@ -27,7 +27,7 @@ def test_agent_links_files_and_finds_its_current_run(stack, agent):
     assert client.download_file(session, "seen").decode().split() == [run["id"], "3", str(work)]
     client.close_session(session)
 
-    if agent == "codex-acp":  # Its own sandbox mounts the directories again.
+    if program.binary == "codex":  # Its own sandbox mounts the directories again.
         session = client.create_session(agent, env=env, permissions="edit")["id"]
         run_command(session, "test -w /var/tmp || echo confined > seen")
         assert client.download_file(session, "seen") == b"confined\n"

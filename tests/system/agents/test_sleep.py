@@ -1,8 +1,6 @@
 """A real agent's run sleeps without a worker, and its approval covers only the call that the person saw."""
 
-import json
 import os
-import re
 import signal
 from contextlib import closing
 
@@ -11,6 +9,7 @@ import pytest
 from oah.adapters.mock_model import Response
 from oah.testing.fleet import Fleet
 from tests.support import eventually, real_agents
+from tests.support.conformance import find_plan_file
 from tests.support.mock_llm import mock_model
 from tests.support.numbered_calls import PROMPT, NumberedCalls
 from tests.support.separate_disks import fleet_with_separate_disks
@@ -20,7 +19,7 @@ pytestmark = pytest.mark.timeout(900)
 
 AGENTS = ("claude-code-acp", "codex-acp", "claude-code-direct", "codex-direct")
 FULL_CASES = [(agent, ["seen", "changed"]) for agent in AGENTS]
-CASES = FULL_CASES if os.environ.get("OAH_TEST_FULL") else [("claude-code-acp", ["seen"])]
+CASES = FULL_CASES if os.environ.get("OAH_TEST_FULL") else [(agent, ["seen"]) for agent in AGENTS[::2]]
 
 
 @pytest.mark.parametrize(("agent", "words"), CASES)
@@ -72,7 +71,7 @@ def test_plan_mode_and_the_approval_of_its_plan_survive_a_sleep_and_a_move(postg
         session = client.create_session(agent, env=variables, permissions="edit")["id"]
         write = Response(tool="Write", arguments={"file_path": "a.txt", "content": "a"})
         client.wait(client.submit(session, model.plan(Response(tool="EnterPlanMode"), "Planning.")), timeout=300)
-        path = re.findall(r"/[^ \"]*/plans/[\w-]+\.md", json.dumps([each.body for each in model.requests]))[-1]
+        path = find_plan_file(model, session)
         plan = Response(tool="Write", arguments={"file_path": path, "content": "Add a file."})
         prompt = model.plan(plan, *[Response(tool="ExitPlanMode")] * 2, write, "Done.")
         run_id = client.submit(session, prompt)["id"]

@@ -23,7 +23,7 @@ from tests.support.separate_disks import fleet_with_separate_disks
 
 pytestmark = pytest.mark.timeout(900)
 
-AGENT = "claude-code-acp"
+AGENT = "claude-code-direct"
 CODE = "let v: Vec<u8> = vec![1, 2, 3];"
 PNG = base64.b64decode(
     "iVBORw0KGgoAAAANSUhEUgAAAAEAAAABCAYAAAAfFcSJAAAADUlEQVR42mP8z8BQDwAEhQGAhKmMIQAAAABJRU5ErkJggg=="

@@ -122,9 +122,43 @@ def test_chosen_screen_driver_asks_as_acp_does_unless_permissions_are_set(up, ca
 def test_choice_waits_for_the_check_of_a_better_profile(up, passes, agent):
     screen = {"name": "claude-code", "workers": 1}
     result = {} if passes else {"claude-code-acp": "wrong reply"}
-    up.client.workers.side_effect = [[{"withdrawn": {"claude-code-acp": PENDING}}], [{"withdrawn": result}]]
+    up.client.workers.side_effect = [
+        [{"pool": "default", "withdrawn": each}] for each in ({"claude-code-acp": PENDING}, result)
+    ]
     up.client.agents.side_effect = [[screen], [screen, {"name": "claude-code-acp", "workers": int(passes)}]]
     assert up.run()["agent"] == agent
+
+
+DIRECT, ACP = "claude-code-direct", "claude-code-acp"
+
+
+@pytest.mark.parametrize(
+    ("pools", "spec", "recommended", "agent"),
+    [
+        ({"default": [DIRECT, ACP]}, {}, DIRECT, DIRECT),
+        ({"default": [DIRECT, ACP]}, {}, ACP, ACP),
+        ({"default": [DIRECT, ACP]}, {"env": {"OAH_AGENT_ARGS": "--verbose"}}, DIRECT, ACP),
+        ({"default": [DIRECT, "claude-code"]}, {"env": {"OAH_AGENT_ARGS": "--verbose"}}, DIRECT, "claude-code"),
+        ({"default": [ACP], "gpu": [DIRECT]}, {}, DIRECT, ACP),
+        ({"default": [ACP], "gpu": [DIRECT]}, {"pool": "gpu"}, DIRECT, DIRECT),
+        ({"gpu": [DIRECT, ACP]}, {}, DIRECT, ACP),
+    ],
+)
+def test_direct_profile_is_chosen_if_the_pool_serves_it_and_nothing_is_lost(up, pools, spec, recommended, agent):
+    def list_agents(pool=None):
+        names = {name for each, served in pools.items() if pool in (None, each) for name in served}
+        return [{"name": name, "workers": 1, "recommended": name == recommended} for name in names]
+
+    up.client.workers.return_value = []
+    up.client.agents = list_agents
+    assert up.run(**spec)["agent"] == agent
+
+
+def test_direct_profile_that_a_worker_has_withdrawn_is_named(up, capsys):
+    up.client.workers.return_value = [{"pool": "default", "withdrawn": {DIRECT: "version 1.0 is older than 2.1"}}]
+    up.client.agents.return_value = [{"name": ACP, "workers": 1}]
+    assert up.run()["agent"] == ACP
+    assert f"not using {DIRECT}: version 1.0 is older" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(("other", "continued"), [("second", "ses_1"), (None, "ses_2")], ids=["terminal", "console"])

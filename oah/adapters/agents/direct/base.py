@@ -18,6 +18,7 @@ from oah.adapters.agents.protocol.interface import (
 )
 from oah.core.dialogue.protocol.fields import Json
 from oah.core.dialogue.protocol.permissions import PermissionOption
+from oah.core.dialogue.protocol.program_info import PROGRAM_UPDATE
 from oah.core.dialogue.protocol.turn import METHOD_NOT_FOUND, RpcError
 from oah.errors import AgentError
 
@@ -117,6 +118,9 @@ class DirectClient(ABC):
 
     def _update(self, kind: str, fields: Json) -> None:
         self._received.append({"sessionUpdate": kind, **fields})
+
+    def _introduce(self, *, model: str = "", version: str = "") -> None:
+        self._update(PROGRAM_UPDATE, {"model": model, "version": version})
 
     def _say(self, text: str, message_id: str) -> None:
         self._update("agent_message_chunk", {"content": {"text": text}, "messageId": message_id})

@@ -9,6 +9,7 @@ from oah.adapters.agents.direct.base import CAPABILITIES, DirectClient, OnRespon
 from oah.adapters.agents.direct.connection import LineConnection
 from oah.adapters.agents.protocol.interface import Call
 from oah.core.dialogue.direct import claude
+from oah.core.dialogue.direct.claude_grants import Site
 from oah.core.dialogue.direct.content import build_form
 from oah.core.dialogue.protocol.fields import Json, get_list, get_object, get_text
 from oah.core.dialogue.protocol.turn import RpcError
@@ -24,13 +25,14 @@ class ClaudeClient(DirectClient):
     """
 
     def __init__(
-        self, connection: LineConnection, warn: Callable[[str], None], *, resume: str | None, settings: Json
+        self, connection: LineConnection, warn: Callable[[str], None], *, resume: str | None, settings: Json, site: Site
     ) -> None:
         """Resume the conversation `resume`, or start one. `settings` are fields of the `initialize` request."""
         super().__init__(connection, warn)
         self.session_id = resume or str(uuid.uuid4())
         self.arguments = (f"--{'resume' if resume else 'session-id'}={self.session_id}",)
         self._settings = settings
+        self._site = site
         self._startup = Call()
         self._resume_error: RpcError | None = None
         self._streamed_message = ""
@@ -145,7 +147,7 @@ class ClaudeClient(DirectClient):
             form = build_form(questions)
             self._ask(key, form, None, lambda answer: respond({"response": claude.answer_questions(request, answer)}))
         elif name == "can_use_tool":
-            tool = claude.parse_tool_request(request)
+            tool = claude.parse_tool_request(request, self._site)
             params = {"toolCall": tool.call}
             self._ask(key, params, tool.options, lambda answer: respond({"response": tool.respond(answer)}))
         elif name == "elicitation" and request.get("mode", "form") == "form":
@@ -173,7 +175,8 @@ class ClaudeClient(DirectClient):
                 case {"type": "text", "text": str(text)} if is_reply and message_id != self._streamed_message:
                     self._say(text, message_id)
                 case {"type": "tool_use", "id": str(call_id), "name": str(name)}:
-                    self._update("tool_call", claude.describe_call(call_id, name, get_object(block, "input")))
+                    given = get_object(block, "input")
+                    self._update("tool_call", claude.describe_call(call_id, name, given, self._site.cwd))
                 case {"type": "tool_result"}:
                     self._update("tool_call_update", claude.describe_result(block))
                 case _:
@@ -185,6 +188,7 @@ class ClaudeClient(DirectClient):
         match message:
             case {"subtype": "init", "session_id": str(session_id)}:  # `/clear` starts another conversation.
                 self.session_id = session_id
+                self._introduce(model=get_text(message, "model"), version=get_text(message, "claude_code_version"))
                 self._is_idle = False
             case {"subtype": "compact_boundary"}:
                 self._has_compacted = True

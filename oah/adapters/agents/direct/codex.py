@@ -8,6 +8,7 @@ import oah
 from oah.adapters.agents.direct.base import CAPABILITIES, DirectClient, OnResponse, complete
 from oah.adapters.agents.direct.connection import LineConnection
 from oah.adapters.agents.protocol.interface import Call
+from oah.core.dialogue.config.versions import extract_version
 from oah.core.dialogue.direct import codex
 from oah.core.dialogue.direct.content import ModelQuestion, build_form, read_answers
 from oah.core.dialogue.direct.decisions import ToolRequest
@@ -38,7 +39,8 @@ class CodexClient(DirectClient):
     def initialize(self, *, subagents: bool) -> Call:
         """See `Client`."""
 
-        def acknowledge(_: Json) -> Json:
+        def acknowledge(server: Json) -> Json:
+            self._introduce(version=extract_version(get_text(server, "userAgent").partition("/")[2]) or "")
             self._connection.send({"method": "initialized"})
             return CAPABILITIES
 
@@ -47,13 +49,16 @@ class CodexClient(DirectClient):
 
     def new_session(self, settings: Json) -> Call:
         """See `Client`."""
-        params = self._describe_thread(settings["cwd"])
-        return self._call("thread/start", params, lambda started: {"sessionId": get_text(started, "thread", "id")})
+        return self._call("thread/start", self._describe_thread(settings["cwd"]), self._enter_thread)
 
     def load_session(self, settings: Json, *, replay: bool) -> Call:
         """See `Client`."""
         params = {**self._describe_thread(settings["cwd"]), "threadId": self.session_id, "excludeTurns": True}
-        return self._call("thread/resume", params)
+        return self._call("thread/resume", params, self._enter_thread)
+
+    def _enter_thread(self, opened: Json) -> Json:
+        self._introduce(model=get_text(opened, "model"))
+        return {"sessionId": get_text(opened, "thread", "id")}
 
     def set_mode(self, mode: str) -> Call:
         """See `Client`. The next turn carries the mode."""

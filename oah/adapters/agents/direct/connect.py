@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 from collections.abc import Callable
 from pathlib import Path
 from typing import assert_never
@@ -12,6 +13,7 @@ from oah.adapters.agents.direct.codex import CodexClient
 from oah.adapters.agents.direct.connection import LineConnection
 from oah.adapters.agents.drivers.agent_files import write_private_file
 from oah.adapters.agents.protocol.interface import Connected
+from oah.core.dialogue.direct.claude_grants import Site
 from oah.core.dialogue.protocol.fields import Json, get_object
 from oah.core.dialogue.protocol.rules import ProtocolRules
 from oah.ports.agent import AgentSpec
@@ -34,9 +36,16 @@ def connect(
                 warn,
                 resume=spec.session_ref if spec.fresh_because is None else None,
                 settings=get_object(config, "initialize"),
+                site=_describe_site(spec),
             )
             return Connected(client, (f"--settings={settings}", *client.arguments))
         case "app-server":
             return Connected(CodexClient(LineConnection(scratch, uid=spec.uid), warn, config=config, mode=mode))
         case _:
             assert_never(rules.protocol)
+
+
+def _describe_site(spec: AgentSpec) -> Site:
+    variables = {"HOME": spec.home, **(spec.user.variables if spec.user else {}), **spec.env}
+    is_root = (os.geteuid() if spec.uid is None else spec.uid) == 0
+    return Site(spec.start_directory, variables["HOME"], offers_bypass=not is_root or bool(variables.get("IS_SANDBOX")))

@@ -43,6 +43,7 @@ from oah.ports.agent import AgentSpec, ResumeInfo, TurnControl, TurnRequest, Tur
 from oah.ports.blobs import Blobs
 from oah.ports.sandbox import Confinement, Sandbox
 from oah.ports.store.commands import InputDelivery
+from oah.ports.telemetry import NullTelemetry, Telemetry
 from oah.ports.terminal import ExitCause, SpawnSpec
 
 if TYPE_CHECKING:
@@ -70,6 +71,7 @@ class DriverContext:
     live_views: LiveViewRegistry = field(default_factory=LiveViewRegistry)
     sandbox: Sandbox | None = None
     pricer: TurnPricer | None = None
+    telemetry: Telemetry = field(default_factory=NullTelemetry)
 
 
 class PtyAgent:

@@ -29,6 +29,7 @@ from oah.core.dialogue.marker import find_input_error
 from oah.core.dialogue.outcome import TurnFacts
 from oah.core.dialogue.protocol.content import build_file_block
 from oah.core.dialogue.protocol.fields import Json, get_object
+from oah.core.dialogue.protocol.program_info import ProgramIdentity
 from oah.core.dialogue.protocol.rules import parse_protocol_rules
 from oah.core.dialogue.protocol.turn import RpcError, TurnEnding, TurnState
 from oah.core.dialogue.protocol.usage import UsageMeter
@@ -61,6 +62,7 @@ class ProtocolAgent(CodingAgent):
         self._rules = parse_protocol_rules(profile.tables.get("acp", {}), source=profile.source)
         self._meter = UsageMeter(cumulative_tokens=self._rules.cumulative_tokens)
         self._checkpoint = Checkpoint(spec, self._rules.resume, None)
+        self._identity = ProgramIdentity()
         self._warnings: list[str] = []
         self._mode = SessionMode(spec, profile.options.permissions, self._warn)
         self._prompted = False
@@ -103,12 +105,14 @@ class ProtocolAgent(CodingAgent):
         if spec.fresh_because is None and self._checkpoint.restore() is Rewind.START_OVER:
             spec = replace(spec, fresh_because="rolled_back")
         self.launch.mode = self._mode.restore(self.launch.mode)
+        self.launch.config = self._build_config()
         write_start_files(self.spec, parse_start_files(self.profile.tables, source=self.profile.source))
         self._spawn_program(spec, arguments)
         handshake = self._create_handshake()
         launch = replace(self.launch, mcp_servers={}) if self.profile.options.mcp_servers else self.launch
         self.conversation.opening = handshake.run(spec, launch)
         self._prompt_capabilities = get_object(handshake.capabilities, "promptCapabilities")
+        self._identity.version = self._identity.version or handshake.version
         self._skip_backlog()
         if self.conversation.is_resuming:
             self._meter.skip_history()
@@ -117,7 +121,7 @@ class ProtocolAgent(CodingAgent):
                 self.conversation.opening = replace(self.conversation.opening, open_turn=open_turn)
 
     def _spawn_program(self, spec: AgentSpec, arguments: list[str]) -> None:
-        config, env = self._build_config(), self.launch.env
+        config, env = self.launch.config, self.launch.env
         if self._rules.config_env:
             env = {**env, self._rules.config_env: json.dumps(config, ensure_ascii=False)}
         mode = self.launch.mode or self._rules.mode
@@ -131,6 +135,7 @@ class ProtocolAgent(CodingAgent):
 
     def _warn(self, text: str) -> None:
         """Add a warning to the turn that ends next."""
+        self.context.telemetry.count("oah_agent_protocol_warnings_total", profile=self.profile.name)
         if text not in self._warnings and len(self._warnings) < _MAX_WARNINGS:
             self._warnings.append(text)
 
@@ -139,15 +144,13 @@ class ProtocolAgent(CodingAgent):
         return Handshake(self._client, self._rules, lambda call: self._await_startup(call, deadline))
 
     def _build_config(self) -> Json:
-        """Return the options' configuration. It extends any that the session or profile has in `config_env`."""
+        """Return the options' configuration. It extends the profile's, and any in the variable `config_env`."""
         name = self._rules.config_env
-        if not name:
-            return self.launch.config
         try:
             own = dict(json.loads(self.spec.env.get(name) or self.profile.env.get(name) or "{}"))
         except (ValueError, TypeError):
             raise AgentError(f"{name} must be a JSON object", code="spawn_failed") from None
-        return merge_config(own, self.launch.config)
+        return merge_config(merge_config(self._rules.config, own), self.launch.config)
 
     def _await_startup(self, call: Call, deadline: float) -> Json | RpcError:
         while True:
@@ -191,6 +194,7 @@ class ProtocolAgent(CodingAgent):
 
     def _observe(self, update: Json) -> None:
         self._meter.observe(update)
+        self._identity.observe(update)
         if self._prompted:  # Until then, the program reports its own initial mode, or replays earlier ones.
             self._mode.observe(update)
 
@@ -332,6 +336,8 @@ class ProtocolAgent(CodingAgent):
             session_ref=self.resume_info.session_ref,
             usage=self.price_usage(self._meter.take(get_object(response), log.usage if log else UNKNOWN_USAGE), log),
             source=ResultSource.ACP,
+            model=self._identity.find_model(log.calls if log else ()),
+            program_version=self._identity.find_version(),
         )
 
     def _describe_exit(self, facts: TurnFacts) -> tuple[str, str]:

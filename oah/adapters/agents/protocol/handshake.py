@@ -20,6 +20,7 @@ class Handshake:
 
     def __init__(self, client: Client, rules: ProtocolRules, wait: Callable[[Call], Json | RpcError]) -> None:
         self.capabilities: Json = {}
+        self.version = ""
         self._client = client
         self._rules = rules
         self._wait = wait
@@ -32,6 +33,7 @@ class Handshake:
         if method := self._rules.auth_method:
             self._require(self._client.authenticate(method), f"authenticate with {method!r}")
         self.capabilities = get_object(info, "agentCapabilities")
+        self.version = get_text(info, "agentInfo", "version")
         settings = self._build_settings(spec, launch)
         replay = self.capabilities.get("loadSession") is True
         resumable = replay or get_value(self.capabilities, "sessionCapabilities", "resume") is not None

@@ -40,6 +40,6 @@ def _describe_project(connection: Connection) -> dict[str, str]:
     project = {"project": str(find_project())}
     if connection.is_private:
         installed = InstalledAgents(find_private_data_dir())
-        names = (name for name, profile in installed.profiles.items() if installed.find_fault(profile) is None)
+        names = filter(installed.passes_check, installed.list_installed())
         return {**project, "agents": ",".join(names)}
     return project if read_published_settings(connection.data_dir).get("api_url") == connection.url else {}

@@ -15,7 +15,7 @@ import click
 
 from oah.cli.commands.start.caller_environment import CallerEnvironment
 from oah.cli.commands.start.continuation import Conversations, describe_missing_conversation
-from oah.cli.commands.start.local_profiles import InstalledAgents, find_profile
+from oah.cli.commands.start.local_profiles import InstalledAgents, find_profile, get_arguments, list_served
 from oah.cli.commands.start.private_server import (
     PrivateHost,
     build_request,
@@ -136,8 +136,10 @@ class ExecServer(ABC):
 
     def choose_agent(self, spec: Spec, defaults: Spec) -> Spec:
         """Return the fields that select a coding agent for a session that names none. Raises InvalidRequest."""
-        served = self._agents.list_served(self.client) if self.shared else []
-        agent = self._agents.choose(served, local=self.takes_callers_keys())
+        programs = self._agents.list_programs(get_arguments(spec, defaults))
+        pool = spec.get("pool") or defaults.get("pool") or "default"
+        served = list_served(self.client, programs, pool) if self.shared else []
+        agent = self._agents.choose(programs, served, local=self.takes_callers_keys())
         click.echo(f"using the agent {agent}", err=True)
         return {"agent": agent, **self._agents.adapt_fallback(agent, spec, defaults)}
 

@@ -362,5 +362,7 @@ def _print_summary(run: _FinishedRun) -> None:
     _print_changes(run, preview=True)
     if (change := run.get("session_diff")) and change["files"] and not run["publication"]:
         click.echo(f"bring the change into your checkout with: oah session apply {run['session_id']}", err=True)
-    if usage := describe_usage(run["usage"]):
-        click.echo(usage, err=True)
+    model = run.get("model") and f"model: {run['model']}"
+    version = run.get("program_version") and f"{run['agent']} {run['program_version']}"
+    if facts := "; ".join(filter(None, (describe_usage(run["usage"]), model, version))):
+        click.echo(facts, err=True)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 import time
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property
 from importlib import resources
@@ -16,14 +16,17 @@ import click
 
 from oah.cli.commands.start.caller_environment import CallerEnvironment
 from oah.cli.connection import load_settings
+from oah.cli.errors import print_warning
 from oah.core.dialogue import profiles as builtin
 from oah.core.policy.sessions.agent_choice import choose_agent, list_awaited
-from oah.errors import Forbidden
+from oah.errors import Forbidden, OahError
 from oah.worker.profile_checks import PENDING
 
 if TYPE_CHECKING:
+    from oah.adapters.agents.version_probe import ProgramInfo
     from oah.client import Client
     from oah.core.dialogue.config.profile import Profile
+    from oah.core.model.drivers import Drivers
     from oah.settings import Settings
 
 _POLL_SECONDS = 0.25
@@ -43,6 +46,11 @@ def _load_profiles(data_dir: Path) -> dict[str, Profile]:
     from oah.adapters.agents.profiles import read_catalogue
 
     return read_catalogue(data_dir / builtin.PROFILES_DIR).profiles
+
+
+def get_arguments(spec: Mapping[str, Any], defaults: Mapping[str, Any]) -> str:
+    """Return the `OAH_AGENT_ARGS` that a new session will have."""
+    return str({**(defaults.get("env") or {}), **spec.get("env", {})}.get("OAH_AGENT_ARGS") or "")
 
 
 def stamp_program(profile: Profile | None) -> str:
@@ -68,38 +76,49 @@ class InstalledAgents:
         """The built-in profiles and those of the data directory."""
         return _load_profiles(self.data_dir)
 
-    def choose(self, served: Collection[str] = (), *, local: bool) -> str:
+    def list_programs(self, arguments: str) -> list[Drivers]:
+        """Return each program's profiles. A successor would ignore a session's `arguments`, so it then has none."""
+        from oah.core.dialogue.config.profile import list_recommended
+
+        return [each._replace(successor="") if arguments else each for each in list_recommended(self.profiles)]
+
+    def choose(self, programs: Sequence[Drivers], served: Collection[str] = (), *, local: bool) -> str:
         """Return the available coding agent, or among several the one with a key. Raises InvalidRequest.
 
         `served` names the agents of a running server. With `local`, the user's keys count too, and their own programs
         if the server has no coding agent.
         """
-        from oah.core.dialogue.config.profile import list_recommended
-
-        own = [name for name, profile in self.profiles.items() if local and self.find_fault(profile) is None]
         callers = {name: CallerEnvironment(name, each) for name, each in self.profiles.items() if local}
         configured = [name for name, caller in callers.items() if caller.exported]
         configured = configured or [name for name, caller in callers.items() if caller.has_configured_provider()]
-        recommended = list_recommended(self.profiles)
-        is_served = any(name in served for names in recommended for name in names)
-        return choose_agent(recommended, served if is_served else {*served, *own}, configured)
+        if not local or any(name in served for names in programs for name in names):
+            return choose_agent(programs, served, configured)
+        available = {*served, *self.list_installed()}
+        agent = choose_agent(programs, available, configured)
+        return agent if self.passes_check(agent) else choose_agent(programs, available - {agent}, configured)
 
-    def list_served(self, client: Client) -> list[str]:
-        """Return a server's agents, after waiting for the checks that could change the choice among them."""
-        from oah.core.dialogue.config.profile import list_recommended
+    def list_installed(self) -> list[str]:
+        """Return the profiles whose programs are found."""
+        return [name for name, profile in self.profiles.items() if self.find_fault(profile) is None]
 
-        programs = list_recommended(self.profiles)
-        announced = False
-        while True:
-            pending = _list_pending(client)
-            served = [each["name"] for each in client.agents() if each["workers"]]
-            awaited = list_awaited(programs, served, pending)
-            if not awaited:
-                return served
-            if not announced:
-                click.echo(f"waiting for the server to check {', '.join(awaited)}", err=True)
-                announced = True
-            time.sleep(_POLL_SECONDS)
+    def passes_check(self, agent: str) -> bool:
+        """Check a profile that supersedes another as a shared worker would, and say why it is not used."""
+        from oah.bootstrap.agent_path import agent_path
+        from oah.bootstrap.program_gate import ProgramGate
+
+        def announce(program: ProgramInfo) -> None:
+            click.echo(f"checking {program.program} {program.version}, which is new here", err=True)
+
+        if not self.profiles[agent].supersedes:
+            return True
+        gate = ProgramGate(path=agent_path(self._settings), data_dir=self.data_dir, on_check=announce)
+        try:
+            fault = gate.find_fault(self.profiles[agent])
+        except (OahError, OSError) as error:
+            fault = f"its check could not run: {error}"
+        if fault is not None:
+            print_warning(f"not using {agent}: {fault}")
+        return fault is None
 
     def adapt_fallback(self, agent: str, spec: Mapping[str, Any], defaults: Mapping[str, Any]) -> dict[str, Any]:
         """Return the session fields that make a chosen fallback as careful as ACP, and print what it lacks."""
@@ -113,8 +132,7 @@ class InstalledAgents:
             click.echo(f"without the ACP adapter {preferred.argv[0]}, {lacks}", err=True)
         if spec.get("permissions") or defaults.get("permissions"):
             return {}
-        env = {**(defaults.get("env") or {}), **spec.get("env", {})}
-        level = choose_fallback_permissions(preferred, self.profiles[agent], str(env.get("OAH_AGENT_ARGS", "")))
+        level = choose_fallback_permissions(preferred, self.profiles[agent], get_arguments(spec, defaults))
         return {"permissions": level} if level else {}
 
     def find_fault(self, profile: Profile) -> str | None:
@@ -125,10 +143,36 @@ class InstalledAgents:
         return VersionProbe(agent_path(self._settings)).locate(profile).fault
 
 
-def _list_pending(client: Client) -> set[str]:
-    """Return the profiles that a worker is still checking, or none if the key may not list workers."""
+def list_served(client: Client, programs: Sequence[Drivers], pool: str) -> list[str]:
+    """Return the agents that a pool serves, after waiting for the checks that could change the choice among them."""
+    successors = {each.successor for each in programs}
+    announced = False
+    while True:
+        withdrawn = _list_withdrawn(client, pool)
+        pending = {name for name, reason in withdrawn if reason == PENDING}
+        agents = [each for each in client.agents(pool=pool) if each["workers"]]
+        # The server knows whether one of its own files keeps a profile from being superseded.
+        served = [each["name"] for each in agents if each["name"] not in successors or each.get("recommended")]
+        awaited = list_awaited(programs, served, pending)
+        if not awaited:
+            break
+        if not announced:
+            click.echo(f"waiting for the server to check {', '.join(awaited)}", err=True)
+            announced = True
+        time.sleep(_POLL_SECONDS)
+    for name, reason in sorted(withdrawn):
+        if name in successors and name not in served and reason.startswith("version "):
+            print_warning(f"not using {name}: {reason}")
+    if agents:
+        return served
+    # The pool may be scaled to zero. Its workers may also be of an earlier release than those of other pools.
+    return [each["name"] for each in client.agents() if each["workers"] and each["name"] not in successors]
+
+
+def _list_withdrawn(client: Client, pool: str) -> set[tuple[str, str]]:
+    """Return the profiles that a pool's workers do not serve, with the reasons. A key may not list workers."""
     try:
         workers = client.workers()
     except Forbidden:
         return set()
-    return {name for worker in workers for name, reason in worker.get("withdrawn", {}).items() if reason == PENDING}
+    return {item for worker in workers if worker["pool"] == pool for item in worker.get("withdrawn", {}).items()}

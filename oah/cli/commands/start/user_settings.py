@@ -130,12 +130,9 @@ def _add_login(settings: UserSettings, layout: SettingsLayout, root: Path) -> Us
 
 def describe_unapplied_rules(agent: str) -> str | None:
     """Return a warning if the user has rules for a built-in agent, since a running server applies none of them."""
-    # Loading and validating all profiles would slow down every prompt.
-    file = resources.files(profiles) / f"{agent.removesuffix('-headless')}.toml"
-    table = tomllib.loads(file.read_text(encoding="utf-8")).get("user_settings") if file.is_file() else None
-    if table is None:
+    layout = _read_builtin_layout(agent.removesuffix("-headless"))
+    if layout is None:
         return None
-    layout = SettingsLayout(**table)
     with suppress(InvalidRequest):  # An unreadable file may have rules.
         if not read_user_settings(layout).restricts:
             return None
@@ -143,6 +140,15 @@ def describe_unapplied_rules(agent: str) -> str | None:
         f"the worker of this session does not apply your rules in {find_settings_directory(layout)}; "
         "give the workspace its own with `oah workspace update --answers`"
     )
+
+
+def _read_builtin_layout(agent: str) -> SettingsLayout | None:
+    """Read one table of a built-in profile. Loading and validating the profile would slow down every prompt."""
+    file = resources.files(profiles) / f"{agent}.toml"
+    profile = tomllib.loads(file.read_text(encoding="utf-8")) if file.is_file() else {}
+    if "user_settings" in profile:
+        return SettingsLayout(**profile["user_settings"])
+    return _read_builtin_layout(profile["like"]) if "like" in profile else None
 
 
 def _read_permission_lists(

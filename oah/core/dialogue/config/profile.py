@@ -19,6 +19,7 @@ from oah.core.dialogue.config.home_and_limits import HomeTable, LimitsTable, Wor
 from oah.core.dialogue.config.hooks import parse_hooks
 from oah.core.dialogue.config.options import OptionsTable, ProxyTable
 from oah.core.dialogue.config.program import UserSettingsTable
+from oah.core.model.drivers import Drivers
 from oah.core.model.hook import Hook
 from oah.core.model.provider_rules import ProviderKind, ProviderRules
 from oah.core.model.retry import NO_RETRY_OVERRIDES, RetryOptions
@@ -76,6 +77,7 @@ class Profile:
     memory_mib: int = 0
     mount_points: tuple[str, ...] = ()
     recommended: bool = False
+    supersedes: str = ""
     fallback: str = ""
     fallback_permissions: Permissions | None = None
     provider_env: tuple[str, ...] = ()
@@ -85,6 +87,11 @@ class Profile:
     tables: Mapping[str, Any] = field(default_factory=dict)
     """Raw tables for the screen, resume and home parsers."""
     source: str = ""
+
+    @property
+    def is_builtin(self) -> bool:
+        """Whether OAH ships the profile. The source of a user's profile is a path."""
+        return self.source == f"{self.name}.toml"
 
     @property
     def supported_options(self) -> frozenset[str]:
@@ -158,7 +165,9 @@ class ProfileTable(Schema):
     mount_points: list[Annotated[str, Field(pattern="^[^/]+$")]] = Field(default=[], description="a list of names")
     """Empty directories that a killed command may leave in the working directory. OAH removes new ones."""
     recommended: _Flag = False
-    """It is the best profile for its program, which `oah exec` may choose."""
+    """`oah exec` may choose it for its program."""
+    supersedes: _String = ""
+    """A recommended profile before which this one is chosen, unless a file replaces that profile or its fallback."""
     fallback: _String = ""
     """The profile to choose if this one's program is missing."""
     fallback_permissions: Permissions | None = None
@@ -249,6 +258,7 @@ def profile_from_table(table: Mapping[str, Any], *, source: str) -> Profile:
         env=parsed.env,
         mount_points=tuple(parsed.mount_points),
         recommended=parsed.recommended,
+        supersedes=parsed.supersedes,
         fallback=parsed.fallback,
         fallback_permissions=parsed.fallback_permissions,
         provider_env=tuple(parsed.provider_env),
@@ -283,9 +293,20 @@ def profile_from_table(table: Mapping[str, Any], *, source: str) -> Profile:
     )
 
 
-def list_recommended(profiles: Mapping[str, Profile]) -> list[tuple[str, str]]:
-    """Return each program's recommended profile and its fallback."""
-    return [(name, profile.fallback) for name, profile in profiles.items() if profile.recommended]
+def list_recommended(profiles: Mapping[str, Profile]) -> list[Drivers]:
+    """Return the profiles among which each program's is chosen.
+
+    A user's own file may add hooks or answer rules, so no other profile supersedes it.
+    """
+
+    def find_successor(profile: Profile) -> str:
+        replaced = (profiles.get(name) for name in (profile.name, profile.fallback) if name)
+        if not all(each is not None and each.is_builtin for each in replaced):
+            return ""
+        return next((name for name, each in profiles.items() if each.supersedes == profile.name), "")
+
+    recommended = (profile for profile in profiles.values() if profile.recommended)
+    return [Drivers(find_successor(profile), profile.name, profile.fallback) for profile in recommended]
 
 
 def choose_fallback_permissions(preferred: Profile, fallback: Profile, arguments: str) -> Permissions | None:
@@ -351,6 +372,7 @@ def derive_headless_profile(profile: Profile) -> Profile | None:
         name=profile.name + HEADLESS_SUFFIX,
         options=options,
         recommended=False,
+        supersedes="",
         kind=Kind.HEADLESS,
         quit="",
         steer=False,

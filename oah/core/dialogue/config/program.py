@@ -58,6 +58,8 @@ class VersionTable(Schema):
     """Prints the version."""
     known: Strings = ()
     """Prefixes of tested versions. Others must pass `[check]`."""
+    oldest: str = Field(default="", pattern=r"^(\d+(\.\d+)*)?$", description="a version such as 2.1.0")
+    """The oldest version that is served."""
 
 
 class CheckTable(Schema):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from oah.core.dialogue.direct.claude_grants import Site, list_grants, list_plan_grants, select_mode
 from oah.core.dialogue.direct.content import ModelQuestion, quote_file, read_answers
 from oah.core.dialogue.direct.decisions import Decision, ToolRequest
 from oah.core.dialogue.protocol.fields import Json, get_list, get_object, get_text
@@ -12,6 +13,7 @@ _KINDS = {
     "Read": "read",
     "Edit": "edit",
     "Write": "edit",
+    "NotebookEdit": "edit",
     "Glob": "search",
     "Grep": "search",
     "WebFetch": "fetch",
@@ -20,6 +22,17 @@ _KINDS = {
     "EnterPlanMode": "switch_mode",
     "ExitPlanMode": "switch_mode",
 }
+_TITLES = {
+    "Read": ("Read {}", "file_path"),
+    "Edit": ("Edit {}", "file_path"),
+    "Write": ("Write {}", "file_path"),
+    "WebFetch": ("Fetch {}", "url"),
+    "WebSearch": ('Search "{}"', "query"),
+    "Agent": ("{}", "description"),
+    "Skill": ("Load skill: {}", "skill"),
+    "ExitPlanMode": ("Approve Plan", ""),
+}
+"""A title's template, and the field of the input that fills it."""
 _REFUSAL = {"behavior": "deny", "message": "The user refused this tool call."}
 _PLAN_REFUSAL = {"behavior": "deny", "message": "The user chose to keep planning.", "interrupt": True}
 
@@ -31,15 +44,32 @@ def convert_file(block: Json) -> Json:
     return {"type": "image", "source": {"type": "base64", "media_type": block["mimeType"], "data": block["data"]}}
 
 
-def describe_call(call_id: str, name: str, given: Json) -> Json:
-    """Return the fields of a tool call."""
-    path, kind = get_text(given, "file_path"), _KINDS.get(name, "other")
-    call = {"toolCallId": call_id, "name": name, "kind": kind, "title": f"{name} {path}".strip(), "rawInput": given}
-    if kind != "edit" or not path:
+def describe_call(call_id: str, name: str, given: Json, cwd: str) -> Json:
+    """Return the fields of a tool call. Its kind and title are the ACP adapter's, because answer rules match them."""
+    kind = _KINDS.get(name, "other")
+    call = {
+        "toolCallId": call_id,
+        "name": name,
+        "kind": kind,
+        "title": _find_title(name, given, cwd),
+        "rawInput": given,
+    }
+    path = get_text(given, "file_path") or get_text(given, "notebook_path")
+    if not path or kind not in ("read", "edit"):
         return call
+    if name not in ("Write", "Edit"):
+        return {**call, "locations": [{"path": path}]}
     new = get_text(given, "content" if name == "Write" else "new_string")
     diff = {"type": "diff", "path": path, "oldText": get_text(given, "old_string"), "newText": new}
     return {**call, "content": [diff]}
+
+
+def _find_title(name: str, given: Json, cwd: str) -> str:
+    template, field = _TITLES.get(name, (name, ""))
+    value = get_text(given, field)
+    if field and not value:
+        return name
+    return template.replace("{}", value.removeprefix(f"{cwd}/") if field == "file_path" else value)
 
 
 def describe_result(block: Json) -> Json:
@@ -52,43 +82,20 @@ def describe_result(block: Json) -> Json:
     }
 
 
-def parse_tool_request(request: Json) -> ToolRequest:
+def parse_tool_request(request: Json, site: Site) -> ToolRequest:
     """Parse a `can_use_tool` request."""
     name, given = get_text(request, "tool_name"), get_object(request, "input")
-    call = describe_call(get_text(request, "tool_use_id"), name, given)
-    allow = {"behavior": "allow", "updatedInput": given}
+    call = describe_call(get_text(request, "tool_use_id"), name, given, site.cwd)
+    allow = approval = {"behavior": "allow", "updatedInput": given}
     if name == "ExitPlanMode":
-        decisions = [
-            Decision("allow_once", "Yes, manually approve edits", _switch_mode(allow, "default")),
-            Decision("allow_always", "Yes, auto-accept edits", _switch_mode(allow, "acceptEdits")),
-            Decision("reject_once", "No, keep planning", _PLAN_REFUSAL),
-        ]
-        return ToolRequest(call, tuple(decisions), _PLAN_REFUSAL)
-    decisions = [Decision("allow_once", "Yes", allow), Decision("reject_once", "No", _REFUSAL)]
-    grants = get_list(request, "permission_suggestions")
-    labels = [_describe_grant(each, is_edit=call["kind"] == "edit") for each in grants]
-    if labels and all(labels) and not (request.get("suppress_always_allow_rule") or request.get("matched_ask_rule")):
-        label = f"Yes, and allow {', '.join(labels)}"
-        decisions.append(Decision("allow_always", label, {**allow, "updatedPermissions": grants}))
-    return ToolRequest(call, tuple(decisions), _REFUSAL)
-
-
-def _switch_mode(response: Json, mode: str) -> Json:
-    return {**response, "updatedPermissions": [{"type": "setMode", "mode": mode, "destination": "session"}]}
-
-
-def _describe_grant(grant: object, *, is_edit: bool) -> str:
-    """Name a lasting permission that the program suggests. Returns an empty text for one that must not be offered."""
-    match grant:
-        case {"type": "addRules", "behavior": "allow", "rules": list(rules)}:
-            names = ((get_text(each, "toolName"), get_text(each, "ruleContent")) for each in rules)
-            return ", ".join(f"{tool}({pattern})" if pattern else tool for tool, pattern in names)
-        case {"type": "addDirectories", "directories": list(directories)}:
-            return ", ".join(f"access to {each}" for each in directories)
-        case {"type": "setMode", "mode": "acceptEdits", "destination": "session"} if is_edit:
-            return "all edits"
-        case _:
-            return ""
+        approval = {**allow, "updatedPermissions": [select_mode("default")]}
+        grants = list_plan_grants(site, has_plan=bool(get_text(given, "plan").strip()))
+    else:
+        grants = list_grants(request, site)
+    refusal = _PLAN_REFUSAL if name == "ExitPlanMode" else _REFUSAL
+    lasting = (Decision("allow_always", each.label, {**allow, "updatedPermissions": each.updates}) for each in grants)
+    decisions = (Decision("allow_once", "Yes", approval), *lasting, Decision("reject_once", "No", refusal))
+    return ToolRequest(call, decisions, refusal)
 
 
 def list_questions(request: Json) -> list[ModelQuestion]:

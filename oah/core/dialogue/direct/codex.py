@@ -33,21 +33,23 @@ MODES = {
 """The modes that a profile can select. They have the names that the ACP adapter uses."""
 
 _TOOLS = {
-    "commandExecution": ("exec_command", "execute"),
-    "fileChange": ("apply_patch", "edit"),
-    "imageView": ("view_image", "read"),
-    "webSearch": ("web_search", "fetch"),
-    "imageGeneration": ("image_generation", "other"),
-    "mcpToolCall": ("mcp", "other"),
-    "collabAgentToolCall": ("subagent", "other"),
+    "commandExecution": ("Run a command", "execute"),
+    "fileChange": ("Edit files", "edit"),
+    "imageView": ("View an image", "read"),
+    "webSearch": ("Search the web", "search"),
+    "imageGeneration": ("Generate an image", "other"),
+    "mcpToolCall": ("Call an MCP tool", "execute"),
+    "collabAgentToolCall": ("Use a subagent", "other"),
 }
-"""The name and kind of each type of item that is a tool call."""
-_INPUT_FIELDS = ("cwd", "server", "arguments", "query", "path", "prompt")
+"""The title and kind of each type of item that is a tool call. Kinds, names and choices are the ACP adapter's."""
+_NAMES = {"unifiedExecStartup": "exec_command", "unifiedExecInteraction": "write_stdin", "imageView": "view_image"}
+"""The names by an item's source or type. The step of any other call is named after its kind."""
+_PERSISTENCE = {"session": "Allow for this session", "always": "Always allow"}
+_INPUT_FIELDS = ("cwd", "server", "tool", "arguments", "query", "path", "prompt")
 _DECISIONS = {
     "accept": ("allow_once", "Yes"),
-    "acceptForSession": ("allow_always", "Yes, and don't ask again in this session"),
-    "decline": ("reject_once", "No, continue without it"),
-    "cancel": ("reject_once", "No, and stop the turn"),
+    "decline": ("reject_once", "No, continue without running it"),
+    "cancel": ("reject_once", "No, and tell Codex what to do differently"),
 }
 _DEFAULT_DECISIONS = ("accept", "acceptForSession", "cancel")
 _REVIEW = re.compile(r"/review(?:\s+(.*))?", re.DOTALL)
@@ -74,17 +76,19 @@ def describe_item(item: Json, *, ended: bool) -> Json | None:
     """Return the fields of a tool call, or None for any other item."""
     if (tool := _TOOLS.get(get_text(item, "type"))) is None:
         return None
-    name, kind = get_text(item, "tool") or tool[0], tool[1]
-    given = {field: item[field] for field in _INPUT_FIELDS if item.get(field)}
+    title, kind = tool
+    given = {field: item[field] for field in _INPUT_FIELDS if item.get(field) is not None}
+    if server := get_text(item, "server"):
+        title = f"{server}: {get_text(item, 'tool')}"
     if command := get_text(item, "command"):
         given["command"] = _unwrap_shell(command)
     outcome = "completed" if item.get("status", "completed") == "completed" else "failed"
     changes = get_list(item, "changes")
     return {
         "toolCallId": get_text(item, "id"),
-        "name": name,
+        "name": _NAMES.get(get_text(item, "source") or get_text(item, "type")),
         "kind": kind,
-        "title": name,
+        "title": title,
         "status": outcome if ended else "in_progress",
         "rawInput": given,
         "rawOutput": item.get("aggregatedOutput") or item.get("result") or item.get("error"),
@@ -134,12 +138,21 @@ def parse_approval(params: Json) -> ToolRequest:
     elif root := get_text(params, "grantRoot"):
         call["title"] = f"Write below {root}"
     offered = get_list(params, "availableDecisions") or _DEFAULT_DECISIONS
-    decisions = [decision for each in offered if (decision := _parse_decision(each)) is not None]
+    decisions = [decision for each in offered if (decision := _parse_decision(each, params)) is not None]
     return ToolRequest(call, tuple(decisions), {"decision": "cancel"})
 
 
-def _parse_decision(offered: object) -> Decision | None:
+def _parse_decision(offered: object, params: Json) -> Decision | None:
     response = {"decision": offered}
+    if offered == "acceptForSession":
+        return Decision("allow_always", f"Yes, and {_describe_session_grant(params)}", response)
+    match get_text(offered, "applyNetworkPolicyAmendment", "network_policy_amendment", "action"):
+        case "allow":
+            return Decision("allow_always", "Yes, and allow this host in the future", response)
+        case "deny":
+            return Decision("reject_always", "No, and block this host in the future", response)
+        case _:
+            pass
     if isinstance(offered, str) and offered in _DECISIONS:
         return Decision(*_DECISIONS[offered], response)
     prefix = shlex.join(map(str, get_list(offered, "acceptWithExecpolicyAmendment", "execpolicy_amendment")))
@@ -148,33 +161,58 @@ def _parse_decision(offered: object) -> Decision | None:
     return None
 
 
+def _describe_session_grant(params: Json) -> str:
+    if params.get("networkApprovalContext"):
+        return "allow this host for this conversation"
+    if params.get("additionalPermissions"):
+        return "allow these permissions for this session"
+    return "don't ask again for " + ("this command in this session" if params.get("command") else "these files")
+
+
 def parse_permissions_request(params: Json) -> ToolRequest:
     """Parse a request to widen the sandbox for the rest of the turn."""
     wanted = get_object(params, "permissions")
-    call = {"toolCallId": get_text(params, "itemId"), "kind": "other", "title": "Widen the sandbox", "rawInput": wanted}
+    call = {
+        "toolCallId": get_text(params, "itemId"),
+        "name": "request_permissions",
+        "kind": "other",
+        "title": "Additional sandbox permissions",
+        "rawInput": wanted,
+    }
     refusal: Json = {"permissions": {}}
-    grant = Decision("allow_once", "Yes", {"permissions": wanted, "scope": "turn"})
-    return ToolRequest(call, (grant, Decision("reject_once", "No", refusal)), refusal)
+    grant = {"permissions": wanted, "scope": "turn"}
+    decisions = (
+        Decision("allow_once", "Yes", grant),
+        Decision("allow_once", "Yes, grant for this turn with strict auto review", {**grant, "strictAutoReview": True}),
+        Decision("allow_always", "Yes, grant these permissions for this session", {**grant, "scope": "session"}),
+        Decision("reject_once", "No", refusal),
+    )
+    return ToolRequest(call, decisions, refusal)
 
 
 def parse_mcp_approval(params: Json, open_calls: Sequence[Json]) -> ToolRequest:
     """Parse a request to call an MCP tool. It names no item, so its call is found by the server and arguments."""
     server, arguments = get_text(params, "serverName"), get_object(params, "_meta", "tool_params")
     matching = (
-        get_text(each, "toolCallId")
+        each
         for each in reversed(open_calls)
         if get_text(each, "rawInput", "server") == server and get_object(each, "rawInput", "arguments") == arguments
     )
-    call = {
-        "toolCallId": next(matching, f"mcp-{server}"),
+    unmatched = {
+        "toolCallId": f"mcp-{server}",
+        "kind": "execute",
         "title": get_text(params, "message"),
         "rawInput": {"server": server, "arguments": arguments},
     }
-    decisions = (
-        Decision("allow_once", "Yes", {"action": "accept"}),
-        Decision("reject_once", "No", {"action": "decline"}),
+    offered = get_list(params, "_meta", "persist") or [get_text(params, "_meta", "persist")]
+    lasting = (
+        Decision("allow_always", label, {"action": "accept", "_meta": {"persist": scope}})
+        for scope, label in _PERSISTENCE.items()
+        if scope in offered
     )
-    return ToolRequest(call, decisions, {"action": "cancel"})
+    refusal = {"action": "cancel"}
+    decisions = (Decision("allow_once", "Yes", {"action": "accept"}), *lasting, Decision("reject_once", "No", refusal))
+    return ToolRequest(next(matching, unmatched), decisions, refusal)
 
 
 def list_questions(params: Json) -> list[ModelQuestion]:

@@ -17,6 +17,7 @@ from oah.core.model.question import MAX_QUESTION_CHARACTERS, Choice, DialogKind,
 from oah.errors import InvalidRequest
 
 _LABELS = {"allow_once": "Yes", "allow_always": "Always", "reject_once": "No", "reject_always": "Never"}
+_NO_PLAN = "The agent has written no plan. An approval lets it start without one."
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,6 +102,8 @@ def _describe(call: Json) -> str:
         lines.append(command)
     elif kind == "switch_mode" and (plan := get_text(call, "rawInput", "plan")):
         lines.append(plan)
+    elif get_text(call, "name") == "ExitPlanMode":
+        lines += [get_text(call, "title"), _NO_PLAN]
     else:
         paths = [get_text(each, "path") for key in ("locations", "content") for each in get_list(call, key)]
         lines += [get_text(call, "title"), *paths]

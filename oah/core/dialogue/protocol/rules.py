@@ -26,6 +26,8 @@ class ProtocolRules(Schema):
     """`VARIABLE=DIRECTORY`, if a variable moves that start of `transcript`."""
     continues: bool = False
     """The program can load a live copy of `transcript`. OAH then takes checkpoints and continues interrupted turns."""
+    config: Mapping[str, Any] = {}
+    """Configuration for every launch, which the options' `config` extends."""
     config_env: str = ""
     """Variable that takes the options' `config` as JSON."""
     ignores_arguments: bool = False

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
 
+from oah.core.model.drivers import Drivers
 from oah.errors import InvalidRequest
 
 
@@ -29,3 +30,8 @@ def list_awaited(programs: Iterable[Sequence[str]], served: Collection[str], pen
     """Return the profiles with a `pending` check that would be their program's best if they passed it."""
     best = (next((name for name in names if name in served or name in pending), None) for names in programs)
     return [name for name in best if name is not None and name not in served]
+
+
+def list_best(programs: Iterable[Drivers], served: Collection[str]) -> set[str]:
+    """Return one profile for each program: the successor if a worker serves it, or else the recommended one."""
+    return {each.successor if each.successor in served else each.recommended for each in programs}

@@ -6,6 +6,8 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from typing import Any
 
+UNRANKED = 3
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AgentNeeds:
@@ -15,14 +17,14 @@ class AgentNeeds:
         keys: The variables that can hold its provider's key, best first. Empty if it needs none.
         companions: The variables that go with a key, such as the provider's address.
         alternatives: The variables with which the program finds a login or another provider by itself.
-        rank: 0 for a program's best profile, 1 for its fallback and 2 for any other.
+        rank: The profile's position among its program's `Drivers`, or `UNRANKED`.
         permissions: The level at which a fallback asks the same questions as the best profile.
     """
 
     keys: tuple[str, ...] = ()
     companions: tuple[str, ...] = ()
     alternatives: tuple[str, ...] = ()
-    rank: int = 2
+    rank: int = UNRANKED
     permissions: str | None = None
 
 
@@ -59,7 +61,7 @@ def _build_offer(name: str, needs: AgentNeeds, defaults: Mapping[str, Any], stor
     companions = (variable for variable in needs.companions if variable in stored and variable not in env)
     return AgentOffer(
         name=name,
-        proposed=is_default or needs.rank < 2,
+        proposed=is_default or needs.rank < UNRANKED,
         secrets=(key, *companions) if key else (),
         missing_key=wanted[0] if wanted and not key else None,
         permissions=None if is_default or inherits_level else needs.permissions,

@@ -41,6 +41,10 @@ def can_use(tool="Bash", **fields):
     return {"type": "control_request", "request_id": "r", "request": request | fields}
 
 
+def edit(path, *suggestions):
+    return can_use("Write", input={"file_path": path}, permission_suggestions=suggestions)
+
+
 def approve(**fields):
     params = {"itemId": "1", "command": "/bin/bash -lc make", "cwd": "/w"}
     return {"id": 7, "method": "item/commandExecution/requestApproval", "params": params | fields}
@@ -86,8 +90,13 @@ def test_split_line_is_joined_and_an_oversized_one_breaks_the_connection(codex, 
     ("message", "labels"),
     [
         (can_use(), ["Yes", "No"]),
-        (can_use(permission_suggestions=[RULE]), ["Yes", "Always: Yes, and allow Bash(make *)", "No"]),
-        (can_use("Write", permission_suggestions=[EDITS]), ["Yes", "Always: Yes, and allow all edits", "No"]),
+        (can_use(permission_suggestions=[RULE]), ["Yes", "Always: Yes, and don't ask again for make * commands", "No"]),
+        (edit("/work/a", EDITS), ["Yes", "Always: Yes, allow all edits during this session", "No"]),
+        (edit("/work/.claude/settings.json", EDITS), ["Yes", "No"]),
+        (edit("/work/a", EDITS, RULE), ["Yes", "No"]),
+        (can_use("WebFetch", input={"url": "http://["}), ["Yes", "No"]),
+        (can_use("mcp__notes__lookup", permission_suggestions=[RULE]), ["Yes", "No"]),
+        (can_use("NewTool"), ["Yes", "Always: Yes, and don't ask again for NewTool commands", "No"]),
         (can_use(permission_suggestions=[RULE, EDITS]), ["Yes", "No"]),
         (can_use(permission_suggestions=[RULE, {"type": "new"}]), ["Yes", "No"]),
         (can_use(permission_suggestions=[RULE], matched_ask_rule={"source": "user"}), ["Yes", "No"]),
@@ -203,3 +212,8 @@ def test_codex_steering_and_cancel_wait_for_the_turn_to_start(codex):
     assert [each["method"] for each in codex.receive()] == ["turn/start"]
     codex.send(STARTED)
     assert [each["method"] for each in codex.receive() if "turn_1" in str(each)] == ["turn/steer", "turn/interrupt"]
+
+
+@pytest.mark.parametrize(("given", "shown"), [({"plan": "1. Test"}, "\n1. Test"), ({}, "has written no plan")])
+def test_approval_of_a_plan_shows_it_or_says_that_there_is_none(claude, given, shown):
+    assert shown in ask(*claude.send(can_use("ExitPlanMode", input=given))).text

@@ -20,7 +20,7 @@ from oah.core.dialogue.tool_question import complete_question
 from oah.core.model.question import Choice, DialogKind, question_from_dict
 from oah.core.parsing.structured_output import extract_json
 from oah.core.policy.runs import auto_answer
-from oah.core.policy.sessions.agent_choice import choose_agent
+from oah.core.policy.sessions.agent_choice import choose_agent, list_best
 from oah.core.policy.sessions.agent_options import child_permissions, require_support
 from oah.core.specs.run import RunSpec
 from oah.core.specs.session import SessionSpec
@@ -244,3 +244,8 @@ def test_agent_choice_prefers_acp_and_an_exported_key():
     with pytest.raises(InvalidRequest) as error:
         choose_agent(programs, installed)
     assert error.value.hint.endswith("claude-code, codex-acp")
+
+
+def test_each_program_has_one_best_profile():
+    best = list_best(list_recommended(PROFILES), ["codex-direct", "codex-acp"])
+    assert {name for name in best if name.startswith(("codex", "claude"))} == {"codex-direct", "claude-code-acp"}

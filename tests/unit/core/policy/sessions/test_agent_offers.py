@@ -10,13 +10,16 @@ from oah.core.policy.sessions.agent_offers import list_offers
 @pytest.fixture(scope="module")
 def agents():
     needs = collect_agent_needs(load_profiles())
-    return {name: needs[name] for name in ("shell", "claude-code", "claude-code-acp", "codex-acp")}
+    return {
+        name: needs[name] for name in ("shell", "claude-code", "claude-code-acp", "claude-code-direct", "codex-acp")
+    }
 
 
 def test_agent_with_a_stored_key_comes_first(agents):
     offers = list_offers(agents, {}, {"OPENAI_API_KEY", "OPENAI_BASE_URL", "GIT"})
     assert [(each.name, each.proposed, each.secrets, each.missing_key, each.permissions) for each in offers] == [
         ("codex-acp", True, ("OPENAI_API_KEY", "OPENAI_BASE_URL"), None, None),
+        ("claude-code-direct", True, (), "ANTHROPIC_API_KEY", None),
         ("claude-code-acp", True, (), "ANTHROPIC_API_KEY", None),
         ("claude-code", True, (), "ANTHROPIC_API_KEY", "ask"),
         ("shell", False, (), None, None),
