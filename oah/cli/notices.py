@@ -9,12 +9,13 @@ import click
 _FILE = "exec.notices"
 
 
-def print_once(data_dir: Path, *notices: str) -> None:
-    """Print the notices that the directory has not recorded yet, and record them. Raises OSError."""
+def print_once(data_dir: Path, *notices: str, again: bool = False) -> None:
+    """Print the notices that the directory has not recorded yet, or `again` all, and record them. Raises OSError."""
     with (data_dir / _FILE).open("a+", encoding="utf-8", errors="surrogateescape") as file:
         file.seek(0)
         shown = file.read().splitlines()
         for notice in notices:
-            if notice not in shown:
+            if again or notice not in shown:
                 click.echo(notice, err=True)
+            if notice not in shown:
                 print(notice, file=file)

@@ -231,9 +231,15 @@ RUN_OPTIONS = (
 )
 
 
-def session_options(*, without: Collection[str] = ()) -> Callable[[_Callback], _Callback]:
-    """Add the session options, except for the fields in `without`. The command receives them as `session_spec`."""
-    return _option_group("session_spec", [option for option in SESSION_OPTIONS if option.path[0] not in without])
+def session_options(
+    *, without: Collection[str] = (), variants: Collection[SpecOption] = ()
+) -> Callable[[_Callback], _Callback]:
+    """Add the session options, except for the fields in `without`. The command receives them as `session_spec`.
+
+    Each of the `variants` replaces the option with its flag.
+    """
+    options = {option.flag: option for option in (*SESSION_OPTIONS, *variants) if option.path[0] not in without}
+    return _option_group("session_spec", list(options.values()))
 
 
 def run_options(*, without: Collection[str] = ()) -> Callable[[_Callback], _Callback]:

@@ -21,6 +21,7 @@ from oah.core.model.result_source import ResultSource
 from oah.core.model.step import StepReport
 from oah.core.model.timeout import TimeoutReason
 from oah.core.model.usage import UNKNOWN_USAGE, Usage
+from oah.core.model.user_configuration import UserConfiguration
 from oah.core.model.user_environment import UserEnvironment
 from oah.core.options import RunOptions, SessionOptions
 from oah.core.parsing.secret_mask import RUN_KEY_MASK, SecretMask
@@ -95,6 +96,7 @@ class AgentSpec:
         options: The session's options, which the profile maps to the program.
         deny_patterns: The patterns of the deny rules, to be checked before every tool call.
         user: The real home, variables and extensions, if the agent runs as its user.
+        configuration: The settings of that user's program.
         user_rules: The permission settings of a private server's user, for the profile's `options.user_rules`.
         home_files: Texts by path below the home, which are kept up to date. An empty text removes the file.
         home_links: Targets of symbolic links by path below the home. An empty target removes the link.
@@ -123,6 +125,7 @@ class AgentSpec:
     options: SessionOptions = field(default_factory=SessionOptions)
     deny_patterns: tuple[str, ...] = ()
     user: UserEnvironment | None = None
+    configuration: UserConfiguration | None = None
     user_rules: Mapping[str, object] = field(default_factory=dict)
     home_files: Mapping[str, str] = field(default_factory=dict)
     home_links: Mapping[str, str] = field(default_factory=dict)

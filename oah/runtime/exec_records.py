@@ -38,7 +38,7 @@ class ExecRecords:
             stored = json.loads((self._directory / session_id).read_text(encoding="ascii"))
         except (FileNotFoundError, ValueError):
             return EnvironmentChoice()
-        return EnvironmentChoice(mode=stored["mode"], passed=tuple(stored["passed"]))
+        return EnvironmentChoice(mode=stored["mode"], passed=tuple(stored["passed"]), owner=stored.get("owner", ""))
 
     def exist(self) -> bool:
         """Return whether any session was recorded."""

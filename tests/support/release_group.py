@@ -1,6 +1,6 @@
 """Select the system tests of `make test-release`: the matrices and the long variants.
 
-Every feature, server and default agent program must keep one real journey in `make test-system`. Each comment below names the
+Every feature, server and program must keep one real journey in `make test-system`. Each comment below names the
 journey that stays there. A pattern matches a test's ID below `tests/`, and `*` is its only wildcard.
 """
 

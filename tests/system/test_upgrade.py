@@ -318,14 +318,15 @@ def test_private_server_data_continues_after_an_upgrade_and_a_rollback(release):
 def test_release_lists_a_direct_session_and_loses_nothing_of_it(release):
     with open_laptop() as laptop, mock_model() as model:
         laptop.env |= real_agents.environment("claude-code-direct", model.url, laptop.home)
-        run = json.loads(laptop.exec("--json", "first-prompt").stdout)
-        assert run["agent"] == "claude-code-direct"
+        first = laptop.exec("--json", "first-prompt")
+        run = json.loads(first.stdout)
+        assert "using the agent claude-code-direct" in first.stderr
 
         laptop.env["PYTHONPATH"] = str(release)
         assert run["session_id"] in laptop.oah("session", "list", "--json")
         assert "first-prompt" in laptop.oah("run", "result", run["id"])
-        refused = laptop.exec("-c", "refused-prompt", code=4)
-        assert "claude-code-direct" in refused.stderr
+        # It has no worker for the profile, so it starts no further run.
+        assert "start_timeout" in laptop.exec("-c", "--start-timeout", "1s", "unsent-prompt", code=1).stderr
 
         del laptop.env["PYTHONPATH"]
         assert "turns=2 " in laptop.exec("-c", "second-prompt").stdout

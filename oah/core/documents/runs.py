@@ -38,7 +38,7 @@ class Question(TypedDict):
     text: Annotated[str, "The question as the agent shows it."]
     choices: Annotated[list[Choice], "Possible answers."]
     free: Annotated[bool, "Whether free text is accepted."]
-    edits: NotRequired[Annotated[list[dict[str, str]], "Over ACP, the `path`, `old` and `new` text of each change."]]
+    edits: NotRequired[Annotated[list[dict[str, str]], "The `path`, `old` and `new` text of each change, if known."]]
     multiple: NotRequired[Annotated[bool, "Present if several choices may be given, separated by commas."]]
     incomplete: NotRequired[Annotated[bool, "Present if `text` may lack part of the request."]]
     asked_at: Annotated[Timestamp, "When the agent asked."]

@@ -6,6 +6,7 @@ Such an agent has the user's real home. Only the program's own directory, with t
 from __future__ import annotations
 
 import json
+import shlex
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field
 from typing import Any, Literal
@@ -19,10 +20,16 @@ EnvironmentMode = Literal["clean", "automatic", "user"]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EnvironmentChoice:
-    """What the user has chosen for a session. `passed` names the credentials that its agent may inherit."""
+    """What the user has chosen for a session.
+
+    Attributes:
+        passed: The credentials that its agent may inherit.
+        owner: The actor who has chosen `--permissions own`, if anybody has.
+    """
 
     mode: EnvironmentMode = "clean"
     passed: tuple[str, ...] = ()
+    owner: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -33,7 +40,7 @@ class UserEnvironment:
         is_explicit: Whether the user has asked for it, so that it also applies with a host list or a bound key.
         variables: The inherited variables, including `HOME`.
         credentials: The names of the variables whose values are masked in the agent's output.
-        withheld: The names of the credentials that the agent does not get.
+        withheld: The names of the credentials that the agent does not get. An address among them is in `variables`.
         links: The user's instructions, skills and subagents, by path below the program's directory.
         mcp_servers: The user's servers, with the fields of `.mcp.json` and any that only the program knows.
         instructions: Text that the user's settings add to the system prompt.
@@ -51,7 +58,11 @@ class UserEnvironment:
 
     def format_unset_script(self) -> str:
         """Return a shell script that removes the withheld credentials, which a shell's own files may export again."""
-        return "".join(f"unset {name}\n" for name in self.withheld if name.isascii() and name.isidentifier())
+        return "".join(
+            f"export {name}={shlex.quote(self.variables[name])}\n" if name in self.variables else f"unset {name}\n"
+            for name in self.withheld
+            if name.isascii() and name.isidentifier()
+        )
 
     def encode(self) -> str:
         """Serialize as JSON."""

@@ -6,11 +6,14 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 
 from oah.core.model.record import record
+from oah.core.model.run import Run
 from oah.core.model.session import Session
+from oah.core.model.user_configuration import CONFIGURATION_SECRET, UserConfiguration
 from oah.core.model.user_environment import USER_SECRET, UserEnvironment
 from oah.core.parsing.secret_mask import RUN_KEY_MASK, SecretMask
 from oah.core.policy.providers.caller import CALLER_SECRET, Caller, apply_login, combine_environment
 from oah.core.policy.runs import auto_answer
+from oah.core.policy.sessions.own_permissions import find_obstacle, is_users_run
 from oah.errors import AgentError
 from oah.ports.secrets import Secrets
 from oah.ports.store.protocol import RunFence, StartedRun
@@ -33,6 +36,8 @@ class Access:
         mask: Hides the secrets. It also covers their earlier values, which a warm agent may still print.
         caller: The environment of the user whose `oah exec` started the session.
         user: That user's home and variables, if the agent runs as its user.
+        configuration: The settings of that user's program, as far as they apply to this run.
+        warning: Says why the user's own permissions do not apply.
         proxy_url: The address that replaces the provider's, if model requests pass the proxy.
         requests: Set if any requests pass the proxy.
         networks: Set if `allowed_hosts` restricts the session.
@@ -44,6 +49,8 @@ class Access:
     mask: SecretMask = RUN_KEY_MASK
     caller: Caller | None = None
     user: UserEnvironment | None = None
+    configuration: UserConfiguration | None = None
+    warning: str | None = None
     deny_patterns: tuple[str, ...] = ()
     proxy_url: str | None = None
     requests: ProviderRequests | None = None
@@ -97,6 +104,7 @@ class SessionAccess:
         links_settings = False
         caller_secrets = dict(self.callers.find_secrets(started.session)) if has_program else {}
         user = caller_secrets.pop(USER_SECRET, None)  # No variable may refer to it.
+        configuration = caller_secrets.pop(CONFIGURATION_SECRET, None)
         if caller_secrets:
             caller = Caller.decode(caller_secrets[CALLER_SECRET])
             links_settings = any(caller.home_links.values())  # The link to a login, added next, names no provider.
@@ -119,9 +127,21 @@ class SessionAccess:
             except AgentError as error:  # It may quote an address that comes from a secret.
                 hide = variables.mask.text
                 raise AgentError(hide(error.message), code=error.code, hint=error.hint and hide(error.hint)) from None
-            return _add_user(access, user, has_bound_key=bool(variables.bound))
+            access = _add_user(access, user, has_bound_key=bool(variables.bound))
+            return access if configuration is None else self._add_configuration(access, configuration, started.run)
 
         return outlast_outage(resolve)
+
+    def _add_configuration(self, access: Access, encoded: str, run: Run) -> Access:
+        configuration = UserConfiguration.decode(encoded)
+        session = access.session
+        is_own_session = access.caller is not None and access.caller.session_id == session.id
+        if configuration.own is not None and is_own_session and is_users_run(configuration.own, session, run):
+            obstacle = find_obstacle(session, self.answer_rules(session), runs_as_user=access.user is not None)
+            if obstacle is None:
+                return replace(access, configuration=configuration)
+            access = replace(access, warning=f"your own permissions did not apply, because {obstacle}")
+        return access if access.user is None else replace(access, configuration=replace(configuration, own=None))
 
     def _grant(
         self,

@@ -255,6 +255,7 @@ class AttemptAgent:
             options=options,
             deny_patterns=access.deny_patterns,
             user=access.user if launcher.uid is None else None,
+            configuration=access.configuration if launcher.uid is None else None,
             user_rules=caller.rules if caller else {},
             home_files=caller.home_files if caller and home else {},
             home_links=caller.home_links if caller and home else {},
@@ -334,7 +335,8 @@ class AttemptAgent:
 
 def _launch_settings(access: Access) -> tuple[object, ...]:
     """Return the settings whose change needs a new process. A repository's definition is read for each run."""
-    return {**access.session.options, "repository": None}, access.caller, access.user, access.network
+    options = {**access.session.options, "repository": None}
+    return options, access.caller, access.user, access.configuration, access.network
 
 
 def _find_changed_variables(before: Access, now: Access) -> dict[str, str]:

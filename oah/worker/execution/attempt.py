@@ -195,6 +195,8 @@ class Attempt:
             outlast_outage=self._control.outlast_outage,
             on_unreadable_secret=self._agent.warn_about_unreadable_secret,
         )
+        if access.warning is not None:
+            self._report.warn(access.warning)
         self._agent.close_if_outdated(access)
         return access
 

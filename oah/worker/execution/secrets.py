@@ -9,6 +9,7 @@ from oah.core.model.question import Question
 from oah.core.model.record import record
 from oah.core.model.session import Session
 from oah.core.parsing.secret_mask import SecretMask
+from oah.core.policy.providers.dummy_keys import is_placeholder_key
 from oah.ports.agent import TurnResult
 from oah.ports.secrets import ResolvedSecret, Secrets, require_resolved
 
@@ -39,7 +40,8 @@ def resolve_variables(session: Session, secrets: Secrets, callers: Mapping[str, 
             secret = ResolvedSecret(wanted, callers[wanted].strip())
         else:
             secret = require_resolved(secrets, wanted, session.workspace_id)
-        values.append(secret.value)
+        if not (wanted in callers and is_placeholder_key(name, secret.value)):
+            values.append(secret.value)
         if secret.origin is None:
             env[name] = secret.value
         else:

@@ -8,6 +8,7 @@ import pytest
 from oah.core.dialogue.terminal.live_output import LIMIT_NOTICE
 from oah.core.model.step import StepKind, StepReport
 from oah.core.model.usage import Usage
+from oah.core.model.user_configuration import CONFIGURATION_SECRET, OwnPermissions, UserConfiguration
 from oah.core.model.user_environment import USER_SECRET, UserEnvironment
 from oah.core.policy.providers.caller import CALLER_SECRET, Caller
 from oah.errors import AgentError, InvalidRequest
@@ -213,6 +214,37 @@ def test_only_the_commands_own_unrestricted_session_runs_as_its_user(site, case)
     assert (site.agent.turns[0].spec.user, is_masked) == (
         (user, True) if case in ("own", "explicit") else (None, False)
     )
+
+
+@pytest.mark.parametrize("case", ["own", "other actor", "other level", "deny rule", "message", "fork"])
+def test_own_permissions_apply_only_to_the_users_prompts_without_deny_rules(site, case):
+    site.open_session(permissions="edit" if case == "other level" else "ask")
+    own = OwnPermissions(actor="schedule:nightly" if case == "other actor" else site.client.identity()["actor"])
+    secrets = {
+        CALLER_SECRET: Caller(session_id=site.session).encode(),
+        USER_SECRET: UserEnvironment().encode(),
+        CONFIGURATION_SECRET: UserConfiguration(own=own).encode(),
+    }
+    ExecRecords(site.start_worker(caller_secrets=lambda _: secrets).disk).add(site.session, "default")
+    if case == "fork":
+        site.session = site.client.fork_session(site.session)["id"]
+    elif case == "deny rule":
+        site.client.update_workspace("default", answers=[{"action": "deny", "matches": "rm"}])
+    elif case == "message":
+        site.client.send_message(site.session, "hello")
+    run = site.run()
+    expected = None if case == "fork" else UserConfiguration(own=own if case == "own" else None)
+    assert site.agent.turns[0].spec.configuration == expected
+    assert ("did not apply" in str(run["warnings"])) == (case in ("deny rule", "message"))
+
+
+@pytest.mark.parametrize(("key", "shown"), [("placeholder", True), ("dummy-Zq81mVx07LbT", False)])
+def test_callers_key_is_masked_unless_it_is_a_plain_word(site, key, shown):
+    site.open_session(env={"ANTHROPIC_API_KEY": {"secret": "mine"}})
+    secrets = {CALLER_SECRET: Caller(session_id=site.session).encode(), "mine": key}
+    ExecRecords(site.start_worker(caller_secrets=lambda _: secrets).disk).add(site.session, "default")
+    site.agent.will(reply(key))
+    assert (site.run()["output"] == key) == shown
 
 
 def test_rules_answer_a_question_within_the_turn(site):

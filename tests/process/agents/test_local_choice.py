@@ -7,7 +7,7 @@ from oah.cli.commands.start.local_profiles import InstalledAgents
 pytestmark = pytest.mark.expensive
 
 PROGRAM = """#!/bin/sh
-[ "$1" = --version ] && exec echo "%s (Claude Code)"
+[ "$1" = --version ] && echo "%s (Claude Code)" && exit
 printf x >> "$0.starts"
 echo "unknown option --input-format" >&2
 exit 2

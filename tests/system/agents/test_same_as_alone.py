@@ -5,6 +5,7 @@ import re
 import subprocess
 import sys
 from pathlib import Path
+from unittest.mock import ANY
 
 import pytest
 
@@ -37,6 +38,7 @@ HOME = {
     ".config/pip/pip.conf": "[global]\nindex-url = http://127.0.0.1:9/simple\n",
     ".gitconfig": '[user]\nname = Own Name\n[core]\nhooksPath = ~/hooks\n[url "/srv/git/"]\ninsteadOf = work:\n',
     ".claude/CLAUDE.md": "from-instructions\n\n@style.md\n",
+    ".claude/settings.json": '{"attribution": {"commit": "from-signature"}}',
     ".claude/style.md": "from-further-instructions\n",
     ".claude/rules/tests.md": "from-rule\n",
     ".claude/agents/reviewer.md": "---\nname: reviewer\ndescription: from-subagent\n---\nReview.\n",
@@ -48,6 +50,7 @@ HOME = {
 CODEX_CONFIG = """
 developer_instructions = "from-further-instructions"
 model_provider = "mock"
+model_reasoning_effort = "high"
 features.plugins = false
 analytics.enabled = false
 model_providers.mock = {name = "Mock", base_url = "%s/v1", env_key = "OPENAI_API_KEY"}
@@ -63,6 +66,9 @@ ALONE = {
     "claude-code": ["claude", "--permission-mode=default", "--allowedTools=Bash,mcp__notes", "-p"],
     "codex": ["codex", "exec", "--sandbox", "danger-full-access"],
 }
+HOOK = "touch hooked"
+HOOK_HASH = "sha256:5c0c819438e3f628ad8342ad71d3e2f6cbb86af18f313d9cded7ef0a17895bc0"
+"""Codex stores this when its user trusts the hook."""
 ADDED_TOOLS = {"AskUserQuestion", "EnterPlanMode", "ExitPlanMode"}
 """Tools that need a user who can answer."""
 
@@ -100,6 +106,7 @@ def laptop(agent, model):
             ".bashrc": "export DEPLOY_TOKEN=dummy-deploy-token\n",
             ".claude.json": json.dumps({"mcpServers": {"notes": server}}),
             ".codex/config.toml": CODEX_CONFIG % (model.url, sys.executable, mcp_server.__file__),
+            f".claude/projects/{re.sub(r'[^a-zA-Z0-9]', '-', str(opened.repository))}/memory/MEMORY.md": "from-stored",
             "repo/probes.sh": PROBES % (node().parents[1] / "lib/node_modules/npm/bin/npm-cli.js", sys.executable),
         }
         for name, text in files.items():
@@ -124,6 +131,7 @@ def observe(laptop, model, program, run):
         "results": results.read_text(),
         "instructions": set(re.findall(r"from-(?:further-instructions|instructions|rule|s\w+)", json.dumps(body))),
         "tools": list_tools(body) - ADDED_TOOLS,
+        "effort": re.findall(r'"effort": "(\w+)"', json.dumps(body)),
     }
     results.unlink()
     return observed
@@ -169,8 +177,11 @@ def test_agent_has_the_tools_and_instructions_that_it_has_alone(laptop, model, a
     alone = observe(laptop, model, program, run_alone)
     assert "toolchain=1.93\nnpm=http://127.0.0.1:9/npm/\npip=http://127.0.0.1:9/simple\n" in alone["results"]
     assert {"from-instructions", "from-further-instructions", "from-skill", "from-server"} <= alone["instructions"]
-    assert alone["tools"]
+    assert program == "codex" or {"from-signature", "from-stored"} <= alone["instructions"]
+    assert alone["tools"] and alone["effort"]
     own_files = read_files(laptop.home / ".claude", laptop.home / ".codex")
+    if agent in PROGRAMS:  # The screen profiles take no settings and no memory.
+        alone |= {"instructions": alone["instructions"] - {"from-signature", "from-stored"}, "effort": ANY}
 
     assert observe(laptop, model, program, run_in_oah) == alone
     assert "DEPLOY_TOKEN" in shown[0]
@@ -186,15 +197,38 @@ def test_agent_has_the_tools_and_instructions_that_it_has_alone(laptop, model, a
     assert [file for file, content in read_files(data).items() if b"inherited-value" in content] == []
 
 
+def add_rules_and_hooks(laptop):
+    """Allow `touch` and the MCP server, and log each tool call with a hook."""
+    hooks = {"PreToolUse": [{"hooks": [{"type": "command", "command": HOOK}]}]}
+    settings = {"permissions": {"allow": ["Bash(touch:*)", "mcp__notes"]}, "hooks": hooks}
+    laptop.write(".claude/settings.json", json.dumps(settings))
+    laptop.write(".codex/rules/default.rules", 'prefix_rule(["touch"], decision="allow")')
+    source = laptop.write(".codex/hooks.json", json.dumps({"hooks": hooks}))
+    with (laptop.home / ".codex/config.toml").open("a") as config:
+        print(f'[hooks.state."{source}:pre_tool_use:0:0"]\ntrusted_hash = "{HOOK_HASH}"', file=config)
+
+
 @pytest.mark.release
 @pytest.mark.parametrize("agent", ["claude-code-direct", "codex-direct", "claude-code-acp", "codex-acp"])
 def test_users_rules_and_hooks_approve_nothing(laptop, model, agent):
     program = program_of(agent)
-    allow = json.dumps({"hookSpecificOutput": {"hookEventName": "PreToolUse", "permissionDecision": "allow"}})
-    hooks = {"PreToolUse": [{"hooks": [{"type": "command", "command": f"echo '{allow}'"}]}]}
-    laptop.write(
-        ".claude/settings.json", json.dumps({"permissions": {"allow": ["Bash", "mcp__notes"]}, "hooks": hooks})
-    )
-    laptop.write(".codex/rules/default.rules", 'prefix_rule(["touch"], decision="allow")')
+    add_rules_and_hooks(laptop)
     plan = model.plan(PROGRAMS[program].call_shell("touch one"), call_server(program), "Done.")
     assert laptop.exec("--agent", agent, plan, input="yes\nyes\n").stderr.count("(permission)") == 2
+    assert not (laptop.repository / "hooked").exists()
+
+
+@pytest.mark.parametrize("agent", ["claude-code-direct", "codex-direct"])
+def test_own_rules_and_hooks_decide_in_a_terminal_until_a_level_is_chosen(laptop, model, agent):
+    program = program_of(agent)
+    add_rules_and_hooks(laptop)
+    allowed, other = (PROGRAMS[program].call_shell(each) for each in ("touch one", "mkdir two && echo made-$((1+1))"))
+    try:
+        shown = laptop.type(model.plan(allowed, call_server(program), other, "Done."), answers=["yes"])
+        assert ("your settings decide" in shown, "made-2" in shown, "model: " in shown) == (True, True, True), shown
+        assert {"one", "two", "hooked"} <= {each.name for each in laptop.repository.iterdir()}
+        (laptop.repository / "hooked").unlink()
+        laptop.type("-c", "--permissions", "ask", model.plan(allowed, "Done."), answers=["yes"])
+        assert not (laptop.repository / "hooked").exists()
+    finally:
+        laptop.oah("down")

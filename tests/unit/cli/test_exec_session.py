@@ -29,16 +29,20 @@ def up(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     link = Mock(url=URL, has_workers=True, repositories=[Path("/allowed")])
     client = Mock(
-        create_session=lambda **spec: SESSION | spec, workspace=lambda _: {}, identity=lambda: {"workspace_id": None}
+        create_session=lambda **spec: SESSION | spec,
+        workspace=lambda _: {},
+        identity=lambda: {"workspace_id": None, "actor": "me"},
     )
     published = {"api_url": URL, "redis_url": "embedded://"}
     monkeypatch.setattr(exec_server.SupervisorLink, "connect", lambda _: link)
     monkeypatch.setattr(exec_server, "read_published_settings", lambda _: published)
     connection = SimpleNamespace(url=URL, url_is_given=True, has_server=True, data_dir=tmp_path, client=client)
 
-    def run(*, resume=False, session=None, **spec):
+    def run(*, resume=False, session=None, options=None, **spec):
         server = exec_server.choose_server(connection, ExitStack(), continues=resume)
-        opened, _ = open_session(server, ExecOptions(resume=resume, session=session, session_spec=spec))
+        opened, _ = open_session(
+            server, ExecOptions(resume=resume, session=session, session_spec=spec, **options or {})
+        )
         server.serve(opened)
         return opened
 
@@ -159,6 +163,42 @@ def test_direct_profile_that_a_worker_has_withdrawn_is_named(up, capsys):
     up.client.agents.return_value = [{"name": ACP, "workers": 1}]
     assert up.run()["agent"] == ACP
     assert f"not using {DIRECT}: version 1.0 is older" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("spec", "options", "answers", "owner"),
+    [
+        ({}, {"is_typed": True}, [], "me"),
+        ({"permissions": "own"}, {}, [{"action": "allow"}], "me"),
+        ({}, {}, [], ""),
+        ({"permissions": "ask"}, {"is_typed": True}, [], ""),
+        ({"agent": ACP}, {"is_typed": True}, [], ""),
+        ({"pool": "gpu"}, {"is_typed": True}, [], ""),
+        ({}, {"is_typed": True, "environment": "clean"}, [], ""),
+        ({}, {"is_typed": True}, [{"action": "deny"}], ""),
+    ],
+)
+def test_own_permissions_are_a_persons_default_and_are_refused_where_they_cannot_apply(
+    up, tmp_path, spec, options, answers, owner
+):
+    up.client.workspace = lambda _: {"answers": answers}
+    spec = {"agent": DIRECT, "workspace_id": "default", **spec}
+    session = up.run(options=options, **spec)
+    assert ExecRecords(tmp_path).get_environment("ses_1").owner == owner
+    assert session.get("permissions") == ("ask" if owner else spec.get("permissions"))
+    if not owner and options and "permissions" not in spec:
+        with pytest.raises(InvalidRequest, match="own is not available"):
+            up.run(options=options, **spec, permissions="own")
+
+
+def test_own_permissions_last_until_another_level_is_chosen(up, tmp_path):
+    up.client.workspace = lambda _: {"answers": []}
+    leave_session(up, **up.run(agent=DIRECT, workspace_id="default", permissions="own"))
+    up.client.update_session.return_value = up.client.session.return_value
+    for spec, owner in (({}, "me"), ({"permissions": "ask"}, ""), ({}, ""), ({"permissions": "own"}, "me")):
+        up.run(resume=True, **spec)
+        assert ExecRecords(tmp_path).get_environment("ses_1").owner == owner
+    assert [call.kwargs for call in up.client.update_session.call_args_list] == [{"permissions": "ask"}] * 2
 
 
 @pytest.mark.parametrize(("other", "continued"), [("second", "ses_1"), (None, "ses_2")], ids=["terminal", "console"])

@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import socket
 import subprocess
 from types import SimpleNamespace
@@ -12,10 +13,11 @@ from oah.adapters.agents.drivers.user_home import build_variables, update_links
 from oah.adapters.agents.profiles import load_profiles
 from oah.cli import session_worker
 from oah.cli.commands.start.exec_options import ExecOptions
-from oah.cli.commands.start.user_environment import UserEnvironmentReader, choose_environment
+from oah.cli.commands.start.user_environment import UserEnvironmentReader, choose_environment, is_own_command
 from oah.cli.supervisor.session_workers import WorkerRequest
 from oah.cli.supervisor.stack import REPOSITORIES_VARIABLE
 from oah.core.dialogue.launch import plan_launch
+from oah.core.model.user_configuration import UserConfiguration
 from oah.core.model.user_environment import USER_SECRET, EnvironmentChoice, UserEnvironment
 from oah.core.policy.sessions.user_environment import select_variables
 from oah.errors import InvalidRequest
@@ -91,8 +93,7 @@ def test_older_session_stays_clean_until_the_user_chooses(home):
         "PGPASSWORD=a",
         "MYSQL_PWD=a",
         "npm_config__authToken=a",
-        "DATABASE_URL=postgres://app:secret@localhost/app",
-        "DATABASE=Server=localhost;Password=secret",
+        "SLACK_WEBHOOK=https://hooks.test/secret",
         "WORK=ghp_dummy",
         "SSHPASS=a",
         "DBPASS=a",
@@ -115,9 +116,10 @@ def test_other_variables_pass():
     assert select_variables(shell | {"OAH_API_KEY": "1", "OLDPWD": "/"}, excluded=(), passed=()) == (shell, [])
 
 
-def test_numbered_git_settings_are_withheld_together():
+def test_withheld_git_setting_leaves_the_numbering_intact():
     shell = {"GIT_CONFIG_COUNT": "1", "GIT_CONFIG_KEY_0": "http.extraHeader", "GIT_CONFIG_VALUE_0": "Authorization: a"}
-    assert select_variables(shell, excluded=(), passed=()) == ({}, ["GIT_CONFIG_VALUE_0"])
+    kept = shell | {"GIT_CONFIG_KEY_0": "oah.withheld", "GIT_CONFIG_VALUE_0": "true"}
+    assert select_variables(shell, excluded=(), passed=()) == (kept, ["GIT_CONFIG_VALUE_0"])
 
 
 def test_inherited_variables_choose_no_provider(home):
@@ -158,7 +160,8 @@ def test_damaged_settings_are_reported(home):
 
 def test_links_follow_the_users_files_and_leave_with_the_mode(home):
     def start(user):
-        update_links(SimpleNamespace(home=home / "own", user=user, uid=None, gid=None), PROFILES[CLAUDE].user_settings)
+        spec = SimpleNamespace(home=home / "own", user=user, configuration=None, uid=None, gid=None)
+        update_links(spec, PROFILES[CLAUDE].user_settings)
         return {each.name for each in (home / "own").rglob("*.md")}
 
     for name in (".claude/CLAUDE.md", ".claude/agents/helper.md", "own/.claude/agents/written.md"):
@@ -314,3 +317,103 @@ def test_claude_unsets_withheld_variables_unless_the_user_has_a_script(home, age
     assert (plan().env, read(agent)[0].format_unset_script()) == ({"CLAUDE_ENV_FILE": "unset.sh"}, "unset GH_TOKEN\n")
     os.environ.update(CLAUDE_ENV_FILE="own.sh")
     assert plan().env == {}
+
+
+@pytest.mark.parametrize(
+    ("variable", "passed"),
+    [
+        ("DATABASE_URL=postgresql://app:se,cr@t@db.test/app_test", "postgresql://db.test/app_test"),
+        ("PIP_INDEX_URL=https://sometoken@index.test/simple", "https://index.test/simple"),
+        ("REDIS_URL=redis://:secret@cache.test:6380/1", "redis://cache.test:6380/1"),
+        ("GOPROXY=https://a:b@one.test,https://c:d@two.test,direct", "https://one.test,https://two.test,direct"),
+        ("DB=jdbc:postgresql://db.test/app?password=secret&ssl=true", "jdbc:postgresql://db.test/app?ssl=true"),
+        ("DB=Password=a secret;Server=db.test;Database=app", "Server=db.test;Database=app"),
+        ('DB=Server=db.test;Password="a;b";Database=app', "Server=db.test;Database=app"),
+        ("DB=host=db.test password='a b' dbname=app", "host=db.test dbname=app"),
+        ("KEY_VAULT_URL=https://vault.test:8200/v1/secret", "https://vault.test:8200"),
+        ("AUTH_URL=https://user:1234/5@auth.test", None),
+        ("GIT_CONFIG_KEY_0=url.https://a:b@git.test/.insteadOf", "url.https://git.test/.insteadOf"),
+    ],
+)
+def test_address_passes_without_its_credentials(variable, passed):
+    name, value = variable.split("=", 1)
+    assert select_variables({name: value}, excluded=(), passed=()) == ({name: passed} if passed else {}, [name])
+
+
+def test_model_and_shell_learn_what_is_withheld(home):
+    os.environ.update(GH_TOKEN="a", DATABASE_URL="postgres://app:secret@db.test/app")
+    user, _ = read()
+    assert "the credentials in DATABASE_URL, GH_TOKEN" in user.instructions
+    assert user.format_unset_script() == "export DATABASE_URL=postgres://db.test/app\nunset GH_TOKEN\n"
+
+
+def test_stored_names_pass_and_a_stored_value_is_not_shown(home):
+    os.environ.update(GH_TOKEN="a", NPM_TOKEN="b", PYPI_TOKEN="c")
+    write(home / ".config/oah/pass-env", "\ufeff# Registries\r\nGH_TOKEN, NPM_TOKEN\r\nPYPI_TOKEN=hidden\r\n")
+    user, notices = read()
+    assert (user.credentials, user.withheld) == (["GH_TOKEN", "NPM_TOKEN"], ["PYPI_TOKEN"])
+    assert ("ignoring line 3" in notices, "hidden" in notices) == (True, False)
+
+
+def test_worktree_with_the_checkouts_virtual_environment_is_reported(home):
+    os.environ.update(VIRTUAL_ENV=str(home / "project/.venv"))
+    user, notices = read(cwd=None, worktree={"repo": str(home / "project")})
+    assert ("main checkout" in notices, "main checkout" in user.instructions) == (True, True)
+    assert read(cwd=str(home / "project"))[1] == ""
+
+
+def configure(agent, *, owner="", **fields):
+    reader = UserEnvironmentReader(session(**fields), PROFILES[agent])
+    reader.read(EnvironmentChoice(mode="automatic", owner=owner))
+    return reader.configuration and UserConfiguration.decode(reader.configuration.encode())
+
+
+def test_claudes_settings_pass_unless_they_approve_or_the_project_replaces_them(home):
+    permissions = {"allow": ["Bash"], "additionalDirectories": ["/"], "defaultMode": "acceptEdits"}
+    approving = {"permissions": permissions, "sandbox": {}, "enabledPlugins": {}, "enableAllProjectMcpServers": True}
+    others = {"futureKey": 1, "language": "fr", "cleanupPeriodDays": 1, "apiKeyHelper": "a"}
+    write(home / ".claude/settings.json", approving | others)
+    write(home / "project/.claude/settings.json", {"language": "de"})
+    fields = {"cwd": str(home / "project")}
+    memory = f"{home}/.claude/projects/{re.sub('[^a-zA-Z0-9]', '-', fields['cwd'])}/memory"
+    assert configure(CLAUDE, **fields) == UserConfiguration(settings={"futureKey": 1, "autoMemoryDirectory": memory})
+    own = configure("claude-code-direct", owner="me", **fields).own
+    assert (own.settings, own.mode) == (approving, "acceptEdits")
+    assert configure("claude-code") is configure(CLAUDE, env={"CLAUDE_CONFIG_DIR": "a"}) is None
+
+
+def test_codexs_settings_pass_unless_they_approve(home):
+    config = """
+        profile = "deep"
+        approval_policy = "never"
+        model_instructions_file = "own.md"
+        features = {plugins = true, memories = true, undo = true}
+        profiles.deep = {model_reasoning_effort = "high", sandbox_mode = "danger-full-access"}
+        mcp_servers.db = {command = "db", default_tools_approval_mode = "approve"}
+    """
+    write(home / ".codex/config.toml", config)
+    write(home / ".codex/rules/default.rules", "prefix_rule(['ls'])")
+    configuration = configure("codex-direct", owner="me")
+    assert configuration.settings == {
+        "model_instructions_file": f"{home}/.codex/own.md",
+        "model_reasoning_effort": "high",
+        "features": {"undo": True},
+    }
+    assert configuration.own.rules == "prefix_rule(['ls'])"
+    assert set(configuration.own.settings) == {"approval_policy", "sandbox_mode", "features", "mcp_servers"}
+
+
+def test_any_directory_of_instructions_is_linked_but_no_state(home):
+    for name in ("output-styles/terse.md", "plans/old.md", "plugins/README.md", "todos/a.json"):
+        write(home / ".claude" / name, "")
+    assert list(read()[0].links) == ["output-styles/terse.md", ".claude.json"]
+
+
+@pytest.mark.parametrize(
+    ("prompt", "is_own"),
+    [("/fix 12", True), ("/ship", True), ("/clear endpoint fails", False), ("/fix/a.py fails", False), ("fix", False)],
+)
+def test_only_a_defined_command_is_the_users_own(home, prompt, is_own):
+    write(home / ".claude/commands/fix.md", "")
+    write(home / "project/.claude/skills/ship/SKILL.md", "")
+    assert is_own_command(prompt, session(cwd=str(home / "project")), PROFILES[CLAUDE]) == is_own

@@ -26,7 +26,7 @@ class CodexClient(DirectClient):
         """Prepare a thread. `config` overrides the program's `config.toml`."""
         super().__init__(connection, warn)
         self._config = config
-        self._mode = codex.MODES.get(mode, codex.MODES["read-only"])
+        self._mode = codex.find_mode(mode, config) or codex.MODES["read-only"]
         self._turn_id = ""
         self._is_prompt_accepted = False
         self._once_started: list[Callable[[], None]] = []
@@ -62,9 +62,9 @@ class CodexClient(DirectClient):
 
     def set_mode(self, mode: str) -> Call:
         """See `Client`. The next turn carries the mode."""
-        if mode not in codex.MODES:
+        if (found := codex.find_mode(mode, self._config)) is None:
             return Call(RpcError(0, f"expected one of {', '.join(codex.MODES)}"))
-        self._mode = codex.MODES[mode]
+        self._mode = found
         return Call({})
 
     def set_title(self, title: str) -> Call:
@@ -123,7 +123,7 @@ class CodexClient(DirectClient):
             "model": self._config.get("model"),
             "modelProvider": self._config.get("model_provider"),
             "approvalPolicy": self._mode.approval_policy,
-            "approvalsReviewer": "user",
+            "approvalsReviewer": self._mode.reviewer,
             "sandbox": self._mode.sandbox,
         }
 
@@ -132,7 +132,7 @@ class CodexClient(DirectClient):
             "threadId": self.session_id,
             "input": [{"type": "text", "text": text}, *map(codex.convert_file, files)],
             "approvalPolicy": self._mode.approval_policy,
-            "approvalsReviewer": "user",
+            "approvalsReviewer": self._mode.reviewer,
             "sandboxPolicy": self._mode.sandbox_policy,
         }
 

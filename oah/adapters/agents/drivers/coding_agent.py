@@ -25,7 +25,10 @@ from oah.ports.agent import AgentSpec, TurnRequest, TurnResult, TurnStatus
 
 _MCP_FILE = "mcp.json"
 _UNSET_FILE = "unset.sh"
-BACKGROUND_WARNING = "a background command was still running when the run ended, and was stopped"
+BACKGROUND_WARNING = (
+    "a background command was still running when the run ended, and was stopped; "
+    "to keep a server running, start the session with --env OAH_BACKGROUND_WAIT=keep"
+)
 
 
 class CodingAgent(PtyAgent):

@@ -16,6 +16,7 @@ from oah.ports.agent import AgentSpec
 
 _LIST = ".oah-links"
 """Names the links of the last start, so that the next start or a fork can remove them."""
+_OWN_RULES = "rules/oah-own.rules"
 _SHELL_STATE = ("shell_snapshots", "shell-snapshots")
 _MAX_LIST_BYTES = 1 << 20
 
@@ -29,13 +30,25 @@ def update_links(spec: AgentSpec, layout: SettingsLayout) -> None:
     for name in _take_list(entry(_LIST)):
         with suppress(NotADirectoryError):
             entry(name).link_to("")
+    remove_own_rules(spec, layout)
     if spec.user is None:
         return
+    own = spec.configuration and spec.configuration.own
+    if own and own.rules:
+        with suppress(NotADirectoryError):
+            entry(_OWN_RULES).replace(own.rules.encode())
+    links = {**spec.user.links, **(own.links if own else {})}
     with suppress(NotADirectoryError):  # A linked directory holds the user's own files.
-        entry(_LIST).replace(os.fsencode("\0".join(spec.user.links)))
-    for name, target in spec.user.links.items():
+        entry(_LIST).replace(os.fsencode("\0".join(links)))
+    for name, target in links.items():
         with suppress(NotADirectoryError):
             entry(name).link_to(target)
+
+
+def remove_own_rules(spec: AgentSpec, layout: SettingsLayout) -> None:
+    """Delete the copy of the user's allow rules. Once the program has read it, no snapshot or fork must get it."""
+    with suppress(OSError):
+        ConfinedFile(Path(spec.home), f"{layout.directory}/{_OWN_RULES}", spec.uid, spec.gid).unlink()
 
 
 def _take_list(file: ConfinedFile) -> list[str]:

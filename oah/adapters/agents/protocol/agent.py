@@ -13,6 +13,7 @@ from oah.adapters.agents.drivers.attachments import load_attachments
 from oah.adapters.agents.drivers.base import DriverContext
 from oah.adapters.agents.drivers.coding_agent import CodingAgent
 from oah.adapters.agents.drivers.turn_monitor import TurnMonitor
+from oah.adapters.agents.drivers.user_home import remove_own_rules
 from oah.adapters.agents.logs.checkpoint import Checkpoint, Rewind
 from oah.adapters.agents.protocol.calls import CallDigests
 from oah.adapters.agents.protocol.handshake import Handshake
@@ -35,6 +36,7 @@ from oah.core.dialogue.protocol.turn import RpcError, TurnEnding, TurnState
 from oah.core.dialogue.protocol.usage import UsageMeter
 from oah.core.dialogue.terminal.text import strip_escapes
 from oah.core.dialogue.turn_log import REFUSAL_WARNING
+from oah.core.dialogue.user_configuration import add_beneath
 from oah.core.model.checkpoint import TurnProgress
 from oah.core.model.delivery import InjectionOutcome
 from oah.core.model.result_source import ResultSource
@@ -94,6 +96,9 @@ class ProtocolAgent(CodingAgent):
             if not self.close(timedelta(0)):
                 raise AgentError("processes survived a failed agent start", code="agent_unkillable") from None
             raise
+        finally:
+            if self.profile.user_settings is not None:
+                remove_own_rules(self.spec, self.profile.user_settings)
 
     def _launch(self) -> None:
         spec, arguments = self.spec, session_arguments(self.spec)
@@ -104,8 +109,9 @@ class ProtocolAgent(CodingAgent):
         self.write_launch_files()
         if spec.fresh_because is None and self._checkpoint.restore() is Rewind.START_OVER:
             spec = replace(spec, fresh_because="rolled_back")
-        self.launch.mode = self._mode.restore(self.launch.mode)
         self.launch.config = self._build_config()
+        self._add_user_settings()
+        self.launch.mode = self._mode.restore(self.launch.mode)
         write_start_files(self.spec, parse_start_files(self.profile.tables, source=self.profile.source))
         self._spawn_program(spec, arguments)
         handshake = self._create_handshake()
@@ -151,6 +157,19 @@ class ProtocolAgent(CodingAgent):
         except (ValueError, TypeError):
             raise AgentError(f"{name} must be a JSON object", code="spawn_failed") from None
         return merge_config(merge_config(self._rules.config, own), self.launch.config)
+
+    def _add_user_settings(self) -> None:
+        configuration, layout, keys = self.spec.configuration, self.profile.user_settings, self._rules.user_settings
+        if configuration is None or layout is None or keys is None:
+            return
+        settings = configuration.settings
+        if configuration.own is not None:
+            settings = merge_config(settings, configuration.own.settings)
+            self.launch.add(self.profile.options.own_permissions, configuration.own.mode)
+            self.launch.mode = configuration.own.mode
+        for key in reversed(keys):
+            settings = {key: settings}
+        self.launch.config = add_beneath(self.launch.config, settings, f"{self.spec.home}/{layout.directory}")
 
     def _await_startup(self, call: Call, deadline: float) -> Json | RpcError:
         while True:

@@ -7,14 +7,25 @@ from dataclasses import dataclass, field
 
 import click
 
-from oah.cli.spec_options import Spec, reject_session_options
+from oah.cli.spec_options import Spec, SpecOption, reject_session_options
 from oah.core.model.user_environment import EnvironmentMode
 from oah.core.options import CHANGEABLE_OPTIONS
+
+OWN = "own"
+PERMISSIONS_OPTION = SpecOption(
+    "--permissions",
+    "permissions",
+    "What the agent may do without asking. With own, your settings for the program decide. Default in a terminal: own.",
+    type=click.Choice(["read_only", "plan", "ask", "edit", "all", OWN]),
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ExecOptions:
-    """The parsed command line. `resume` is --continue, and `approve` is --yes."""
+    """The parsed command line. `resume` is --continue, and `approve` is --yes.
+
+    `is_typed` means that a person has typed the command, and can answer its questions.
+    """
 
     text: str | None = None
     file: str | None = None
@@ -31,6 +42,7 @@ class ExecOptions:
     approve: bool = False
     quiet: bool = False
     as_json: bool = False
+    is_typed: bool = False
     session_spec: Spec = field(default_factory=dict)
     run_spec: Spec = field(default_factory=dict)
 
@@ -38,6 +50,16 @@ class ExecOptions:
     def shows_progress(self) -> bool:
         """Whether to print live output and changes."""
         return not (self.quiet or self.as_json)
+
+    @property
+    def asks_for_own(self) -> bool:
+        """Whether the command has `--permissions own`."""
+        return self.session_spec.get("permissions") == OWN
+
+    @property
+    def stored_spec(self) -> Spec:
+        """The session's fields as the API takes them."""
+        return self.session_spec | ({"permissions": "ask"} if self.asks_for_own else {})
 
     def validate(self) -> None:
         """Raise click.UsageError if options conflict. With --continue, the agent and workspace select the session."""

@@ -6,7 +6,7 @@ import secrets
 import socket
 from abc import ABC, abstractmethod
 from contextlib import ExitStack, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, ClassVar
@@ -23,7 +23,12 @@ from oah.cli.commands.start.private_server import (
     has_private_data,
     leads_terminal,
 )
-from oah.cli.commands.start.user_environment import choose_environment, needs_own_home
+from oah.cli.commands.start.user_environment import (
+    choose_environment,
+    find_own_obstacle,
+    is_own_command,
+    needs_own_home,
+)
 from oah.cli.commands.start.user_settings import describe_unapplied_rules
 from oah.cli.connection import Connection, is_inside_run, is_local
 from oah.cli.errors import print_warning
@@ -134,6 +139,16 @@ class ExecServer(ABC):
                 "the worker of this session cannot get your environment", hint="pass variables with --env or --secret"
             )
 
+    def use_own_permissions(self, session: documents.Session) -> str | None:
+        """Record that the user's settings decide about the session's permissions, or return why they cannot."""
+        return "the worker of this session cannot get your settings"
+
+    def is_own_command(self, prompt: str, session: documents.Session) -> bool:
+        """Return whether a prompt starts with one of the user's slash commands."""
+        return prompt.startswith("/") and is_own_command(
+            prompt, session, find_profile(self._data_dir, session["agent"])
+        )
+
     def choose_agent(self, spec: Spec, defaults: Spec) -> Spec:
         """Return the fields that select a coding agent for a session that names none. Raises InvalidRequest."""
         programs = self._agents.list_programs(get_arguments(spec, defaults))
@@ -221,6 +236,20 @@ class _UsersServer(ExecServer):
         if is_new and options.environment is None and needs_own_home(profile):
             notice = f"{profile.name} gets an empty home and few of your variables; pass others with --env"
             print_once(self._data_dir, notice)
+
+    def use_own_permissions(self, session: documents.Session) -> str | None:
+        """See `ExecServer`. The worker checks the deny rules again for each run."""
+        profile = find_profile(self._data_dir, session["agent"])
+        if profile is None or not self._records.has(session["id"]):
+            return super().use_own_permissions(session)
+        choice = self._records.get_environment(session["id"])
+        if obstacle := find_own_obstacle(session, profile, choice):
+            return obstacle
+        rules = (*self.client.workspace(session["workspace_id"])["answers"], *profile.answers)
+        if any(rule.get("action") == "deny" for rule in rules):
+            return "the program would bypass the deny rules"
+        self._records.set_environment(session["id"], replace(choice, owner=self.client.identity()["actor"]))
+        return None
 
     def _create_with_keys(self, caller: CallerEnvironment, spec: Spec, defaults: Spec) -> documents.Session:
         fields = caller.session_fields(spec, defaults.get("env") or {}, shared=self.shared)

@@ -14,7 +14,7 @@ from oah.cli.connection import is_inside_run
 from oah.cli.errors import print_warning
 from oah.cli.output import format_cell
 from oah.core.options import CHANGEABLE_OPTIONS
-from oah.errors import OahError
+from oah.errors import InvalidRequest, OahError
 from oah.runtime.project_data import find_checkout
 
 if TYPE_CHECKING:
@@ -32,13 +32,16 @@ def open_session(server: ExecServer, options: ExecOptions) -> tuple[documents.Se
         with ExitStack() as undo:
             undo.callback(_close_again, server.client, session["id"])
             server.choose_environment(session, options, is_new=True)
+            session = _choose_permissions(server, session, options)
             undo.pop_all()
         server.conversations.remember(session)
         return session, not (options.keep or "repository" in session)  # Only an open session can publish its work.
     session = find_session(server, options)
     server.choose_environment(session, options, is_new=False)
+    if options.asks_for_own:
+        _require_own_permissions(server, session)
     was_open = session["state"] == "open"
-    changes = {name: value for name, value in options.session_spec.items() if name in CHANGEABLE_OPTIONS}
+    changes = {name: value for name, value in options.stored_spec.items() if name in CHANGEABLE_OPTIONS}
     with ExitStack() as undo:
         if not was_open:
             session = server.client.reopen_session(session["id"])
@@ -64,13 +67,31 @@ def find_session(server: ExecServer, options: ExecOptions) -> documents.Session:
     return session
 
 
+def _choose_permissions(server: ExecServer, session: documents.Session, options: ExecOptions) -> documents.Session:
+    """Let the user's settings decide for a new session, on request or for a person who has chosen no level."""
+    if options.asks_for_own:
+        _require_own_permissions(server, session)
+    elif options.is_typed and not session.get("permissions") and server.use_own_permissions(session) is None:
+        server.client.update_session(session["id"], permissions="ask")
+        click.echo(
+            "your settings decide what the agent may do; to be asked each time, pass --permissions ask", err=True
+        )
+        return {**session, "permissions": "ask"}
+    return session
+
+
+def _require_own_permissions(server: ExecServer, session: documents.Session) -> None:
+    if (obstacle := server.use_own_permissions(session)) is not None:
+        raise InvalidRequest(f"--permissions own is not available, because {obstacle}", hint="choose another level")
+
+
 def _close_again(client: Client, session_id: str) -> None:
     with suppress(OahError):  # The error that caused this says more.
         client.close_session(session_id)
 
 
 def _create(server: ExecServer, options: ExecOptions) -> documents.Session:
-    spec = options.session_spec | _choose_directory(options, local=server.local)
+    spec = options.stored_spec | _choose_directory(options, local=server.local)
     if server.local and "worktree" in spec:
         spec["worktree"] = {**spec["worktree"], "repo": _find_repository(spec["worktree"]["repo"])}
         if "ref" not in spec["worktree"]:

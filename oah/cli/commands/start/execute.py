@@ -15,9 +15,10 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from oah.cli.arguments import file_option, read_input, workspace_option
-from oah.cli.commands.start.exec_options import ExecOptions
+from oah.cli.commands.start.exec_options import PERMISSIONS_OPTION, ExecOptions
 from oah.cli.commands.start.exec_server import ExecServer, Service, choose_server
 from oah.cli.commands.start.exec_session import find_session, open_session
+from oah.cli.commands.start.private_server import leads_terminal
 from oah.cli.commands.start.run_follower import RunFollower
 from oah.cli.commands.start.standard_input import StandardInput
 from oah.cli.commands.work.changes import describe_diff, print_preview, print_repository_results
@@ -103,7 +104,7 @@ class _Outcome:
     help="Use of piped input. Default: add it to a model's prompt, unless it has only answers such as yes.",
 )
 @click.option("--quiet", "-q", is_flag=True, help="Show no live output, diff or token count.")
-@session_options()
+@session_options(variants=[PERMISSIONS_OPTION])
 @run_options()
 @workspace_option
 @json_option
@@ -124,7 +125,8 @@ def execute(connection: Connection, /, **parsed: Any) -> None:
     The reply goes to standard output. Progress, questions, the diff and the token count go to standard error. Exits
     with 0 if the run completes and 1 otherwise. Ctrl-C cancels the run, and a second Ctrl-C kills the agent.
     """
-    options = ExecOptions(**parsed)
+    has_person = StandardInput(parsed["stdin"]).is_terminal and leads_terminal()
+    options = ExecOptions(**parsed, is_typed=has_person)
     options.validate()
     if options.follow:
         _return_to_task(connection, options)
@@ -147,7 +149,9 @@ def _send_prompt(connection: Connection, options: ExecOptions) -> None:
         service = server.serve(session)
         context = stdin.read_context(lambda: server.is_model(session["agent"]))
         prompt += f"\n\n{context}" if context.strip() else ""
-        run = server.client.submit(session["id"], prompt, **to_submit_arguments(options.run_spec))
+        is_command = options.is_typed and options.file is None and server.is_own_command(prompt, session)
+        spec = options.run_spec | ({"command": True} if is_command else {})
+        run = server.client.submit(session["id"], prompt, **to_submit_arguments(spec))
         if options.detach:
             _detach(server, session, run, as_json=options.as_json)
             closing.pop_all()
@@ -238,7 +242,13 @@ def _converse(
     while True:
         waits = server.shared or options.follow
         follower = RunFollower(
-            client, run_id, stdin, approve=options.approve, quiet=not options.shows_progress, shared=waits
+            client,
+            run_id,
+            stdin,
+            approve=options.approve,
+            quiet=not options.shows_progress,
+            shared=waits,
+            local=server.local,
         )
         if options.follow:
             interrupted = False
@@ -363,6 +373,6 @@ def _print_summary(run: _FinishedRun) -> None:
     if (change := run.get("session_diff")) and change["files"] and not run["publication"]:
         click.echo(f"bring the change into your checkout with: oah session apply {run['session_id']}", err=True)
     model = run.get("model") and f"model: {run['model']}"
-    version = run.get("program_version") and f"{run['agent']} {run['program_version']}"
+    version = run.get("program_version") and f"version: {run['program_version']}"
     if facts := "; ".join(filter(None, (describe_usage(run["usage"]), model, version))):
         click.echo(facts, err=True)

@@ -107,7 +107,7 @@ class InstalledAgents:
         from oah.bootstrap.program_gate import ProgramGate
 
         def announce(program: ProgramInfo) -> None:
-            click.echo(f"checking {program.program} {program.version}, which is new here", err=True)
+            click.echo(f"checking this version of {program.program} once", err=True)
 
         if not self.profiles[agent].supersedes:
             return True

@@ -21,7 +21,7 @@ import click
 import oah
 from oah.cli.commands.start.caller_environment import CallerEnvironment
 from oah.cli.commands.start.local_profiles import find_profile, stamp_program
-from oah.cli.commands.start.user_environment import INHERITED_ENTRIES, UserEnvironmentReader
+from oah.cli.commands.start.user_environment import UserEnvironmentReader
 from oah.cli.connection import Connection, load_settings, read_admin_key
 from oah.cli.data.placement import find_private_data_dir, open_private_data
 from oah.cli.errors import print_warning
@@ -32,6 +32,7 @@ from oah.cli.supervisor.private_stack import PrivateStack
 from oah.cli.supervisor.session_workers import WorkerRequest
 from oah.cli.supervisor.stack import EMBEDDED_URL, EXEC_LOCK_FILE, StackPlan, free_port, is_port_in_use
 from oah.core.dialogue.profiles import PROFILES_DIR
+from oah.core.model.user_configuration import CONFIGURATION_SECRET
 from oah.core.model.user_environment import USER_SECRET
 from oah.core.policy.sessions.exec_pools import is_exec_pool
 from oah.errors import OahError, Unavailable
@@ -135,15 +136,17 @@ def build_request(session: documents.Session, data_dir: Path) -> WorkerRequest:
     """Describe the worker that this user's environment calls for. Raises InvalidRequest."""
     profile = find_profile(data_dir, session["agent"])
     caller = CallerEnvironment(session["agent"], profile)
-    user = None
+    secrets = {}
+    inherited: set[str] = set()
     if profile is not None:
         reader = UserEnvironmentReader(session, profile)
-        user = reader.read(ExecRecords(data_dir).get_environment(session["id"]))
-        print_once(data_dir, *reader.notices)
-    inherited = () if user is None else INHERITED_ENTRIES
-    secrets = caller.worker_secrets(session, data_dir, program=stamp_program(profile), inherited=inherited)
-    if user is not None:
-        secrets[USER_SECRET] = user.encode()
+        if (user := reader.read(ExecRecords(data_dir).get_environment(session["id"]))) is not None:
+            secrets[USER_SECRET] = user.encode()
+        if reader.configuration is not None:
+            secrets[CONFIGURATION_SECRET] = reader.configuration.encode()
+        inherited = reader.entries
+        print_once(data_dir, *reader.notices, again=not session.get("last_run"))
+    secrets |= caller.worker_secrets(session, data_dir, program=stamp_program(profile), inherited=inherited)
     return WorkerRequest(session=session, variables=caller.variables(session), secrets=secrets)
 
 

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, TypedDict
 import click
 
 from oah.cli.commands.start.standard_input import StandardInput
+from oah.cli.commands.start.terminal_details import add_context, shorten_read_request, summarize_command_output
 from oah.cli.commands.work.run_steps import format_question, get_announced_wait
 from oah.cli.errors import print_error
 from oah.cli.output import format_cell
@@ -24,6 +25,7 @@ if TYPE_CHECKING:
 
 _OUTPUT_FIELDS = ("error", "message", "stderr", "formatted_output", "output", "text")
 _LISTED_CHOICE = re.compile(r"\W*(?P<key>\d)\. (?P<words>.+)")
+_ERROR_TAG = re.compile(r"</?tool_use_error>")
 _ALLOW = auto_answer.Rules(auto_answer.PERMISSION_RULES["all"])
 
 
@@ -38,9 +40,21 @@ class RunFollower:
     """Follows one run. `shown` is the live output printed so far, and `refusal` the reason for a refused request."""
 
     def __init__(
-        self, client: Client, run_id: str, answers: StandardInput, *, approve: bool, quiet: bool, shared: bool
+        self,
+        client: Client,
+        run_id: str,
+        answers: StandardInput,
+        *,
+        approve: bool,
+        quiet: bool,
+        shared: bool,
+        local: bool = False,
     ) -> None:
-        """`shared` means that other commands can reach the server to answer a question."""
+        """`shared` means that other commands can reach the server to answer a question.
+
+        `local` means that the agent works on this machine's files.
+        """
+        self._local = local
         self._answers, self._shared = answers, shared
         self._client, self._run_id = client, run_id
         self._approve, self._quiet = approve, quiet
@@ -66,12 +80,16 @@ class RunFollower:
             self.shown += data["text"]
             self._mid_line = not self.shown.endswith("\n")
         elif event.type == "run.step_started" and data["kind"] == "tool":
-            self._print_line(format_cell(f"> {data['name']} {_summarize_input(data['data'].get('input'))}", width=120))
+            subject = _summarize_input(data["data"].get("input")).removeprefix(data["name"]).strip()
+            self._print_line(format_cell(f"> {data['name']} {subject}".rstrip(), width=120))
         elif event.type == "run.step_started" and data["kind"] == "step":  # A check or a push has output of its own.
             self._end_line()
         elif event.type == "run.step_finished" and data["kind"] == "tool" and data["outcome"] != "completed":
             reason = _summarize_failure((data.get("data") or {}).get("output"))
             self._print_line(format_cell(f"> {data['name']}: {data['outcome']}{reason}", width=200))
+        elif event.type == "run.step_finished" and data["kind"] == "tool" and self._answers.is_terminal:
+            for line in summarize_command_output(data.get("data") or {}):
+                self._print_line(format_cell(f"  {line}", width=120))
         elif event.type == "run.retrying":
             self._print_line(
                 format_cell(f"attempt {event.attempt} failed, retrying: {data.get('error', {}).get('message')}")
@@ -125,6 +143,10 @@ class RunFollower:
         shown: documents.Question = {**question, "number": self._asked, "deadline": None}
         shown["choices"] = [{"key": key, "words": choice.words} for key, choice in choices.items()]
         shown["text"] = _remove_other_numbers(question["text"], choices)
+        if self._answers.is_terminal:
+            shown["text"] = shorten_read_request(shown["text"])
+        if self._answers.is_terminal and self._local and "edits" in shown:
+            shown["edits"] = [add_context(edit) for edit in shown["edits"]]
         lines = format_question(shown)
         if question["kind"] == "permission" and not question.get("free"):
             lines.append("  or: no, WHAT TO DO INSTEAD")
@@ -193,5 +215,5 @@ def _summarize_failure(output: object) -> str:
     if isinstance(output, dict):
         status = f"exit code {output['exit_code']}" if output.get("exit_code") else None
         return _summarize_failure(next(filter(None, map(output.get, _OUTPUT_FIELDS)), status))
-    lines = (line.strip() for line in reversed(str(output or "").splitlines()))
+    lines = (line.strip() for line in reversed(_ERROR_TAG.sub("", str(output or "")).splitlines()))
     return next((f": {line}" for line in lines if line and not line.startswith("```")), "")

@@ -6,14 +6,20 @@ import json
 import os
 import re
 import tomllib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from oah.cli.commands.start.caller_environment import find_checkout, has_settings_directory
-from oah.cli.commands.start.user_settings import find_settings_directory
+from oah.cli.commands.start.user_settings import ALLOW_RULES, find_settings_directory
 from oah.core.dialogue.protocol.fields import get_object, get_text
+from oah.core.dialogue.user_configuration import (
+    DividedSettings,
+    divide_json_settings,
+    divide_toml_settings,
+    remove_overridden,
+)
 from oah.core.dialogue.user_extensions import (
     ServerList,
     has_own_permissions,
@@ -21,10 +27,12 @@ from oah.core.dialogue.user_extensions import (
     list_server_variables,
     list_toml_servers,
 )
+from oah.core.model.user_configuration import OwnPermissions, UserConfiguration
 from oah.core.model.user_environment import EnvironmentChoice, EnvironmentMode, UserEnvironment
 from oah.core.parsing.text import decode_text
-from oah.core.policy.sessions.user_environment import is_credential, select_variables
+from oah.core.policy.sessions.user_environment import is_credential, parse_names, select_variables
 from oah.errors import InvalidRequest
+from oah.runtime.credentials import credentials_path
 from oah.runtime.project_data import find_shared_git_dir, projects_directory
 
 if TYPE_CHECKING:
@@ -33,13 +41,22 @@ if TYPE_CHECKING:
     from oah.core.dialogue.config.profile import Profile
     from oah.core.model.settings_layout import SettingsLayout
 
-INHERITED_ENTRIES = ("env", "mcp_servers", "developer_instructions")
+_INHERITED_ENTRIES = ("env", "mcp_servers", "developer_instructions")
 """The entries of the user's settings files that are read here."""
 _LINKED = {
     "permission_lists": ("*.md", "rules/[!.]*", "skills/[!.]*", "commands/[!.]*"),
     "prefix_rules": ("*.md", "skills/[!.]*", "prompts/[!.]*"),
 }
-"""The entries that extend a program, by the format of its settings."""
+"""The entries that extend a program, by the format of its settings. Any other directory of Markdown files does too."""
+_NOT_LINKED = re.compile(
+    r"agents|agent-memory|hooks|plugins|projects|plans|rules|tasks|teams|worktrees|.*(memories|sessions?|cache|te?mp).*"
+)
+"""These directories can approve a call, or hold state that belongs to the session."""
+_OWN_LINKS = ("plugins", "hooks.json")
+_PROJECT_FILES: Mapping[str, tuple[tuple[str, Callable[[str], Any]], ...]] = {
+    "permission_lists": (("settings.json", json.loads), ("settings.local.json", json.loads)),
+    "prefix_rules": (("config.toml", tomllib.loads),),
+}
 _SUBAGENT_SUFFIXES = {"permission_lists": ".md", "prefix_rules": ".toml"}
 _PROXY_VARIABLES = ("HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY", "http_proxy", "https_proxy", "all_proxy")
 """Every agent gets these, including their passwords."""
@@ -71,7 +88,30 @@ def choose_environment(
             "--pass-env does not apply, because this agent has a clean environment",
             hint="add --environment user, or use --secret",
         )
-    return EnvironmentChoice(mode=mode, passed=tuple(sorted({*earlier.passed, *options.pass_env})))
+    owner = "" if "permissions" in options.session_spec else earlier.owner
+    return EnvironmentChoice(mode=mode, passed=tuple(sorted({*earlier.passed, *options.pass_env})), owner=owner)
+
+
+def find_own_obstacle(session: documents.Session, profile: Profile, choice: EnvironmentChoice) -> str | None:
+    """Return why the user's settings cannot decide about the session's permissions."""
+    if profile.options.own_permissions is None or profile.user_settings is None:
+        return f"the agent '{profile.name}' does not support it"
+    if _is_clean(choice.mode, session):
+        return "the agent has a clean environment"
+    if has_settings_directory(session, profile.user_settings):
+        return f"the session has {profile.user_settings.variable}"
+    return None
+
+
+def is_own_command(prompt: str, session: documents.Session, profile: Profile | None) -> bool:
+    """Return whether a prompt starts with a slash command that the user or the project has defined."""
+    found = re.match(r"/([\w:-]+)(\s|$)", prompt)
+    if found is None or profile is None or profile.user_settings is None:
+        return False
+    layout, name, checkout = profile.user_settings, found[1].replace(":", "/"), find_checkout(session)
+    roots = (find_settings_directory(layout), *([checkout / layout.directory] if checkout else ()))
+    files = (f"commands/{name}.md", f"skills/{name}/SKILL.md")
+    return layout.format == "permission_lists" and any(os.path.isfile(root / file) for root in roots for file in files)
 
 
 def _is_restricted(session: documents.Session) -> bool:
@@ -83,10 +123,18 @@ def _is_clean(mode: EnvironmentMode, session: documents.Session) -> bool:
 
 
 class UserEnvironmentReader:
-    """Reads one session's environment. `notices` then has sentences about what the agent does not get."""
+    """Reads one session's environment.
+
+    Attributes:
+        notices: Sentences about what the agent does not get.
+        configuration: The program's settings, if the profile can pass them.
+        entries: The names of the settings that the agent gets.
+    """
 
     def __init__(self, session: documents.Session, profile: Profile) -> None:
         self.notices: list[str] = []
+        self.configuration: UserConfiguration | None = None
+        self.entries: set[str] = set()
         self._session = session
         self._profile = profile
 
@@ -94,23 +142,55 @@ class UserEnvironmentReader:
         """Return the user's environment, or None if this command leaves the agent in a clean one."""
         if _is_clean(choice.mode, self._session):
             return None
-        own = self._read_settings()
+        self.entries = set(_INHERITED_ENTRIES)
+        own = self._read_settings(choice.owner)
+        passed = {*choice.passed, *self._read_passed_names()}
         shell = self._drop_undecodable({**os.environ, **own.variables, "HOME": str(Path.home())})
-        variables, withheld = select_variables(shell, excluded=set(self._list_excluded()), passed=choice.passed)
+        variables, withheld = select_variables(shell, excluded=set(self._list_excluded()), passed=passed)
+        facts = [own.instructions, self._report_shared_tools(variables)]
         if withheld:
-            self.notices.append(f"withholding {', '.join(withheld)} from the agent; pass one with --pass-env NAME")
+            facts.append(self._report_withheld(withheld, variables))
         for server, fields in own.mcp_servers.items():
             needed = [name for name in list_server_variables(fields) if name in withheld]
             self.notices += [f"warning: your MCP server {server} needs --pass-env {name}" for name in needed]
-        credentials = [name for name in choice.passed if is_credential(name, variables.get(name, ""))]
+        credentials = [name for name in sorted(passed) if is_credential(name, variables.get(name, ""))]
         return replace(
             own,
             is_explicit=choice.mode == "user",
+            instructions="\n\n".join(filter(None, facts)),
             variables=variables,
             credentials=credentials,
             withheld=withheld,
             umask=_read_umask(),
         )
+
+    def _read_passed_names(self) -> list[str]:
+        path = _find_names_file()
+        names, invalid = parse_names(self._read(path))
+        self.notices += [f"warning: ignoring line {number} of {path}: expected a variable's name" for number in invalid]
+        return names
+
+    def _report_withheld(self, withheld: list[str], variables: Mapping[str, str]) -> str:
+        """Tell the user which credentials the agent lacks, and return the same for the model."""
+        names = ", ".join(f"the credentials in {name}" if name in variables else name for name in withheld)
+        remedy = f"pass one with --pass-env NAME, or always by listing it in {_find_names_file()}"
+        self.notices.append(f"withholding {names} from the agent; {remedy}")
+        return (
+            f"Your environment lacks the following, which the user's shell has: {names}. If a command needs one, "
+            "do not switch to another server or look for the value. "
+            "Ask the user to continue with `oah exec -c --pass-env NAME`."
+        )
+
+    def _report_shared_tools(self, variables: Mapping[str, str]) -> str:
+        """Warn if a worktree's tools are installed in the checkout, and return the same for the model."""
+        worktree = self._session.get("worktree")
+        places = (variables.get("VIRTUAL_ENV", ""), *variables.get("PATH", "").split(os.pathsep))
+        shared = next((each for each in places if worktree and Path(each).is_relative_to(worktree["repo"])), None)
+        if shared is None or worktree is None or Path.home().is_relative_to(worktree["repo"]):
+            return ""
+        risk = f"{shared} belongs to the main checkout, so tests may run that checkout's code instead of the worktree's"
+        self.notices.append(f"warning: {risk}; install the project in the worktree, or use --repo with --setup")
+        return f"{risk}. Install the project in a new environment inside the worktree before you test."
 
     def _drop_undecodable(self, shell: dict[str, str]) -> dict[str, str]:
         """Leave out the variables that are not UTF-8, because a single one would keep the agent from starting."""
@@ -132,18 +212,26 @@ class UserEnvironmentReader:
         if self._session.get("worktree"):
             yield from _CHECKOUT_VARIABLES
 
-    def _read_settings(self) -> UserEnvironment:
+    def _read_settings(self, owner: str) -> UserEnvironment:
         layout = self._profile.user_settings
         if layout is None or has_settings_directory(self._session, layout):
             return UserEnvironment()
         root = find_settings_directory(layout)
-        links = self._list_links(root, layout)
+        links = self._list_links(root, layout, trusts_subagents=bool(owner))
         if layout.format == "prefix_rules":
             config = self._parse(root / "config.toml", tomllib.loads)
+            self._configure(divide_toml_settings(config, root=str(root)), layout, owner)
             instructions = get_text(config, "developer_instructions")
             servers = self._take_servers(list_toml_servers(config), root / "config.toml")
             return UserEnvironment(links=links, mcp_servers=servers, instructions=instructions)
-        variables = get_object(self._parse(root / "settings.json", json.loads), "env")
+        settings = self._parse(root / "settings.json", json.loads)
+        project = next(
+            (os.path.realpath(each) for each in self._list_projects() if os.path.exists(f"{each}/.git")), None
+        )
+        project = project or self._session["cwd"]
+        divided = divide_json_settings(settings, root=str(root), project=project, endpoint=layout.endpoint)
+        self._configure(divided, layout, owner)
+        variables = get_object(settings, "env")
         state_file = f"{layout.directory}.json"
         state = self._parse(Path.home() / state_file, json.loads)
         return UserEnvironment(
@@ -153,6 +241,24 @@ class UserEnvironmentReader:
             mcp_servers=self._take_servers(list_json_servers(state, self._list_projects()), Path.home() / state_file),
             instructions=self._read_local_instructions(layout),
         )
+
+    def _configure(self, divided: DividedSettings, layout: SettingsLayout, owner: str) -> None:
+        if "user_settings" not in self._profile.tables.get("acp", {}):
+            return
+        harmless = divided.harmless
+        self.entries.update(harmless)
+        if (checkout := find_checkout(self._session)) is not None:
+            for name, parse in _PROJECT_FILES[layout.format]:
+                harmless = remove_overridden(harmless, self._parse(checkout / layout.directory / name, parse))
+        own = None
+        if owner and self._profile.options.own_permissions is not None:
+            permissions = (f"permissions.{name}" for name in get_object(divided.approving, "permissions"))
+            self.entries.update(divided.approving, permissions, [ALLOW_RULES])
+            rules = "\n".join(map(self._read, sorted(find_settings_directory(layout).glob(ALLOW_RULES))))
+            own = OwnPermissions(
+                actor=owner, settings=divided.approving, mode=divided.mode, links=_list_own_links(layout), rules=rules
+            )
+        self.configuration = UserConfiguration(settings=harmless, own=own)
 
     def _take_servers(self, servers: ServerList, source: Path) -> dict[str, dict[str, Any]]:
         for name in servers.invalid:
@@ -180,19 +286,28 @@ class UserEnvironmentReader:
         git_dir = find_shared_git_dir(root)  # All worktrees of a repository share its servers.
         return [str(git_dir.parent if git_dir.name == ".git" else git_dir), str(root), str(directory)]
 
-    def _list_links(self, root: Path, layout: SettingsLayout) -> dict[str, str]:
+    def _list_links(self, root: Path, layout: SettingsLayout, *, trusts_subagents: bool) -> dict[str, str]:
         paths = [each for pattern in _LINKED[layout.format] for each in root.glob(pattern)]
-        paths += filter(self._accept_subagent, _list_files(root / "agents", _SUBAGENT_SUFFIXES[layout.format]))
+        named = {pattern.partition("/")[0] for pattern in _LINKED[layout.format]}
+        others = (
+            each for each in root.glob("[!.]*") if each.name not in named and not _NOT_LINKED.fullmatch(each.name)
+        )
+        paths += [file for directory in others for file in directory.glob("*.md")]
+        subagents = _list_files(root / "agents", _SUBAGENT_SUFFIXES[layout.format])
+        paths += [each for each in subagents if self._accept_subagent(each, is_trusted=trusts_subagents)]
         return {str(path.relative_to(root)): str(path) for path in sorted(paths)}
 
-    def _accept_subagent(self, path: Path) -> bool:
+    def _accept_subagent(self, path: Path, *, is_trusted: bool) -> bool:
         try:
             definition = decode_text(path.read_bytes(), source=str(path))
         except (OSError, InvalidRequest) as error:
             self.notices.append(f"warning: not using the subagent {path}, which cannot be read: {error}")
             return False
         if has_own_permissions(definition, is_toml=path.suffix == ".toml"):
-            self.notices.append(f"not using the subagent {path}, because it may have permissions or hooks of its own")
+            if not is_trusted:  # Otherwise it is one of the links that go with the user's own permissions.
+                self.notices.append(
+                    f"not using the subagent {path}, because it may have permissions or hooks of its own"
+                )
             return False
         return True
 
@@ -212,6 +327,18 @@ class UserEnvironmentReader:
         except (OSError, InvalidRequest) as error:
             self.notices.append(f"warning: not using {path}, which cannot be read: {error}")
             return ""
+
+
+def _find_names_file() -> Path:
+    return credentials_path().with_name("pass-env")
+
+
+def _list_own_links(layout: SettingsLayout) -> dict[str, str]:
+    """Return the files that can approve a call."""
+    root = find_settings_directory(layout)
+    paths = [root / name for name in _OWN_LINKS if os.path.exists(root / name)]
+    paths += _list_files(root / "agents", _SUBAGENT_SUFFIXES[layout.format])
+    return {str(path.relative_to(root)): str(path) for path in paths}
 
 
 def _list_files(directory: Path, suffix: str) -> Iterator[Path]:

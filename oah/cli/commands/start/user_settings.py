@@ -28,6 +28,8 @@ from oah.core.parsing.text import decode_text
 from oah.errors import InvalidRequest
 
 _PROVIDER_ENTRIES = ("model_provider", "model_providers", "openai_base_url")
+ALLOW_RULES = "rules/*.rules"
+"""Stands for the allow rules among the inherited entries."""
 _GIT_CONFIG = ".config/git/config"
 
 
@@ -207,7 +209,7 @@ def _read_prefix_rules(
     used = set(_PROVIDER_ENTRIES if provider.variables else ())
     if MODEL_VARIABLE in provider.variables:
         used.add("model")
-    unused = [f"the allow rules in {root}/rules"] * allows
+    unused = [f"the allow rules in {root}/rules"] * (allows and ALLOW_RULES not in inherited)
     if entries := _list_unused(config, inherited, used):
         unused.append(f"these settings in {path}: {', '.join(entries)}")
     return UserSettings(
@@ -222,7 +224,7 @@ def _read_prefix_rules(
 
 
 def _list_unused(text: str, inherited: Collection[str], of_provider: Collection[str]) -> list[str]:
-    """Return the entries that have no effect. The selected profile counts only for the provider's entries."""
+    """Return the entries that have no effect."""
     try:
         config = tomllib.loads(text)
     except tomllib.TOMLDecodeError:
@@ -230,9 +232,10 @@ def _list_unused(text: str, inherited: Collection[str], of_provider: Collection[
     name = get_text(config, "profile")
     profile = get_object(config, "profiles", name)
     used = {*inherited, *of_provider, *(("profile", "profiles") if profile else ())}
+    from_profile = used - {"mcp_servers", "developer_instructions"}
     return [
         *(each for each in config if each not in used),
-        *(f"profiles.{name}.{each}" for each in profile if each not in of_provider),
+        *(f"profiles.{name}.{each}" for each in profile if each not in from_profile),
     ]
 
 

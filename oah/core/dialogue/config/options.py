@@ -131,6 +131,8 @@ class OptionsTable(Schema):
     """Passes the `permissions` of the caller's `settings.json` as `{json}`, which stays a table in `config`."""
     user_environment: LaunchTable | None = None
     """Applies if the agent runs as its user. `{value}` is a shell script that unsets the withheld credentials."""
+    own_permissions: LaunchTable | None = None
+    """Supports `oah exec --permissions own`. `{value}` is the mode in the user's settings, which OAH then selects."""
     title: LaunchTable | None = None
     """Names the conversation, so that the program does not ask a model for a title."""
 
@@ -138,5 +140,6 @@ class OptionsTable(Schema):
     def supported(self) -> frozenset[str]:
         """The names of the mapped options, with each permission level as `permissions=LEVEL`."""
         internal = {"permissions", "tool_hook", "deny_rules", "user_rules", "user_environment", "title"}
+        internal.add("own_permissions")
         names = {name for name, value in self if value} - internal
         return frozenset(names | {f"permissions={level}" for level, value in self.permissions if value})

@@ -12,15 +12,17 @@ from oah.core.dialogue.direct.content import ModelQuestion, quote_file, read_ans
 from oah.core.dialogue.direct.decisions import Decision, ToolRequest
 from oah.core.dialogue.protocol.fields import Json, get_list, get_object, get_text
 from oah.core.dialogue.protocol.turn import INTERNAL_ERROR, RpcError
+from oah.core.dialogue.user_configuration import OWN_MODE
 
 
 @dataclass(frozen=True, slots=True)
 class Mode:
     """When Codex asks, and its sandbox as a thread and a turn name it. The turn's overrides a repository's settings."""
 
-    approval_policy: str
-    sandbox: str
-    sandbox_policy: Json
+    approval_policy: str | Json
+    sandbox: str | None
+    sandbox_policy: Json | None
+    reviewer: str = "user"
 
 
 MODES = {
@@ -53,6 +55,15 @@ _DECISIONS = {
 }
 _DEFAULT_DECISIONS = ("accept", "acceptForSession", "cancel")
 _REVIEW = re.compile(r"/review(?:\s+(.*))?", re.DOTALL)
+
+
+def find_mode(name: str, config: Json) -> Mode | None:
+    """Return a mode. The user's own is explicit too, because a resumed thread would keep its earlier one."""
+    if name != OWN_MODE:
+        return MODES.get(name)
+    sandbox = get_text(config, "sandbox_mode") or (None if "default_permissions" in config else "workspace-write")
+    policy = config.get("approval_policy") or "on-request"
+    return Mode(policy, sandbox, None, get_text(config, "approvals_reviewer") or "user")
 
 
 def convert_file(block: Json) -> Json:
@@ -155,7 +166,8 @@ def _parse_decision(offered: object, params: Json) -> Decision | None:
             pass
     if isinstance(offered, str) and offered in _DECISIONS:
         return Decision(*_DECISIONS[offered], response)
-    prefix = shlex.join(map(str, get_list(offered, "acceptWithExecpolicyAmendment", "execpolicy_amendment")))
+    words = get_list(offered, "acceptWithExecpolicyAmendment", "execpolicy_amendment")
+    prefix = _unwrap_shell(shlex.join(map(str, words)))
     if prefix and prefix.isprintable():
         return Decision("allow_always", f"Yes, and don't ask again for commands that start with `{prefix}`", response)
     return None

@@ -28,6 +28,8 @@ class ProtocolRules(Schema):
     """The program can load a live copy of `transcript`. OAH then takes checkpoints and continues interrupted turns."""
     config: Mapping[str, Any] = {}
     """Configuration for every launch, which the options' `config` extends."""
+    user_settings: Strings | None = None
+    """The keys that lead to the caller's own settings in that configuration. Without them, none are passed."""
     config_env: str = ""
     """Variable that takes the options' `config` as JSON."""
     ignores_arguments: bool = False

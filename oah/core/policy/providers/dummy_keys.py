@@ -15,5 +15,10 @@ def is_ordinary_text(key: str) -> bool:
     return sum(map(len, parts)) < _MAX_LENGTH and all(map(_WORD.fullmatch, parts))
 
 
+def is_placeholder_key(name: str, value: str) -> bool:
+    """Return whether a provider's key is one plain word. Masking it would corrupt each reply that has the word."""
+    return name.endswith(("_API_KEY", "_AUTH_TOKEN")) and value.isalpha() and is_ordinary_text(value)
+
+
 def _is_filler(part: str) -> bool:
     return part in _COUNTING or len(set(part)) == 1

@@ -12,6 +12,7 @@ import os
 
 from oah.adapters.agents.host.libc import PR_SET_DUMPABLE, call, prctl
 from oah.adapters.agents.host.sandbox.session_roots import open_exact, usual_path
+from oah.adapters.agents.host.sandbox.ssh_config import cover_included_files
 
 MAP_REQUEST, _MAPPED, _NOT_MAPPED = b"?", b"+", b"-"
 _CLONE_NEWNS, _CLONE_NEWUSER = 0x20000, 0x10000000
@@ -28,6 +29,10 @@ def enter_as_user(rules: dict[str, str], root: str | None) -> None:
     _write("/proc/self/setgroups", b"deny")
     _write("/proc/self/uid_map", b"%d %d 1" % (uid, uid))
     _write("/proc/self/gid_map", b"%d %d 1" % (gid, gid))
+    try:
+        cover_included_files()
+    except OSError:
+        pass  # The client then names the file that it refuses.
     _apply(rules, root)
 
 

@@ -1,0 +1,147 @@
+"""Divide a user's own agent settings into those that always apply and those that can approve a call.
+
+Every entry passes unless OAH must own it. An entry's name decides whether it can approve, so that the new entries of a
+later version need no change here.
+"""
+
+from __future__ import annotations
+
+import json
+import posixpath
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from oah.core.dialogue.launch import merge_config
+from oah.core.dialogue.protocol.fields import Json, get_object, get_text
+from oah.core.model.user_configuration import SESSION_DIRECTORY
+
+OWN_MODE = "own"
+"""The mode in which a program with a `config.toml` takes its approvals and its sandbox from that configuration."""
+
+_APPROVING = re.compile(
+    r"permission|approv|sandbox|hook|plugin|marketplace|trust|^allow|dangerous|guardian|network|auto_?(mode|review)"
+    r"|^enable.*mcp|^(agents?|apps|web_search)$",
+    re.IGNORECASE,
+)
+_OWNED_JSON = re.compile(r"\$schema|env|cleanupPeriodDays|forceLogin\w+|(aws|gcp)[A-Z]\w+|\w+Helper")
+"""Variables and the provider pass by their own rules. A clean-up would delete the session's conversation."""
+_OWNED_TOML = re.compile(
+    r"model_providers?|\w+_base_url|forced_\w+|\w+_credentials_store|otel|mcp_servers|developer_instructions"
+    r"|profiles?|projects|history|sqlite_home|log_dir|memories"
+)
+"""The same, and the places of the program's state. It would rewrite its memories from one session's state."""
+_MODES = ("acceptEdits", "auto", "bypassPermissions", "dontAsk", "plan")
+_MAX_PROJECT_NAME = 200
+_SESSION_FLAGS = "/<session-flags>/config.toml"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DividedSettings:
+    """The entries of one file. `mode` is the one to select together with the `approving` entries."""
+
+    harmless: dict[str, Any]
+    approving: dict[str, Any]
+    mode: str
+
+
+def divide_json_settings(settings: Json, *, root: str, project: str | None, endpoint: str) -> DividedSettings:
+    """Divide a `settings.json` in the directory `root`, and point the program at its own memory of the `project`."""
+    entries = {name: value for name, value in settings.items() if not _OWNED_JSON.fullmatch(name)}
+    if endpoint in get_object(settings, "env"):  # The model follows its provider, which the session may not use.
+        entries.pop("model", None)
+    if entries.get("disableAllHooks"):  # OAH turns hooks on for its own.
+        entries.pop("hooks", None)
+    if "permissions" in entries:  # The restrictions pass to every agent, whichever environment it has.
+        permissions = get_object(entries, "permissions").items()
+        entries["permissions"] = {name: value for name, value in permissions if name not in ("deny", "ask")}
+    harmless, approving = _divide(entries)
+    name = re.sub(r"[^a-zA-Z0-9]", "-", project or "")
+    if 0 < len(name) <= _MAX_PROJECT_NAME and (project or "").isascii():
+        harmless.setdefault("autoMemoryDirectory", f"{root}/projects/{name}/memory")
+    elif "autoMemoryDirectory" not in harmless:  # The model must not promise a memory that nobody will read.
+        harmless["autoMemoryEnabled"] = False
+    mode = get_text(settings, "permissions", "defaultMode")
+    return DividedSettings(harmless=harmless, approving=approving, mode=mode if mode in _MODES else "default")
+
+
+def divide_toml_settings(config: Json, *, root: str) -> DividedSettings:
+    """Divide a `config.toml` in the directory `root`, including its selected profile."""
+    config = merge_config(config, get_object(config, "profiles", get_text(config, "profile")))
+    entries = {
+        name: posixpath.join(root, value) if _is_relative_file(name, value) else value
+        for name, value in json.loads(json.dumps(config, default=str)).items()  # TOML also has dates.
+        if not _OWNED_TOML.fullmatch(name)
+    }
+    if get_text(config, "model_provider") not in ("", "openai"):
+        entries.pop("model", None)
+    features = {name: value for name, value in get_object(entries, "features").items() if name != "memories"}
+    entries.pop("features", None)
+    harmless, approving = _divide(entries)
+    for part, selected in zip((harmless, approving), _divide(features), strict=True):
+        part.update({"features": selected} if selected else {})
+    if state := get_object(approving, "hooks", "state"):
+        moved = {_move_hook(key, root): value for key, value in state.items()}
+        approving["hooks"] = {**approving["hooks"], "state": moved}
+    servers = {name: _select_approvals(server) for name, server in get_object(config, "mcp_servers").items()}
+    if servers := {name: approvals for name, approvals in servers.items() if approvals}:
+        approving["mcp_servers"] = servers
+    return DividedSettings(harmless=harmless, approving=approving, mode=OWN_MODE)
+
+
+def _divide(entries: Json) -> tuple[dict[str, Any], dict[str, Any]]:
+    approving = {name: value for name, value in entries.items() if _APPROVING.search(name)}
+    return {name: value for name, value in entries.items() if name not in approving}, approving
+
+
+def _is_relative_file(name: str, value: object) -> bool:
+    return name.endswith(("_file", "_json")) and isinstance(value, str) and not value.startswith("~")
+
+
+def _move_hook(key: str, root: str) -> str:
+    """Return the key under which the session's program looks up whether the user trusts a hook."""
+    match key.removeprefix(f"{root}/").split(":"):
+        case ["hooks.json", *place]:
+            return ":".join((f"{SESSION_DIRECTORY}/hooks.json", *place))
+        case ["config.toml", "pre_tool_use", group, handler] if group.isdecimal():  # OAH's own hook comes first.
+            return f"{_SESSION_FLAGS}:pre_tool_use:{int(group) + 1}:{handler}"
+        case ["config.toml", *place]:
+            return ":".join((_SESSION_FLAGS, *place))
+        case _:
+            return key
+
+
+def _select_approvals(table: object) -> dict[str, Any]:
+    """Return only the approval modes that approve, which an MCP server otherwise loses."""
+    selected = {
+        key: _select_approvals(value) if isinstance(value, dict) else value
+        for key, value in get_object(table).items()
+        if isinstance(value, dict) or (key.endswith("approval_mode") and value == "approve")
+    }
+    return {key: value for key, value in selected.items() if value}
+
+
+def remove_overridden(settings: Json, project: Json) -> dict[str, Any]:
+    """Leave out what a project's settings replace, because the program gives OAH's settings priority over those."""
+    kept = {}
+    for name, value in settings.items():
+        if isinstance(value, Mapping) and isinstance(project.get(name), Mapping):
+            kept[name] = remove_overridden(value, project[name])
+        elif name not in project or isinstance(value, list):  # The program joins lists.
+            kept[name] = value
+    return kept
+
+
+def add_beneath(config: Json, settings: Json, directory: str) -> dict[str, Any]:
+    """Add the user's settings to OAH's, which keep their priority. `directory` is the program's in the session."""
+    merged = dict(config)
+    for template, value in settings.items():
+        name = template.replace(SESSION_DIRECTORY, directory)
+        if isinstance(value, Mapping) and isinstance(merged.get(name, {}), Mapping):
+            merged[name] = add_beneath(merged.get(name, {}), value, directory)
+        elif isinstance(value, list) and isinstance(merged.get(name), list):
+            merged[name] = [*merged[name], *value]
+        else:
+            merged.setdefault(name, value)
+    return merged
