@@ -46,7 +46,13 @@ COPY --from=node /usr/local/lib/node_modules/ /usr/local/lib/node_modules/
 COPY --from=node /usr/local/include/node/ /usr/local/include/node/
 # The link /usr/local/bin/yarn points into /opt.
 COPY --from=node /opt/ /opt/
-RUN if [ -n "$NPM_AGENTS" ]; then npm install --global --no-audit --no-fund $NPM_AGENTS && npm cache clean --force; fi
+# Each ACP adapter brings its own copy of its program. A link to the installed program replaces that copy.
+RUN if [ -n "$NPM_AGENTS" ]; then npm install --global --no-audit --no-fund $NPM_AGENTS && npm cache clean --force; fi \
+ && root=/usr/local/lib/node_modules && adapters=$root/@agentclientprotocol \
+ && for copy in "$adapters"/claude-agent-acp/node_modules/@anthropic-ai/claude-agent-sdk-*/claude; do \
+      if [ -f "$copy" ] && [ -x /usr/local/bin/claude ]; then ln -sf /usr/local/bin/claude "$copy"; fi; done \
+ && copy=$adapters/codex-acp/node_modules/@openai/codex \
+ && if [ -d "$copy" ] && [ -d $root/@openai/codex ]; then rm -r "$copy"* && ln -s $root/@openai/codex "$copy"; fi
 # pipx gives each Python agent its own environment, apart from OAH's.
 RUN if [ -n "$PIP_AGENTS" ]; then pip install --no-cache-dir pipx \
  && PIP_NO_CACHE_DIR=1 PIPX_HOME=/opt/agents PIPX_BIN_DIR=/usr/local/bin pipx install $PIP_AGENTS; fi

@@ -148,7 +148,7 @@ DEFAULT_CELLS = [
     ("claude-code-acp", "allow_rule questions output_limit plan_mode"),
 ]
 
-# The settings below are those that docs/how-to/drive-real-agents.md gives.
+# The settings below are those that docs/reference/agents.md gives.
 ALLOW_TOOLS = {
     "claude-code-headless": "--allowedTools=Bash,Edit,Write",
     "codex-headless": "--dangerously-bypass-approvals-and-sandbox",
@@ -206,7 +206,7 @@ def render_page() -> str:
         "Each ✓ is a passed test that drives the real program through the API, against a mock model.",
         "`OAH_TEST_RECORD=1 make test-agents` records the results.",
         "A number refers to a [limit](#limits). `python -m tests.support.conformance` generates this page.",
-        "See [Run coding agents](../how-to/drive-real-agents.md) for the configuration and for running the suite.",
+        '`make test-agents AGENTS="codex pi" VERSIONS=newest` tests other versions, below `OAH_AGENTS_DIR`.',
     ]
     profiles = load_profiles()
     lines += [

@@ -29,7 +29,7 @@ MOVED = (
     "system/agents/test_pull_requests.py::*[claude-code-direct]",
     "system/agents/test_quick_start.py::test_one_command_*[codex*",
     "system/agents/test_session_directories.py::*[claude-code-direct]",
-    "system/agents/test_same_as_alone.py::*[codex-direct-*",
+    "system/agents/test_same_as_alone.py::*[codex-direct*",
     # A plan keeps its conformance cell, and tests/integration/attempts moves an approval to another disk.
     "system/agents/test_sleep.py::test_plan_mode_*",
     # test_continuation.py, test_sleep.py and test_watched_repository.py are the short forms.

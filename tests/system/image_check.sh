@@ -50,13 +50,14 @@ PYTHON
   wait_for http git.log
 
   echo 'dummy-key' | oah secret set ANTHROPIC_API_KEY
-  oah exec --agent claude-code-acp --secret ANTHROPIC_API_KEY --env "ANTHROPIC_BASE_URL=$(cat model.log)" --permissions all \
+  oah exec --agent claude-code-direct --secret ANTHROPIC_API_KEY --env "ANTHROPIC_BASE_URL=$(cat model.log)" --permissions all \
     --repo "$(cat git.log)" \
     --setup 'pip install --no-index sample-1-py3-none-any.whl && yarn install --offline && npm ci --offline --no-audit' \
     '[[use:Bash {"command": "sh use.sh >out.txt"}]]' \
     </dev/null 2>&1 | tee run.log
   grep -q '+from npm' run.log
   grep -q '+from pip' run.log
-  codex --version
+  oah agent check claude-code-acp
+  oah agent check codex-acp
 fi
 echo "the $target image completed its runs"

@@ -23,6 +23,6 @@ def test_runs_after_a_refusal_share_the_limit(monkeypatch):
     options = ExecOptions(run_spec={"max_tokens": 100, "max_cost_usd": 1.0})
     monkeypatch.setattr(execute, "_collect_result", lambda *_: run)
     with pytest.raises(OahError) as stopped:
-        execute._converse(SimpleNamespace(client=client, shared=False), "r", None, options)
+        execute._converse(SimpleNamespace(client=client, shared=False, local=True), "r", None, options)
     assert stopped.value.code == "usage_limit"
     assert submitted == [{"max_tokens": 70, "max_cost_usd": 0.25}]

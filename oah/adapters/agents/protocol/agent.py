@@ -7,6 +7,7 @@ import re
 import time
 from dataclasses import replace
 from datetime import timedelta
+from typing import Any
 
 from oah.adapters.agents.drivers.agent_files import session_arguments, write_start_files
 from oah.adapters.agents.drivers.attachments import load_attachments
@@ -149,7 +150,7 @@ class ProtocolAgent(CodingAgent):
         deadline = time.monotonic() + self.profile.ready.total_seconds()
         return Handshake(self._client, self._rules, lambda call: self._await_startup(call, deadline))
 
-    def _build_config(self) -> Json:
+    def _build_config(self) -> dict[str, Any]:
         """Return the options' configuration. It extends the profile's, and any in the variable `config_env`."""
         name = self._rules.config_env
         try:

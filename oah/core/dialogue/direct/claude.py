@@ -86,7 +86,8 @@ def parse_tool_request(request: Json, site: Site) -> ToolRequest:
     """Parse a `can_use_tool` request."""
     name, given = get_text(request, "tool_name"), get_object(request, "input")
     call = describe_call(get_text(request, "tool_use_id"), name, given, site.cwd)
-    allow = approval = {"behavior": "allow", "updatedInput": given}
+    allow: Json = {"behavior": "allow", "updatedInput": given}
+    approval = allow
     if name == "ExitPlanMode":
         approval = {**allow, "updatedPermissions": [select_mode("default")]}
         grants = list_plan_grants(site, has_plan=bool(get_text(given, "plan").strip()))

@@ -6,17 +6,16 @@ Scripts answer by number or label. Each request therefore gets the same choices 
 from __future__ import annotations
 
 import posixpath
+import re
 from collections.abc import Sequence
-from contextlib import suppress
 from dataclasses import dataclass
-from pathlib import PurePosixPath
-from urllib.parse import urlsplit
 
 from oah.core.dialogue.protocol.fields import Json, get_list, get_object, get_text
 
 _READING_TOOLS = {"Read": "file_path", "Glob": "path", "Grep": "path"}
 _WRITING_TOOLS = {"Edit": "file_path", "Write": "file_path", "NotebookEdit": "notebook_path"}
 _MAX_LIST_CHARACTERS = 50
+_HOST = re.compile(r"https?://([a-z0-9.-]+)(:\d+)?([/?#]|$)")
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,10 +85,8 @@ def _list_own_rules(request: Json) -> list[tuple[str, str]]:
     """Return the subject and pattern of each rule, for a tool whose suggestions are not used."""
     match get_text(request, "tool_name"):
         case "WebFetch":
-            with suppress(ValueError):
-                if host := urlsplit(get_text(request, "input", "url")).hostname:
-                    return [(host, f"domain:{host}")]
-            return []
+            found = _HOST.match(get_text(request, "input", "url").lower())
+            return [(found[1], f"domain:{found[1]}")] if found else []
         case "Skill":
             skill = get_text(request, "input", "skill").strip()
             name, _, arguments = skill.partition(" ")
@@ -126,7 +123,7 @@ def _describe_suggestion(request: Json, suggestion: _Suggestion, site: Site) -> 
     if tool in _READING_TOOLS or tool in _WRITING_TOOLS:
         path = posixpath.join(site.cwd, get_text(given, (_READING_TOOLS | _WRITING_TOOLS)[tool]))
         describe = _describe_reading if tool in _READING_TOOLS else _describe_writing
-        return "" if suggestion.is_lasting else describe(suggestion, PurePosixPath(posixpath.normpath(path)), site)
+        return "" if suggestion.is_lasting else describe(suggestion, posixpath.normpath(path), site)
     if suggestion.accepts_edits:
         return ""
     if tool == "Bash":
@@ -136,32 +133,40 @@ def _describe_suggestion(request: Json, suggestion: _Suggestion, site: Site) -> 
     return f"Yes, and don't ask again for {host or _name_tool(request) + ' commands'}" if is_exact else ""
 
 
-def _covers(suggestion: _Suggestion, path: PurePosixPath, site: Site) -> bool:
+def _is_inside(path: str, root: str) -> bool:
+    return f"{path}/".startswith(posixpath.normpath(root).rstrip("/") + "/")
+
+
+def _name_parent(path: str) -> str:
+    return posixpath.basename(posixpath.dirname(path)) or "this directory"
+
+
+def _covers(suggestion: _Suggestion, path: str, site: Site) -> bool:
     patterns = [pattern.removesuffix("/**") for _, pattern in suggestion.rules]
     # In a rule, an absolute path starts with two slashes.
     roots = (posixpath.join(site.cwd, each).replace("//", "/") for each in (*patterns, *suggestion.directories))
-    return "" in patterns or any(path.is_relative_to(root) for root in roots)
+    return "" in patterns or any(_is_inside(path, root) for root in roots)
 
 
-def _describe_reading(suggestion: _Suggestion, path: PurePosixPath, site: Site) -> str:
+def _describe_reading(suggestion: _Suggestion, path: str, site: Site) -> str:
     only_reads = all(tool == "Read" for tool, _ in suggestion.rules)
     if suggestion.accepts_edits or suggestion.directories or not only_reads or not _covers(suggestion, path, site):
         return ""
-    if path.is_relative_to(site.cwd):
+    if _is_inside(path, site.cwd):
         return "Yes, during this session"
-    return f"Yes, allow reading from {path.parent.name or 'this directory'}/ during this session"
+    return f"Yes, allow reading from {_name_parent(path)}/ during this session"
 
 
-def _describe_writing(suggestion: _Suggestion, path: PurePosixPath, site: Site) -> str:
-    is_setting = any(path.is_relative_to(f"{root}/.claude") for root in (site.cwd, site.home))
+def _describe_writing(suggestion: _Suggestion, path: str, site: Site) -> str:
+    is_setting = any(_is_inside(path, f"{root}/.claude") for root in (site.cwd, site.home))
     is_covered = _covers(suggestion, path, site) or (suggestion.accepts_edits and not is_setting)
     if not is_covered or any(tool != "Edit" for tool, _ in suggestion.rules):
         return ""
     if is_setting and suggestion.rules:
         return "Yes, and allow Claude to edit its own settings for this session"
-    if path.is_relative_to(site.cwd):
+    if _is_inside(path, site.cwd):
         return "Yes, allow all edits during this session"
-    return f"Yes, allow all edits in {path.parent.name or 'this directory'}/ during this session"
+    return f"Yes, allow all edits in {_name_parent(path)}/ during this session"
 
 
 def _describe_commands(suggestion: _Suggestion) -> str:
@@ -169,7 +174,7 @@ def _describe_commands(suggestion: _Suggestion) -> str:
         return ""
     commands = [pattern.removesuffix(":*") for tool, pattern in suggestion.rules if tool == "Bash"]
     read = [pattern.removesuffix("/**") for tool, pattern in suggestion.rules if tool == "Read"]
-    paths = [f"{PurePosixPath(each).name}/" for each in (*suggestion.directories, *read)]
+    paths = [f"{posixpath.basename(posixpath.normpath(each))}/" for each in (*suggestion.directories, *read)]
     if not paths:
         return f"Yes, and don't ask again for {_join(commands)} commands" if commands else ""
     if not commands:
