@@ -8,6 +8,7 @@ from __future__ import annotations
 import fcntl
 import json
 import os
+import re
 import secrets
 import subprocess
 from fnmatch import fnmatch
@@ -135,7 +136,7 @@ KEEPS_PROMPT = f"{NO_REWIND} aider*"
 
 # What runs without OAH_TEST_FULL. Starting a program is the main cost.
 DEFAULT_CELLS = [
-    ("codex-acp", "approval cancel message mcp_server"),
+    ("codex-acp", "approval cancel message mcp_server"),  # The release group has these, and most of the others.
     ("*", "exact_reply usage denial"),
     ("claude-code codex gemini", "repeated_reply long_prompt approval tool_and_diff cancel rollback idle_timeout"),
     ("gemini *-headless", "wrong_key"),
@@ -143,11 +144,11 @@ DEFAULT_CELLS = [
     ("claude-code", "step_timeout tall_command slash_text blocked_prompt"),
     ("claude-code codex", "subagent odd_prompts"),
     ("claude-code-acp codex-acp", "deny_rule output_schema"),
-    ("*-direct", " ".join(BEHAVIOURS | DAILY_WORK)),  # Most of these are in the release group.
+    ("*-direct", " ".join(BEHAVIOURS | DAILY_WORK)),
     ("claude-code-acp", "allow_rule questions output_limit plan_mode"),
 ]
 
-# The settings below are those that docs/how-to/drive-real-agents.md gives.
+# The settings below are those that docs/reference/agents.md gives.
 ALLOW_TOOLS = {
     "claude-code-headless": "--allowedTools=Bash,Edit,Write",
     "codex-headless": "--dangerously-bypass-approvals-and-sandbox",
@@ -205,7 +206,7 @@ def render_page() -> str:
         "Each ✓ is a passed test that drives the real program through the API, against a mock model.",
         "`OAH_TEST_RECORD=1 make test-agents` records the results.",
         "A number refers to a [limit](#limits). `python -m tests.support.conformance` generates this page.",
-        "See [Run coding agents](../how-to/drive-real-agents.md) for the configuration and for running the suite.",
+        '`make test-agents AGENTS="codex pi" VERSIONS=newest` tests other versions, below `OAH_AGENTS_DIR`.',
     ]
     profiles = load_profiles()
     lines += [
@@ -252,6 +253,12 @@ def _cell(agent: str, behaviour: str) -> str:
     if behaviour == "recovery" and matches(agent, KEEPS_PROMPT):
         return "✓§"
     return "✓†" if behaviour == "rollback" and matches(agent, NO_REWIND) else "✓"
+
+
+def find_plan_file(model: MockModel, session_id: str) -> str:
+    """Return the file for a session's plan. Other sessions name theirs in requests to the same model."""
+    sent = json.dumps([request.body for request in model.requests])
+    return re.findall(rf'/[^ "]*/{session_id}/[^ "]*plans/[\w-]+\.md', sent)[-1]
 
 
 def unique() -> str:

@@ -195,6 +195,8 @@ class Attempt:
             outlast_outage=self._control.outlast_outage,
             on_unreadable_secret=self._agent.warn_about_unreadable_secret,
         )
+        if access.warning is not None:
+            self._report.warn(access.warning)
         self._agent.close_if_outdated(access)
         return access
 
@@ -284,7 +286,8 @@ class Attempt:
             if action is NextAction.BACK:
                 raise self._release()
             if not self._has_input:
-                self._result = replace(_NO_REPLY, output=self._inbox.join_replies(), source=result.source)
+                facts = replace(_NO_REPLY, model=result.model, program_version=result.program_version)
+                self._result = replace(facts, output=self._inbox.join_replies(), source=result.source)
             self._prepare_next_turn()
         return Done.MESSAGES
 

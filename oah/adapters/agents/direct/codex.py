@@ -5,15 +5,16 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 import oah
-from oah.adapters.agents.acp.interface import Call
 from oah.adapters.agents.direct.base import CAPABILITIES, DirectClient, OnResponse, complete
 from oah.adapters.agents.direct.connection import LineConnection
-from oah.core.dialogue.acp.fields import Json, get_list, get_object, get_text
-from oah.core.dialogue.acp.turn import METHOD_NOT_FOUND, RpcError
+from oah.adapters.agents.protocol.interface import Call
+from oah.core.dialogue.config.versions import extract_version
 from oah.core.dialogue.direct import codex
 from oah.core.dialogue.direct.content import ModelQuestion, build_form, read_answers
 from oah.core.dialogue.direct.decisions import ToolRequest
 from oah.core.dialogue.launch import merge_config
+from oah.core.dialogue.protocol.fields import Json, get_list, get_object, get_text
+from oah.core.dialogue.protocol.turn import METHOD_NOT_FOUND, RpcError
 
 _PROGRESS = ("item/reasoning/summaryTextDelta", "item/reasoning/textDelta", "item/commandExecution/outputDelta")
 
@@ -25,7 +26,7 @@ class CodexClient(DirectClient):
         """Prepare a thread. `config` overrides the program's `config.toml`."""
         super().__init__(connection, warn)
         self._config = config
-        self._mode = codex.MODES.get(mode, codex.MODES["read-only"])
+        self._mode = codex.find_mode(mode, config) or codex.MODES["read-only"]
         self._turn_id = ""
         self._is_prompt_accepted = False
         self._once_started: list[Callable[[], None]] = []
@@ -38,7 +39,8 @@ class CodexClient(DirectClient):
     def initialize(self, *, subagents: bool) -> Call:
         """See `Client`."""
 
-        def acknowledge(_: Json) -> Json:
+        def acknowledge(server: Json) -> Json:
+            self._introduce(version=extract_version(get_text(server, "userAgent").partition("/")[2]) or "")
             self._connection.send({"method": "initialized"})
             return CAPABILITIES
 
@@ -47,19 +49,22 @@ class CodexClient(DirectClient):
 
     def new_session(self, settings: Json) -> Call:
         """See `Client`."""
-        params = self._describe_thread(settings["cwd"])
-        return self._call("thread/start", params, lambda started: {"sessionId": get_text(started, "thread", "id")})
+        return self._call("thread/start", self._describe_thread(settings["cwd"]), self._enter_thread)
 
     def load_session(self, settings: Json, *, replay: bool) -> Call:
         """See `Client`."""
         params = {**self._describe_thread(settings["cwd"]), "threadId": self.session_id, "excludeTurns": True}
-        return self._call("thread/resume", params)
+        return self._call("thread/resume", params, self._enter_thread)
+
+    def _enter_thread(self, opened: Json) -> Json:
+        self._introduce(model=get_text(opened, "model"))
+        return {"sessionId": get_text(opened, "thread", "id")}
 
     def set_mode(self, mode: str) -> Call:
         """See `Client`. The next turn carries the mode."""
-        if mode not in codex.MODES:
+        if (found := codex.find_mode(mode, self._config)) is None:
             return Call(RpcError(0, f"expected one of {', '.join(codex.MODES)}"))
-        self._mode = codex.MODES[mode]
+        self._mode = found
         return Call({})
 
     def set_title(self, title: str) -> Call:
@@ -118,7 +123,7 @@ class CodexClient(DirectClient):
             "model": self._config.get("model"),
             "modelProvider": self._config.get("model_provider"),
             "approvalPolicy": self._mode.approval_policy,
-            "approvalsReviewer": "user",
+            "approvalsReviewer": self._mode.reviewer,
             "sandbox": self._mode.sandbox,
         }
 
@@ -127,7 +132,7 @@ class CodexClient(DirectClient):
             "threadId": self.session_id,
             "input": [{"type": "text", "text": text}, *map(codex.convert_file, files)],
             "approvalPolicy": self._mode.approval_policy,
-            "approvalsReviewer": "user",
+            "approvalsReviewer": self._mode.reviewer,
             "sandboxPolicy": self._mode.sandbox_policy,
         }
 

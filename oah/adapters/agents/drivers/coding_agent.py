@@ -25,11 +25,14 @@ from oah.ports.agent import AgentSpec, TurnRequest, TurnResult, TurnStatus
 
 _MCP_FILE = "mcp.json"
 _UNSET_FILE = "unset.sh"
-BACKGROUND_WARNING = "a background command was still running when the run ended, and was stopped"
+BACKGROUND_WARNING = (
+    "a background command was still running when the run ended, and was stopped; "
+    "to keep a server running, start the session with --env OAH_BACKGROUND_WAIT=keep"
+)
 
 
 class CodingAgent(PtyAgent):
-    """Base of the screen, headless and ACP drivers. `launch` holds what the session's options add to the program."""
+    """Base of the screen, headless and protocol drivers. `launch` holds what the options add to the program."""
 
     def __init__(self, spec: AgentSpec, profile: Profile, context: DriverContext) -> None:
         super().__init__(spec, profile, context)

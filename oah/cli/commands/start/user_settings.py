@@ -14,7 +14,7 @@ from pathlib import Path
 
 from oah.cli.commands.start.provider_settings import parse_toml_provider
 from oah.core.dialogue import profiles
-from oah.core.dialogue.acp.fields import get_object, get_text
+from oah.core.dialogue.protocol.fields import get_object, get_text
 from oah.core.dialogue.user_settings import (
     format_login_provider,
     parse_json_settings,
@@ -28,6 +28,8 @@ from oah.core.parsing.text import decode_text
 from oah.errors import InvalidRequest
 
 _PROVIDER_ENTRIES = ("model_provider", "model_providers", "openai_base_url")
+ALLOW_RULES = "rules/*.rules"
+"""Stands for the allow rules among the inherited entries."""
 _GIT_CONFIG = ".config/git/config"
 
 
@@ -130,12 +132,9 @@ def _add_login(settings: UserSettings, layout: SettingsLayout, root: Path) -> Us
 
 def describe_unapplied_rules(agent: str) -> str | None:
     """Return a warning if the user has rules for a built-in agent, since a running server applies none of them."""
-    # Loading and validating all profiles would slow down every prompt.
-    file = resources.files(profiles) / f"{agent.removesuffix('-headless')}.toml"
-    table = tomllib.loads(file.read_text(encoding="utf-8")).get("user_settings") if file.is_file() else None
-    if table is None:
+    layout = _read_builtin_layout(agent.removesuffix("-headless"))
+    if layout is None:
         return None
-    layout = SettingsLayout(**table)
     with suppress(InvalidRequest):  # An unreadable file may have rules.
         if not read_user_settings(layout).restricts:
             return None
@@ -143,6 +142,15 @@ def describe_unapplied_rules(agent: str) -> str | None:
         f"the worker of this session does not apply your rules in {find_settings_directory(layout)}; "
         "give the workspace its own with `oah workspace update --answers`"
     )
+
+
+def _read_builtin_layout(agent: str) -> SettingsLayout | None:
+    """Read one table of a built-in profile. Loading and validating the profile would slow down every prompt."""
+    file = resources.files(profiles) / f"{agent}.toml"
+    profile = tomllib.loads(file.read_text(encoding="utf-8")) if file.is_file() else {}
+    if "user_settings" in profile:
+        return SettingsLayout(**profile["user_settings"])
+    return _read_builtin_layout(profile["like"]) if "like" in profile else None
 
 
 def _read_permission_lists(
@@ -201,7 +209,7 @@ def _read_prefix_rules(
     used = set(_PROVIDER_ENTRIES if provider.variables else ())
     if MODEL_VARIABLE in provider.variables:
         used.add("model")
-    unused = [f"the allow rules in {root}/rules"] * allows
+    unused = [f"the allow rules in {root}/rules"] * (allows and ALLOW_RULES not in inherited)
     if entries := _list_unused(config, inherited, used):
         unused.append(f"these settings in {path}: {', '.join(entries)}")
     return UserSettings(
@@ -216,7 +224,7 @@ def _read_prefix_rules(
 
 
 def _list_unused(text: str, inherited: Collection[str], of_provider: Collection[str]) -> list[str]:
-    """Return the entries that have no effect. The selected profile counts only for the provider's entries."""
+    """Return the entries that have no effect."""
     try:
         config = tomllib.loads(text)
     except tomllib.TOMLDecodeError:
@@ -224,9 +232,10 @@ def _list_unused(text: str, inherited: Collection[str], of_provider: Collection[
     name = get_text(config, "profile")
     profile = get_object(config, "profiles", name)
     used = {*inherited, *of_provider, *(("profile", "profiles") if profile else ())}
+    from_profile = used - {"mcp_servers", "developer_instructions"}
     return [
         *(each for each in config if each not in used),
-        *(f"profiles.{name}.{each}" for each in profile if each not in of_provider),
+        *(f"profiles.{name}.{each}" for each in profile if each not in from_profile),
     ]
 
 

@@ -11,16 +11,16 @@ from oah.adapters.agents.logs.expressions import compile_signal_rules
 from oah.adapters.agents.logs.tool_hook import ToolHook
 from oah.adapters.agents.profiles import load_profiles
 from oah.adapters.agents.tool_guard import describe_call
-from oah.core.dialogue.acp.forms import FormPrompt
 from oah.core.dialogue.config.profile import list_recommended
 from oah.core.dialogue.launch import plan_launch
+from oah.core.dialogue.protocol.forms import FormPrompt
 from oah.core.dialogue.screens.classify import Dialog
 from oah.core.dialogue.tool_calls import ToolCall
 from oah.core.dialogue.tool_question import complete_question
 from oah.core.model.question import Choice, DialogKind, question_from_dict
 from oah.core.parsing.structured_output import extract_json
 from oah.core.policy.runs import auto_answer
-from oah.core.policy.sessions.agent_choice import choose_agent
+from oah.core.policy.sessions.agent_choice import choose_agent, list_best
 from oah.core.policy.sessions.agent_options import child_permissions, require_support
 from oah.core.specs.run import RunSpec
 from oah.core.specs.session import SessionSpec
@@ -244,3 +244,8 @@ def test_agent_choice_prefers_acp_and_an_exported_key():
     with pytest.raises(InvalidRequest) as error:
         choose_agent(programs, installed)
     assert error.value.hint.endswith("claude-code, codex-acp")
+
+
+def test_each_program_has_one_best_profile():
+    best = list_best(list_recommended(PROFILES), ["codex-direct", "codex-acp"])
+    assert {name for name in best if name.startswith(("codex", "claude"))} == {"codex-direct", "claude-code-acp"}

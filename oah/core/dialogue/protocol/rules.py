@@ -11,7 +11,7 @@ from oah.core.parsing.validation import Schema
 from oah.errors import InvalidRequest
 
 
-class AcpRules(Schema):
+class ProtocolRules(Schema):
     """Session settings, and the ways in which a program departs from the protocol."""
 
     protocol: Literal["acp", "stream-json", "app-server"] = "acp"
@@ -26,6 +26,10 @@ class AcpRules(Schema):
     """`VARIABLE=DIRECTORY`, if a variable moves that start of `transcript`."""
     continues: bool = False
     """The program can load a live copy of `transcript`. OAH then takes checkpoints and continues interrupted turns."""
+    config: Mapping[str, Any] = {}
+    """Configuration for every launch, which the options' `config` extends."""
+    user_settings: Strings | None = None
+    """The keys that lead to the caller's own settings in that configuration. Without them, none are passed."""
     config_env: str = ""
     """Variable that takes the options' `config` as JSON."""
     ignores_arguments: bool = False
@@ -52,9 +56,9 @@ class AcpRules(Schema):
         return ResumeRules(argv=(), record=self.transcript, root=(variable, directory))
 
 
-def parse_acp_rules(table: Mapping[str, Any], *, source: str) -> AcpRules:
+def parse_protocol_rules(table: Mapping[str, Any], *, source: str) -> ProtocolRules:
     """Parse and validate the table. Raises InvalidRequest `invalid_profile`, naming the file and key."""
-    rules = parse_table(AcpRules, table, "acp", source)
+    rules = parse_table(ProtocolRules, table, "acp", source)
     if rules.continues and not rules.transcript:
         reason = "acp.continues needs transcript, the glob for the conversation's file"
         raise InvalidRequest(f"profile {source}: {reason}", code="invalid_profile")

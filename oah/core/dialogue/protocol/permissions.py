@@ -1,4 +1,4 @@
-"""Present an ACP permission request as a question.
+"""Present a permission request as a question.
 
 Programs order and label their options differently. Choices are sorted by kind, and the one-time options are always
 `Yes` and `No`, so the same answer or rule works for every program and never grants a lasting permission by accident.
@@ -11,12 +11,13 @@ import json
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from oah.core.dialogue.acp.fields import Json, get_list, get_text
+from oah.core.dialogue.protocol.fields import Json, get_list, get_text
 from oah.core.dialogue.tool_calls import find_commands
 from oah.core.model.question import MAX_QUESTION_CHARACTERS, Choice, DialogKind, Question
 from oah.errors import InvalidRequest
 
 _LABELS = {"allow_once": "Yes", "allow_always": "Always", "reject_once": "No", "reject_always": "Never"}
+_NO_PLAN = "The agent has written no plan. An approval lets it start without one."
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,6 +102,8 @@ def _describe(call: Json) -> str:
         lines.append(command)
     elif kind == "switch_mode" and (plan := get_text(call, "rawInput", "plan")):
         lines.append(plan)
+    elif get_text(call, "name") == "ExitPlanMode":
+        lines += [get_text(call, "title"), _NO_PLAN]
     else:
         paths = [get_text(each, "path") for key in ("locations", "content") for each in get_list(call, key)]
         lines += [get_text(call, "title"), *paths]

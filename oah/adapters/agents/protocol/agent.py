@@ -7,33 +7,37 @@ import re
 import time
 from dataclasses import replace
 from datetime import timedelta
+from typing import Any
 
-from oah.adapters.agents.acp.calls import CallDigests
-from oah.adapters.agents.acp.handshake import Handshake
-from oah.adapters.agents.acp.interface import Call, Client, Connect, UserRequest
-from oah.adapters.agents.acp.modes import SessionMode
-from oah.adapters.agents.acp.pipes import redirect_command
-from oah.adapters.agents.acp.turn import DRAIN_SECONDS, MAX_DRAIN_POLLS, AcpTurn
 from oah.adapters.agents.drivers.agent_files import session_arguments, write_start_files
 from oah.adapters.agents.drivers.attachments import load_attachments
 from oah.adapters.agents.drivers.base import DriverContext
 from oah.adapters.agents.drivers.coding_agent import CodingAgent
 from oah.adapters.agents.drivers.turn_monitor import TurnMonitor
+from oah.adapters.agents.drivers.user_home import remove_own_rules
 from oah.adapters.agents.logs.checkpoint import Checkpoint, Rewind
+from oah.adapters.agents.protocol.calls import CallDigests
+from oah.adapters.agents.protocol.handshake import Handshake
+from oah.adapters.agents.protocol.interface import Call, Client, Connect, UserRequest
+from oah.adapters.agents.protocol.modes import SessionMode
+from oah.adapters.agents.protocol.pipes import redirect_command
+from oah.adapters.agents.protocol.turn import DRAIN_SECONDS, MAX_DRAIN_POLLS, ProtocolTurn
 from oah.adapters.agents.terminal.io import BUFFER_BYTES
 from oah.adapters.agents.terminal.matching import SLICE_SECONDS
-from oah.core.dialogue.acp.content import build_file_block
-from oah.core.dialogue.acp.fields import Json, get_object
-from oah.core.dialogue.acp.rules import parse_acp_rules
-from oah.core.dialogue.acp.turn import RpcError, TurnEnding, TurnState
-from oah.core.dialogue.acp.usage import UsageMeter
 from oah.core.dialogue.config.profile import Profile
 from oah.core.dialogue.config.program import parse_start_files
 from oah.core.dialogue.launch import merge_config
 from oah.core.dialogue.marker import find_input_error
 from oah.core.dialogue.outcome import TurnFacts
+from oah.core.dialogue.protocol.content import build_file_block
+from oah.core.dialogue.protocol.fields import Json, get_object
+from oah.core.dialogue.protocol.program_info import ProgramIdentity
+from oah.core.dialogue.protocol.rules import parse_protocol_rules
+from oah.core.dialogue.protocol.turn import RpcError, TurnEnding, TurnState
+from oah.core.dialogue.protocol.usage import UsageMeter
 from oah.core.dialogue.terminal.text import strip_escapes
 from oah.core.dialogue.turn_log import REFUSAL_WARNING
+from oah.core.dialogue.user_configuration import add_beneath
 from oah.core.model.checkpoint import TurnProgress
 from oah.core.model.delivery import InjectionOutcome
 from oah.core.model.result_source import ResultSource
@@ -51,16 +55,17 @@ _STDERR_BYTES = 2_000
 _STEP_OUTCOMES = {TurnStatus.COMPLETED: StepOutcome.COMPLETED, TurnStatus.FAILED: StepOutcome.FAILED}
 
 
-class AcpAgent(CodingAgent):
+class ProtocolAgent(CodingAgent):
     """Agent for profiles of kind `acp`. Its terminal shows the program's standard error and a log of each turn."""
 
     def __init__(self, spec: AgentSpec, profile: Profile, context: DriverContext, connect: Connect) -> None:
         # Cancelling and quitting go through the protocol, so no keys are typed.
         super().__init__(spec, replace(profile, interrupt_key="", quit=""), context)
         self._connect = connect
-        self._rules = parse_acp_rules(profile.tables.get("acp", {}), source=profile.source)
+        self._rules = parse_protocol_rules(profile.tables.get("acp", {}), source=profile.source)
         self._meter = UsageMeter(cumulative_tokens=self._rules.cumulative_tokens)
         self._checkpoint = Checkpoint(spec, self._rules.resume, None)
+        self._identity = ProgramIdentity()
         self._warnings: list[str] = []
         self._mode = SessionMode(spec, profile.options.permissions, self._warn)
         self._prompted = False
@@ -68,7 +73,7 @@ class AcpAgent(CodingAgent):
         """Whether other steps follow the turn in its attempt. They decide about repeating a completed turn."""
         self._prompt_capabilities: Json = {}
         self._opened_client: Client | None = None
-        self._turn: AcpTurn | None = None
+        self._turn: ProtocolTurn | None = None
 
     @property
     def warm(self) -> bool:
@@ -92,6 +97,9 @@ class AcpAgent(CodingAgent):
             if not self.close(timedelta(0)):
                 raise AgentError("processes survived a failed agent start", code="agent_unkillable") from None
             raise
+        finally:
+            if self.profile.user_settings is not None:
+                remove_own_rules(self.spec, self.profile.user_settings)
 
     def _launch(self) -> None:
         spec, arguments = self.spec, session_arguments(self.spec)
@@ -102,6 +110,8 @@ class AcpAgent(CodingAgent):
         self.write_launch_files()
         if spec.fresh_because is None and self._checkpoint.restore() is Rewind.START_OVER:
             spec = replace(spec, fresh_because="rolled_back")
+        self.launch.config = self._build_config()
+        self._add_user_settings()
         self.launch.mode = self._mode.restore(self.launch.mode)
         write_start_files(self.spec, parse_start_files(self.profile.tables, source=self.profile.source))
         self._spawn_program(spec, arguments)
@@ -109,6 +119,7 @@ class AcpAgent(CodingAgent):
         launch = replace(self.launch, mcp_servers={}) if self.profile.options.mcp_servers else self.launch
         self.conversation.opening = handshake.run(spec, launch)
         self._prompt_capabilities = get_object(handshake.capabilities, "promptCapabilities")
+        self._identity.version = self._identity.version or handshake.version
         self._skip_backlog()
         if self.conversation.is_resuming:
             self._meter.skip_history()
@@ -117,20 +128,21 @@ class AcpAgent(CodingAgent):
                 self.conversation.opening = replace(self.conversation.opening, open_turn=open_turn)
 
     def _spawn_program(self, spec: AgentSpec, arguments: list[str]) -> None:
-        config, env = self._build_config(), self.launch.env
+        config, env = self.launch.config, self.launch.env
         if self._rules.config_env:
             env = {**env, self._rules.config_env: json.dumps(config, ensure_ascii=False)}
         mode = self.launch.mode or self._rules.mode
         try:
             connected = self._connect(self._rules, spec, self.scratch, config=config, mode=mode, warn=self._warn)
         except OSError as error:
-            raise AgentError(f"cannot create the ACP pipes: {error}", code="spawn_failed") from error
+            raise AgentError(f"cannot create the pipes: {error}", code="spawn_failed") from error
         self._opened_client = connected.client
         argv = (*self.profile.argv, *self.launch.argv, *connected.arguments, *arguments)
         self.spawn(redirect_command(argv, self.scratch), env)
 
     def _warn(self, text: str) -> None:
         """Add a warning to the turn that ends next."""
+        self.context.telemetry.count("oah_agent_protocol_warnings_total", profile=self.profile.name)
         if text not in self._warnings and len(self._warnings) < _MAX_WARNINGS:
             self._warnings.append(text)
 
@@ -138,16 +150,27 @@ class AcpAgent(CodingAgent):
         deadline = time.monotonic() + self.profile.ready.total_seconds()
         return Handshake(self._client, self._rules, lambda call: self._await_startup(call, deadline))
 
-    def _build_config(self) -> Json:
-        """Return the options' configuration. It extends any that the session or profile has in `config_env`."""
+    def _build_config(self) -> dict[str, Any]:
+        """Return the options' configuration. It extends the profile's, and any in the variable `config_env`."""
         name = self._rules.config_env
-        if not name:
-            return self.launch.config
         try:
             own = dict(json.loads(self.spec.env.get(name) or self.profile.env.get(name) or "{}"))
         except (ValueError, TypeError):
             raise AgentError(f"{name} must be a JSON object", code="spawn_failed") from None
-        return merge_config(own, self.launch.config)
+        return merge_config(merge_config(self._rules.config, own), self.launch.config)
+
+    def _add_user_settings(self) -> None:
+        configuration, layout, keys = self.spec.configuration, self.profile.user_settings, self._rules.user_settings
+        if configuration is None or layout is None or keys is None:
+            return
+        settings = configuration.settings
+        if configuration.own is not None:
+            settings = merge_config(settings, configuration.own.settings)
+            self.launch.add(self.profile.options.own_permissions, configuration.own.mode)
+            self.launch.mode = configuration.own.mode
+        for key in reversed(keys):
+            settings = {key: settings}
+        self.launch.config = add_beneath(self.launch.config, settings, f"{self.spec.home}/{layout.directory}")
 
     def _await_startup(self, call: Call, deadline: float) -> Json | RpcError:
         while True:
@@ -159,7 +182,7 @@ class AcpAgent(CodingAgent):
             if has_exited:
                 self._raise_if_exited()
             if time.monotonic() > deadline:
-                reason = f"no ACP response after {self.profile.ready.total_seconds():g} s"
+                reason = f"no response after {self.profile.ready.total_seconds():g} s"
                 raise AgentError(f"{reason}: {self._read_stderr()}", code="agent_not_ready")
 
     def _raise_if_exited(self) -> None:
@@ -191,6 +214,7 @@ class AcpAgent(CodingAgent):
 
     def _observe(self, update: Json) -> None:
         self._meter.observe(update)
+        self._identity.observe(update)
         if self._prompted:  # Until then, the program reports its own initial mode, or replays earlier ones.
             self._mode.observe(update)
 
@@ -223,7 +247,7 @@ class AcpAgent(CodingAgent):
         self.record_input(request.input)
         process.terminal.display(f"\n> {request.input}\n\n")
         monitor = self.create_monitor(process, request, control)
-        self._turn = AcpTurn(
+        self._turn = ProtocolTurn(
             self._client,
             self._client.prompt(request.input, blocks),
             TurnState(self._rules, command=request.command),
@@ -277,7 +301,7 @@ class AcpAgent(CodingAgent):
             status=status, error_code=code, error_message=message, keep_warm=self.warm, recording=recording
         )
 
-    def _drive(self, turn: AcpTurn, monitor: TurnMonitor, control: TurnControl) -> TurnResult:
+    def _drive(self, turn: ProtocolTurn, monitor: TurnMonitor, control: TurnControl) -> TurnResult:
         fault = None
         self.steering.begin()
         try:
@@ -312,7 +336,7 @@ class AcpAgent(CodingAgent):
         if opening.resumable and self._client.session_id != opening.session_ref:
             self.conversation.opening = replace(opening, session_ref=self._client.session_id)
 
-    def _end_turn(self, turn: AcpTurn, monitor: TurnMonitor, fault: tuple[str, str] | None) -> TurnResult:
+    def _end_turn(self, turn: ProtocolTurn, monitor: TurnMonitor, fault: tuple[str, str] | None) -> TurnResult:
         response, facts = turn.prompt.response, self.collect_facts(monitor)
         log = turn.signals.log if turn.signals else None
         ending = TurnEnding(turn.state.reply) if response is None else turn.state.end(response, log)
@@ -332,6 +356,8 @@ class AcpAgent(CodingAgent):
             session_ref=self.resume_info.session_ref,
             usage=self.price_usage(self._meter.take(get_object(response), log.usage if log else UNKNOWN_USAGE), log),
             source=ResultSource.ACP,
+            model=self._identity.find_model(log.calls if log else ()),
+            program_version=self._identity.find_version(),
         )
 
     def _describe_exit(self, facts: TurnFacts) -> tuple[str, str]:
