@@ -62,6 +62,24 @@ jobs:
           python-version: "3.11"
       - run: make mutants
 
+  agent-versions:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-latest
+    timeout-minutes: 120
+    strategy:
+      fail-fast: false
+      matrix:
+        versions: [oldest, newest]
+    container:
+      image: python:3.11-bookworm
+      options: --privileged --init
+    steps:
+      - uses: actions/checkout@v4
+      - uses: mamba-org/setup-micromamba@v2
+      - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
+      - run: make system-packages
+      - run: make test-agents AGENTS="claude-code codex" VERSIONS=${{ matrix.versions }} ARGS="-k direct"
+
   other-pythons:
     runs-on: ubuntu-latest
     timeout-minutes: 45
