@@ -27,8 +27,8 @@ BENCHMARKS = {
 def main(name: str, *, quick: bool) -> None:
     """Run a benchmark and write its section of docs/reference/performance.md."""
     report = BENCHMARKS[name](quick=quick)
-    click.echo(report.text)
-    if not quick:
+    click.echo(f"{report.text}\n\n{report.comparison}".strip())
+    if report.text and not quick:
         publish(name, report)
 
 

@@ -55,7 +55,7 @@ def measure(*, quick: bool) -> Report:
                 ratios = _compare(previous, current, runs, rounds=1 if quick else ROUNDS)
             rows.append([str(slots), *map(_describe, ratios.values())])
     header = ["Slots", f"Runs/s against {PREVIOUS}", f"Worker CPU per run against {PREVIOUS}"]
-    return Report(f"{table(header, rows)}\n\n{describe_machine()}")
+    return Report("", comparison=f"{table(header, rows)}\n\n{describe_machine()}")
 
 
 def _compare(previous: Release, current: Release, runs: int, *, rounds: int) -> dict[str, list[float]]:

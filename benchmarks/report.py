@@ -19,10 +19,14 @@ _LOAD_AT_START = os.getloadavg()[0]
 
 @dataclass(frozen=True)
 class Report:
-    """A Markdown section and, optionally, the SVG that it shows."""
+    """A Markdown section and, optionally, the SVG that it shows.
+
+    `comparison` has the previous release's figures. It is printed, but does not go into the manual.
+    """
 
     text: str
     plot: str | None = None
+    comparison: str = ""
 
 
 def progress(step: str) -> None:

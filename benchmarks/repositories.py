@@ -201,5 +201,10 @@ def measure(*, quick: bool) -> Report:
                 is_current = source == PROJECT
                 with deploy(repository, source) as trial:
                     columns[title] = measure_release(trial, rounds=5 if is_current else 1, moves=is_current)
+    current = {title.removesuffix(f", {__version__}"): each for title, each in columns.items() if __version__ in title}
+    return Report(f"{_tabulate(current)}\n\n{machine}", comparison=_tabulate(columns))
+
+
+def _tabulate(columns: Mapping[str, Mapping[str, str]]) -> str:
     rows = [[row, *(column.get(row) for column in columns.values())] for row in next(iter(columns.values()))]
-    return Report("\n\n".join([table(["Measure", *columns], rows), machine]))
+    return table(["Measure", *columns], rows)

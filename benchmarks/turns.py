@@ -17,6 +17,7 @@ from benchmarks.prompts import OAH, measure_prompts
 from benchmarks.report import Report, describe_machine, progress, table
 from oah.adapters.agents.profiles import load_profiles
 from oah.testing.fleet import Fleet
+from tests.compatibility.versions import PREVIOUS
 from tests.support import real_agents
 from tests.support.git_repos import create_repository
 from tests.support.mock_llm import mock_model
@@ -134,4 +135,7 @@ def measure(*, quick: bool) -> Report:
         rows.append(["`oah run list`", "Importing httpx and click", *compare(rounds, listing, imports)])
     rows.append(measure_list_without_keys(rounds))
     rows += measure_without_server(rounds)
-    return Report("\n\n".join([table(["Measure", "Baseline", "OAH, s", "Baseline, s", "Ratio"], rows), machine]))
+    header = ["Measure", "Baseline", "OAH, s", "Baseline, s", "Ratio"]
+    earlier = [row for row in rows if row[1] == f"OAH {PREVIOUS}"]
+    current = table(header, [row for row in rows if row not in earlier])
+    return Report(f"{current}\n\n{machine}", comparison=table(header, earlier))

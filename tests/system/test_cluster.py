@@ -168,7 +168,7 @@ def follow_guide(oah, directory, model):
 
 def test_guide_keeps_an_agents_conversation_files_and_recording_across_an_upgrade(namespace, tmp_path):
     oah, values = namespace("guide", level=None), yaml.safe_load(guide.VALUES)
-    oah.kubelet.agent_bins += [real_agents.install("claude-code-acp"), real_agents.node().parent]
+    oah.kubelet.agent_bins += [real_agents.install("claude-code"), real_agents.node().parent]
     with mock_model() as model:
         session, first = follow_guide(oah, tmp_path / "clone", model)
         oah.check_artifacts(oah.client.create_session("shell")["id"])
