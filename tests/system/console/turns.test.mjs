@@ -51,3 +51,21 @@ test("a path at the start of a prompt is not a command", () => {
     undefined,
   ]);
 });
+
+const own = (step, name) => ({ type: "run.step_started", data: { step, name, kind: "step" } });
+const end = (step) => ({ type: "run.step_finished", data: { step, outcome: "completed" } });
+
+test("the output of OAH's own steps stays inside them, even if it was recorded early", () => {
+  const events = [say("Cloning"), own(1, "checkout"), say("..."), end(1), say("I will look."), call(2), end(2)];
+  events.push(say("Done."), say("early"), own(3, "check"), say("3 passed"), end(3), say("late"));
+  assert.deepEqual(interleave([{ number: 1 }, { number: 2 }, { number: 3 }], events.reduce(addEvent, []), "Done."), [
+    { number: 1, log: "Cloning..." },
+    { text: "I will look." },
+    { number: 2 },
+    { number: 3, log: "3 passed" },
+  ]);
+});
+
+test("a script's own step does not hide its output", () => {
+  assert.equal([own(1, "download"), say("50%")].reduce(addEvent, []).at(-1).text, "50%");
+});

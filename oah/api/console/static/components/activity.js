@@ -14,10 +14,12 @@ const RECENT = 8;
 
 const asText = (value) => (typeof value === "string" ? value : JSON.stringify(value, null, 2));
 
-function StepDetails({ data, outcome }) {
+function StepDetails({ data, outcome, log }) {
   const edits = findEdits(data);
   const input = !edits.length && (data.input?.command ?? data.input);
-  const parts = [input, !(edits.length && outcome === "completed") && data.output, data.error].filter(Boolean);
+  const results = [!(edits.length && outcome === "completed") && data.output, data.error].filter(Boolean);
+  const printed = log?.replaceAll("\r\n", "\n").trim();
+  const parts = [input, printed, ...results.filter((each) => !printed?.includes(asText(each).trim()))].filter(Boolean);
   if (!edits.length && !parts.length) parts.push("No details were reported.");
   return [
     ...edits.map((edit) => html`<${Edit} edit=${edit} />`),
@@ -25,14 +27,14 @@ function StepDetails({ data, outcome }) {
   ];
 }
 
-function Step({ name, outcome, data = {}, waiting }) {
+function Step({ name, outcome, data = {}, log, waiting }) {
   const [open, setOpen] = useState(false);
   return html`<details class="step" onToggle=${(event) => setOpen(event.target.open)}>
     <summary>
       <span class="clip">${name}<small class="after id">${describeStep(data) !== name && describeStep(data)}</small></span>
       <${Badge} state=${outcome ?? (waiting ? "waiting" : "running")} />
     </summary>
-    ${open && html`<${StepDetails} data=${data} outcome=${outcome} />`}
+    ${open && html`<${StepDetails} data=${data} outcome=${outcome} log=${log} />`}
   </details>`;
 }
 

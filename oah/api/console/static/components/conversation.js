@@ -6,10 +6,28 @@ import { authorName, count, isFinished } from "../lib/format.js";
 import { useApi } from "../lib/hooks.js";
 import { html, useRef } from "../lib/preact.js";
 import { href, navigate, withQuery } from "../lib/router.js";
+import { isWatched, listCauses } from "../lib/watched.js";
 import { PastActivity } from "./activity.js";
-import { ActionButton, Badge, Card, Empty, RunLink, SessionLink, Time } from "./basics.js";
+import { ActionButton, Badge, Card, Code, Empty, ExternalLink, RunLink, SessionLink, Time } from "./basics.js";
+import { Markdown } from "./markdown.js";
 import { Reply, RunNotices } from "./reply.js";
 import { Pager } from "./table.js";
+
+const Cause = ({ title, url, text }) =>
+  html`<div class="bubble request">
+    <small>${url ? html`<${ExternalLink} to=${url}>${title}<//>` : title}</small>
+    ${text && html`<${Markdown} text=${text} />`}
+  </div>`;
+
+/** Show what was typed. For a watched repository, that is people's comments, and not the prompt that OAH built. */
+function Prompt({ run }) {
+  if (!isWatched(run)) {
+    return html`<p class="bubble text">${run.input}</p>
+      ${authorName(run.actor) && html`<small class="author">${authorName(run.actor)}</small>`}`;
+  }
+  return html`${listCauses(run).map(Cause)}
+    <details class="full-prompt"><summary>Full prompt</summary><${Code} text=${run.input} /></details>`;
+}
 
 function Turn(/** @type {Props} */ { run, session, cursor }) {
   const full = useApi(run.input_truncated && `runs/${run.id}`, {}, 0).data ?? run;
@@ -18,8 +36,7 @@ function Turn(/** @type {Props} */ { run, session, cursor }) {
     navigate(href(`sessions/${(await post(`sessions/${session.id}/fork`, { run_id: run.id })).id}`));
   }
   return html`<article class="stack">
-    <p class="bubble text">${full.input}</p>
-    ${authorName(run.actor) && html`<small class="author">${authorName(run.actor)}</small>`}
+    <${Prompt} run=${full} />
     ${run.attachments?.length > 0 && html`<div class="row attached">${run.attachments.map(({ name }) => html`<span class="chip">${name}</span>`)}</div>`}
     <div class="card padded stack">
       <div class="row spread">

@@ -2,7 +2,7 @@
 import { newIdempotencyKey, post } from "../lib/api.js";
 import { useDraft } from "../lib/drafts.js";
 import { count } from "../lib/format.js";
-import { submitOnControlEnter, useAction } from "../lib/hooks.js";
+import { submitOnControlEnter, useAction, useWindowEvent } from "../lib/hooks.js";
 import { html, useMemo, useRef, useState } from "../lib/preact.js";
 import { navigate, withQuery } from "../lib/router.js";
 import { findCommand } from "../lib/turns.js";
@@ -34,6 +34,22 @@ function useAttachments() {
   const [files, setFiles] = useState([]);
   const add = (added) => setFiles([...new Map([...files, ...added].map((file) => [file.name, file])).values()]);
   return { files, setFiles, add };
+}
+
+/** The ways to send a prompt into a running turn. The menu closes after a choice, or at a click elsewhere. */
+function SendMenu({ disabled }) {
+  const menu = useRef();
+  const close = () => (menu.current.open = false);
+  useWindowEvent("click", ({ target }) => !menu.current.contains(target) && close());
+  const choice = (value, label, effect) =>
+    html`<button value=${value} disabled=${disabled} onClick=${close}>${label} <small>${effect}</small></button>`;
+  return html`<details class="menu" ref=${menu} onKeyDown=${({ key }) => key === "Escape" && close()}>
+    <summary class="button" aria-label="Other ways to send" title="Other ways to send" />
+    <div class="card">
+      ${choice("steer", "Steer", "Add this to the running turn")}
+      ${choice("interrupt", "Interrupt", "Stop the running turn and send this")}
+    </div>
+  </details>`;
 }
 
 /** Sending a prompt to a closed session reopens it. */
@@ -100,13 +116,9 @@ export function PromptBox(/** @type {Props} */ { session }) {
         <small role="status">${(active && !input && send.result) || hint}</small>
       </div>
       <div class="row">
-        ${
-          active &&
-          html`<${ActionButton} label="Stop" action=${() => post(`runs/${active}/cancel`)} />
-          <button value="steer" title="Add this to the running turn" disabled=${send.busy}>Steer</button>
-          <button value="interrupt" title="Stop the running turn and send this" disabled=${send.busy}>Interrupt</button>`
-        }
+        ${active && html`<${ActionButton} label="Stop" action=${() => post(`runs/${active}/cancel`)} />`}
         <button class="primary" value="enqueue" disabled=${send.busy}>${closed ? "Reopen and send" : active ? "Queue" : "Send"}</button>
+        ${active && html`<${SendMenu} disabled=${send.busy} />`}
       </div>
     </div>
   </form>`;

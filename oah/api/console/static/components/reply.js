@@ -4,6 +4,7 @@ import { isFinished, sentence, words } from "../lib/format.js";
 import { useResource } from "../lib/hooks.js";
 import { html } from "../lib/preact.js";
 import { hasModelText } from "../lib/turns.js";
+import { untag } from "../lib/watched.js";
 import { LiveActivity } from "./activity.js";
 import { Code, Download, ExternalLink, Loaded, Notice } from "./basics.js";
 import { Markdown } from "./markdown.js";
@@ -13,7 +14,7 @@ function FinalReply(/** @type {Props} */ { run }) {
   const result = useResource(`${run.id} ${run.ended_at}`, () => get(`runs/${run.id}/result`), 0);
   function show(/** @type {Doc<"RunResult">} */ { output, output_complete, result_source }) {
     if (!output) return html`<p class="muted">No reply.</p>`;
-    return html`<${hasModelText({ result_source }) ? Markdown : Code} text=${output} fromEnd=${Boolean(run.error)} />
+    return html`<${hasModelText({ result_source }) ? Markdown : Code} text=${untag(run, output)} fromEnd=${Boolean(run.error)} />
       ${
         !output_complete &&
         html`<${Download} label="Download full output" path="runs/${run.id}/output" name="${run.id}.txt" />`

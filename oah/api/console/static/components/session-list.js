@@ -1,9 +1,10 @@
-// The user's own sessions, on the first page and beside a conversation.
+// The user's own sessions and those of watched repositories, on the first page and beside a conversation.
 import { get } from "../lib/api.js";
 import { can, remembered } from "../lib/auth.js";
 import { needsAttention, sessionAttention, sessionOutcome, sessionPlace, sessionTitle } from "../lib/format.js";
 import { useResource, useWindowEvent } from "../lib/hooks.js";
 import { html, useState } from "../lib/preact.js";
+import { issueName, REPOSITORY_LABEL } from "../lib/watched.js";
 import { Badge, Loaded, Time } from "./basics.js";
 import { needsAnswer } from "./question.js";
 
@@ -13,22 +14,29 @@ const POLL_MS = 5000;
 async function loadOwnSessions() {
   // On a project's own server, all sessions are the user's. An observer has none, and sees everyone's.
   const actor = can("run") && !remembered().project && "me";
-  const [newest, waiting] = await Promise.all([
+  const [newest, waiting, watched] = await Promise.all([
     get("sessions", { actor, limit: 30 }),
     get("runs", { actor, status: "waiting_tool", limit: 20 }),
+    get("sessions", { label: REPOSITORY_LABEL, limit: 20 }),
   ]);
   const asking = waiting.items.filter(needsAnswer).map((run) => run.session_id);
   const missing = asking.filter((id) => !newest.items.some((session) => session.id === id));
   const sessions = [...(await Promise.all(missing.map((id) => get(`sessions/${id}`)))), ...newest.items];
   const urgent = sessions.filter((session) => asking.includes(session.id) || needsAttention(session));
-  return { urgent, recent: sessions.filter((session) => !urgent.includes(session)) };
+  const isIn = (list) => (session) => list.some(({ id }) => id === session.id);
+  return {
+    urgent,
+    recent: sessions.filter((session) => !isIn([...urgent, ...watched.items])(session)),
+    watched: watched.items.filter((session) => !isIn(urgent)(session)),
+  };
 }
 
 export const useOwnSessions = () => useResource("own sessions", loadOwnSessions, POLL_MS);
 
 function Entry(/** @type {Props} */ { session, current }) {
   const pullRequest = session.checkout?.pull_request_url?.split("/").pop();
-  const notes = [sessionAttention(session), sessionPlace(session), pullRequest && `Pull request #${pullRequest}`];
+  const items = [issueName(session), pullRequest && `Pull request #${pullRequest}`];
+  const notes = [sessionAttention(session), sessionPlace(session), ...items];
   return html`<li>
     <a href="#/sessions/${session.id}" aria-current=${session.id === current && "page"}>
       <span class="clip" title=${sessionTitle(session)}>${sessionTitle(session) || "No prompts yet"}</span>
@@ -43,6 +51,8 @@ export const SessionList = ({ sessions, current }) =>
   html`<ul class="session-list">
     ${sessions.map((session) => html`<${Entry} key=${session.id} session=${session} current=${current} />`)}
   </ul>`;
+
+const newestFirst = (one, other) => other.created_at.localeCompare(one.created_at);
 
 /** The list beside a conversation. On a narrow screen, a button opens it. */
 export function SessionSwitcher({ current }) {
@@ -59,7 +69,7 @@ export function SessionSwitcher({ current }) {
       ${can("run") && html`<a class="button" href="#/home">New</a>`}
     </div>
     <div class="entries">
-      <${Loaded} resource=${useOwnSessions()}>${({ urgent, recent }) => list([...urgent, ...recent])}<//>
+      <${Loaded} resource=${useOwnSessions()}>${({ urgent, recent, watched }) => list([...urgent, ...[...recent, ...watched].toSorted(newestFirst)])}<//>
     </div>
   </nav>`;
 }

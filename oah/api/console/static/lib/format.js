@@ -56,7 +56,7 @@ export function sessionPlace(/** @type {Doc<"Session">} */ session) {
   return place && repositoryName(place);
 }
 
-export const actorName = (actor) => actor?.replace(/^person:/, "");
+export const actorName = (actor) => actor?.replace(/^(person|watch:[^:]+):/, "");
 
 /** Return the name of a person, a forge user or a schedule. The ID of a key or a run would tell a reader nothing. */
 export const authorName = (actor) => (/^(person|watch|schedule):/.test(actor) ? actorName(actor) : undefined);

@@ -6,35 +6,59 @@ export const hasModelText = ({ result_source }) => ["transcript", "acp"].include
 
 export const isVisible = ({ kind }) => kind === "tool" || kind === "step";
 
-/** Add an event to the current attempt's list of steps and `{text}` messages. */
+const PREPARING_STEPS = ["checkout", "pull", "setup"];
+const OWN_STEPS = [...PREPARING_STEPS, "check", "hooks", "publish"];
+
+/** Return whether OAH itself runs a step, so that the output during it is not the agent's. */
+const isOwnStep = ({ kind, name }) => kind === "step" && OWN_STEPS.includes(name);
+
+const append = (earlier, text) => ((earlier ?? "") + text).slice(-MAX_MESSAGE_CHARACTERS);
+
+/** Output can be recorded just before its step's start. Before the agent has started, it cannot be a message. */
+function startStep(entries, step) {
+  const early = entries.at(-1)?.text;
+  const isPreparing = (each) => isOwnStep(each) && PREPARING_STEPS.includes(each.name);
+  const takesText = early && isPreparing(step) && entries.slice(0, -1).every(isPreparing);
+  return takesText ? [...entries.slice(0, -1), { ...step, log: early }] : [...entries, step];
+}
+
+/** Add an event to the current attempt's list of steps and `{text}` messages. OAH's own steps get a `log`. */
 export function addEvent(entries, { type, data }) {
   if (type === "run.started") return [];
-  if (type === "run.step_started" && isVisible(data)) return [...entries, data];
+  if (type === "run.step_started" && isVisible(data)) return startStep(entries, data);
   if (type === "run.step_finished")
     return entries.map((each) =>
       each.step === data.step ? { ...each, ...data, data: { ...each.data, ...data.data } } : each,
     );
   if (type !== "run.output" || !data.text) return entries;
-  const earlier = entries.at(-1)?.text ?? "";
-  const text = (earlier + data.text).slice(-MAX_MESSAGE_CHARACTERS);
-  return [...(earlier ? entries.slice(0, -1) : entries), { text }];
+  const open = entries.findLast((each) => isOwnStep(each) && !each.outcome);
+  if (open) return entries.map((each) => (each === open ? { ...each, log: append(each.log, data.text) } : each));
+  const earlier = entries.at(-1)?.text;
+  return [...(earlier ? entries.slice(0, -1) : entries), { text: append(earlier, data.text) }];
 }
 
 /**
- * Put the messages of `entries` in front of the stored steps that they preceded.
+ * Put the messages and logs of `entries` with the stored steps.
  *
- * Steps outlive events, so they decide what is shown. A message that repeats the `reply` is left out.
+ * Steps outlive events, so they decide what is shown. The `reply` is left out. Any text after it is the output of one
+ * of OAH's steps that was recorded just outside that step.
  */
 export function interleave(steps, entries, reply = "") {
-  const messages = entries.flatMap(({ text }, index) =>
-    text?.trim() ? [{ text, next: entries[index + 1]?.step }] : [],
-  );
-  const last = messages.at(-1);
-  if (last && reply.trim().endsWith(last.text.trim())) messages.pop();
-  else if (last?.text.trim().endsWith(reply.trim()))
-    last.text = last.text.slice(0, last.text.lastIndexOf(reply.trim()));
-  const before = (number) => messages.filter(({ next }) => next === number).map(({ text }) => ({ text }));
-  return [...steps.flatMap((step) => [...before(step.number), step]), ...before(undefined)];
+  const final = reply.trim();
+  const messages = entries.flatMap(({ text }, index) => (text?.trim() ? [{ text, next: entries[index + 1] }] : []));
+  const endsTurn = ({ next }) => !next || isOwnStep(next);
+  const index = final ? messages.findLastIndex((each) => endsTurn(each) && each.text.includes(final)) : -1;
+  if (index >= 0) {
+    const { text, next } = messages[index];
+    messages.splice(index, Infinity, { text: text.slice(0, text.lastIndexOf(final)), next });
+  } else if (messages.length && final.endsWith(messages.at(-1).text.trim())) messages.pop();
+  const before = (number) =>
+    messages.filter(({ text, next }) => text.trim() && next?.step === number).map(({ text }) => ({ text }));
+  const withLog = (step) => {
+    const log = entries.find((each) => each.step === step.number)?.log;
+    return log ? { ...step, log } : step;
+  };
+  return [...steps.flatMap((step) => [...before(step.number), withLog(step)]), ...before(undefined)];
 }
 
 const isText = (value) => typeof value === "string";

@@ -36,6 +36,7 @@ import {
 import { useAction, useApi } from "../lib/hooks.js";
 import { html, useRef } from "../lib/preact.js";
 import { href, withQuery } from "../lib/router.js";
+import { listForgeLinks } from "../lib/watched.js";
 
 const TURNS_PER_PAGE = 20;
 
@@ -139,6 +140,7 @@ function SessionView(/** @type {Props} */ { session, query: { cursor, tab } }) {
   const tabs = { ...(inGit && { changes: Changes }), details: Details, ...(can("run") && { files: SessionFiles }) };
   return html`<${PageHeader} title=${sessionTitle(session) || `Session ${shortId(id)}`} state=${sessionState(session)}
       description=${html`<span class="id">${id}</span><${Spending} session=${session} latest=${latest} />`}>
+      ${listForgeLinks(session, latest).map(({ name, url }) => html`<a class="button" href=${url} target="_blank" rel="noopener noreferrer">${name}</a>`)}
       <a class="button" href=${href("runs", { session: id })}>List runs</a>
       ${
         isWritable(session) &&
