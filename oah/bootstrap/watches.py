@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 def build_forge_access(resources: ProcessResources) -> ForgeAccess:
     """Build the access to forges, which is limited to the URLs that workers may use."""
     return ForgeAccess(
-        repositories=resources.store.repositories,
+        watches=resources.store.watches,
         secrets=resources.secrets,
         projects=HttpProjects(ForgeClient(), sign=sign_rs256),
         allowed=resources.settings.worker.repository_urls,
@@ -32,6 +32,7 @@ def build_forge_access(resources: ProcessResources) -> ForgeAccess:
 def build_watch_poller(resources: ProcessResources) -> WatchPoller:
     """Build the leader task that polls watched repositories."""
     store = resources.store
+    access = build_forge_access(resources)
 
     def database_now() -> datetime:
         return datetime.fromtimestamp(store.now(), UTC)
@@ -39,15 +40,17 @@ def build_watch_poller(resources: ProcessResources) -> WatchPoller:
     return WatchPoller(
         watches=store.watches,
         threads=store.watch_threads,
-        access=build_forge_access(resources),
-        build_reconciler=lambda: _build_reconciler(resources, database_now),
+        access=access,
+        build_reconciler=lambda: _build_reconciler(resources, access, database_now),
         telemetry=resources.telemetry,
         now=database_now,
         interval=timedelta(seconds=resources.settings.watch.poll_seconds),
     )
 
 
-def _build_reconciler(resources: ProcessResources, now: Callable[[], datetime]) -> ThreadReconciler:
+def _build_reconciler(
+    resources: ProcessResources, access: ForgeAccess, now: Callable[[], datetime]
+) -> ThreadReconciler:
     from oah.services.watches.facts import SessionReader
     from oah.services.watches.reconciler import ThreadReconciler
     from oah.services.watches.sessions import WatchedSessions
@@ -65,6 +68,7 @@ def _build_reconciler(resources: ProcessResources, now: Callable[[], datetime]) 
     )
     return ThreadReconciler(
         threads=store.watch_threads,
+        access=access,
         sessions=sessions,
         telemetry=resources.telemetry,
         now=now,

@@ -68,5 +68,6 @@ def build_webhook_handler(resources: ProcessResources, *, should_continue: Calla
         resources.telemetry,
         rules,
         version=__version__,
+        console_url=resources.settings.watch.console_url or resources.settings.api_url,
         should_continue=should_continue,
     )

@@ -118,7 +118,7 @@ class ResultCalls(ClientBase):
             actor: Only count the runs of this actor, such as `person:EMAIL`, `key:ID` or `me`, and their children.
 
         Returns:
-            The total, the totals per agent profile and per actor, and the budget.
+            The total, the totals per agent profile, actor and repository, and the budget.
         """
         url = f"/v1/workspaces/{quote_id(workspace)}/usage"
         return self._fetch(

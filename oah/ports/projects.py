@@ -2,15 +2,37 @@
 
 from __future__ import annotations
 
-from datetime import datetime
+from collections.abc import Sequence
+from datetime import datetime, timedelta
 from typing import Protocol
 
-from oah.core.model.forge import Attachment, Change, Check, Item, ItemRef, Line, Person, ProjectInfo, Revision, TextRef
+from oah.core.model.forge import (
+    Attachment,
+    Change,
+    Check,
+    Item,
+    ItemRef,
+    Labelling,
+    Line,
+    Person,
+    ProjectInfo,
+    PullSummary,
+    Quota,
+    Revision,
+    TextRef,
+)
 from oah.core.parsing.git_url import GitUrl
 
 
 class Project(Protocol):
     """One repository's API under one token. Methods raise `AgentError`."""
+
+    @property
+    def settle_time(self) -> timedelta:
+        """The time after an update during which another one may keep the item's timestamp."""
+
+    def list_quotas(self) -> list[Quota]:
+        """Return the token's quotas as of its last response, without a request."""
 
     def describe(self) -> ProjectInfo:
         """Return the repository's identity and the token's rights."""
@@ -21,6 +43,9 @@ class Project(Protocol):
     def list_changes(self, since: datetime) -> list[Change]:
         """Return the issues and pull requests that were updated at or after a time, whether open or not."""
 
+    def summarize_pull_requests(self, numbers: Sequence[int]) -> dict[int, PullSummary]:
+        """Describe open pull requests with as few requests as the forge allows. The result may omit any of them."""
+
     def read_item(self, ref: ItemRef) -> Item | None:
         """Return an issue or a pull request with its comments, or None if it does not exist."""
 
@@ -29,6 +54,21 @@ class Project(Protocol):
 
     def is_writer(self, person: Person) -> bool:
         """Return whether a person, and not a bot, may push to the repository."""
+
+    def read_login(self) -> str:
+        """Return the name by which people mention the token's account."""
+
+    def find_assignment(self, ref: ItemRef, login: str) -> Labelling | None:
+        """Return the latest assignment of an issue to an account."""
+
+    def has_label(self) -> bool:
+        """Return whether people can choose OAH's label in this repository."""
+
+    def create_label(self) -> None:
+        """Create OAH's label."""
+
+    def request_review(self, ref: ItemRef, login: str) -> None:
+        """Add a person to a pull request's reviewers. This can be repeated."""
 
     def list_checks(self, revision: str) -> list[Check]:
         """Return the checks of a commit, or of a branch's tip."""
@@ -60,5 +100,9 @@ class Project(Protocol):
 class Projects(Protocol):
     """Opens repositories on GitHub, Gitea, Forgejo and GitLab."""
 
-    def connect(self, repository: GitUrl, credential: str, app_id: str | None) -> Project:
-        """Find the repository's API. With `app_id`, the credential is a GitHub App's key. Raises `AgentError`."""
+    def connect(self, repository: GitUrl, credential: str, app_id: str | None, *, is_known: bool = False) -> Project:
+        """Find the repository's API. With `app_id`, the credential is a GitHub App's key. Raises `AgentError`.
+
+        `is_known` says that the credential has worked for this repository. It is then assumed to have the API and the
+        App's installation of its owner's other repositories, which saves a new leader several requests for each.
+        """

@@ -222,7 +222,7 @@ def deploy(store_url: str, broker: Any, tmp: Path, **more: Any) -> Iterator[Depl
     }
     fields["files"] = build_session_files(fields["store"], fields["broker"], fields["blobs"], limit=1 << 20)
     fields["forges"] = ForgeAccess(
-        repositories=store.repositories,
+        watches=store.watches,
         secrets=fields["secrets"],
         projects=HttpProjects(ForgeClient(), sign=sign_rs256),
         allowed=more.pop("forge_urls", ()),

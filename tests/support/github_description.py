@@ -1,4 +1,4 @@
-"""Load the OpenAPI description that GitHub publishes."""
+"""Load the OpenAPI description and the GraphQL schema that GitHub publishes."""
 
 import json
 from pathlib import Path
@@ -6,11 +6,22 @@ from pathlib import Path
 from tests.support.real_agents import npm
 
 PACKAGE = "@octokit/openapi@24.0.0"
+GRAPHQL_PACKAGE = "@octokit/graphql-schema@16.0.0"
 
 
 def load_description():
-    cache = Path.home() / ".cache/oah-github" / PACKAGE.rpartition("@")[2]
-    path = cache / "node_modules/@octokit/openapi/generated/api.github.com.json"
+    return json.loads(_read(PACKAGE, "generated/api.github.com.json"))
+
+
+def load_graphql_schema():
+    """Return the result of the schema's introspection."""
+    return json.loads(_read(GRAPHQL_PACKAGE, "schema.json"))
+
+
+def _read(package, file):
+    name, _, version = package.rpartition("@")
+    cache = Path.home() / ".cache/oah-github" / version
+    path = cache / "node_modules" / name / file
     if not path.exists():
-        npm("install", "--no-audit", "--no-fund", "--prefix", str(cache), PACKAGE)
-    return json.loads(path.read_text())
+        npm("install", "--no-audit", "--no-fund", "--prefix", str(cache), package)
+    return path.read_text()

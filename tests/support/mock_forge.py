@@ -11,6 +11,7 @@ import re
 import threading
 import uuid
 import zlib
+from collections import Counter
 from datetime import UTC, datetime, timedelta
 from email.utils import format_datetime
 from http.server import BaseHTTPRequestHandler, HTTPServer
@@ -23,6 +24,7 @@ from oah.adapters.forge.client import ForgeClient
 from oah.adapters.forge.projects.factory import HttpProjects
 from oah.core.parsing.git_url import parse_git_url
 from tests.support.clock import ManualClock
+from tests.support.github_limits import Limits
 
 KINDS = ("github", "gitea", "gitlab")
 TOKEN = "dummy-forge-token"
@@ -45,6 +47,7 @@ class MockRepository:
         self.items, self.checks, self.logs = {}, {}, {}
         self.files, self.is_public = {}, False
         self.rights, self.writers = "admin", {"oah", "ann", "robot"}
+        self.has_label, self.pushed_at, self.branches = False, forge.clock.now(), {}
 
     @property
     def url(self):
@@ -70,6 +73,9 @@ class MockRepository:
             locked=False,
             confidential=False,
             assets=[],
+            assigned=False,
+            reviewers=[],
+            mergeability_at=None,
             refuses=False,
             comments=[],
             reviews=[],
@@ -134,6 +140,23 @@ class MockRepository:
         item.labelled = add
         return self._add(item, item.events, kind="add" if add else "remove", by=by)
 
+    def assign(self, item, by="ann"):
+        """Assign an issue to the token's account."""
+        item.assigned = True
+        return self._add(item, item.events, kind="assign", by=by)
+
+    def push_to_base(self):
+        """GitHub then changes every pull request's document, and looks for conflicts only once it is asked."""
+        self.pushed_at = self.forge.clock.now()
+        for item in self.items.values():
+            item.mergeability_at = "unasked"
+
+    def read_conflicts(self, item):
+        if item.mergeability_at == "unasked":
+            item.mergeability_at = self.forge.clock.seconds + 5
+        is_known = self.forge.kind != "github" or (item.mergeability_at or 0) <= self.forge.clock.seconds
+        return item.conflicts if is_known else None
+
     def edit(self, item, body, by=None):
         item.body = body
         self._add(item, item.events, kind="edit", by=by or item.by)
@@ -179,6 +202,8 @@ class MockForge:
         self.links_unchanged_pages = kind == "gitlab"
         """Whether a 304 has the `Link` header."""
         self.version = "1.25.5"
+        self.limits = Limits(self.clock)
+        """GitHub's limits, which all tokens share. An App's own requests for tokens have others."""
 
     def create(self, name="shop"):
         return self.repositories.setdefault(name, MockRepository(self, name))
@@ -189,7 +214,11 @@ class MockForge:
         query, sent = dict(parse_qsl(parts.query)), {"Date": format_datetime(self.clock.now(), usegmt=True)}
         self.hook("before", method, parts.path)
         paging = {}
-        status, document = self._route(method, parts.path, query, headers, body, paging)
+        resource = self._find_resource(parts.path)
+        refusal = resource and self.limits.refuse(method, resource)
+        status, more, document = refusal or (None, {}, None)
+        if not refusal:
+            status, document = self._route(method, parts.path, query, headers, body, paging)
         self.hook("after", method, parts.path)
         content = document if isinstance(document, str | bytes) else json.dumps(document, default=_format)
         content = content.encode() if isinstance(content, str) else content
@@ -203,8 +232,17 @@ class MockForge:
             address = f"https://public-name.test{parts.path}"  # A forge behind a proxy names another host.
             links = (f'<{address}?{urlencode(query | {"page": page})}>; rel="{name}"' for name, page in paging.items())
             sent["Link"] = ", ".join(links)
+        if resource and not refusal and status != 304:
+            self.limits.count(resource)
+        sent |= more | (self.limits.headers(resource) if resource else {})
         self.requests.append((method, parts.path, query, body, status))
         return status, {"Content-Type": "application/json", **sent}, content
+
+    def _find_resource(self, path):
+        """Return the quota that a request counts towards, if any."""
+        if self.kind != "github" or path.endswith(("/installation", "/access_tokens")):
+            return None
+        return "graphql" if path == "/api/graphql" else "core" if path.startswith(ROOTS["github"]) else None
 
     def _route(self, method, path, query, headers, body, paging):
         if found := re.fullmatch(r"/storage/(\w+)/(\d+)", path):
@@ -213,7 +251,7 @@ class MockForge:
             repo = self.repositories[found[1]]
             return 200, repo.logs[int(found[2]) + JOB_OFFSET].log if repo.is_public else "<!DOCTYPE html>Sign in"
         if path.endswith("/installation"):
-            return 200, {"id": 9, "permissions": self.app_permissions}
+            return 200, {"id": 9, "app_slug": "oah", "permissions": self.app_permissions}
         if path.endswith("/access_tokens"):
             self.tokens.add(token := f"ghs_dummy{next(self.ids)}")
             self.granted[token] = self.app_permissions
@@ -226,7 +264,8 @@ class MockForge:
                 else (403, {})
             )
         token = headers.get("Authorization", "").removeprefix("Bearer ")
-        files = (data for repo in self.repositories.values() for at, data in repo.files.items() if path.endswith(at))
+        with_files = self.repositories.values() if re.search("attachments/|uploads/", path) else ()
+        files = (data for repo in with_files for at, data in repo.files.items() if path.endswith(at))
         found = next(((200, each) for each in files), None)
         if found and token == FINE_GRAINED:
             return 404, {}
@@ -243,18 +282,33 @@ class MockForge:
             return 403, {"message": "Resource not accessible"}
         return None
 
+    def _query(self, query, variables):
+        if query.startswith("mutation"):
+            return {"data": {re.search(r"\{ (\w+)", query)[1]: {"clientMutationId": None}}}
+        if "name" in variables:
+            repo = self.repositories[variables["name"]]
+            wanted = re.findall(r"(\w+): pullRequest\(number: (\d+)\)", query)
+            if any(int(number) not in repo.items for _, number in wanted):
+                return {"errors": [{"type": "NOT_FOUND"}]}
+            return {"data": {"repository": {name: summarize(repo, repo.items[int(n)]) for name, n in wanted}}}
+        name, number = variables["id"].split(":")
+        edits = [each for each in self.repositories[name].items[int(number)].events if each.kind == "edit"]
+        nodes = [{"editedAt": e.at, "editor": {"login": e.by, "databaseId": USERS[e.by]}} for e in reversed(edits)]
+        return {
+            "data": {"node": {"lastEditedAt": edits[-1].at if edits else None, "userContentEdits": {"nodes": nodes}}}
+        }
+
     def _call(self, method, path, query, headers, body, paging):
         if path == "/api/graphql":
-            name, number = body["variables"]["id"].split(":")
-            edits = [each for each in self.repositories[name].items[int(number)].events if each.kind == "edit"]
-            nodes = [{"editedAt": e.at, "editor": {"login": e.by, "databaseId": USERS[e.by]}} for e in reversed(edits)]
-            issue = {"lastEditedAt": edits[-1].at if edits else None, "userContentEdits": {"nodes": nodes}}
-            return 200, {"data": {"node": issue}}
+            return 200, self._query(**body)
         root = ROOTS[self.kind]
         if self.kind == "gitea" and path == f"{root}/version":
             return 200, {"version": self.version}
+        if path == f"{root}/users":
+            return 200, [{"id": USERS[query["username"]]}]
         if found := re.fullmatch(rf"{root}/users?(?:/(\d+))?", path):
-            return 200, {"id": int(found[1] or 1), **({"bot": found[1] == str(USERS["robot"])} if found[1] else {})}
+            own = {"id": 1, "username" if self.kind == "gitlab" else "login": "oah"}
+            return 200, {"id": int(found[1]), "bot": found[1] == str(USERS["robot"])} if found[1] else own
         found = re.fullmatch(rf"{root}/(?:repos/team/|projects/team%2F)(\w+)/?(.*)", path)
         if not found or found[1] not in self.repositories:
             return 404, {}
@@ -275,6 +329,23 @@ def _format(timestamp):
     return timestamp.astimezone(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
+def summarize(repo, item):
+    """Describe a pull request in GitHub's GraphQL API."""
+    states = {"failed": "FAILURE", "passed": "SUCCESS", "pending": "PENDING"}
+    checks = repo.checks.get(item.head, {}).values()
+    counts = Counter((bool(each.log), states.get(each.state, "CANCELLED")) for each in checks)
+    contexts = {
+        field: [{"state": state, "count": count} for (kind, state), count in sorted(counts.items()) if kind == is_job]
+        for field, is_job in (("checkRunCountsByState", True), ("statusContextCountsByState", False))
+    }
+    return {
+        "number": item.number,
+        "headRefOid": item.head,
+        "mergeable": {None: "UNKNOWN", True: "CONFLICTING", False: "MERGEABLE"}[repo.read_conflicts(item)],
+        "statusCheckRollup": {"contexts": contexts} if checks else None,
+    }
+
+
 def ends(line):
     """Return the first line of a range or None, and the last line."""
     return line if isinstance(line, tuple) else (None, line)
@@ -282,6 +353,10 @@ def ends(line):
 
 def line_comments(item):
     return [each for review in item.reviews for each in review.lines]
+
+
+def assignments(item):
+    return [each for each in item.events if each.kind == "assign"]
 
 
 def labellings(item):
@@ -335,7 +410,56 @@ class Api:
         return [{"id": number} for number, each in enumerate(self.repo.checks) if each == revision]
 
     def patch(self, comment_id):
-        {c.id: c for item in self.repo.items.values() for c in item.comments}[comment_id].text = self.body["body"]
+        item, comment = {c.id: (item, c) for item in self.repo.items.values() for c in item.comments}[comment_id]
+        comment.text = self.body["body"]
+        if self.repo.forge.kind == "github":
+            self.repo.update(item)
+        return {}
+
+    def open_pulls(self):
+        return [each for each in self.repo.items.values() if each.branch and each.state == "open"]
+
+    def shared_routes(self):
+        """Return the routes for labels, and those with which a scratch repository is filled."""
+        return {
+            "GET labels": lambda: self.page([{"name": "oah"}] * self.repo.has_label),
+            "POST labels": lambda: (201, vars(self.repo).update(has_label=True) or {}),
+            "POST (?:issues|pulls|merge_requests)": self.create,
+            r"(?:PATCH|PUT) (?:issues|pulls|merge_requests)/(\d+)": self.change,
+            r"POST issues/(\d+)/labels": self.change,
+            r"POST pulls/(\d+)/requested_reviewers": lambda n: (201, self.change(n)),
+            "GET git/ref/heads/main": lambda: {"object": {"sha": "0" * 40}},
+            "POST git/refs": lambda: (201, {}),
+            "(?:POST|PUT) (?:contents/a.py|repository/commits)": self.commit,
+            "POST statuses/(.+)": lambda commit: (
+                self.repo.check(commit, self.body["context"], "failed", self.body["description"]) or {}
+            ),
+        }
+
+    def create(self):
+        body = self.body
+        branch = body.get("head") or body.get("source_branch")
+        item = self.repo.open(body["title"], body.get("body") or body["description"], "oah", branch)
+        item.head = self.repo.branches.get(branch)
+        return 201, self.item(item)
+
+    def commit(self):
+        commit = self.repo.branches[self.body.get("new_branch") or self.body["branch"]] = (
+            f"{next(self.repo.forge.ids):040x}"
+        )
+        return 201, {"id": commit, "commit": {"sha": commit}}
+
+    def change(self, number):
+        item, fields = self.repo.items[number], self.body.keys()
+        if fields & {"labels", "add_labels"}:
+            self.repo.label(item, by="oah")
+        if fields & {"assignees", "assignee_ids"}:
+            self.repo.assign(item, by="oah")
+        if fields & {"state", "state_event"}:
+            self.repo.update(item, state="closed")
+        if fields & {"reviewers", "reviewer_ids"}:
+            by_id = [login for login, each in USERS.items() if each in self.body.get("reviewer_ids", ())]
+            self.repo.update(item, reviewers=by_id or list(dict.fromkeys(item.reviewers + self.body["reviewers"])))
         return {}
 
 
@@ -347,7 +471,7 @@ class GitHub(Api):
     def routes(self):
         items, rights = self.repo.items, self.repo.rights
         permissions = {"push": rights != "read", "admin": rights == "admin"}
-        return {
+        return self.shared_routes() | {
             "GET ": lambda: {"id": self.repo.id, "default_branch": "main", "permissions": permissions},
             "GET issues": lambda: self.page(map(self.issue, self.changed("since"))),
             r"GET issues/(\d+)": lambda n: self.issue(items[n]),
@@ -425,6 +549,7 @@ class GitHub(Api):
             "updated_at": item.updated,
             "comments": len(item.comments),
             "labels": [{"name": "oah"}] if item.labelled else [],
+            "assignees": [self.user("oah")] * item.assigned,
             self.LOCKED: item.locked,
             "node_id": f"{self.repo.name}:{item.number}",
         }
@@ -433,11 +558,12 @@ class GitHub(Api):
         return self.item(item) | ({"pull_request": {"url": item.url}} if item.branch else {})
 
     def pull_request(self, item):
+        conflicts = self.repo.read_conflicts(item)
         return self.item(item) | {
             "merged": item.state == "merged",
-            "mergeable": None if item.conflicts is None else not item.conflicts,
+            "mergeable": None if conflicts is None else not conflicts,
             "head": {**self.branch(item), "sha": item.head, "repo": {"id": self.repo.id + item.fork}},
-            "base": {"ref": item.base or "main", "repo": {"id": self.repo.id}},
+            "base": {"ref": item.base or "main", "repo": {"id": self.repo.id, "pushed_at": self.repo.pushed_at}},
         }
 
     def branch(self, item):
@@ -470,6 +596,9 @@ class GitHub(Api):
 
     def events(self, item):
         yield from map(self.event, labellings(item))
+        for each in assignments(item):
+            people = {"actor": self.user("oah"), "assignee": self.user("oah"), "assigner": self.user(each.by)}
+            yield {"id": each.id, "event": "assigned", "created_at": each.at, **people}
         for each in (each for each in item.events if each.kind == "dismiss"):
             review = {"review_id": each.review.id, "state": self.review_state(each.review).lower()}
             yield {"id": each.id, "event": "review_dismissed", "created_at": each.at, "dismissed_review": review}
@@ -540,9 +669,10 @@ class Gitea(GitHub):
         shared = {
             path: handler
             for path, handler in super().routes().items()
-            if not re.search("events|check-|POST pulls", path)
+            if not re.search("events|check-|POST pulls.*comments", path)
         }
         return shared | {
+            "GET pulls": lambda: self.page(map(self.pull_request, self.open_pulls())),
             r"GET issues/(\d+)/comments": lambda n: [self.comment(each) for each in items[n].comments],
             r"GET issues/(\d+)/timeline": lambda n: self.page(self.timeline(items[n])) or None,
             r"GET pulls/(\d+)/reviews/(\d+)/comments": lambda n, review: [
@@ -570,7 +700,9 @@ class Gitea(GitHub):
         return super().item(item) | {"assets": assets, "ref": "" if item.branch else item.base or ""}
 
     def timeline(self, item):
-        events = [self.event(each) for each in item.events if each.kind not in ("edit", "dismiss")]
+        events = [self.event(each) for each in item.events if each.kind not in ("edit", "dismiss", "assign")]
+        assigned = {"type": "assignees", "assignee": self.user("oah"), "removed_assignee": False}
+        events += [self.event(each) | assigned for each in assignments(item)]
         events += [self.comment(each) | {"type": "comment"} for each in item.comments]
         return sorted(events, key=lambda each: each["id"])
 
@@ -598,7 +730,7 @@ class Gitea(GitHub):
 class GitLab(Api):
     def routes(self):
         items, item = self.repo.items, r"(?:issues|merge_requests)/(\d+)"
-        return {
+        return self.shared_routes() | {
             "GET ": lambda: {
                 "id": self.repo.id,
                 "default_branch": "main",
@@ -606,8 +738,15 @@ class GitLab(Api):
                 "visibility": "public" if self.repo.is_public else "private",
             },
             "GET (issues|merge_requests)": lambda name: self.page(
-                self.item(each) for each in self.changed("updated_after") if bool(each.branch) == (name != "issues")
+                self.item(each)
+                for each in (self.open_pulls() if "state" in self.query else self.changed("updated_after"))
+                if bool(each.branch) == (name != "issues")
             ),
+            "GET pipelines": lambda: [
+                {"id": check.id, "sha": commit, "status": check.state, "updated_at": check.at}
+                for commit in self.repo.checks
+                for check in self.checks(commit)
+            ],
             f"GET {item}": lambda n: self.item(items[n]),
             f"GET {item}/discussions": lambda n: self.readable(items[n], self.page(self.discussions(items[n]))),
             f"GET {item}/notes": lambda n: self.readable(items[n], self.page(self.notes(items[n]))),
@@ -662,6 +801,8 @@ class GitLab(Api):
             "created_at": item.created,
             "updated_at": item.updated,
             "labels": ["oah"] if item.labelled else [],
+            "assignees": [self.user("oah")] * item.assigned,
+            "reviewers": [self.user(each) for each in item.reviewers],
             "discussion_locked": item.locked,
             "source_branch": item.branch,
             "target_branch": item.base or "main",
@@ -696,6 +837,7 @@ class GitLab(Api):
         reviews = [each for each in item.reviews if each.state != "pending"]
         yield from (note(each, each.text) for each in (*item.comments, *reviews) if each.text)
         yield from (note(e, "changed the description", system=True) for e in item.events if e.kind == "edit")
+        yield from (note(each, "assigned to @oah", system=True) for each in assignments(item))
         for each in (line for review in reviews for line in review.lines):
             start, line = ends(each.line)
             position = {"new_path": each.path, "new_line": line, "line_range": {"start": {"new_line": start or line}}}
@@ -721,7 +863,7 @@ def serve(forge):
             self.end_headers()
             self.wfile.write(content)
 
-        do_GET = do_POST = do_PATCH = do_PUT = answer
+        do_GET = do_POST = do_PATCH = do_PUT = do_DELETE = answer
 
     with HTTPServer(("127.0.0.1", 0), Handler) as server:
         forge.origin = f"http://127.0.0.1:{server.server_port}"

@@ -38,6 +38,7 @@ class WatchWorld:
         self.store, self.forge, self.clock, self.ids = store, forge, forge.clock, SystemIds()
         self.telemetry, self.limits = PrometheusTelemetry(process="test", version="1"), SubmitLimits()
         self.secrets = {"GIT": TOKEN}
+        self.repository_fields = {}
         store.recovery.mint_epoch(EPOCH, over=None)
         store.access.update_workspace("default", {"defaults": {"agent": "coder"}})
         self.service = WatchService(store=store, access=self._access(), clock=self.clock, ids=self.ids, rules=RULES)
@@ -45,7 +46,7 @@ class WatchWorld:
 
     def _access(self):
         return ForgeAccess(
-            repositories=self.store.repositories,
+            watches=self.store.watches,
             secrets=SimpleNamespace(get_secret=lambda name, workspace_id: self.secrets.get(name)),
             projects=open_projects(self.forge),
             allowed=(self.forge.origin,),
@@ -54,7 +55,7 @@ class WatchWorld:
     def new_leader(self, store=None):
         """Return a poller that remembers nothing."""
         store, shared = store or self.store, {"telemetry": self.telemetry, "now": self.clock.now}
-        sessions = WatchedSessions(
+        self.sessions_service = sessions = WatchedSessions(
             store=store,
             broker=Mock(),
             clock=self.clock,
@@ -64,23 +65,22 @@ class WatchWorld:
             limits=self.limits,
             reader=SessionReader(store=store, dispatch_state=DispatchState),
         )
-        reconcile = ThreadReconciler(threads=store.watch_threads, sessions=sessions, console_url="http://oah", **shared)
+        shared |= {"threads": store.watch_threads, "access": self._access()}
+        reconcile = ThreadReconciler(sessions=sessions, console_url="http://oah", **shared)
         return WatchPoller(
             watches=store.watches,
-            threads=store.watch_threads,
-            access=self._access(),
             build_reconciler=lambda: reconcile,
             interval=timedelta(seconds=30),
             **shared,
         )
 
-    def store_repository(self, repo, name=None):
-        fields = {"url": repo.url, "secret": "GIT"}
+    def store_repository(self, repo, name=None, **fields):
+        fields = {"url": repo.url, "secret": "GIT", **self.repository_fields, **fields}
         self.store.repositories.put_repository(DEFAULT_WORKSPACE, name or repo.name, fields, by="test")
 
     def watch(self, repo, **options):
         self.store_repository(repo)
-        return self.service.start(DEFAULT_WORKSPACE, repo.name, WatchSpec.parse(options), by="test")
+        return self.service.start(DEFAULT_WORKSPACE, repo.name, WatchSpec.parse(options), by="test").watch
 
     def poll(self, times=1, seconds=30):
         for _ in range(times):

@@ -1,21 +1,25 @@
-"""GitHub's published description has every request of a watch, and every field of the mock's responses."""
+"""GitHub's published description and schema have every request of a watch, and every field of the mock's responses."""
 
 import json
 import re
 from urllib.parse import urlsplit
 
+import graphql
 import jsonschema_rs
 import pytest
 
-from oah.core.model.forge import Line
-from tests.support.github_description import load_description
-from tests.support.mock_forge import FINE_GRAINED, MockForge, connect, in_process
+from oah.adapters.forge.pull_requests import HttpForge
+from oah.core.model.forge import ItemKind, ItemRef, Line
+from oah.core.parsing.git_url import parse_git_url
+from tests.support.github_description import load_description, load_graphql_schema
+from tests.support.mock_forge import FINE_GRAINED, TOKEN, MockForge, connect, in_process
 
 
 def exercise(forge):
     repo = forge.create()
     issue, pull = repo.open(), repo.open(branch="oah/s")
     repo.label(issue)
+    repo.assign(issue)
     repo.dismiss(pull, repo.review(pull, "Almost", [("a.py", 3, "Rename")]))
     repo.check("main", "tests", "failed", log="The end")
     repo.check("main", "slow", "hung", log="Waiting")
@@ -29,6 +33,9 @@ def exercise(forge):
     project.post_on_line(change.ref, Line("a.py", 3, pull.head), "Remark")
     project.post_in_discussion(change.ref, str(pull.reviews[0].lines[0].id), "Reply")
     project.read_item(change.ref)
+    project.request_review(change.ref, "ann")
+    project.create_label()
+    assert project.has_label()
     connect(repo, FINE_GRAINED).list_checks("main")
 
 
@@ -84,4 +91,37 @@ def test_requests_and_mock_responses_match_the_published_description(monkeypatch
         if "content" in response:
             schema = response["content"]["application/json"]["schema"]
             assert find_unknown(description, schema, json.loads(content)) == set(), template
-    assert len(used) == 20, sorted(used)
+    assert len(used) == 23, sorted(used)
+
+
+@pytest.mark.timeout(900)
+def test_graphql_queries_and_mock_responses_match_the_published_schema(monkeypatch):
+    forge = in_process(MockForge("github"), monkeypatch)
+    repo = forge.create()
+    issue, pull = repo.open(), repo.open(branch="oah/s")
+    repo.edit(issue, "Edited")
+    for state in ("failed", "passed", "pending"):
+        repo.check(pull.head, f"job {state}", state, log="-")
+        repo.check(pull.head, state, state)
+    project, publisher = connect(repo), HttpForge(sign=None)
+    project.list_revisions(project.read_item(ItemRef(ItemKind.ISSUE, issue.number)))
+    project.summarize_pull_requests([pull.number, repo.open(branch="other").number])
+    for draft in (True, False):
+        publisher._set_github_draft(publisher.detect(parse_git_url(repo.url), TOKEN), TOKEN, "id", draft=draft)
+
+    introspection = load_graphql_schema()
+    schema = graphql.build_client_schema(introspection.get("data", introspection), assume_valid=True)
+    bodies = [body for _, path, _, body, _ in forge.requests if path == "/api/graphql"]
+    assert len(bodies) == 4
+    for body in bodies:
+        data = json.loads(forge.answer("POST", "/api/graphql", {"Authorization": TOKEN}, body)[2])["data"]
+        # Executing a query on the mock's response validates both, and returns the response only if it has their shape.
+        result = graphql.graphql_sync(
+            schema,
+            body["query"],
+            root_value=data,
+            variable_values=body["variables"],
+            field_resolver=lambda source, info, **_: source[info.path.key],
+            type_resolver=lambda value, *_: "User" if "login" in value else "Issue",
+        )
+        assert (result.errors, result.data) == (None, data)

@@ -21,6 +21,8 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Any, NamedTuple
 from urllib.parse import urljoin, urlsplit
 
+from oah.adapters.forge.quotas import Quotas
+from oah.core.model.forge import Quota
 from oah.core.parsing.retry_after import parse_http_date, parse_retry_after
 from oah.errors import AgentError
 from oah.ports.repositories import RetryLater
@@ -83,6 +85,7 @@ class ForgeClient:
         self._backoff_seconds: dict[tuple[str, bytes], float] = {}
         self._refusals: dict[tuple[str, bytes], set[int]] = {}
         self._cache = _ResponseCache()
+        self._quotas = Quotas(monotonic)
 
     @cached_property
     def _connections(self) -> Connections:
@@ -134,6 +137,7 @@ class ForgeClient:
         for _ in range(_MAX_REDIRECTS):
             with self._connections.open(token, method, url, body, headers) as response:
                 status = response.status_code
+                self._quotas.record(key, response.headers)
                 if response.is_success or (status == 304 and headers):
                     self._backoff_seconds.pop(key, None)
                     return Response(status, response.headers, _read(response, _MAX_RESPONSE_BYTES))
@@ -147,13 +151,18 @@ class ForgeClient:
             url = _follow(url, response.headers.get("Location", ""))
         raise AgentError(f"{url} redirects too often", code="pull_request_failed")
 
+    def list_quotas(self, token: str, url: str) -> list[Quota]:
+        """Return the quotas that the forge at `url` has last reported for a token."""
+        return self._quotas.find((urlsplit(url).netloc, _digest(token)))
+
     def take_refusals(self, token: str, url: str) -> set[int]:
         """Return the statuses with which the forge at `url` has refused a token since the last call."""
         return self._refusals.pop((urlsplit(url).netloc, _digest(token)), set())
 
     def pass_on_wait(self, token: str, url: str, *, successor: str) -> None:
-        """Make a token wait for the rate limit of the one that it replaces."""
+        """Give a token the quotas and the wait of the one that it replaces."""
         host = urlsplit(url).netloc
+        self._quotas.pass_on((host, _digest(token)), (host, _digest(successor)))
         for waits in (self._limited_until, self._backoff_seconds):
             if (wait := waits.get((host, _digest(token)))) is not None:
                 waits[host, _digest(successor)] = wait

@@ -27,12 +27,17 @@ class _App:
     id: str
     key: str = field(repr=False)
 
+    @property
+    def digest(self) -> bytes:
+        return hashlib.sha256(f"{self.id} {self.key}".encode()).digest()
+
 
 @dataclass(frozen=True, slots=True)
 class _Installation:
     """An installation as the forge described it at `read_at`. `url` is its address in the API."""
 
     url: str
+    slug: str
     permissions: object
     read_at: float
 
@@ -75,9 +80,13 @@ class AppTokens:
                 hint="check the App's ID and private key, and that it is installed on the repository",
             ) from None
 
+    def get_slug(self, repository_url: str, app_id: str, key: str) -> str:
+        """Return the name of an App for which `get` has returned this repository's token."""
+        return self._installations[repository_url, _App(app_id, key).digest].slug
+
     def _get(self, repository_url: str, app: _App, reuse_seconds: float) -> str:
         """Keep a token after a 403 unless the permissions have changed, because a new one invalidates every `ETag`."""
-        owner = hashlib.sha256(f"{app.id} {app.key}".encode()).digest()
+        owner = app.digest
         now = self._now()
         known = installation = self._installations.get((repository_url, owner))
         refusals = set() if known is None else self._take_refusals(known, owner)
@@ -108,7 +117,7 @@ class AppTokens:
     def _read_installation(self, repository_url: str, app: _App) -> _Installation:
         found = self._call_as(app, "GET", f"{repository_url}/installation")
         url = f"{repository_url.partition('/repos/')[0]}/app/installations/{int(found['id'])}"
-        return _Installation(url, found.get("permissions"), self._now())
+        return _Installation(url, str(found.get("app_slug", "")), found.get("permissions"), self._now())
 
     def _can_read(self, token: _Token, repository_url: str) -> bool:
         """Return whether a token covers a repository, which may have joined the installation after it was issued."""

@@ -413,6 +413,18 @@ _EXTERNAL_IO = (
         "Watched repositories, by the result of their last poll (leader)",
         state=of("ok", "failing"),
     ),
+    gauge(
+        "oah_watch_delay_seconds",
+        "Longest time since the changes of an active or a quiet watched repository were listed (leader)",
+        activity=of("active", "quiet"),
+    ),
+    gauge(
+        "oah_forge_quota_remaining",
+        "Requests left in the current period for the watched repositories of one host and owner (leader)",
+        account=None,
+        resource=None,
+    ),
+    counter("oah_watch_surveys_failed_total", "Failed surveys, after which each pull request is read (leader)"),
     counter("oah_watch_attachments_failed_total", "Attachments that a watched run did not get (leader)"),
     counter("oah_watch_polls_total", "Polls of watched repositories (leader)", outcome=of("ok", "failed")),
     counter(

@@ -10,6 +10,7 @@ from sqlalchemy import delete, select, update
 
 from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
 from oah.adapters.sql.db.transaction import Repository
+from oah.adapters.sql.pull_requests import record_opening
 from oah.adapters.sql.schema.results import repositories
 from oah.adapters.sql.schema.runs import runs, sessions
 from oah.core.model.ids import SessionId, WorkspaceId
@@ -86,7 +87,11 @@ class GitDefinitionRepository(Repository):
         is_active = attempt.where(runs.c.status.in_(("running", "waiting_tool"))).exists()
         statement = update(sessions).where(sessions.c.id == fence.session_id, is_active)
         with self._transaction([fence.session_id]) as transaction:
-            return bool(transaction.connection.execute(statement.values(checkout=asdict(checkout))).rowcount)
+            if not transaction.connection.execute(statement.values(checkout=asdict(checkout))).rowcount:
+                return False
+            if checkout.pull_request_url is not None:
+                record_opening(transaction, fence, checkout.pull_request_url)
+            return True
 
     def last_session_diff(self, session_id: SessionId) -> DiffSummary | None:
         """Return the whole change as the latest run captured it."""

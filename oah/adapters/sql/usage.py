@@ -18,13 +18,14 @@ from oah.adapters.sql.db.rows import decode_description, session_from_row
 from oah.adapters.sql.db.text import sanitize_json
 from oah.adapters.sql.db.transaction import Repository, Transaction
 from oah.adapters.sql.db.usage_metrics import RecordedUsage
+from oah.adapters.sql.pull_requests import count_outcomes
 from oah.adapters.sql.schema.results import budgets, provider_holds
 from oah.adapters.sql.schema.runs import run_attempts, runs, sessions, workspaces
-from oah.adapters.sql.workspace_usage import add_to_today, sum_by_actor, sum_by_agent
+from oah.adapters.sql.workspace_usage import add_to_today, sum_by_actor, sum_by_agent, sum_by_repository
 from oah.core.model.budget import Budget, BudgetPeriod, BudgetStatus
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.report import report_from_dict, usage_from_dict
-from oah.core.model.usage import UNKNOWN_USAGE, Usage, UsageChange, sum_usage
+from oah.core.model.usage import UNKNOWN_USAGE, RepositoryUsage, Usage, UsageChange, sum_usage
 from oah.core.model.usage_limit import UsageLimit
 from oah.ports.store.types import RunFence, Settlement
 
@@ -48,6 +49,21 @@ class UsageRepository(Repository):
         """Return each actor's totals per agent profile. Child runs count for the actor of their first ancestor."""
         with self._database.read() as connection:
             return sum_by_actor(connection, workspace_id, since or date.min, until or date.max)
+
+    def usage_by_repository(
+        self, workspace_id: WorkspaceId, *, since: date | None, until: date | None, actor: str | None
+    ) -> Mapping[str, RepositoryUsage]:
+        """Return each repository's totals and pull requests, for one actor or for all, ordered by name."""
+        scope = (workspace_id, since or date.min, until or date.max, actor)
+        with self._database.read() as connection:
+            totals = sum_by_repository(connection, *scope)
+            counts = count_outcomes(connection, *scope)
+        return {
+            name: RepositoryUsage(
+                totals.get(name, UNKNOWN_USAGE), counts[name, "opened"], counts[name, "merged"], counts[name, "closed"]
+            )
+            for name in sorted({*totals, *(name for name, _ in counts)})
+        }
 
     def get_budget(self, workspace_id: WorkspaceId) -> BudgetStatus | None:
         """Return the workspace's budget, or None if it has none."""
@@ -192,7 +208,7 @@ def _add_to_totals(transaction: Transaction, spent: Sequence[tuple[RunFence, Usa
         connection.execute(
             update(sessions).filter_by(id=session.id).values(usage=asdict(change.apply_to(session.usage)))
         )
-        add_to_today(transaction, session.workspace_id, agent, change, fence.run_id)
+        add_to_today(transaction, session, change, fence.run_id)
         workspace = connection.execute(select(workspaces.c.name).filter_by(id=session.workspace_id)).scalar_one()
         used_model = model or session.options.get("model") or "default"
         transaction.recorded_usage.append(RecordedUsage(workspace, agent, used_model, change.added))

@@ -1,4 +1,4 @@
-"""Keep each workspace's usage per UTC day, agent profile and actor.
+"""Keep each workspace's usage per UTC day, agent profile, actor and repository.
 
 Tokens without a price are also counted in a companion row, as its `input_tokens`. Its key names no real workspace, so
 releases that do not know these rows never add them to a total.
@@ -7,17 +7,19 @@ releases that do not know these rows never add them to a total.
 from __future__ import annotations
 
 from dataclasses import asdict
-from datetime import UTC, date
+from datetime import UTC, date, datetime
 
 from sqlalchemy import BigInteger, Connection, Table, and_, case, cast, func, select
 
 from oah.adapters.sql.columns import now
 from oah.adapters.sql.db.transaction import Transaction
-from oah.adapters.sql.schema.results import actor_usage, workspace_usage
+from oah.adapters.sql.schema.results import actor_usage, repository_usage, workspace_usage
 from oah.adapters.sql.schema.runs import runs
-from oah.core.model.actor import find_run
+from oah.core.model.actor import UNKNOWN, find_run
 from oah.core.model.ids import RunId, WorkspaceId
 from oah.core.model.report import usage_from_dict
+from oah.core.model.repository import GitRepository
+from oah.core.model.session import Session
 from oah.core.model.usage import Usage, UsageChange
 from oah.core.policy.runs.children import MAX_TREE_DEPTH
 
@@ -25,23 +27,35 @@ _AMOUNTS = ("input_tokens", "output_tokens", "cached_tokens", "cost_usd")
 _COMPANION = "{}/unpriced"
 
 
-def add_to_today(
-    transaction: Transaction, workspace_id: WorkspaceId, agent: str, change: UsageChange, run_id: RunId
-) -> None:
+def read_today(connection: Connection) -> date:
+    """Return the database's current UTC day."""
+    timestamp: datetime = connection.execute(select(now())).scalar_one()
+    return timestamp.astimezone(UTC).date()
+
+
+def add_to_today(transaction: Transaction, session: Session, change: UsageChange, run_id: RunId) -> None:
     """Add a run's usage to the totals of the database's current day."""
-    today = transaction.connection.execute(select(now())).scalar_one().astimezone(UTC).date()
-    key = {"workspace_id": workspace_id, "day": today, "agent": agent}
+    today = read_today(transaction.connection)
+    key = {"workspace_id": session.workspace_id, "day": today, "agent": session.lane.profile}
     known = {name: value for name, value in asdict(change.added).items() if name in _AMOUNTS and value is not None}
     _add_to_row(transaction, workspace_usage, key, known)
     if change.unpriced_tokens:
-        companion = {**key, "workspace_id": _COMPANION.format(workspace_id)}
+        companion = {**key, "workspace_id": _COMPANION.format(session.workspace_id)}
         _add_to_row(transaction, workspace_usage, companion, {"input_tokens": change.unpriced_tokens})
-    if actor := _find_responsible_actor(transaction.connection, run_id):
-        amounts = {**known, "unpriced_tokens": change.unpriced_tokens}
+    amounts = {**known, "unpriced_tokens": change.unpriced_tokens}
+    if actor := find_responsible_actor(transaction.connection, run_id):
         _add_to_row(transaction, actor_usage, {**key, "actor": actor}, amounts)
+    if session.repository is not None:
+        part = {**key, "repository": name_repository(session.repository), "actor": actor or UNKNOWN}
+        _add_to_row(transaction, repository_usage, part, amounts)
 
 
-def _find_responsible_actor(connection: Connection, run_id: RunId) -> str | None:
+def name_repository(repository: GitRepository) -> str:
+    """Return the name under which a repository's usage and pull requests are counted."""
+    return repository.name or repository.url
+
+
+def find_responsible_actor(connection: Connection, run_id: RunId) -> str | None:
     """Return a run's actor. A run that an agent has submitted counts for the actor of that agent's run."""
     actor: str | None = None
     for _ in range(MAX_TREE_DEPTH + 1):
@@ -64,6 +78,19 @@ def sum_by_actor(
     for row in connection.execute(statement.group_by(c.actor, c.agent).order_by(c.actor, c.agent)):
         totals.setdefault(row.actor, {})[row.agent] = usage_from_dict(row._asdict()).with_unpriced(row.unpriced_tokens)
     return totals
+
+
+def sum_by_repository(
+    connection: Connection, workspace_id: WorkspaceId, since: date, until: date, actor: str | None
+) -> dict[str, Usage]:
+    """Return each repository's totals between two days, both included, for one actor or for all."""
+    c = repository_usage.c
+    sums = [cast(func.sum(c[name]), c[name].type).label(name) for name in (*_AMOUNTS, "unpriced_tokens")]
+    statement = select(c.repository, *sums).where(c.workspace_id == workspace_id, c.day.between(since, until))
+    if actor is not None:
+        statement = statement.where(c.actor == actor)
+    rows = connection.execute(statement.group_by(c.repository))
+    return {row.repository: usage_from_dict(row._asdict()).with_unpriced(row.unpriced_tokens) for row in rows}
 
 
 def sum_by_agent(connection: Connection, workspace_id: WorkspaceId, since: date, until: date) -> dict[str, Usage]:

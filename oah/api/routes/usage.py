@@ -18,7 +18,7 @@ from oah.api.schemas.results import usage_document
 from oah.api.state import ApiState, ApiStateDep
 from oah.core import documents
 from oah.core.model.budget import Budget, BudgetPeriod, BudgetStatus
-from oah.core.model.usage import sum_usage
+from oah.core.model.usage import RepositoryUsage, sum_usage
 from oah.core.model.workspace import Scope
 from oah.core.policy.monitoring.attribution import add_unattributed
 from oah.core.specs.base import Body
@@ -64,12 +64,14 @@ def get_workspace_usage(
     if actor is not None:
         by_agent = by_actor.get(actor, {})
         by_actor = {actor: by_agent} if by_agent else {}
+    by_repository = store.usage.usage_by_repository(workspace_id, since=since, until=until, actor=actor)
     return json_response(
         {
             "workspace_id": workspace_id,
             "usage": usage_document(sum_usage(by_agent.values())),
             "agents": {agent: usage_document(usage) for agent, usage in by_agent.items()},
             "actors": {name: usage_document(sum_usage(each.values())) for name, each in by_actor.items()},
+            "repositories": {name: _repository_document(each) for name, each in by_repository.items()},
             "budget": _budget_status_document(store.usage.get_budget(workspace_id)),
         }
     )
@@ -100,6 +102,16 @@ def _replace_budget(state: ApiState, caller: Principal, workspace: str, budget: 
     status = store.usage.set_budget(workspace_id, budget, by=caller.actor)
     try_sync_limits(store.pauses, store.access, state.context.broker, state.epoch())
     return json_response({"workspace_id": workspace_id, "budget": _budget_status_document(status)})
+
+
+def _repository_document(totals: RepositoryUsage) -> documents.RepositoryUsage:
+    return {
+        "usage": usage_document(totals.usage),
+        "opened": totals.opened,
+        "merged": totals.merged,
+        "closed": totals.closed,
+        "cost_per_merge_usd": totals.cost_per_merge,
+    }
 
 
 def _budget_status_document(status: BudgetStatus | None) -> documents.Budget | None:

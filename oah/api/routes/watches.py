@@ -34,8 +34,10 @@ def watch_repository(
     """Verify a repository's token and start watching it, or replace the options of its watch."""
     service = _build_service(state)
     workspace_id = workspaces.resolve(service.store.access, workspace, caller.workspace_id)
-    watch = service.start(workspace_id, admission.validate_name(name, field_name="name"), body, by=caller.actor)
-    return json_response(_document(watch, service.list_warnings(watch)))
+    watch, has_label = service.start(
+        workspace_id, admission.validate_name(name, field_name="name"), body, by=caller.actor
+    )
+    return json_response({**_document(watch, service.list_warnings(watch)), "has_label": has_label})
 
 
 @router.delete("/repositories/{name}/watch", **returns(documents.Watch), **needs_scope(Scope.MANAGE))
@@ -58,7 +60,7 @@ def list_watches(state: ApiStateDep, caller: Caller, workspace: Filter = None) -
 
 @webhook_router.post(WEBHOOK_PATH)
 async def receive_webhook(watch_id: str, request: Request, state: ApiStateDep) -> Response:
-    """Bring the next poll of a repository forward."""
+    """Have the repository and the item that a forge's delivery names read sooner."""
     admission.validate_name(watch_id, field_name="watch")
     service = _build_service(state)
     await run_in_threadpool(service.receive_webhook, watch_id, request.headers, await request.body())
@@ -84,6 +86,8 @@ def _document(watch: Watch, warnings: list[str]) -> documents.Watch:
         "session": dict(watch.session),
         "run": dict(watch.run),
         "approvals": watch.approvals,
+        "mentions": watch.mentions_since is not None,
+        "has_label": None,
         "users": list(watch.users),
         "webhook_secret": watch.webhook_secret,
         "webhook_path": WEBHOOK_PATH.format(watch_id=watch.id) if watch.webhook_secret else None,

@@ -96,6 +96,7 @@ from oah.core.documents.results import (
     FileEntry,
     FileWarning,
     Publication,
+    RepositoryUsage,
     Usage,
     WorkspaceBudget,
     WorkspaceUsage,
@@ -286,6 +287,7 @@ __all__ = [
     "WorkerProtection",
     "Workspace",
     "WorkspaceBudget",
+    "RepositoryUsage",
     "WorkspaceUsage",
     "Worktree",
 ]

@@ -105,12 +105,23 @@ class WorkspaceBudget(TypedDict):
     budget: Annotated[Budget | None, "The budget; null if there is none."]
 
 
+class RepositoryUsage(TypedDict):
+    """The usage of a repository's sessions, and their pull requests. Only a watch sees merges and closings."""
+
+    usage: Annotated[Usage, "The total."]
+    opened: Annotated[int, "Pull requests that were opened in the range of days."]
+    merged: Annotated[int, "Pull requests that were merged in it."]
+    closed: Annotated[int, "Pull requests that were closed in it without a merge."]
+    cost_per_merge_usd: Annotated[float | None, "The whole cost divided by `merged`."]
+
+
 class WorkspaceUsage(WorkspaceBudget):
     """A workspace's usage in a range of days, and its budget."""
 
     usage: Annotated[Usage, "The total."]
     agents: Annotated[dict[str, Usage], "Totals per agent profile."]
     actors: Annotated[dict[str, Usage], "Totals per actor, including the children of its runs."]
+    repositories: Annotated[dict[str, RepositoryUsage], "Totals and pull requests per stored name or URL."]
 
 
 class FileEntry(TypedDict):

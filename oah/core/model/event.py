@@ -60,6 +60,8 @@ class EventType(StrEnum):
     """The session's files differ from those that its last run left. `warnings` says how."""
     RUN_AGENT = "run.agent"
     """An attempt's agent was started. The event says whether it resumed or started fresh, and why."""
+    PULL_REQUEST_OPENED = "pull_request.opened"
+    """The run opened a pull request, whose address is `url`."""
     TERMINAL_ATTACHED = "terminal.attached"
     """A user attached to the terminal with write access."""
     TERMINAL_TAKEN_OVER = "terminal.taken_over"

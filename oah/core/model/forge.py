@@ -17,10 +17,11 @@ class ItemKind(StrEnum):
 
 @dataclass(frozen=True, slots=True, order=True)
 class ItemRef:
-    """Identifies an issue or a pull request in a repository."""
+    """Identifies an issue or a pull request. `repository` is a path, and is empty for the watched repository."""
 
     kind: ItemKind
     number: int
+    repository: str = ""
 
     @property
     def is_issue(self) -> bool:
@@ -28,7 +29,8 @@ class ItemRef:
         return self.kind is ItemKind.ISSUE
 
     def __str__(self) -> str:
-        return f"{'issue' if self.is_issue else 'pull request'} {self.number}"
+        name = f"{'issue' if self.is_issue else 'pull request'} {self.number}"
+        return f"{name} of `{self.repository}`" if self.repository else name
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,6 +58,25 @@ class ProjectInfo:
     now: datetime
     may_write: bool
     sees_permissions: bool
+
+
+@dataclass(frozen=True, slots=True)
+class Quota:
+    """A token's remaining requests. `resource` is `core`, or `graphql` for GitHub's separate quota."""
+
+    resource: str
+    limit: int
+    remaining: int
+    resets_at: datetime
+
+
+@dataclass(frozen=True, slots=True)
+class PullSummary:
+    """The parts of a pull request that change without updating it. `checks` is any text that changes with them."""
+
+    head: str
+    checks: str
+    conflicts: bool | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,6 +121,7 @@ class Comment:
         attachments: The files that the forge lists below the text. The text can link to others.
         is_resolved: Whether a person has marked it as resolved, so that it is no longer a request.
         literal_tags: As in `Item`.
+        addressee: OAH's login, if a mention of it in this comment is a request.
     """
 
     id: int
@@ -117,6 +139,7 @@ class Comment:
     attachments: tuple[Attachment, ...] = ()
     is_resolved: bool = False
     literal_tags: frozenset[str] = frozenset()
+    addressee: str = ""
 
     @property
     def key(self) -> str:
@@ -126,7 +149,7 @@ class Comment:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Labelling:
-    """The latest addition of OAH's label."""
+    """The latest addition of OAH's label, or the latest assignment to its account."""
 
     id: int
     author: Person
@@ -147,6 +170,8 @@ class Item:
 
     Attributes:
         labelling: Set only while the item has OAH's label.
+        assignment: Set only while an issue is assigned to OAH's account, and if the watch takes that as a request.
+        addressee: As in `Comment`, for the description.
         base: A pull request's target, or the branch that an issue on Gitea names.
         head: The commit at the tip of a pull request's `branch`.
         conflicts: Whether the pull request conflicts with `base`, or None if the forge does not know yet.
@@ -167,6 +192,9 @@ class Item:
     is_locked: bool = False
     has_label: bool = False
     labelling: Labelling | None = None
+    assignees: tuple[str, ...] = ()
+    assignment: Labelling | None = None
+    addressee: str = ""
     branch: str = ""
     base: str = ""
     head: str = ""

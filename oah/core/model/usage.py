@@ -106,6 +106,21 @@ class UsageChange:
         return (total + self.added).with_unpriced(total.count_unpriced() + self.unpriced_tokens)
 
 
+@dataclass(frozen=True, slots=True)
+class RepositoryUsage:
+    """The usage of a repository's sessions in a period, and their pull requests that were opened or ended in it."""
+
+    usage: Usage
+    opened: int
+    merged: int
+    closed: int
+
+    @property
+    def cost_per_merge(self) -> float | None:
+        """The whole cost, including that of answers and rejected work, divided by the merges."""
+        return self.usage.cost_usd / self.merged if self.merged and self.usage.cost_usd is not None else None
+
+
 def sum_usage(parts: Collection[Usage]) -> Usage:
     """Add up the usage of separate requests, runs or agents, some of which may have no cost."""
     return sum(parts, UNKNOWN_USAGE).with_unpriced(sum(part.count_unpriced() for part in parts))

@@ -16,6 +16,8 @@ from oah.core.model.usage import UNKNOWN_USAGE, Usage
 
 LABEL = "oah"
 """The forge's label that starts work on an issue."""
+LABEL_COLOR = "4f46e5"
+LABEL_DESCRIPTION = "Ask OAH to resolve this issue"
 RUN_METADATA_KEY = "oah.watch"
 """Marks a run that the forge asked for. Its value says who asked, and where."""
 REPOSITORY_LABEL = "oah.repository"
@@ -34,6 +36,12 @@ def read_pull_request_number(url: str | None) -> int | None:
     return int(number) if number.isdecimal() else None
 
 
+def read_requester(actor: str | None) -> str | None:
+    """Return the login in an actor of the form `watch:REPOSITORY:LOGIN`."""
+    parts = (actor or "").split(":")
+    return parts[-1] if parts[0] == "watch" and len(parts) > 2 else None
+
+
 def read_issue_number(labels: Mapping[str, str]) -> int | None:
     """Return the issue that a session with these labels resolves."""
     number = labels.get(ISSUE_LABEL, "")
@@ -50,9 +58,10 @@ class Watch:
         run: The limits of each run.
         approvals: Whether a comment can approve a tool call.
         users: The only logins that may instruct the agent. If empty, the forge's writers may.
+        mentions_since: The forge's time from which a mention or an assignment is a request, if it is one.
         since: The forge's time when watching began. Earlier events are ignored.
         cursor: The forge's time of the newest update that was handled.
-        woken: Whether a webhook has arrived since the last poll began.
+        woken: Whether a webhook that names no item has arrived since the last poll began.
     """
 
     id: str
@@ -64,11 +73,17 @@ class Watch:
     approvals: bool = False
     users: tuple[str, ...] = ()
     webhook_secret: str | None = None
+    mentions_since: datetime | None = None
     since: datetime
     cursor: datetime
     polled_at: datetime | None = None
     woken: bool = False
     error: str | None = None
+
+    @property
+    def forge(self) -> str:
+        """The origin of the repository's forge."""
+        return self.project.partition("#")[0]
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,13 +132,38 @@ class Review:
     commit: str
 
 
+@dataclass(frozen=True, slots=True)
+class Seen:
+    """The state that the last read of an item has covered.
+
+    Attributes:
+        local_state: A digest of the session and the linked thread, or None if the thread was new.
+        head: A pull request's head commit, and `base` its target. A webhook names these instead of the item.
+        summary: A digest of the survey's result, if a survey has caused the read.
+    """
+
+    local_state: str | None
+    head: str
+    base: str
+    summary: str | None
+
+
+@dataclass(frozen=True, slots=True)
+class SessionMark:
+    """A cheap description of a session, which changes whenever anything happens in it."""
+
+    state: str
+    last_event: int
+    is_busy: bool
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Thread:
     """OAH's record of one issue or pull request. An issue and its pull request share a session.
 
     Attributes:
         version: The number of times that it was saved. Each save compares it.
-        active: Whether it is polled even if the forge reports no update.
+        active: Whether OAH follows its session, even if the forge reports no update.
         created: Whether watching created the session, and so must close it.
         own: Whether OAH opened the pull request, so that reviews, checks and conflicts start runs.
         labelled: Whether the label started work, so that its removal stops the work.
@@ -143,8 +183,10 @@ class Thread:
         base: The branch of a writer's last `/oah base` on an issue. It outlives the session too.
         omissions: The texts and files that the run's agent did not get, which its reply names.
         reply_in: The review thread in which the run's reply belongs.
+        discussions: The review thread of each line comment that the run answers, by the comment's number.
         stopped_at: The forge's time of the last `/oah stop`.
         lifted_stop: The value of `stopped_at` when a writer last asked for work.
+        reviewer: The login of the person whose review OAH still has to request.
     """
 
     ref: ItemRef
@@ -172,11 +214,14 @@ class Thread:
     approved: Description | None = None
     omissions: tuple[str, ...] = ()
     reply_in: str | None = None
+    discussions: Mapping[str, str] = field(default_factory=dict)
     unfinished: Unfinished | None = None
     orders: tuple[Order, ...] = ()
     stopped_at: datetime | None = None
     lifted_stop: datetime | None = None
     review: Review | None = None
+    reviewer: str | None = None
+    seen: Seen | None = None
 
     @property
     def linked_ref(self) -> ItemRef | None:
@@ -199,7 +244,8 @@ class Thread:
 class Proposal:
     """An open session's branch, and the number of its pull request once that is recorded.
 
-    `own` is false if the session continues a person's pull request. `created` is as in `Thread`.
+    `own` is false if the session continues a person's pull request. `created` is as in `Thread`. `actor` has
+    started the session.
     """
 
     session_id: SessionId
@@ -207,6 +253,7 @@ class Proposal:
     number: int | None
     own: bool
     created: bool = False
+    actor: str | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

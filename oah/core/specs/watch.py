@@ -41,6 +41,11 @@ class WatchSpec(Body):
     users: list[Annotated[str, Field(pattern=r"^[A-Za-z0-9_.-]{1,255}$")]] = Field(
         default=[], max_length=1_000, description="The only logins that may instruct the agent. Default: all writers."
     )
+    mentions: bool = Field(
+        default=False, description="Take a mention of the token's account, or an assignment to it, as a request."
+    )
+    create_label: bool = Field(default=False, description="Create the label `oah` on the forge if it is missing.")
     webhook_secret: SecretName | None = Field(
-        default=None, description="Secret with which the forge signs a webhook that brings the next poll forward."
+        default=None,
+        description="Secret that signs the forge's webhook, which may be a whole organisation's.",
     )

@@ -11,7 +11,7 @@ from oah.core.model.budget import Budget, BudgetStatus
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.session_file import Upload
 from oah.core.model.step import StepReport
-from oah.core.model.usage import Usage
+from oah.core.model.usage import RepositoryUsage, Usage
 from oah.core.model.usage_limit import UsageLimit
 from oah.ports.store.types import RunFence
 
@@ -48,6 +48,12 @@ class UsageStore(Protocol):
         self, workspace_id: WorkspaceId, *, since: date | None = None, until: date | None = None
     ) -> Mapping[str, Mapping[str, Usage]]:
         """Return each actor's totals per agent profile. Child runs count for the actor of their first ancestor."""
+        ...
+
+    def usage_by_repository(
+        self, workspace_id: WorkspaceId, *, since: date | None, until: date | None, actor: str | None
+    ) -> Mapping[str, RepositoryUsage]:
+        """Return each repository's totals and pull requests, for one actor or for all, ordered by name."""
         ...
 
     def get_budget(self, workspace_id: WorkspaceId) -> BudgetStatus | None:

@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime
-from typing import Protocol
+from typing import Any, Protocol
 
 from oah.core.model.forge import ItemRef
 from oah.core.model.ids import WorkspaceId
 from oah.core.model.session import Session
 from oah.core.model.session_file import Upload
-from oah.core.model.watch import Proposal, Thread, Watch
+from oah.core.model.watch import Proposal, SessionMark, Thread, Watch
 from oah.ports.store.types import AcceptedRun, NewRun, SubmitLimits
 
 
@@ -32,8 +32,20 @@ class WatchStore(Protocol):
     def find_watch(self, watch_id: str) -> Watch | None:
         """Return a watch, if it exists."""
 
+    def find_by_project(self, project: str) -> Watch | None:
+        """Return the watch of a forge's repository, if it has one."""
+
+    def find_repository(self, workspace_id: WorkspaceId, name: str) -> Mapping[str, Any] | None:
+        """Return the fields of one stored repository, if it exists."""
+
     def wake(self, watch_id: str) -> None:
-        """Ask for an early poll."""
+        """Ask for an early poll and survey."""
+
+    def name_items(self, watch_id: str, refs: Collection[ItemRef]) -> None:
+        """Ask for an early poll that reads these items."""
+
+    def take_named_items(self) -> list[tuple[str, ItemRef]]:
+        """Remove and return the items of all such requests, each with its watch's ID."""
 
     def begin_poll(self, watch: Watch, at: datetime) -> bool:
         """Record the start of a poll, or return False if another one has begun since the watch was read."""
@@ -46,7 +58,16 @@ class ThreadStore(Protocol):
     """Stores threads. A write returns None and changes nothing if the thread has changed or its watch is gone."""
 
     def list_active_threads(self, watch: Watch) -> list[Thread]:
-        """List the threads that are polled without an update on the forge."""
+        """List the threads whose sessions OAH follows."""
+
+    def list_working_watches(self) -> set[str]:
+        """Return the IDs of the watches with a thread that waits for its run."""
+
+    def list_marks(self, watch: Watch) -> dict[ItemRef, tuple[int, SessionMark | None]]:
+        """Return the version of each active thread, and the mark of its session if that exists. This is cheap."""
+
+    def record_outcome(self, watch: Watch, number: int, state: str) -> None:
+        """Record that a pull request is open, merged or closed, if a session has opened it."""
 
     def get_thread(self, watch: Watch, ref: ItemRef) -> Thread:
         """Return a thread. One that was never saved has version 0."""

@@ -197,11 +197,11 @@ class DeliveryStore(Protocol):
         """Return backlog statistics across all workspaces."""
         ...
 
-    def claim_deliveries(self, webhook_id: str, *, limit: int, hold: timedelta) -> DeliveryBatch:
+    def claim_deliveries(self, webhook_id: str, *, limit: int, hold: timedelta, console_url: str = "") -> DeliveryBatch:
         """Claim due deliveries, oldest first, counting and logging each attempt before it is sent.
 
         The claim lasts for the webhook's timeout plus `hold`. While batches are failing, only one delivery is claimed
-        at a time.
+        at a time. A payload's link to a session starts with `console_url`.
         """
         ...
 

@@ -2,35 +2,47 @@
 
 from __future__ import annotations
 
+import logging
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from typing import Any
 
 from oah.core.model.forge import ProjectInfo
 from oah.core.model.ids import WorkspaceId
 from oah.core.model.repository import GitRepository, from_stored
-from oah.errors import AgentError, NotFound
+from oah.core.model.watch import Watch
+from oah.errors import AgentError, NotFound, OahError
 from oah.ports.projects import Project, Projects
 from oah.ports.secrets import UnboundSecrets
-from oah.ports.store.repositories import RepositoryStore
+from oah.ports.store.watches import WatchStore
+
+log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ForgeAccess:
     """Opens projects with their repositories' tokens. `allowed` has the URL prefixes that this process may contact."""
 
-    repositories: RepositoryStore
+    watches: WatchStore
     secrets: UnboundSecrets
     projects: Projects
     allowed: tuple[str, ...]
 
     def get_repository(self, workspace_id: WorkspaceId, name: str) -> GitRepository:
         """Return a stored repository. Raises `NotFound`."""
-        fields = self.repositories.list_repositories(workspace_id).get(name)
+        fields = self.watches.find_repository(workspace_id, name)
         if fields is None:
             raise NotFound(f"repository {name} not found")
         return from_stored(GitRepository, fields)
 
-    def connect(self, workspace_id: WorkspaceId, repository: GitRepository) -> Project:
-        """Open a repository's project. Raises `AgentError`."""
+    def list_granted(self, watch: Watch) -> list[GitRepository]:
+        """Return the other stored repositories that the watched one's definition lets its sessions read."""
+        names = _list_grants(self.watches.find_repository(watch.workspace_id, watch.name) or {})
+        found = (self.watches.find_repository(watch.workspace_id, name) for name in names)
+        return [from_stored(GitRepository, fields) for fields in found if fields is not None]
+
+    def connect(self, workspace_id: WorkspaceId, repository: GitRepository, *, is_known: bool = False) -> Project:
+        """Open a repository's project. `Projects.connect` explains `is_known`. Raises `AgentError`."""
         if not repository.address.is_below(self.allowed):
             raise AgentError(
                 f"this process may not contact the repository {repository.url}",
@@ -43,9 +55,21 @@ class ForgeAccess:
         if (credential := self.secrets.get_secret(name, workspace_id)) is None:
             hint = f"run `oah secret set {name}`; the API and the controller cannot read a worker's own secrets"
             raise AgentError(f"there is no secret named {name}", code="secret_missing", hint=hint)
-        return self.projects.connect(repository.web_address, credential, repository.app_id)
+        return self.projects.connect(repository.web_address, credential, repository.app_id, is_known=is_known)
+
+
+def _list_grants(fields: Mapping[str, Any]) -> Sequence[str]:
+    return tuple(fields.get("reads") or ())
 
 
 def identify(repository: GitRepository, info: ProjectInfo) -> str:
     """Return a name for the forge's repository that a rename does not change."""
     return f"{repository.web_address.origin}#{info.id}"
+
+
+def contain(watch: Watch, error: Exception) -> OahError:
+    """Turn any exception into a polling error. It would otherwise stop the controller, and recovery with it."""
+    if isinstance(error, OahError):
+        return error
+    log.error("unexpected error while polling repository %s", watch.name, exc_info=error)
+    return AgentError(f"unexpected {type(error).__name__}", hint="see the leader's log")

@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
 
-from oah.core.model.forge import Attachment, Check, Item, TextRef
+from oah.core.model.forge import Attachment, Check, Item, ItemRef, TextRef
+from oah.core.model.repository import GitRepository
 from oah.core.model.session_file import Upload
 from oah.core.model.watch import Description, Thread
 from oah.core.parsing.forge_text import one_line, span
 from oah.core.policy.watches import passages as watch_passages
-from oah.core.policy.watches import prompts
+from oah.core.policy.watches import prompts, references
 from oah.core.policy.watches.passages import Passage
+from oah.core.policy.watches.requests import DESCRIPTION_KEY
 from oah.core.policy.watches.view import Submit, digest
 from oah.errors import AgentError
 from oah.ports.projects import Project
@@ -33,21 +35,36 @@ class Briefing:
 
     Attributes:
         action: The decision to submit, whose thread now records the approved description and the omissions.
+        quotes: The first and the last line of each passage's text in the prompt, by its key in the run's item.
         sent: What the conversation has after this run: each passage's fingerprint and each attachment's path.
     """
 
     action: Submit
     prompt: str
+    quotes: Mapping[str, tuple[int, int]]
     files: Sequence[Upload]
     sent: Mapping[str, str]
     failed_downloads: int
 
 
 class BriefingBuilder:
-    """Builds one briefing. `received` is the `sent` of the session's last completed run. Raises `AgentError`."""
+    """Builds one briefing. Raises `AgentError`.
 
-    def __init__(self, project: Project, observer: Observer, received: Mapping[str, str]) -> None:
+    `received` is the `sent` of the session's last completed run. `granted` has the other repositories whose issues the
+    agent may get, which `connect` opens.
+    """
+
+    def __init__(
+        self,
+        project: Project,
+        observer: Observer,
+        received: Mapping[str, str],
+        granted: Sequence[GitRepository],
+        connect: Callable[[GitRepository], Project],
+    ) -> None:
         self._project = project
+        self._granted = {each.web_address.path.casefold(): each for each in granted}
+        self._connect = connect
         self._observer = observer
         self._received = received
         self._files: list[Upload] = []
@@ -72,9 +89,12 @@ class BriefingBuilder:
         )
         sent = {each.name: prompts.fingerprint(each) for each in passages}
         sent |= {_name(attachment): path for attachment, path in paths.items()}
+        prompt = "\n\n".join(filter(None, parts))
+        shown = (each for each in passages if each.ref == item.ref and each.key in (*action.causes, DESCRIPTION_KEY))
         return Briefing(
             action=action,
-            prompt="\n\n".join(filter(None, parts)),
+            prompt=prompt,
+            quotes={each.key: lines for each in shown if (lines := prompts.locate_text(prompt, each))},
             files=self._files,
             sent=sent,
             failed_downloads=len(self._failed_downloads),
@@ -100,9 +120,10 @@ class BriefingBuilder:
         if linked is not None:
             passages = [*self._read_other(linked), *passages]
         known = {each.ref for each in passages}
-        references = dict.fromkeys(watch_passages.list_references(passages, item.url))
+        addresses = {path: str(each.web_address).casefold() for path, each in self._granted.items()}
+        named = dict.fromkeys(references.list_references(passages, item.url, addresses))
         referenced: list[Passage] = []
-        for index, ref in enumerate(each for each in references if each not in known):
+        for index, ref in enumerate(each for each in named if each not in known):
             if index == _MAX_REFERENCES:
                 referenced.append(watch_passages.withhold(ref, f"it follows only {_MAX_REFERENCES} references"))
                 break
@@ -114,24 +135,33 @@ class BriefingBuilder:
         return watch_passages.list_passages(item, writers, thread.approved, is_own=thread.own)
 
     def _read_other(self, thread: Thread) -> list[Passage]:
+        other = thread.ref.repository
+        if other and other not in self._granted:
+            return [watch_passages.withhold(thread.ref, "this repository's definition grants no access to that one")]
         try:
-            item = self._project.read_item(thread.ref)
+            item = self._find_project(thread.ref).read_item(thread.ref)
         except AgentError as error:
-            if error.code == "repository_unreachable":
+            if error.code == "repository_unreachable" and not other:
                 raise
             return [watch_passages.withhold(thread.ref, "the forge refused to show it")]
+        if item is None and other:
+            return [watch_passages.withhold(thread.ref, "it does not exist")]
         if item is None or item.url == self._observer.item.url:
             return []
         # GitHub redirects to an issue that was transferred to another repository.
-        if item.is_confidential or item.url.rsplit("/", 2)[0] != self._observer.item.url.rsplit("/", 2)[0]:
+        expected = other or references.split_address(self._observer.item.url)[1].casefold()
+        if item.is_confidential or references.split_address(item.url)[1].casefold() != expected:
             return [watch_passages.withhold(thread.ref, "it is confidential or has moved")]
         return self._read(item, replace(thread, approved=self._approve(item, thread.approved, None)))
+
+    def _find_project(self, ref: ItemRef) -> Project:
+        return self._connect(self._granted[ref.repository]) if ref.repository else self._project
 
     def _save_attachments(self, passages: Sequence[Passage]) -> dict[Attachment, str]:
         """Return the path of each attachment. Those that the session lacks are downloaded, newest first."""
         found: dict[str, tuple[Attachment, Passage]] = {}
         for passage in (each for each in reversed(passages) if each.instructs):
-            linked = map(self._project.find_attachment, passage.visible.links)
+            linked = map(self._find_project(passage.ref).find_attachment, passage.visible.links)
             for attachment in (*passage.attachments, *filter(None, linked)):
                 found.setdefault(_name(attachment), (attachment, passage))
         paths = {attachment: self._received[name] for name, (attachment, _) in found.items() if name in self._received}
@@ -148,7 +178,7 @@ class BriefingBuilder:
         # An outsider could name a file of another repository that the token can read.
         anonymous = attachment.is_guessable and passage.origin != "writer"
         try:
-            content = self._project.read_attachment(
+            content = self._find_project(passage.ref).read_attachment(
                 attachment,
                 TextRef(passage.ref, passage.key),
                 max_bytes=min(left, _MAX_ATTACHMENT_BYTES),

@@ -4,22 +4,30 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
 from oah.core.model.forge import ProjectInfo
 from oah.core.model.ids import WorkspaceId
-from oah.core.model.repository import GitRepository
 from oah.core.model.session import Session
 from oah.core.model.watch import Watch
 from oah.core.policy.access import admission
+from oah.core.policy.watches import deliveries
 from oah.core.policy.watches.setup import is_signed, list_risks, require_model
 from oah.core.specs.session import SessionSpec
 from oah.core.specs.watch import WatchSpec
 from oah.errors import AgentError, InvalidRequest, RequestError, Unauthorized
 from oah.ports.clock import Clock, Ids
+from oah.ports.projects import Project
 from oah.ports.store.protocol import Store
 from oah.services.runs import sessions
 from oah.services.watches.access import ForgeAccess, identify
+
+
+class StartedWatch(NamedTuple):
+    """A stored watch, and whether its repository has OAH's label."""
+
+    watch: Watch
+    has_label: bool
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -33,7 +41,7 @@ class WatchService:
     rules: admission.Rules
     agents: Callable[[], frozenset[str]] | None = None
 
-    def start(self, workspace_id: WorkspaceId, name: str, spec: WatchSpec, *, by: str) -> Watch:
+    def start(self, workspace_id: WorkspaceId, name: str, spec: WatchSpec, *, by: str) -> StartedWatch:
         """Verify the token and the session's options, then watch a repository or change its watch.
 
         Raises `NotFound`, `InvalidRequest` or `Conflict` (`cannot_watch`), or the errors of creating a session.
@@ -45,11 +53,13 @@ class WatchService:
             if spec.webhook_secret and self.access.secrets.get_secret(spec.webhook_secret, workspace_id) is None:
                 hint = f"run `oah secret set {spec.webhook_secret}`"
                 raise AgentError(f"there is no secret named {spec.webhook_secret}", code="secret_missing", hint=hint)
-            info = self._verify_token(workspace_id, repository, has_users=bool(spec.users))
+            project = self.access.connect(workspace_id, repository)
+            info = _verify_token(project, has_users=bool(spec.users))
+            has_label = _provide_label(project, create=spec.create_label)
         except AgentError as error:
             message = f"cannot watch {name}: {error.message}"
             raise InvalidRequest(message, code="cannot_watch", hint=error.hint) from None
-        earlier = (each.approvals for each in self.store.watches.list_watches(workspace_id) if each.name == name)
+        earlier = next((each for each in self.store.watches.list_watches(workspace_id) if each.name == name), None)
         watch = Watch(
             id=self.ids.new("wat"),
             workspace_id=workspace_id,
@@ -57,13 +67,14 @@ class WatchService:
             project=identify(repository, info),
             session=fields,
             run=spec.run.model_dump(exclude_none=True) if spec.run else {},
-            approvals=next(earlier, True) if spec.approvals is None else spec.approvals,
+            approvals=(earlier is None or earlier.approvals) if spec.approvals is None else spec.approvals,
             users=tuple(spec.users),
             webhook_secret=spec.webhook_secret,
+            mentions_since=((earlier and earlier.mentions_since) or info.now) if spec.mentions else None,
             since=info.now,
             cursor=info.now,
         )
-        return self.store.watches.put_watch(watch, by=by)
+        return StartedWatch(self.store.watches.put_watch(watch, by=by), has_label)
 
     def list_warnings(self, watch: Watch) -> list[str]:
         """Return what is unsafe or wrong about the sessions that a watch would create now."""
@@ -79,31 +90,34 @@ class WatchService:
         )
 
     def receive_webhook(self, watch_id: str, headers: Mapping[str, str], body: bytes) -> None:
-        """Bring a watch's next poll forward. The body is only verified. Raises `Unauthorized`."""
-        watch = self.store.watches.find_watch(watch_id)
-        if not is_signed(self._read_webhook_secret(watch) or "", headers, body):
-            raise Unauthorized("the webhook has no valid signature for a watched repository")
-        self.store.watches.wake(watch_id)
+        """Have the subject of a delivery read sooner. Raises `Unauthorized`.
 
-    def _read_webhook_secret(self, watch: Watch | None) -> str | None:
-        if watch is None or watch.webhook_secret is None:
+        An organisation's webhook also names other repositories. It wakes their watches if they are in the same
+        workspace, or if their own secret has signed it too.
+        """
+        watch = self.store.watches.find_watch(watch_id)
+        if watch is None or not is_signed(self._read_webhook_secret(watch) or "", headers, body):
+            raise Unauthorized("the webhook has no valid signature for a watched repository")
+        delivery = deliveries.parse_delivery(body)
+        target = self.store.watches.find_by_project(f"{watch.forge}#{delivery.project}") if delivery.project else watch
+        if target is None:
+            return
+        is_related = target.workspace_id == watch.workspace_id
+        if not (is_related or is_signed(self._read_webhook_secret(target) or "", headers, body)):
+            return
+        threads = [] if delivery.item else self.store.watch_threads.list_active_threads(target)
+        if named := deliveries.list_named_items(delivery, threads):
+            self.store.watches.name_items(target.id, named)
+        if deliveries.needs_survey(delivery, threads):
+            self.store.watches.wake(target.id)
+
+    def _read_webhook_secret(self, watch: Watch) -> str | None:
+        if watch.webhook_secret is None:
             return None
         try:
             return self.access.secrets.get_secret(watch.webhook_secret, watch.workspace_id)
         except AgentError:  # The caller is unknown, so it must not learn about the secret.
             return None
-
-    def _verify_token(self, workspace_id: WorkspaceId, repository: GitRepository, *, has_users: bool) -> ProjectInfo:
-        project = self.access.connect(workspace_id, repository)
-        info = project.describe()
-        if not info.may_write:
-            raise AgentError("the token's account has no write access to the repository")
-        if not (info.sees_permissions or has_users):
-            hint = "make its account an administrator of the repository, or list the people with --watch-user"
-            raise AgentError("the token cannot see who has write access", hint=hint)
-        project.list_changes(info.now)
-        project.verify()
-        return info
 
     def _prepare_session(self, workspace_id: WorkspaceId, name: str, fields: Mapping[str, Any]) -> Session:
         spec = SessionSpec.parse({**fields, "repository": {"name": name}}, "session")
@@ -112,3 +126,24 @@ class WatchService:
         )
         require_model(session.lane.profile, self.rules)
         return session
+
+
+def _verify_token(project: Project, *, has_users: bool) -> ProjectInfo:
+    info = project.describe()
+    if not info.may_write:
+        raise AgentError("the token's account has no write access to the repository")
+    if not (info.sees_permissions or has_users):
+        hint = "make its account an administrator of the repository, or list the people with --watch-user"
+        raise AgentError("the token cannot see who has write access", hint=hint)
+    project.list_changes(info.now)
+    project.verify()
+    return info
+
+
+def _provide_label(project: Project, *, create: bool) -> bool:
+    """Return whether the repository has OAH's label, after creating it if that is wanted."""
+    if project.has_label():
+        return True
+    if create:
+        project.create_label()
+    return create

@@ -8,15 +8,24 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from oah.core.model.event import Event
+from oah.core.model.forge import ItemRef
 from oah.core.model.ids import RunId, SessionId
 from oah.core.model.question import question_from_dict
 from oah.core.model.repository import Checkout
 from oah.core.model.run import Run, RunStatus
 from oah.core.model.session import SessionState
-from oah.core.model.watch import RUN_METADATA_KEY, OpenQuestion, RunResult, SessionFacts, read_issue_number
+from oah.core.model.watch import (
+    RUN_METADATA_KEY,
+    OpenQuestion,
+    RunResult,
+    SessionFacts,
+    SessionMark,
+    Thread,
+    read_issue_number,
+)
 from oah.core.policy.monitoring.wait_reasons import WaitCode
 from oah.core.policy.repositories.publishing import pushed_commits, was_pushed_by
-from oah.core.policy.watches import answers
+from oah.core.policy.watches import answers, reading
 from oah.errors import NotFound
 from oah.ports.store.protocol import RunFilter, Store
 from oah.services.monitoring import wait_reasons
@@ -61,6 +70,23 @@ class SessionReader:
         if facts.busy or (run is not None and not run.status.terminal):
             return self._add_open_runs(facts, session_id)
         return replace(facts, unpushed=self._has_unpushed_work(session_id))
+
+    def read_local_states(
+        self, threads: Mapping[ItemRef, Thread], marks: Mapping[ItemRef, SessionMark | None]
+    ) -> tuple[dict[ItemRef, str], set[ItemRef]]:
+        """Return a digest of each active thread's session and linked thread, and the items that have work to do."""
+        states = {}
+        working = set()
+        for ref, thread in threads.items():
+            mark = marks.get(ref)
+            session: SessionMark | SessionFacts | None = mark
+            if thread.run_id or thread.review or (mark and mark.is_busy):
+                session = self.read(thread.review.session_id if thread.review else thread.session_id, thread.run_id)
+            if session is not mark or reading.has_duties(thread):
+                working.add(ref)
+            linked = threads.get(thread.linked_ref) if thread.linked_ref else None
+            states[ref] = reading.digest_local_state(session, linked)
+        return states, working
 
     def read_received(self, session_id: SessionId) -> Mapping[str, str]:
         """Return the passages and attachments that the agent has already received, so that a prompt can omit them.

@@ -1,62 +1,48 @@
-"""Poll the watched repositories that are due. The leader runs this task.
+"""Decide which watched repositories to read next. The leader runs this task.
 
-A poll lists the items that changed since the cursor, and reconciles those and the active threads that are due. What
-the poller keeps in memory only saves requests: a new leader starts by reading every active thread.
+Requests are sent one at a time, so each pass divides its time between three kinds of work:
+
+1. It polls every *active* repository that is due: one with a run, a recent conversation or a webhook.
+2. It polls the *quiet* repositories for a few seconds, longest waiting first.
+3. It *rechecks* repositories for a shorter time. A recheck finds failed checks and conflicts, which the forge's list of
+   changes omits. It starts with a *survey*, which summarizes all of a repository's idle pull requests at once.
+
+A long queue of one kind therefore delays a `/oah stop` by seconds, and no kind starves.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
 from datetime import datetime, timedelta
 from functools import cache
 from typing import TYPE_CHECKING
 
-from oah.core.model.forge import Change, ItemKind, ItemRef
-from oah.core.model.watch import Proposal, Thread, Watch
-from oah.core.parsing.git_url import GitUrl
-from oah.errors import AgentError, OahError, Unavailable
-from oah.ports.projects import Project
+from oah.core.model.watch import Watch
+from oah.core.policy.watches import budget
+from oah.errors import OahError, Unavailable
 from oah.ports.store.watches import ThreadStore, WatchStore
 from oah.ports.telemetry import Telemetry
-from oah.services.watches.access import ForgeAccess, identify
+from oah.services.watches.access import ForgeAccess, contain
+from oah.services.watches.gauges import WatchGauges
+from oah.services.watches.memory import WatchMemory
 
 if TYPE_CHECKING:
     from oah.services.watches.reconciler import ThreadReconciler
+    from oah.services.watches.visit import Visit
 
 log = logging.getLogger(__name__)
 
-SETTLE_TIME = timedelta(seconds=90)
-"""A changed item is read for this long. A later change within a second, or on GitLab a minute, keeps its timestamp."""
-OVERLAP = timedelta(minutes=2)
-"""How far before the cursor a poll starts, for such timestamps and for updates that become visible late."""
 SHORTEST_INTERVAL = timedelta(seconds=3)
 """The time between polls that webhooks bring forward."""
-_MAX_OUTAGES = 3
-"""A poll ends after this many items could not be reached. A forge can also fail on a single item."""
-
-
-@dataclass(slots=True)
-class _Memory:
-    """What earlier polls of one watch have learned.
-
-    Attributes:
-        address: The address that is known to lead to the watched project.
-        changes: For each recent change, the time until which its item is read, or None once it has settled.
-        proposals: The sessions' pull requests that have been read once.
-        failed: The items whose last read failed. They are read again, and last.
-    """
-
-    address: GitUrl | None = None
-    changes: dict[Change, datetime | None] = field(default_factory=dict)
-    next_read: dict[ItemRef, datetime] = field(default_factory=dict)
-    proposals: set[Proposal] = field(default_factory=set)
-    failed: set[ItemRef] = field(default_factory=set)
+_POLLING_SLICE = timedelta(seconds=8)
+"""The time for the items of one active repository, and for all quiet repositories of a pass."""
+_RECHECK_SLICE = timedelta(seconds=2)
 
 
 class WatchPoller:
-    """Polls each watch once per `interval`. Not thread-safe, but several processes may poll at once.
+    """Polls each active watch once per `interval`. Not thread-safe, but several processes may poll at once.
 
     `build_reconciler` is called at the first poll, so a deployment without watches does not load its code.
     """
@@ -73,133 +59,135 @@ class WatchPoller:
         interval: timedelta,
     ) -> None:
         self.interval = interval
-        self._watches, self._threads, self._access = watches, threads, access
+        self._watches = watches
+        self._threads = threads
+        self._access = access
         self._get_reconciler = cache(build_reconciler)
-        self._telemetry, self._now = telemetry, now
-        self._memories: dict[str, _Memory] = {}
+        self._telemetry = telemetry
+        self._gauges = WatchGauges(telemetry)
+        self._now = now
+        self._memories: dict[str, WatchMemory] = {}
+        self._unreachable: set[str] = set()
 
     def __call__(self, should_continue: Callable[[], bool] = lambda: True) -> bool:
-        """Poll the watches that are due, and return whether there is any watch. Raises `Unavailable`."""
+        """Make one pass, and return whether there is any watch. Raises `Unavailable`."""
         watches = self._watches.list_watches(None)
-        self._memories = {each.id: self._memories.get(each.id) or _Memory() for each in watches}
-        self._telemetry.gauge("oah_watched_repositories", sum(not each.error for each in watches), state="ok")
-        self._telemetry.gauge("oah_watched_repositories", sum(bool(each.error) for each in watches), state="failing")
-        unreachable: set[str] = set()  # The other watches of such a forge go first in the next pass.
-        for watch in self._list_due(watches):
-            forge = watch.project.partition("#")[0]
-            if forge not in unreachable and should_continue() and self._watches.begin_poll(watch, self._now()):
-                error = self._poll_and_record(watch, should_continue)
-                if error is not None and error.code == "repository_unreachable":
-                    unreachable.add(forge)
-        return bool(watches)
+        self._memories = {each.id: self._memories.get(each.id) or WatchMemory() for each in watches}
+        if not watches:
+            self._gauges.report([], None)
+            return False
+        self._unreachable.clear()  # The other watches of such a forge go first in the next pass.
+        now = self._now()
+        self._take_news(now)
+        self._gauges.report([(each, self._memories[each.id]) for each in watches], now)
+        active, quiet = self._list_due(watches, now)
+        for watch in self._list_reachable(active, should_continue):
+            self._poll(watch, self._limit(_POLLING_SLICE, should_continue))
+        has_time = self._limit(_POLLING_SLICE, should_continue)
+        for watch in self._list_reachable(quiet, has_time):
+            self._poll(watch, self._limit(_POLLING_SLICE / 2, should_continue))
+        has_time = self._limit(_RECHECK_SLICE, should_continue)
+        for watch in self._list_reachable(self._list_due_rechecks(watches), has_time):
+            self._recheck(watch, has_time)
+        return True
 
     def clear(self) -> None:
         """Remove the gauges that only the leader reports."""
-        for state in ("ok", "failing"):
-            self._telemetry.remove_gauge("oah_watched_repositories", state=state)
+        self._gauges.clear()
 
-    def _list_due(self, watches: Sequence[Watch]) -> list[Watch]:
-        if not watches:
-            return []
-        now = self._now()
+    def _take_news(self, now: datetime) -> None:
+        """Note the items that webhooks have named, and the runs that an earlier leader has started."""
+        for watch_id, ref in self._watches.take_named_items():
+            if watch_id in self._memories:
+                self._memories[watch_id].named.add(ref)
+        for watch_id in self._threads.list_working_watches() & self._memories.keys():
+            memory = self._memories[watch_id]
+            memory.active_until = max(memory.active_until, now + self.interval)
+
+    def _list_due(self, watches: Sequence[Watch], now: datetime) -> tuple[list[Watch], list[Watch]]:
+        """Return the active and the quiet watches that are due, longest waiting first."""
+        durations = [each.list_duration for each in self._memories.values() if each.list_duration is not None]
+        quiet_interval = budget.compute_quiet_interval(self.interval, durations, len(watches))
         ages = [(timedelta.max if each.polled_at is None else abs(now - each.polled_at), each) for each in watches]
-        due = [(age, each) for age, each in ages if age >= self.interval or (each.woken and age >= SHORTEST_INTERVAL)]
-        return [each for _, each in sorted(due, key=lambda pair: pair[0], reverse=True)]
+        active: list[Watch] = []
+        quiet: list[Watch] = []
+        for age, watch in sorted(ages, key=lambda pair: pair[0], reverse=True):
+            memory = self._memories[watch.id]
+            is_woken = (watch.woken or memory.named) and not watch.error and age >= SHORTEST_INTERVAL
+            if memory.active_until > now and (age >= self.interval or is_woken):
+                active.append(watch)
+            elif is_woken:
+                quiet.insert(0, watch)
+            elif age >= quiet_interval or memory.has_backlog:
+                quiet.append(watch)
+        return active, quiet
 
-    def _poll_and_record(self, watch: Watch, should_continue: Callable[[], bool]) -> OahError | None:
+    def _list_due_rechecks(self, watches: Sequence[Watch]) -> list[Watch]:
+        now = self._now()
+        due = [(self._memories[each.id].next_recheck, each) for each in watches if self._memories[each.id].listed_at]
+        return [watch for at, watch in sorted(due, key=lambda pair: pair[0]) if at <= now]
+
+    def _list_reachable(self, watches: Sequence[Watch], has_time: Callable[[], bool]) -> Iterator[Watch]:
+        for watch in watches:
+            if watch.forge in self._unreachable:
+                continue
+            if not has_time():
+                return
+            yield watch
+
+    def _limit(self, duration: timedelta, should_continue: Callable[[], bool]) -> Callable[[], bool]:
+        end = self._now() + duration
+        return lambda: should_continue() and self._now() < end
+
+    def _poll(self, watch: Watch, has_time: Callable[[], bool]) -> None:
+        if not self._watches.begin_poll(watch, self._now()):
+            return
         try:
-            cursor, error = self._poll(watch, self._memories[watch.id], should_continue)
+            visit = self._open(watch)
+            cursor = visit.poll(has_time)
+            error = next(iter(visit.errors), None)
         except Unavailable:
             raise
         except Exception as failure:  # noqa: BLE001 - `_contain` logs it
-            cursor, error = watch.cursor, _contain(watch, failure)
+            cursor = watch.cursor
+            error = self._contain(watch, failure)
         message = None if error is None else error.message + (f" (hint: {error.hint})" if error.hint else "")
         self._telemetry.count("oah_watch_polls_total", outcome="ok" if error is None else "failed")
         if message is not None and watch.error is None:
             log.warning("cannot poll repository %s: %s", watch.name, message)
         if (cursor, message) != (watch.cursor, watch.error):
             self._watches.end_poll(watch, cursor, message)
-        return error
 
-    def _poll(
-        self, watch: Watch, memory: _Memory, should_continue: Callable[[], bool]
-    ) -> tuple[datetime, OahError | None]:
-        """Return the new cursor and the first error. The cursor stays behind a change that is not handled."""
-        project, now = self._connect(watch, memory), self._now()
-        changes = project.list_changes(watch.cursor - OVERLAP)
-        threads = self._threads.list_active_threads(watch)
-        reconcile = self._get_reconciler()
-        proposals = reconcile.sessions.list_proposals(watch, threads)
-        unread, errors = _select(watch, memory, changes, threads, proposals, now), list[OahError]()
-        for ref in sorted(unread, key=lambda each: (each in memory.failed, each)):
-            if not should_continue() or sum(each.code == "repository_unreachable" for each in errors) >= _MAX_OUTAGES:
-                break
-            try:
-                memory.next_read[ref] = now + reconcile(watch, project, ref, proposals)
-                unread.remove(ref)
-            except Unavailable:
-                raise
-            except Exception as error:  # noqa: BLE001 - `_contain` logs it
-                errors.append(_contain(watch, error))
-                memory.failed.add(ref)
-        _remember(memory, changes, threads, proposals, unread, now)
-        newest = max((each.updated_at for each in changes), default=watch.cursor)
-        cursor = min((each.updated_at for each in changes if each.ref in unread), default=newest)
-        # A timestamp in the future would move the cursor past every update until then.
-        return max(min(cursor, now), watch.cursor), next(iter(errors), None)
+    def _recheck(self, watch: Watch, has_time: Callable[[], bool]) -> None:
+        """Recheck a watch. The next poll repeats the read of an item that fails here, and reports its error."""
+        memory = self._memories[watch.id]
+        neighbours = Counter(each.account for each in self._memories.values())[memory.account]
+        try:
+            visit = self._open(watch)
+            visit.recheck(has_time, budget.compute_survey_interval(neighbours))
+            if not visit.errors:
+                return
+        except Unavailable:
+            raise
+        except Exception as failure:  # noqa: BLE001 - `_contain` logs it
+            log.debug("cannot recheck repository %s: %s", watch.name, self._contain(watch, failure).message)
+        memory.rechecks_after = self._now() + self.interval
 
-    def _connect(self, watch: Watch, memory: _Memory) -> Project:
+    def _open(self, watch: Watch) -> Visit:
+        from oah.services.watches.visit import Visit  # noqa: PLC0415 - see `build_reconciler`
+
+        memory = self._memories[watch.id]
         repository = self._access.get_repository(watch.workspace_id, watch.name)
-        project = self._access.connect(watch.workspace_id, repository)
-        if memory.address != repository.web_address:
-            if identify(repository, project.describe()) != watch.project:
-                hint = "add it again with --watch"
-                raise AgentError(f"the URL of {watch.name} now leads to another repository", hint=hint)
-            memory.address = repository.web_address
-        return project
+        address = repository.web_address
+        memory.account = f"{address.host}/{address.path.partition('/')[0]}"
+        project = self._access.connect(watch.workspace_id, repository, is_known=not memory.was_refused)
+        return Visit(watch, memory, repository, project, self._get_reconciler(), interval=self.interval)
 
-
-def _contain(watch: Watch, error: Exception) -> OahError:
-    """Turn any exception into a polling error. It would otherwise stop the controller, and recovery with it."""
-    if isinstance(error, OahError):
+    def _contain(self, watch: Watch, failure: Exception) -> OahError:
+        """Return the error of a whole visit, and note what it says about the forge."""
+        error = contain(watch, failure)
+        if error.code == "repository_unreachable":
+            self._unreachable.add(watch.forge)
+        elif error.code != "rate_limited":
+            self._memories[watch.id].was_refused = True
         return error
-    log.error("unexpected error while polling repository %s", watch.name, exc_info=error)
-    return AgentError(f"unexpected {type(error).__name__}", hint="see the leader's log")
-
-
-def _select(
-    watch: Watch,
-    memory: _Memory,
-    changes: Sequence[Change],
-    threads: Sequence[Thread],
-    proposals: Sequence[Proposal],
-    now: datetime,
-) -> set[ItemRef]:
-    """Return the items to read. A webhook can be about any thread's checks, and a merge can make any conflict."""
-    unsettled = [each for each in changes if memory.changes.get(each, now) is not None]
-    reads_all = watch.woken or any(not (each.is_open or each.ref.is_issue) for each in unsettled)
-    return {
-        *(each.ref for each in unsettled),
-        *(each.ref for each in threads if reads_all or memory.next_read.get(each.ref, now) <= now),
-        *(ItemRef(ItemKind.PULL_REQUEST, p.number) for p in proposals if p.number and p not in memory.proposals),
-        *memory.failed,
-    }
-
-
-def _remember(
-    memory: _Memory,
-    changes: Sequence[Change],
-    threads: Sequence[Thread],
-    proposals: Sequence[Proposal],
-    unread: set[ItemRef],
-    now: datetime,
-) -> None:
-    """Record a poll's reads, and forget whatever is no longer listed."""
-    deadlines = {each: memory.changes.get(each, now + SETTLE_TIME) for each in changes}
-    memory.changes = {
-        each: None if until is None or (until <= now and each.ref not in unread) else until
-        for each, until in deadlines.items()
-    }
-    memory.proposals = {p for p in proposals if p.number and ItemRef(ItemKind.PULL_REQUEST, p.number) not in unread}
-    memory.next_read = {each.ref: memory.next_read.get(each.ref, now) for each in threads if each.ref not in unread}
-    memory.failed &= unread

@@ -9,16 +9,19 @@ import logging
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
+from functools import partial
 from typing import assert_never
 
-from oah.core.model.forge import Comment, Item, ItemRef, Person
+from oah.core.model.forge import Comment, Item, ItemRef, Person, PullSummary
 from oah.core.model.watch import Proposal, Thread, Watch
 from oah.core.policy.watches import decision as policy
-from oah.core.policy.watches.view import CloseSession, Edit, Execute, Post, Record, Submit, View
+from oah.core.policy.watches import reading, requests
+from oah.core.policy.watches.view import CloseSession, Edit, Execute, Post, Record, RequestReview, Submit, View
 from oah.errors import AgentError, Forbidden, InvalidRequest, PayloadTooLarge
 from oah.ports.projects import Project
 from oah.ports.store.watches import ThreadStore
 from oah.ports.telemetry import Telemetry
+from oah.services.watches.access import ForgeAccess
 from oah.services.watches.briefing import BriefingBuilder
 from oah.services.watches.observer import Observer
 from oah.services.watches.sessions import WatchedSessions
@@ -33,24 +36,51 @@ class ThreadReconciler:
     """Applies the watch policy. `now` returns the database's time."""
 
     threads: ThreadStore
+    access: ForgeAccess
     sessions: WatchedSessions
     telemetry: Telemetry
     now: Callable[[], datetime]
     console_url: str
 
-    def __call__(self, watch: Watch, project: Project, ref: ItemRef, proposals: Sequence[Proposal]) -> timedelta:
-        """Apply all due actions, and return how long the item can go unread. Raises `OahError`."""
+    def __call__(
+        self,
+        watch: Watch,
+        project: Project,
+        ref: ItemRef,
+        proposals: Sequence[Proposal],
+        local_state: str | None,
+        summary: PullSummary | None,
+    ) -> timedelta | None:
+        """Apply all due actions, and return how long the item can go unread. Raises `OahError`.
+
+        `local_state` and `summary` describe the item before this read. The thread records them as covered.
+        """
         # Both come before the forge's state, which therefore shows every comment that the thread counts as posted.
         thread, now = self.threads.get_thread(watch, ref), self.now()
         if (item := project.read_item(ref)) is None:
-            return self._forget(watch, project, thread)
-        observer = Observer(watch, project, item, proposals, now=now, console_url=self.console_url)
-        delay = timedelta(0)
+            self._forget(watch, project, thread)
+            return None
+        if not ref.is_issue:
+            self.threads.record_outcome(watch, ref.number, item.state)
+        observer = Observer(
+            watch, project, _address(watch, project, item), proposals, now=now, console_url=self.console_url
+        )
+        view = self._settle(watch, project, observer, thread)
+        if observer.errors:
+            raise observer.errors[0]
+        if view is None:
+            return timedelta(0)
+        seen = reading.record_read(view, local_state, summary)
+        if view.thread.active and seen != view.thread.seen:
+            self.threads.save_thread(watch, replace(view.thread, seen=seen))
+        return reading.find_next_delay(view)
+
+    def _settle(self, watch: Watch, project: Project, observer: Observer, thread: Thread) -> View | None:
+        """Apply actions until none is due, and return the last view. Return None if some may be left."""
         for _ in range(_MAX_ACTIONS):
             view = self._observe(watch, observer, thread)
             if (action := policy.decide(view)) is None:
-                delay = policy.next_read_delay(view)
-                break
+                return view
             if isinstance(action, Post | Edit):
                 saved = self._comment(watch, project, observer, view, action)
             else:
@@ -58,9 +88,7 @@ class ThreadReconciler:
             if saved is None:
                 break  # Another leader has changed the thread, or watching has stopped.
             thread = saved
-        if observer.errors:
-            raise observer.errors[0]
-        return delay
+        return None
 
     def _observe(self, watch: Watch, observer: Observer, thread: Thread) -> View:
         reader = self.sessions.reader
@@ -75,7 +103,7 @@ class ThreadReconciler:
         project: Project,
         observer: Observer,
         view: View,
-        action: Record | Submit | CloseSession | Execute,
+        action: Record | Submit | CloseSession | Execute | RequestReview,
     ) -> Thread | None:
         match action:
             case Record():
@@ -88,14 +116,28 @@ class ThreadReconciler:
             case Execute():
                 self.sessions.execute(watch, action.order)
                 return self.threads.save_thread(watch, action.thread)
+            case RequestReview():
+                self._request_review(watch, project, action)
+                return self.threads.save_thread(watch, action.thread)
             case _:
                 assert_never(action)
+
+    def _request_review(self, watch: Watch, project: Project, action: RequestReview) -> None:
+        """Ask for a review. A refusal is final, because the reply on the issue has notified the requester anyway."""
+        try:
+            project.request_review(action.thread.ref, action.login)
+        except AgentError as error:
+            if error.code == "repository_unreachable":
+                raise
+            log.warning("cannot request a review of %s of %s: %s", action.thread.ref, watch.name, error.message)
 
     def _submit(self, watch: Watch, project: Project, observer: Observer, view: View, action: Submit) -> Thread | None:
         """Submit a run. A full queue or a closed session raises, so that a later poll tries again."""
         session_id = None if action.is_review else action.thread.session_id
         received = {} if session_id is None else self.sessions.reader.read_received(session_id)
-        briefing = BriefingBuilder(project, observer, received).build(action, view.linked)
+        connect = partial(self.access.connect, watch.workspace_id)
+        builder = BriefingBuilder(project, observer, received, self.access.list_granted(watch), connect)
+        briefing = builder.build(action, view.linked)
         try:
             saved = self.sessions.submit(watch, view.item, briefing)
         except (InvalidRequest, Forbidden, PayloadTooLarge) as error:
@@ -140,7 +182,7 @@ class ThreadReconciler:
             observer.item = _with_comment(observer.item, comment_id, action.text)
         return thread if thread == view.thread else self.threads.save_thread(watch, thread)
 
-    def _forget(self, watch: Watch, project: Project, thread: Thread) -> timedelta:
+    def _forget(self, watch: Watch, project: Project, thread: Thread) -> None:
         """Stop following an item that was deleted."""
         if thread.active:
             project.describe()  # A forge also answers 404 to a token that has lost its access.
@@ -152,7 +194,16 @@ class ThreadReconciler:
                 if self.sessions.reader.read(session_id, None).is_open:
                     self.sessions.close(watch, session_id)
             self.threads.save_thread(watch, policy.forget(thread).thread)
-        return policy.IDLE_DELAY
+
+
+def _address(watch: Watch, project: Project, item: Item) -> Item:
+    """Let mentions of OAH's account and an assignment to it count as requests, if the watch says so."""
+    if watch.mentions_since is None:
+        return item
+    login = project.read_login()
+    is_assigned = item.ref.is_issue and login in item.assignees
+    assignment = project.find_assignment(item.ref, login) if is_assigned else None
+    return requests.address(item, login, assignment, since=watch.mentions_since)
 
 
 def _post(project: Project, ref: ItemRef, post: Post) -> int | None:

@@ -24,6 +24,7 @@ from oah.core.model.watch import (
 )
 from oah.core.parsing.forge_text import one_line
 from oah.core.policy.access import admission
+from oah.core.policy.watches.requests import DESCRIPTION_KEY
 from oah.core.policy.watches.setup import list_script_agents, require_model
 from oah.core.policy.watches.view import Submit, digest
 from oah.core.specs.run import RunSpec
@@ -82,7 +83,7 @@ class WatchedSessions:
             session = None
             session_id = thread.session_id
             access = self._update_access(watch, item, action, session_id) if thread.created else None
-        record = _describe_causes(watch, item, action) | {"retry": action.is_retry, "access": access}
+        record = _describe_causes(watch, item, briefing) | {"retry": action.is_retry, "access": access}
         record["sent"] = _keep_newest(briefing.sent, self.rules.document_bytes // 2)
         fields = {
             "input": briefing.prompt,
@@ -202,13 +203,23 @@ def _keep_newest(sent: Mapping[str, str], max_bytes: int) -> dict[str, str]:
     return kept
 
 
-def _describe_causes(watch: Watch, item: Item, action: Submit) -> dict[str, object]:
-    """Record who asked for a run, and where."""
+def _describe_causes(watch: Watch, item: Item, briefing: Briefing) -> dict[str, object]:
+    """Record who asked for a run, and where.
+
+    A request's `lines` locate its text in the prompt. The text itself stays out, because webhooks carry the metadata.
+    """
+    action = briefing.action
     return {
         "repository": watch.name,
         "url": one_line(item.url, 500),
         "requests": [
-            {"by": one_line(each.author.login, 100), "url": one_line(each.url, 500)}
+            {
+                "by": one_line(each.author.login, 100),
+                "url": one_line(each.url, 500),
+                "kind": each.key.partition(":")[0],
+                "place": one_line(each.comment.place, 100) if each.comment and each.comment.place else None,
+                "lines": briefing.quotes.get(each.key if each.comment else DESCRIPTION_KEY),
+            }
             for each in action.requests[:_MAX_RECORDED]
         ],
         "checks": [

@@ -49,6 +49,7 @@ class DeliverWebhook:
     rules: Rules = field(default_factory=Rules)
     at_once: int = 16
     version: str = "0"
+    console_url: str = ""
     should_continue: Callable[[], bool] = field(default=lambda: True)
 
     def __call__(self, webhook_id: str) -> timedelta | None:
@@ -59,7 +60,9 @@ class DeliverWebhook:
         """
         until = self.clock.monotonic() + TIME_SLICE.total_seconds()
         while self.should_continue() and self.clock.monotonic() < until:
-            batch = self.store.claim_deliveries(webhook_id, limit=self.at_once, hold=CLAIM_MARGIN)
+            batch = self.store.claim_deliveries(
+                webhook_id, limit=self.at_once, hold=CLAIM_MARGIN, console_url=self.console_url
+            )
             if not batch.claimed:
                 return batch.wait
             backoff = self._send_batch(batch)

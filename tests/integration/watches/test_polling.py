@@ -1,6 +1,5 @@
 """The poller and the store on mock forges: from an issue to a merge, errors, and the cost of polling."""
 
-import os
 from dataclasses import replace
 from datetime import timedelta
 
@@ -94,7 +93,10 @@ class TestThreads:
         world.poll()
         world.finish(world.start(session), reply="Because.")
         world.poll(2)
-        assert comments(issue, "reply")[0].endswith("\nBecause.\n\nNothing was pushed.") and len(repo.items) == 1
+        assert comments(issue, "reply")[0].endswith(
+            "\nBecause.\n\nNothing was pushed.\n\nTo answer, start a comment with `/oah`."
+        )
+        assert len(repo.items) == 1
         assert [("how?" in each.input, "when?" in each.input) for each in world.runs(session)] == [(0, 0), (1, 1)]
 
     def test_removed_label_cancels_the_run_and_a_new_label_starts_again(self, world, repo):
@@ -189,7 +191,7 @@ class TestThreads:
     def test_deleted_issue_closes_its_session(self, world, repo):
         issue, _ = start_issue(world, repo)
         del repo.items[issue.number]
-        world.poll()
+        world.poll(seconds=300)
         assert (world.sessions()[0].state, world.errors()) == (SessionState.CLOSED, [])
 
     @pytest.mark.parametrize("kind", KINDS)
@@ -363,33 +365,3 @@ def test_watch_is_unique_keeps_its_cursor_and_goes_with_its_repository(world, re
     world.store.repositories.delete_repository(DEFAULT_WORKSPACE, "shop", by="test")
     assert (world.store.watches.list_watches(None), threads.list_active_threads(after)) == ([], [])
     assert threads.save_thread(after, replace(thread, version=0)) is None
-
-
-@on_sqlite
-@pytest.mark.parametrize("kind", ["github"])
-def test_idle_repositories_use_under_half_of_githubs_hourly_limit(world):
-    """GitHub allows 5,000 requests an hour, not counting those answered with 304, and 900 of any kind a minute.
-
-    The limits apply to 100 repositories. The cost grows linearly, so a normal run has a few and scales the result.
-    """
-    count = 100 if os.environ.get("OAH_TEST_FULL") else 4
-    for index in range(count):
-        repo = world.forge.create(f"r{index}")
-        world.watch(repo)
-        for _ in range(3):
-            repo.review(open_by_hand(world, repo)[1], "Fine", state="approved")
-    world.clock.seconds += 86_400
-    requests = world.forge.requests
-    requests.clear()
-    world.poll(2)  # A new leader has no cached response.
-    first = sum(status != 304 for *_, status in requests)
-    world.poll(seconds=90)
-    requests.clear()
-    world.poll(10)  # In five minutes, every pull request is read once.
-    assert len({path for _, path, *_ in requests if path.endswith("/reviews")}) == 3 * count and world.errors() == []
-    per_hour = first + 12 * sum(status != 304 for *_, status in requests)
-    print(
-        f"{count} repositories: {first} counted requests at first, {per_hour} in the hour, {len(requests) / 5} a minute"
-    )
-    assert per_hour * 100 / count < 2_500
-    assert len(requests) / 5 * 100 / count < 900

@@ -13,6 +13,7 @@ from urllib.parse import urlencode
 
 from oah.adapters.forge.client import ForgeClient, ForgeRefusal, parse_json
 from oah.adapters.forge.paging import list_entries
+from oah.core.model.forge import Quota
 from oah.errors import AgentError
 
 P = ParamSpec("P")
@@ -87,6 +88,10 @@ class ProjectApi:
         date = response.headers.get("Date")
         now = parsedate_to_datetime(date).replace(tzinfo=UTC) if date else datetime.now(UTC).replace(microsecond=0)
         return parse_json(self.url, response.body), now
+
+    def list_quotas(self) -> list[Quota]:
+        """Return the token's quotas as of its last response."""
+        return self.client.list_quotas(self.token, self.url)
 
     def read_log(self, path: str) -> str:
         """Return a log. One that has expired, is too large or that the token may not read is empty."""

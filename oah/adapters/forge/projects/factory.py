@@ -13,7 +13,7 @@ from oah.adapters.forge.projects.api import ProjectApi, TokenMemory
 from oah.adapters.forge.projects.gitea import GiteaProject
 from oah.adapters.forge.projects.github import GitHubProject
 from oah.adapters.forge.projects.gitlab import GitLabProject
-from oah.adapters.forge.pull_requests import HttpForge, list_candidate_apis
+from oah.adapters.forge.pull_requests import ForgeApi, HttpForge, list_candidate_apis
 from oah.core.parsing.git_url import GitUrl
 from oah.ports.projects import Project
 
@@ -29,15 +29,23 @@ class HttpProjects:
         self._forge = HttpForge(client, sign=sign)
         self._app_tokens = AppTokens(client, sign, now)
         self._memory = TokenMemory()
+        self._models: dict[tuple[str, str, str | None], GitUrl] = {}
+        """For each owner, a repository whose API and installation were found."""
 
-    def connect(self, repository: GitUrl, credential: str, app_id: str | None) -> Project:
+    def connect(self, repository: GitUrl, credential: str, app_id: str | None, *, is_known: bool = False) -> Project:
         """Find the repository's API."""
+        owner = (repository.origin, repository.path.rpartition("/")[0], app_id)
+        model = self._models.get(owner, repository) if is_known else repository
         token = credential.strip().split(":", 1)[-1]
+        slug = ""
         if app_id is not None:
-            url = next(each.url for each in list_candidate_apis(repository) if each.kind == "github")
+            url = next(each.url for each in list_candidate_apis(model) if each.kind == "github")
             token = self._app_tokens.get(url, app_id, credential, reuse_seconds=_APP_TOKEN_SECONDS)
-        found = self._forge.detect(repository, token)
-        root = found.url.rsplit("/", 2 if found.kind == "gitlab" else 3)[0]
+            slug = self._app_tokens.get_slug(url, app_id, credential)
+        detected = self._forge.detect(model, token)
+        self._models[owner] = model
+        root = _find_root(detected)
+        found = next(each for each in list_candidate_apis(repository) if _find_root(each) == root)
         api = ProjectApi(
             client=self._client,
             url=found.url,
@@ -48,10 +56,14 @@ class HttpProjects:
         )
         match found.kind:
             case "github":
-                return GitHubProject(api, app_id)
+                return GitHubProject(api, app_id, slug)
             case "gitea":
                 return GiteaProject(replace(api, is_gitea=True))
             case "gitlab":
                 return GitLabProject(api)
             case _:
                 assert_never(found.kind)
+
+
+def _find_root(api: ForgeApi) -> str:
+    return api.url.rsplit("/", 2 if api.kind == "gitlab" else 3)[0]

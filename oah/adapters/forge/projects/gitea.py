@@ -4,15 +4,27 @@ from __future__ import annotations
 
 import contextlib
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from datetime import timedelta
 from typing import Any
 
 from oah.adapters.forge.client import ForgeRefusal
 from oah.adapters.forge.projects.api import checked, name_place, parse_time
-from oah.adapters.forge.projects.hub import HubProject, read_labelling, read_revision
-from oah.core.model.forge import Attachment, Check, Comment, Item, ItemRef, Labelling, Line, ProjectInfo, Revision
+from oah.adapters.forge.projects.hub import HubProject, read_labelling, read_latest, read_revision
+from oah.core.model.forge import (
+    Attachment,
+    Check,
+    Comment,
+    Item,
+    ItemRef,
+    Labelling,
+    Line,
+    ProjectInfo,
+    PullSummary,
+    Revision,
+)
+from oah.core.model.watch import LABEL
 from oah.errors import AgentError
 
 _SUBMITTED = ("APPROVED", "COMMENT", "REQUEST_CHANGES")
@@ -47,6 +59,17 @@ class GiteaProject(HubProject):
         self._api.read_account()
 
     @checked
+    def summarize_pull_requests(self, numbers: Sequence[int]) -> dict[int, PullSummary]:
+        """List the open pull requests. Gitea has no list of checks for several commits, but also no quota."""
+        summaries = {}
+        for each in self._api.pages("pulls", state="open"):
+            if each["number"] in numbers:
+                head = str(each["head"]["sha"])
+                checks = sorted((check.name, check.state) for check in self._list_statuses(head))
+                summaries[each["number"]] = PullSummary(head, str(checks), self._read_conflict(each))
+        return summaries
+
+    @checked
     def list_revisions(self, item: Item) -> list[Revision]:
         """Return the renames and the last update of any kind, because the API does not show edits of the description.
 
@@ -58,6 +81,23 @@ class GiteaProject(HubProject):
         editor = last.editor if last and abs(updated_at - last.created_at) <= _CLOCK_STEP else None
         renames = (read_revision(each, "user") for each in events if each["type"] == "change_title")
         return [*renames, Revision(updated_at, editor)]
+
+    @checked
+    def find_assignment(self, ref: ItemRef, login: str) -> Labelling | None:
+        """Read the issue's timeline."""
+        events = (each for each in self._api.pages(f"issues/{ref.number}/timeline") if each["type"] == "assignees")
+        additions = (each for each in events if not each["removed_assignee"])
+        return read_latest((each for each in additions if (each["assignee"] or {}).get("login") == login), "user")
+
+    @checked
+    def has_label(self) -> bool:
+        """Look among the labels of the repository, and of its organisation if it has one that the token may read."""
+        if super().has_label():
+            return True
+        with contextlib.suppress(ForgeRefusal):
+            labels = self._api.pages(f"/orgs/{self._api.url.split('/')[-2]}/labels")
+            return any(each["name"].casefold() == LABEL for each in labels)
+        return False
 
     @checked
     def list_checks(self, revision: str) -> list[Check]:

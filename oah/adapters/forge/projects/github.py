@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import html
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from typing import Any
 from urllib.parse import unquote, urlsplit
@@ -12,7 +12,7 @@ from urllib.parse import unquote, urlsplit
 from oah.adapters.forge.client import ForgeRefusal, parse_json
 from oah.adapters.forge.projects.api import ProjectApi, checked, name_place, parse_time
 from oah.adapters.forge.projects.github_checks import list_jobs
-from oah.adapters.forge.projects.hub import HubProject, read_labelling, read_revision
+from oah.adapters.forge.projects.hub import HubProject, read_labelling, read_latest, read_revision
 from oah.core.model.forge import (
     Attachment,
     Check,
@@ -23,6 +23,7 @@ from oah.core.model.forge import (
     Line,
     Person,
     ProjectInfo,
+    PullSummary,
     Revision,
     TextRef,
 )
@@ -46,17 +47,29 @@ _EDITS = """query($id: ID!) { node(id: $id) { ... on Issue {
   lastEditedAt
   userContentEdits(first: 100) { nodes { editedAt editor { login ... on User { databaseId } } } }
 } } }"""
+_SUMMARIES = """query($owner: String!, $name: String!) { repository(owner: $owner, name: $name) { %s } }
+fragment summary on PullRequest {
+  number headRefOid mergeable
+  statusCheckRollup { contexts(first: 1) {
+    checkRunCountsByState { state count }
+    statusContextCountsByState { state count }
+  } }
+}"""
+_SUMMARIES_PER_QUERY = 100
+"""A query with this many costs one point of the hourly quota."""
+_CONFLICTS = {"CONFLICTING": True, "MERGEABLE": False}
 
 
 class GitHubProject(HubProject):
-    """Implements `Project`. `app_id` is set if the token belongs to a GitHub App, which has no account."""
+    """Implements `Project`. `app_id` and `app_slug` are set for the token of a GitHub App, which has no account."""
 
     status_field = "state"
     branch_field = "ref"
 
-    def __init__(self, api: ProjectApi, app_id: str | None) -> None:
+    def __init__(self, api: ProjectApi, app_id: str | None, app_slug: str) -> None:
         super().__init__(api)
         self._app_id = app_id
+        self._app_slug = app_slug
 
     @checked
     def describe(self) -> ProjectInfo:
@@ -78,19 +91,35 @@ class GitHubProject(HubProject):
                 raise AgentError(error.message, hint=hint) from None
 
     @checked
+    def summarize_pull_requests(self, numbers: Sequence[int]) -> dict[int, PullSummary]:
+        """Use GraphQL. A pull request's REST document embeds its repository, so every push changes its `ETag`."""
+        owner, name = self._api.url.split("/")[-2:]
+        summaries = {}
+        for start in range(0, len(numbers), _SUMMARIES_PER_QUERY):
+            batch = numbers[start : start + _SUMMARIES_PER_QUERY]
+            fields = " ".join(f"p{each}: pullRequest(number: {each}) {{ ...summary }}" for each in batch)
+            for each in self._query(_SUMMARIES % fields, {"owner": owner, "name": name})["repository"].values():
+                checks = str(each["statusCheckRollup"])
+                summaries[each["number"]] = PullSummary(each["headRefOid"], checks, _CONFLICTS.get(each["mergeable"]))
+        return summaries
+
+    @checked
     def list_revisions(self, item: Item) -> list[Revision]:
         """Return the edits and the renames. Only the GraphQL API has the edits of the description."""
-        node, url = self._api.get(f"issues/{item.ref.number}")["node_id"], self._api.root.removesuffix("/v3")
-        found = self._api.client.call(
-            self._api.token, "POST", f"{url}/graphql", {"query": _EDITS, "variables": {"id": node}}
-        )
-        if errors := found.get("errors"):
-            raise AgentError(
-                f"GitHub did not list the edits of {item.url}: {errors!s:.300}", code="pull_request_failed"
-            )
+        found = self._query(_EDITS, {"id": self._api.get(f"issues/{item.ref.number}")["node_id"]})
         events = self._api.pages(f"issues/{item.ref.number}/events")
         renames = (read_revision(each, "actor") for each in events if each["event"] == "renamed")
-        return [*_read_edits(found["data"]["node"]), *renames]
+        return [*_read_edits(found["node"]), *renames]
+
+    def read_login(self) -> str:
+        """Return the login of the token's account, or the name in the App's address."""
+        return super().read_login() if self._app_id is None else self._app_slug
+
+    @checked
+    def find_assignment(self, ref: ItemRef, login: str) -> Labelling | None:
+        """Read the issue's events. The `actor` of an assignment can be the assignee."""
+        events = (each for each in self._api.pages(f"issues/{ref.number}/events") if each["event"] == "assigned")
+        return read_latest((each for each in events if (each["assignee"] or {}).get("login") == login), "assigner")
 
     @checked
     def list_checks(self, revision: str) -> list[Check]:
@@ -135,6 +164,15 @@ class GitHubProject(HubProject):
     def post_in_discussion(self, ref: ItemRef, discussion: str, text: str) -> bool:
         """Reply to the first comment of a review thread."""
         return self._api.offer(f"pulls/{ref.number}/comments/{discussion}/replies", {"body": text})
+
+    def _query(self, query: str, variables: dict[str, str]) -> Any:
+        url = f"{self._api.root.removesuffix('/v3')}/graphql"
+        found = self._api.client.call(self._api.token, "POST", url, {"query": query, "variables": variables})
+        if errors := found.get("errors"):
+            raise AgentError(
+                f"GitHub refused a query about {self._api.page}: {errors!s:.300}", code="pull_request_failed"
+            )
+        return found["data"]
 
     def _find_signed_image(self, image: Attachment, source: TextRef) -> str | None:
         """Find an image in the HTML of its text. That is never cached, because the address expires within minutes."""

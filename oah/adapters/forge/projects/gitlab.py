@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import itertools
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Any
 from urllib.parse import quote, unquote
 
@@ -24,16 +24,19 @@ from oah.core.model.forge import (
     Line,
     Person,
     ProjectInfo,
+    PullSummary,
+    Quota,
     Revision,
     TextRef,
 )
-from oah.core.model.watch import LABEL
+from oah.core.model.watch import LABEL, LABEL_COLOR, LABEL_DESCRIPTION
 
 _COLLECTIONS = {ItemKind.ISSUE: "issues", ItemKind.PULL_REQUEST: "merge_requests"}
 _LEFT_OUT = ("system", "internal", "confidential")
 _DEVELOPER = 30
 _BOT_NAME = re.compile(r"(?:project|group)_\d+_bot|service_account_")
 _EDIT_NOTE = re.compile(r"(?:<p>)?changed (?:the description|title)")
+_ASSIGNMENT_NOTE = re.compile(r"assigned to (.*?)(?: and unassigned .*)?")
 _EVENTS = ("label", "milestone", "state", "weight", "iteration")
 _UPLOAD = re.compile(r"(?:/-/project/\d+)?/uploads/([0-9a-f]{32})/([^/?#]+)")
 _PENDING = ("created", "waiting_for_resource", "preparing", "pending", "running")
@@ -42,8 +45,15 @@ _PENDING = ("created", "waiting_for_resource", "preparing", "pending", "running"
 class GitLabProject:
     """Implements `Project`."""
 
+    settle_time = timedelta(seconds=90)
+    """GitLab updates an item's timestamp at most once a minute."""
+
     def __init__(self, api: ProjectApi) -> None:
         self._api = api
+
+    def list_quotas(self) -> list[Quota]:
+        """Return the token's quota, if the server limits requests."""
+        return self._api.list_quotas()
 
     @checked
     def describe(self) -> ProjectInfo:
@@ -68,6 +78,27 @@ class GitLabProject:
         ]
 
     @checked
+    def summarize_pull_requests(self, numbers: Sequence[int]) -> dict[int, PullSummary]:
+        """List the open merge requests and the latest pipelines, which include the statuses of outside services."""
+        listed = self._api.pages("merge_requests", scope="all", state="opened")
+        pulls = [each for each in listed if each["iid"] in numbers]
+        pipelines = self._api.get("pipelines", order_by="updated_at", per_page=100)
+        return {
+            pull["iid"]: PullSummary(
+                str(pull["sha"]),
+                str(
+                    [
+                        (each["id"], each["status"], each["updated_at"])
+                        for each in pipelines
+                        if each["sha"] == pull["sha"]
+                    ]
+                ),
+                _read_conflict(pull),
+            )
+            for pull in pulls
+        }
+
+    @checked
     def read_item(self, ref: ItemRef) -> Item | None:
         """Read an item. Internal notes are left out, because OAH's reply would be public."""
         if (found := self._api.find(_locate(ref))) is None:
@@ -89,17 +120,17 @@ class GitLabProject:
             is_locked=bool(found.get("discussion_locked")),
             has_label=has_label,
             labelling=self._find_labelling(ref) if has_label else None,
+            assignees=tuple(str(each["username"]) for each in found.get("assignees") or ()),
         )
         if ref.is_issue:
             return item
-        is_known = found.get("merge_status") in ("can_be_merged", "cannot_be_merged")
         return replace(
             item,
             branch=str(found["source_branch"]),
             base=str(found["target_branch"]),
             head=str(found["sha"] or ""),
             from_fork=found["source_project_id"] != found["target_project_id"],
-            conflicts=bool(found["has_conflicts"]) if is_known else None,
+            conflicts=_read_conflict(found),
         )
 
     @checked
@@ -122,6 +153,36 @@ class GitLabProject:
         return (
             not person.is_bot and self._is_developer(person.id) and not self._api.get(f"/users/{person.id}").get("bot")
         )
+
+    @checked
+    def read_login(self) -> str:
+        """Return the name of the token's account."""
+        return str(self._api.read_account()["username"])
+
+    @checked
+    def find_assignment(self, ref: ItemRef, login: str) -> Labelling | None:
+        """Read the system notes, which are the only record of assignments."""
+        for note in reversed(self._list_notes(ref)):
+            found = note["system"] and _ASSIGNMENT_NOTE.fullmatch(note["body"])
+            if found and login in re.findall(r"@([\w.-]+)", found[1]):
+                author = _read_person(note["author"])
+                return Labelling(id=int(note["id"]), author=author, created_at=parse_time(note["created_at"]))
+        return None
+
+    @checked
+    def has_label(self) -> bool:
+        """Look among the labels of the project and its groups."""
+        return any(each["name"].casefold() == LABEL for each in self._api.pages("labels", search=LABEL))
+
+    def create_label(self) -> None:
+        """Create OAH's label."""
+        self._api.send("POST", "labels", name=LABEL, color=f"#{LABEL_COLOR}", description=LABEL_DESCRIPTION)
+
+    @checked
+    def request_review(self, ref: ItemRef, login: str) -> None:
+        """Set the reviewers, which keeps the present ones only if they are repeated."""
+        people = (*(self._api.get(_locate(ref))["reviewers"] or ()), *self._api.get("/users", username=login))
+        self._api.send("PUT", _locate(ref), reviewer_ids=list(dict.fromkeys(int(each["id"]) for each in people)))
 
     @checked
     def list_checks(self, revision: str) -> list[Check]:
@@ -231,6 +292,11 @@ class GitLabProject:
 
 def _locate(ref: ItemRef) -> str:
     return f"{_COLLECTIONS[ref.kind]}/{ref.number}"
+
+
+def _read_conflict(merge_request: Any) -> bool | None:
+    is_known = merge_request.get("merge_status") in ("can_be_merged", "cannot_be_merged")
+    return bool(merge_request["has_conflicts"]) if is_known else None
 
 
 def _read_place(position: Any) -> str | None:

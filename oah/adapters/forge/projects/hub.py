@@ -5,7 +5,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Any, ClassVar, Literal
 from urllib.parse import quote
 
@@ -20,10 +20,11 @@ from oah.core.model.forge import (
     ItemRef,
     Labelling,
     Person,
+    Quota,
     Revision,
     TextRef,
 )
-from oah.core.model.watch import LABEL
+from oah.core.model.watch import LABEL, LABEL_COLOR, LABEL_DESCRIPTION
 
 _STATES: Mapping[str, Literal["pending", "failed"]] = {"pending": "pending", "failure": "failed", "error": "failed"}
 
@@ -31,6 +32,8 @@ _STATES: Mapping[str, Literal["pending", "failed"]] = {"pending": "pending", "fa
 class HubProject(ABC):
     """Base class of the projects on these forges. See `Project` for the public methods."""
 
+    settle_time = timedelta(seconds=20)
+    """Timestamps have whole seconds. The rest allows for a replica that lags."""
     status_field: ClassVar[str]
     """The field with the state of a commit status."""
     branch_field: ClassVar[str]
@@ -38,6 +41,10 @@ class HubProject(ABC):
 
     def __init__(self, api: ProjectApi) -> None:
         self._api = api
+
+    def list_quotas(self) -> list[Quota]:
+        """Return the token's quotas. Gitea has none."""
+        return self._api.list_quotas()
 
     @checked
     def list_changes(self, since: datetime) -> list[Change]:
@@ -73,6 +80,7 @@ class HubProject(ABC):
             base=_read_issue_branch(found),
             has_label=has_label,
             labelling=self._find_labelling(ref.number) if has_label else None,
+            assignees=tuple(str(each["login"]) for each in found.get("assignees") or () if each),
         )
         if not ref.is_issue:
             own = {each.author for each in comments if each.by_token}  # GitHub names an App only on plain comments.
@@ -97,6 +105,24 @@ class HubProject(ABC):
         """Ask for the person's permission, which includes that of their teams."""
         found = None if person.is_bot else self._api.find(f"collaborators/{quote(person.login, safe='')}/permission")
         return found is not None and found["permission"] in ("write", "admin", "owner")
+
+    @checked
+    def read_login(self) -> str:
+        """Return the login of the token's account."""
+        return str(self._api.read_account()["login"])
+
+    @checked
+    def has_label(self) -> bool:
+        """Look for OAH's label among the repository's."""
+        return any(each["name"].casefold() == LABEL for each in self._api.pages("labels"))
+
+    def create_label(self) -> None:
+        """Create OAH's label."""
+        self._api.send("POST", "labels", name=LABEL, color=LABEL_COLOR, description=LABEL_DESCRIPTION)
+
+    def request_review(self, ref: ItemRef, login: str) -> None:
+        """Add a reviewer."""
+        self._api.send("POST", f"pulls/{ref.number}/requested_reviewers", reviewers=[login])
 
     @checked
     def post_comment(self, ref: ItemRef, text: str) -> int:
@@ -183,8 +209,11 @@ def read_revision(event: Any, actor: str) -> Revision:
 
 def read_labelling(additions: Iterable[Any], actor: str) -> Labelling | None:
     """Return the last of the events that added OAH's label."""
-    found = [each for each in additions if (each["label"] or {}).get("name", "").casefold() == LABEL]
-    if not found:
+    return read_latest((each for each in additions if (each["label"] or {}).get("name", "").casefold() == LABEL), actor)
+
+
+def read_latest(events: Iterable[Any], actor: str) -> Labelling | None:
+    """Return the last of some events, whose field `actor` names their author."""
+    if (last := max(events, key=lambda each: int(each["id"]), default=None)) is None:
         return None
-    last = max(found, key=lambda each: int(each["id"]))
     return Labelling(id=int(last["id"]), author=read_person(last[actor]), created_at=parse_time(last["created_at"]))

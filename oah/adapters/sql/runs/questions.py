@@ -31,6 +31,7 @@ from oah.adapters.sql.runs.steps import (
     update_step,
 )
 from oah.adapters.sql.schema.runs import run_steps
+from oah.adapters.sql.webhooks.outbox import enqueue_question
 from oah.core.model.checkpoint import ASLEEP_KEY, CHECKPOINT_KEY, HOOKS_KEY
 from oah.core.model.event import EventType
 from oah.core.model.ids import RunId, SessionId, WorkerId
@@ -204,7 +205,9 @@ def _open_question(transaction: Transaction, run: Run, request: NewQuestion) -> 
     set_parked(transaction, request.fence, parked=True)
     deadline = None if step.deadline_at is None else step.deadline_at.isoformat()
     data = {"reason": reason, "question": {**question, "number": step.number, "deadline": deadline}}
-    return step.number, transitions.wait(transaction, run, data)
+    event_number = transitions.wait(transaction, run, data)
+    enqueue_question(transaction, run, event_number)
+    return step.number, event_number
 
 
 def _find_step(transaction: Transaction, run: Run, number: int) -> Step | None:

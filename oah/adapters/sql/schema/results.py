@@ -35,6 +35,35 @@ actor_usage = Table(
     Column("unpriced_tokens", BigInteger),
 )
 
+# The part of `workspace_usage` whose sessions have a repository. That is a stored name, or else a URL.
+repository_usage = Table(
+    "repository_usage",
+    metadata,
+    Column("workspace_id", Text, primary_key=True),
+    Column("day", Date, primary_key=True),
+    Column("agent", Text, primary_key=True),
+    Column("repository", Text, primary_key=True),
+    Column("actor", Text, primary_key=True),
+    Column("input_tokens", BigInteger),
+    Column("output_tokens", BigInteger),
+    Column("cached_tokens", BigInteger),
+    Column("cost_usd", Double),
+    Column("unpriced_tokens", BigInteger),
+)
+
+# The pull requests that sessions have opened. They outlive their sessions. Only a watch updates their state.
+pull_requests = Table(
+    "pull_requests",
+    metadata,
+    Column("workspace_id", Text, primary_key=True),
+    Column("repository", Text, primary_key=True),
+    Column("number", BigInteger, primary_key=True),
+    Column("actor", Text, nullable=False),
+    Column("opened_on", Date, nullable=False),
+    Column("state", Text, nullable=False),
+    Column("ended_on", Date),
+)
+
 budgets = Table(
     "budgets",
     metadata,

@@ -42,3 +42,12 @@ watch_threads = Table(
     Column("state", Json, nullable=False),
     Index("ix_watch_threads_active", "watch_id", "active"),
 )
+
+# The items that webhooks have named since the leader's last pass.
+watch_named_items = Table(
+    "watch_named_items",
+    metadata,
+    Column("watch_id", Text, ForeignKey("watches.id", ondelete="CASCADE"), primary_key=True),
+    Column("kind", Text, primary_key=True),
+    Column("number", BigInteger, primary_key=True),
+)

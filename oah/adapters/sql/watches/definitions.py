@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection, Mapping
 from datetime import datetime
+from typing import Any
 
-from sqlalchemy import RowMapping, delete, select, update
+from sqlalchemy import RowMapping, bindparam, delete, select, update
 
 from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
 from oah.adapters.sql.db.decoding import decode_readable, row_decoder
@@ -12,10 +14,14 @@ from oah.adapters.sql.db.plan_level import decode_template, encode_template
 from oah.adapters.sql.db.text import encode_json, sanitize_optional_text
 from oah.adapters.sql.db.transaction import Repository
 from oah.adapters.sql.schema.results import repositories
-from oah.adapters.sql.schema.watches import watches
+from oah.adapters.sql.schema.watches import watch_named_items, watches
+from oah.core.model.forge import ItemKind, ItemRef
 from oah.core.model.ids import WorkspaceId
+from oah.core.model.repository import decode_repository
 from oah.core.model.watch import Watch
 from oah.errors import Conflict, NotFound
+
+_REPOSITORY = select(repositories.c.fields).filter_by(workspace_id=bindparam("workspace_id"), name=bindparam("name"))
 
 
 class WatchRepository(Repository):
@@ -30,6 +36,7 @@ class WatchRepository(Repository):
             "webhook_secret": watch.webhook_secret,
             "run": dict(watch.run),
             "approvals": watch.approvals,
+            "mentions_since": watch.mentions_since and watch.mentions_since.isoformat(),
         }
         encode_json("watch", options)
         times = {"since": watch.since, "cursor_at": watch.cursor}
@@ -76,8 +83,38 @@ class WatchRepository(Repository):
             row = connection.execute(select(watches).filter_by(id=watch_id)).mappings().first()
         return None if row is None else _watch_from_row(row)
 
+    def find_by_project(self, project: str) -> Watch | None:
+        """Return the watch of a forge's repository, if it has one."""
+        with self._database.read() as connection:
+            row = connection.execute(select(watches).filter_by(project=project)).mappings().first()
+        return None if row is None else _watch_from_row(row)
+
+    def find_repository(self, workspace_id: WorkspaceId, name: str) -> Mapping[str, Any] | None:
+        """Return the fields of one stored repository, if it exists."""
+        with self._database.read() as connection:
+            fields = connection.scalar(_REPOSITORY, {"workspace_id": workspace_id, "name": name})
+        return {"name": name, **decode_repository(fields)} if isinstance(fields, dict) and "url" in fields else None
+
+    def name_items(self, watch_id: str, refs: Collection[ItemRef]) -> None:
+        """Ask for an early poll that reads these items."""
+        exists = select(watches.c.id).filter_by(id=watch_id).with_for_update(read=True, key_share=True)
+        with self._transaction() as transaction:
+            for ref in sorted(refs) if transaction.connection.execute(exists).first() else ():
+                transaction.insert_or_ignore(
+                    watch_named_items, watch_id=watch_id, kind=ref.kind.value, number=ref.number
+                )
+
+    def take_named_items(self) -> list[tuple[str, ItemRef]]:
+        """Remove and return the named items. Usually there are none, so a read precedes the write."""
+        with self._database.read() as connection:
+            if connection.execute(select(watch_named_items).limit(1)).first() is None:
+                return []
+        with self._database.write() as connection:
+            rows = connection.execute(delete(watch_named_items).returning(watch_named_items)).all()
+        return [(row.watch_id, ItemRef(ItemKind(row.kind), row.number)) for row in rows]
+
     def wake(self, watch_id: str) -> None:
-        """Ask for an early poll."""
+        """Ask for an early poll and survey."""
         with self._database.write() as connection:
             connection.execute(update(watches).filter_by(id=watch_id, woken=False).values(woken=True))
 
@@ -108,6 +145,7 @@ def _watch_from_row(row: RowMapping) -> Watch:
         approvals=options.get("approvals") is True,
         users=tuple(options["users"]),
         webhook_secret=options["webhook_secret"],
+        mentions_since=datetime.fromisoformat(options["mentions_since"]) if options.get("mentions_since") else None,
         since=row["since"],
         cursor=row["cursor_at"],
         polled_at=row["polled_at"],

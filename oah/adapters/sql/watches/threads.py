@@ -8,16 +8,18 @@ from dataclasses import asdict, replace
 from datetime import datetime
 from typing import Any
 
-from sqlalchemy import Row, select, update
+from sqlalchemy import Row, bindparam, or_, select, text, update
 
 from oah.adapters.sql.db.decoding import decode_readable, row_decoder
 from oah.adapters.sql.db.text import sanitize_json
-from oah.adapters.sql.db.transaction import Repository, Transaction
+from oah.adapters.sql.db.transaction import Repository, Transaction, pick_columns
 from oah.adapters.sql.runs.sessions import insert_session
 from oah.adapters.sql.runs.submit import submit_in_transaction
 from oah.adapters.sql.runs.uploads import add_upload
-from oah.adapters.sql.schema.runs import sessions
+from oah.adapters.sql.schema.results import pull_requests
+from oah.adapters.sql.schema.runs import ACTIVE, runs, sessions
 from oah.adapters.sql.schema.watches import watch_threads, watches
+from oah.adapters.sql.workspace_usage import read_today
 from oah.core.model.forge import Attachment, ItemKind, ItemRef, Line
 from oah.core.model.repository import Checkout, GitRepository, decode_repository, from_stored
 from oah.core.model.session import Session
@@ -28,6 +30,8 @@ from oah.core.model.watch import (
     Order,
     Proposal,
     Review,
+    Seen,
+    SessionMark,
     Thread,
     Unfinished,
     Watch,
@@ -37,16 +41,48 @@ from oah.errors import RequestError
 from oah.ports.store.types import AcceptedRun, NewRun, SubmitLimits
 
 _COLUMN_FIELDS = ("ref", "version", "active")
+_HAS_ACTIVE_RUN = select(runs.c.id).where(runs.c.session_id == sessions.c.id, text(ACTIVE)).exists()
+_MARKS = (
+    select(
+        *pick_columns(watch_threads, ("kind", "number", "version")),
+        *pick_columns(sessions, ("state", "event_seq")),
+        or_(sessions.c.queued_count > 0, _HAS_ACTIVE_RUN).label("is_busy"),
+    )
+    .outerjoin(sessions, sessions.c.id == watch_threads.c.state["session_id"].as_string())
+    .where(watch_threads.c.watch_id == bindparam("watch_id"), watch_threads.c.active)
+)
 
 
 class ThreadRepository(Repository):
     """Implements `ThreadStore`."""
 
     def list_active_threads(self, watch: Watch) -> list[Thread]:
-        """List the threads that are polled without an update on the forge."""
+        """List the threads whose sessions OAH follows."""
         with self._database.read() as connection:
             rows = connection.execute(select(watch_threads).filter_by(watch_id=watch.id, active=True))
             return decode_readable(_thread_from_row, rows)
+
+    def list_working_watches(self) -> set[str]:
+        """Return the IDs of the watches with a thread that waits for its run."""
+        has_run = watch_threads.c.state["run_id"].as_string().is_not(None)
+        with self._database.read() as connection:
+            return set(connection.scalars(select(watch_threads.c.watch_id).filter_by(active=True).where(has_run)))
+
+    def list_marks(self, watch: Watch) -> dict[ItemRef, tuple[int, SessionMark | None]]:
+        """Return the version of each active thread, and the mark of its session if that exists."""
+        with self._database.read() as connection:
+            rows = connection.execute(_MARKS, {"watch_id": watch.id}).all()
+        return {ItemRef(ItemKind(row.kind), row.number): (row.version, _mark_from_row(row)) for row in rows}
+
+    def record_outcome(self, watch: Watch, number: int, state: str) -> None:
+        """Record a pull request's state. It rarely changes, so a read precedes the write."""
+        key = {"workspace_id": watch.workspace_id, "repository": watch.name, "number": number}
+        with self._database.read() as connection:
+            if connection.scalar(select(pull_requests.c.state).filter_by(**key)) in (None, state):
+                return
+        with self._database.write() as connection:
+            ended_on = None if state == "open" else read_today(connection)
+            connection.execute(update(pull_requests).filter_by(**key).values(state=state, ended_on=ended_on))
 
     def get_thread(self, watch: Watch, ref: ItemRef) -> Thread:
         """Return a thread. One that was never saved has version 0."""
@@ -86,7 +122,7 @@ class ThreadRepository(Repository):
         """List the open sessions that have checked out the repository, oldest first."""
         repository = sessions.c.options["repository"]
         query = (
-            select(sessions.c.id, repository, sessions.c.checkout)
+            select(sessions.c.id, repository, sessions.c.checkout, sessions.c.actor)
             .filter_by(workspace_id=watch.workspace_id, state="open", closed_at=None)
             .where(sessions.c.checkout.is_not(None), sessions.c.agent.not_in(without_agents))
             .where(sessions.c.options[("repository", "name")].as_string() == watch.name)
@@ -94,6 +130,10 @@ class ThreadRepository(Repository):
         )
         with self._database.read() as connection:
             return decode_readable(_proposal_from_row, connection.execute(query))
+
+
+def _mark_from_row(row: Row[Any]) -> SessionMark | None:
+    return None if row.state is None else SessionMark(row.state, row.event_seq, bool(row.is_busy))
 
 
 def _identify(watch: Watch, ref: ItemRef) -> dict[str, Any]:
@@ -138,6 +178,7 @@ _DECODERS: Mapping[str, Callable[[Any], object]] = {
     "unfinished": lambda stored: Unfinished(tuple(stored["causes"]), stored["state"]),
     "orders": lambda stored: tuple(Order(**each) for each in stored),
     "review": lambda stored: Review(**stored),
+    "seen": lambda stored: Seen(**stored),
 }
 """The fields that can be null or missing. Release 0.4.0 drops those that it does not know."""
 
@@ -153,11 +194,12 @@ def _thread_from_row(row: Row[Any]) -> Thread:
 
 @row_decoder
 def _proposal_from_row(row: Sequence[Any]) -> Proposal:
-    session_id, fields, stored = row
+    session_id, fields, stored, actor = row
     repository, checkout = from_stored(GitRepository, decode_repository(fields)), from_stored(Checkout, stored)
     return Proposal(
         session_id=session_id,
         branch=checkout.branch or repository.branch_of(session_id),
         number=read_pull_request_number(checkout.pull_request_url),
         own=repository.pull_request is None,
+        actor=actor,
     )

@@ -147,7 +147,7 @@ class DeliveryRepository(Repository):
             row = connection.execute(select(func.count(), age_us(oldest), off).where(PENDING)).one()
         return WebhookBacklog(int(row[0]), timedelta(microseconds=max(0, row[1] or 0)), int(row[2]))
 
-    def claim_deliveries(self, webhook_id: str, *, limit: int, hold: timedelta) -> DeliveryBatch:
+    def claim_deliveries(self, webhook_id: str, *, limit: int, hold: timedelta, console_url: str = "") -> DeliveryBatch:
         """Claim due deliveries under the webhook's lock, skipping locked rows.
 
         Usually nothing is due, so a read precedes the write transaction.
@@ -157,11 +157,11 @@ class DeliveryRepository(Repository):
                 wait = _time_until_due(connection, read_webhook(connection, webhook_id, None))
             if wait is None or wait > timedelta(0):
                 return DeliveryBatch(webhook_id=webhook_id, wait=wait)
-            return self._claim_due_deliveries(webhook_id, limit, hold)
+            return self._claim_due_deliveries(webhook_id, limit, hold, console_url)
         except NotFound:
             return DeliveryBatch(webhook_id=webhook_id)
 
-    def _claim_due_deliveries(self, webhook_id: str, limit: int, hold: timedelta) -> DeliveryBatch:
+    def _claim_due_deliveries(self, webhook_id: str, limit: int, hold: timedelta, console_url: str) -> DeliveryBatch:
         with self._database.write() as connection:
             webhook = lock_webhook(connection, webhook_id, None)
             wait = _time_until_due(connection, webhook)
@@ -176,7 +176,7 @@ class DeliveryRepository(Repository):
                 .with_for_update(skip_locked=True)
             ).all()
             until = now_plus_us((webhook.timeout + hold) // MICROSECOND)
-            claimed = tuple(_begin_attempt(connection, row, timestamp, until) for row in rows)
+            claimed = tuple(_begin_attempt(connection, row, timestamp, until, console_url) for row in rows)
             unexpired = case((webhooks.c.previous_secret_until > now(), webhooks.c.previous_secret))
             secret, previous = connection.execute(
                 select(webhooks.c.secret, unexpired).where(webhooks.c.id == webhook_id)
@@ -275,11 +275,13 @@ def _time_until_due(connection: Connection, webhook: Webhook) -> timedelta | Non
     return timedelta(microseconds=max(0, *(-age for age in ages if age is not None)))
 
 
-def _begin_attempt(connection: Connection, row: Any, timestamp: datetime, until: Any) -> ClaimedDelivery:
+def _begin_attempt(
+    connection: Connection, row: Any, timestamp: datetime, until: Any, console_url: str
+) -> ClaimedDelivery:
     tries = row.attempts + 1
     log = [_mark_if_interrupted(entry) for entry in decode_objects(row.log)]
     log.append({"try": tries, "at": _format_timestamp(timestamp), "outcome": SENDING})
-    body = row.body or build_webhook_payload(connection, row.id)
+    body = row.body or build_webhook_payload(connection, row.id, console_url)
     connection.execute(
         update(webhook_deliveries)
         .where(webhook_deliveries.c.id == row.id)

@@ -15,7 +15,9 @@ from oah.adapters.sql.db.decoding import decode_or
 from oah.adapters.sql.db.rows import decode_json, to_optional_datetime
 from oah.adapters.sql.schema.maintenance import webhook_deliveries
 from oah.adapters.sql.schema.runs import run_attempts, run_events, runs, sessions
-from oah.core.policy.webhooks.delivery import RUN_END_EVENTS
+from oah.core.model.event import EventType
+from oah.core.model.watch import RUN_METADATA_KEY
+from oah.core.policy.webhooks.delivery import QUESTION_ASKED, RUN_END_EVENTS
 
 MAX_EVENT_DATA_BYTES = 64 * 1024
 """Maximum JSON size of event data in a payload. Receivers must fetch larger data from the API."""
@@ -34,18 +36,20 @@ _COLUMNS = (
     runs.c.status,
     runs.c["class"].label("run_class"),
     runs.c.parent_run_id,
+    runs.c.actor,
     runs.c.metadata.label("run_metadata"),
     runs.c.created_at.label("run_created_at"),
     run_attempts.c.started_at,
     run_attempts.c.ended_at,
     run_attempts.c.worker_id,
+    sessions.c.title,
     sessions.c.agent,
     sessions.c.pool,
     sessions.c.labels,
 )
 
 
-def build_webhook_payload(connection: Connection, delivery_id: str) -> str:
+def build_webhook_payload(connection: Connection, delivery_id: str, console_url: str) -> str:
     """Build a delivery's JSON body, omitting data that retention has deleted."""
     row = connection.execute(
         select(*_COLUMNS)
@@ -78,7 +82,17 @@ def build_webhook_payload(connection: Connection, delivery_id: str) -> str:
         "run": None if row.run_id is None else _build_run_summary(row, data),
         "data": data if len(json.dumps(data)) <= MAX_EVENT_DATA_BYTES else {"truncated": True},
     }
+    if row.type in (QUESTION_ASKED, EventType.PULL_REQUEST_OPENED):
+        document |= {"actor": row.actor, "title": row.title, "url": _find_link(row, data, console_url)}
     return json.dumps(document, ensure_ascii=False, separators=(",", ":"))
+
+
+def _find_link(row: Any, data: dict[str, Any], console_url: str) -> str:
+    """Return the page on which a person acts: the pull request, the discussion on the forge, or the console."""
+    metadata = decode_or(decode_json, row.run_metadata, None)
+    request = metadata.get(RUN_METADATA_KEY) if isinstance(metadata, dict) else None
+    link = data.get("url") or (request.get("url") if isinstance(request, dict) else None)
+    return str(link or f"{console_url.rstrip('/')}/console/#/sessions/{row.session_id}")
 
 
 def _build_run_summary(row: Any, data: dict[str, Any]) -> dict[str, Any]:

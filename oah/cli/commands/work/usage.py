@@ -26,6 +26,12 @@ _AMOUNTS = (
     ("OUTPUT", field("output_tokens")),
     ("COST", lambda row: None if row["cost_usd"] is None else f"${row['cost_usd']:,.4f}{_describe_gap(row)}"),
 )
+_OUTCOMES = (
+    ("OPENED", field("opened")),
+    ("MERGED", field("merged")),
+    ("CLOSED", field("closed")),
+    ("PER MERGE", lambda row: row.get("cost_per_merge_usd") and f"${row['cost_per_merge_usd']:,.2f}"),
+)
 
 
 @click.command()
@@ -33,7 +39,13 @@ _AMOUNTS = (
 @click.option("--since", type=_DAY, help="First UTC day to include, such as 2026-01-31 or 7d.")
 @click.option("--until", type=_DAY, help="Last UTC day to include.")
 @actor_option
-@click.option("--by", type=click.Choice(["agent", "actor"]), default="agent", show_default=True, help="Group the rows.")
+@click.option(
+    "--by",
+    type=click.Choice(["agent", "actor", "repository"]),
+    default="agent",
+    show_default=True,
+    help="Group the rows.",
+)
 @json_option
 @pass_connection
 def usage(
@@ -47,7 +59,7 @@ def usage(
     by: str,
     as_json: bool,
 ) -> None:
-    """Show tokens and cost per workspace and agent or actor.
+    """Show tokens and cost per workspace and agent, actor or repository.
 
     A dash means that no run reported the value. `oah run show` and `oah session show` have the usage of a single run or
     session.
@@ -57,21 +69,35 @@ def usage(
     reports = {name: client.usage(name, since=since, until=until, actor=actor) for name in names}
     if (actor is not None or by == "actor") and any("actors" not in report for report in reports.values()):
         raise InvalidRequest("the API is too old to report usage by actor", hint="upgrade it")
+    if by == "repository" and any("repositories" not in report for report in reports.values()):
+        raise InvalidRequest("the API is too old to report usage by repository", hint="upgrade it")
     if as_json:
         emit_json({"items": list(reports.values()), "more": False})
         return
     rows = [
         {"workspace": name, by: group, **totals}
         for name, report in reports.items()
-        for group, totals in (*report["actors" if by == "actor" else "agents"].items(), ("(total)", report["usage"]))
+        for group, totals in _list_groups(report, by)
     ]
     columns = [("WORKSPACE", field("workspace")), (by.upper(), field(by)), *_AMOUNTS]
+    if by == "repository":
+        columns += _OUTCOMES
     if by == "actor" and (key_names := _read_key_names(client)):
         columns.append(("KEY NAME", lambda row: key_names.get(row["actor"])))
     print_list(rows, columns, as_json=False)
     for name, report in reports.items():
         if report["budget"]:
             click.echo(f"{name}: {_describe_budget(report['budget'])}")
+
+
+def _list_groups(report: documents.WorkspaceUsage, by: str) -> list[tuple[str, Mapping[str, object]]]:
+    """Return a report's rows, ending with the workspace's total."""
+    groups: Mapping[str, Mapping[str, object]]
+    if by == "repository":
+        groups = {name: {**each, **each["usage"]} for name, each in report["repositories"].items()}
+    else:
+        groups = report["actors"] if by == "actor" else report["agents"]
+    return [*groups.items(), ("(total)", report["usage"])]
 
 
 def _read_key_names(client: Client) -> dict[str, str]:

@@ -7,7 +7,7 @@ delivery, so a poll that is repeated, late or interrupted does no harm:
 - A run is stored in one transaction with the thread that lists its causes as handled.
 - A comment is first stored in the thread's outbox. It leaves the outbox once the forge shows its marker.
 - A command is first stored as an order for one run.
-- Executing an order, closing a session and editing the status comment can be repeated.
+- Executing an order, closing a session, requesting a review and editing the status comment can be repeated.
 
 Comments come last, so a forge that refuses them does not hold up the work. A refused comment does not hold up the
 others either. It is tried once in each poll, until `note_refusal` gives up on it.
@@ -31,8 +31,9 @@ from oah.core.model.watch import (
     Thread,
     Unfinished,
     read_pull_request_number,
+    read_requester,
 )
-from oah.core.policy.watches import base_branch, questions, reviews, steering, texts
+from oah.core.policy.watches import base_branch, line_replies, questions, reviews, steering, texts
 from oah.core.policy.watches import requests as watch_requests
 from oah.core.policy.watches.requests import Request
 from oah.core.policy.watches.view import (
@@ -42,6 +43,7 @@ from oah.core.policy.watches.view import (
     Edit,
     Post,
     Record,
+    RequestReview,
     Submit,
     View,
     digest,
@@ -60,9 +62,6 @@ POSTING_TIME = timedelta(seconds=90)
 """Wait before a comment is sent again after a lost response, because the forge may still store the first one."""
 REFUSAL_PATIENCE = timedelta(days=1)
 """The time for which refused comments are kept, so that an operator can correct the token's rights."""
-IDLE_DELAY = timedelta(minutes=5)
-_RECENT = timedelta(minutes=10)
-_LONGEST_CHECK = timedelta(hours=2)
 
 
 def decide(view: View) -> Action | None:
@@ -88,6 +87,7 @@ def decide(view: View) -> Action | None:
         _start_run,
         _send_outbox,
         _show_status,
+        _request_review,
         _forget_refusals,
         _retire,
     )
@@ -155,18 +155,6 @@ def list_failures(view: View) -> list[Check]:
     ]
 
 
-def next_read_delay(view: View) -> timedelta:
-    """Return the delay until an active thread's item is polled again, even if the forge reports no update.
-
-    This polling is needed because checks and conflicts change without updating the item.
-    """
-    thread, quiet_for = view.thread, view.now - view.item.updated_at
-    is_working = view.session.busy or thread.run_id or thread.outbox or thread.ended or thread.posting_until
-    awaits_checks = any(each.state == "pending" for each in view.checks) and quiet_for < _LONGEST_CHECK
-    awaits_conflict = thread.conflict is not None and view.now - thread.conflict[1] < CONFLICT_DELAY
-    return timedelta(0) if is_working or awaits_checks or awaits_conflict or quiet_for < _RECENT else IDLE_DELAY
-
-
 def _collect_result(view: View) -> Action | None:
     thread = view.thread
     result = view.working.run
@@ -176,7 +164,7 @@ def _collect_result(view: View) -> Action | None:
     if result is not None and thread.review is not None:
         notes = reviews.list_notes(thread, result, thread.review.commit)
     elif result is not None and (thread.ended is None or result.reply):
-        notes = [Note(f"reply-{thread.run_id}", texts.write_reply(thread, result), discussion=thread.reply_in)]
+        notes = line_replies.list_notes(thread, result)
     return Record(replace(thread, run_id=None, outbox=(*thread.outbox, *notes), unfinished=_conclude(thread, result)))
 
 
@@ -253,6 +241,7 @@ def _adopt(view: View) -> Action | None:
             own=proposal.own or (proposal.created and thread.own),
             reports=proposal.created or thread.reports,
             handled=handled,
+            reviewer=read_requester(proposal.actor) if proposal.own and thread.session_id is None else None,
         )
     )
 
@@ -370,6 +359,15 @@ def _show_status(view: View) -> Action | None:
     return None if watch_requests.read_digest(shown) == state else Edit(shown.id, text)
 
 
+def _request_review(view: View) -> Action | None:
+    """Ask the requester to review a new pull request. A forge does not let its author do that."""
+    login = view.thread.reviewer
+    if login is None:
+        return None
+    thread = replace(view.thread, reviewer=None)
+    return RequestReview(login, thread) if thread.is_live and login != view.item.author.login else Record(thread)
+
+
 def _forget_refusals(view: View) -> Action | None:
     thread = view.thread
     is_over = thread.refused_since is not None and not view.refused and thread.posting_until is None
@@ -415,13 +413,14 @@ def _handle(thread: Thread, causes: tuple[str, ...], requests: Sequence[Request]
         thread,
         handled=thread.handled + causes,
         reports=True,
-        labelled=thread.labelled or any(each.comment is None for each in requests),
+        labelled=thread.labelled or any(each.is_label for each in requests),
         automatic_turns=0 if requests else thread.automatic_turns + 1,
         review_turns=0 if watch_requests.has_explicit(requests) else thread.review_turns + bool(requests),
         stalled=False,
         lifted_stop=thread.stopped_at,
         unfinished=Unfinished(causes, "running"),
         reply_in=discussions.pop() if len(discussions) == 1 else None,
+        discussions=line_replies.list_discussions(requests),
     )
 
 

@@ -6,13 +6,12 @@ replies. An outsider's text is one only in the form that a writer saw when askin
 
 from __future__ import annotations
 
-import re
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import Literal
 
-from oah.core.model.forge import Attachment, Comment, Item, ItemKind, ItemRef, Person, Revision
+from oah.core.model.forge import Attachment, Comment, Item, ItemRef, Person, Revision
 from oah.core.model.watch import Description
 from oah.core.parsing.forge_text import fence, one_line, printable, quote, read_visible, span
 from oah.core.parsing.markdown.incoming import Visible
@@ -20,7 +19,6 @@ from oah.core.policy.watches import requests
 
 _MAX_HUNK_LINES = 40
 _MAX_HUNK_CHARACTERS = 4_000
-_NUMBER = re.compile(r"(?<![\w/&])#([1-9][0-9]{0,8})\b")
 _COMMENT_KINDS = {"comment": "comment", "line": "line comment", "review": "review", "approval": "review"}
 
 
@@ -82,7 +80,7 @@ class Passage:
 
 def name_passage(ref: ItemRef, key: str) -> str:
     """Return the name under which a run records a passage."""
-    return f"{ref.kind[0]}{ref.number}:{key}"
+    return f"{ref.repository and ref.repository + '#'}{ref.kind[0]}{ref.number}:{key}"
 
 
 def name_comment(key: str) -> str | None:
@@ -128,14 +126,6 @@ def withhold(ref: ItemRef, reason: str) -> Passage:
     """Return a passage that says why the agent does not get an item."""
     omission = f"OAH left out {ref}, because {reason}."
     return Passage(ref=ref, key="description", origin="data", heading="", omission=omission)
-
-
-def list_references(passages: Sequence[Passage], item_url: str) -> Iterator[ItemRef]:
-    """Yield the issues of the same repository that the passages name, starting with the last passage."""
-    address = re.compile(rf"{re.escape(item_url.rsplit('/', 2)[0])}/(?:issues|work_items)/([1-9][0-9]{{0,8}})\b")
-    for visible in (each.visible for each in reversed(passages) if each.instructs):
-        linked = (found[1] for link in visible.links if (found := address.match(link)))
-        yield from (ItemRef(ItemKind.ISSUE, int(each)) for each in (*_NUMBER.findall(visible.prose), *linked))
 
 
 def _count_withheld(ref: ItemRef, authors: Sequence[Person]) -> Passage:

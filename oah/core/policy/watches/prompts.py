@@ -12,7 +12,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from oah.core.model.forge import Attachment, Check, Item
 from oah.core.model.watch import LABEL
 from oah.core.parsing.ci_log import excerpt_failure
-from oah.core.parsing.forge_text import fence, one_line, printable, span
+from oah.core.parsing.forge_text import fence, one_line, printable, quote, span
+from oah.core.policy.watches import line_replies
 from oah.core.policy.watches.passages import Passage, name_comment, name_passage
 from oah.core.policy.watches.view import Submit, digest
 
@@ -44,6 +45,8 @@ _WITHOUT_LOG = (
     "OAH does not have its log, so find or reproduce the failure first. If you cannot, change nothing, and ask for the"
     " log in your reply."
 )
+_LABELLED = f"added the label `{LABEL}`, which asks you to resolve the issue."
+_ASSIGNED = "assigned the issue to OAH, which asks you to resolve it."
 _RETRY = "`/oah retry` asks you to finish the request that failed or was stopped. Check what is already done."
 
 
@@ -78,11 +81,13 @@ def write_prompt(item: Item, action: Submit, passages: Sequence[Passage], receiv
     if action.requests:
         parts.append("Act on the following:")
     parts += (
-        f"{one_line(each.author.login)} added the label `{LABEL}`, which asks you to resolve the issue."
+        f"{one_line(each.author.login)} {_LABELLED if each.is_label else _ASSIGNED}"
         for each in action.requests
         if each.comment is None
     )
     parts += (each.write() for each in asked)
+    if action.thread.discussions and not (action.is_review or action.thread.reply_in):
+        parts.append(line_replies.RULES)
     if action.is_retry:
         parts.append(_RETRY)
     if action.conflict:
@@ -98,6 +103,16 @@ def write_passages(passages: Sequence[Passage], edited: Mapping[str, str] = {}) 
         parts.append(f"## {str(ref).capitalize()}")
         parts += ((_mark_edit(each) if each.name in edited else "") + each.write() for each in group)
     return "\n\n".join(parts)
+
+
+def locate_text(prompt: str, passage: Passage) -> tuple[int, int] | None:
+    """Return the first and the last line of a passage's quoted text in a prompt, counted from 1."""
+    text = quote(passage.visible.text)
+    before, found, _ = prompt.rpartition(f"{passage.heading}\n\n{text}")
+    if not (found and passage.visible.text):
+        return None
+    last = (before + found).count("\n") + 1
+    return last - text.count("\n"), last
 
 
 def name_attachment(attachment: Attachment, content: bytes) -> str:

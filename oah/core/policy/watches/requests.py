@@ -7,19 +7,22 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import Literal, cast
 
-from oah.core.model.forge import Comment, Item, Person, Revision
+from oah.core.model.forge import Comment, Item, Labelling, Person, Revision
 from oah.core.model.watch import Thread
 from oah.core.parsing.forge_text import prose_lines, visible_text
 
 _COMMAND = re.compile(r"^ {0,3}/oah(?:[\s,:]|$)", re.IGNORECASE | re.MULTILINE)
+_PREFIX = r"(?:/oah|@[\w.-]+(?:\[bot\])?)"
+"""A line that starts with a mention is matched against the commands only if it mentions OAH."""
 _CONTROL = re.compile(
-    r"/oah[\s,:]+(?:(stop|retry|yes|no)[.!\s]*$|(review|answer)(?:[\s,:.!]|$))", re.IGNORECASE | re.ASCII
+    rf"{_PREFIX}[\s,:]+(?:(stop|retry|yes|no)[.!\s]*$|(review|answer)(?:[\s,:.!]|$))", re.IGNORECASE | re.ASCII
 )
-_BASE = re.compile(r"/oah[\s,:]+base\s+`?([^\s`]{1,255}?)`?\.?", re.IGNORECASE | re.ASCII)
+_BASE = re.compile(rf"{_PREFIX}[\s,:]+base\s+`?([^\s`]{{1,255}}?)`?\.?", re.IGNORECASE | re.ASCII)
+_CODE_SPAN = re.compile(r"`+[^`]*`+")
 _MARKER = re.compile(r"<!-- oah:(?P<key>[\w.-]+)(?: (?P<digest>\w+))? -->")
 _CLOCK_STEP = timedelta(seconds=1)
 """A forge can record a request and the update that it causes in consecutive seconds."""
@@ -30,7 +33,7 @@ Command = Literal["prompt", "stop", "retry", "yes", "no", "answer", "review"]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Request:
-    """A label, a description or a comment that may ask for work. `key` is derived from the forge's ID."""
+    """A label, an assignment, a description or a comment that may ask for work. `key` has the forge's ID."""
 
     key: str
     author: Person
@@ -46,8 +49,13 @@ class Request:
     @property
     def base(self) -> str | None:
         """The branch of a line `/oah base BRANCH`. Such a comment is also a prompt."""
-        lines = _list_command_lines(self.comment.text, self.comment.literal_tags) if self.comment else []
+        lines = _list_command_lines(self.comment.text, self.comment) if self.comment else []
         return next((found[1] for found in map(_BASE.fullmatch, lines) if found), None)
+
+    @property
+    def is_label(self) -> bool:
+        """Whether it is the label, whose removal stops the work."""
+        return self.key.startswith("label:")
 
     @property
     def is_answer(self) -> bool:
@@ -55,16 +63,26 @@ class Request:
         return self.command in ("yes", "no", "answer")
 
 
+def address(item: Item, login: str, assignment: Labelling | None, *, since: datetime) -> Item:
+    """Make mentions of OAH's login and an assignment to it count as requests, unless they are older than `since`."""
+    return replace(
+        item,
+        comments=tuple(replace(each, addressee=login) if each.created_at >= since else each for each in item.comments),
+        addressee=login if item.created_at >= since else "",
+        assignment=assignment if assignment and assignment.created_at >= since else None,
+    )
+
+
 def read_command(comment: Comment) -> Command | None:
     """Return a comment's first command. `stop` counts on any line."""
-    found = (_CONTROL.match(each) for each in _list_command_lines(comment.text, comment.literal_tags))
+    found = (_CONTROL.match(each) for each in _list_command_lines(comment.text, comment))
     names = [(each[1] or each[2]).lower() if each else "prompt" for each in found]
     return "stop" if "stop" in names else cast(Command | None, next(iter(names), None))
 
 
 def read_answer(comment: Comment) -> str:
     """Return `yes`, `no`, or all the text after `/oah answer`."""
-    line = _list_command_lines(comment.text, comment.literal_tags)[0]
+    line = _list_command_lines(comment.text, comment)[0]
     found = _CONTROL.match(line)
     assert found is not None
     return (
@@ -100,17 +118,18 @@ def list_candidates(item: Item, thread: Thread, since: datetime) -> list[Request
     This only searches the raw text and parses no Markdown, so comments from outsiders cost little time.
     """
     comments = [each for each in item.comments if not each.is_resolved]
-    reviews = {each.review for each in comments if each.review is not None and _COMMAND.search(each.text)}
+    reviews = {each.review for each in comments if each.review is not None and _may_ask(each.text, each)}
     found = [
         Request(key=each.key, author=each.author, created_at=each.created_at, url=each.url, comment=each)
         for each in comments
         if not _MARKER.match(each.text)
-        and (_COMMAND.search(each.text) or each.review in reviews or (thread.takes_reviews and _is_review(each)))
+        and (_may_ask(each.text, each) or each.review in reviews or (thread.takes_reviews and _is_review(each)))
     ]
-    if (label := item.labelling) is not None:
-        key = f"label:{label.id}"
-        found.insert(0, Request(key=key, author=label.author, created_at=label.created_at, url=item.url))
-    if _COMMAND.search(item.body):
+    for kind, event in (("assignment", item.assignment), ("label", item.labelling)):
+        if event is not None:
+            key = f"{kind}:{event.id}"
+            found.insert(0, Request(key=key, author=event.author, created_at=event.created_at, url=item.url))
+    if _may_ask(item.body, item):
         found.append(Request(key=DESCRIPTION_KEY, author=item.author, created_at=item.created_at, url=item.url))
     handled = set(thread.handled)
     fresh = (each for each in found if each.created_at >= since and each.key not in handled and not each.author.is_bot)
@@ -144,9 +163,7 @@ def find_obstacle(request: Request, item: Item) -> str | None:
 
 def expects_response(request: Request, item: Item) -> bool:
     """Return whether the author of a candidate has addressed OAH."""
-    return bool(
-        _list_command_lines(item.body, item.literal_tags) if request.key == DESCRIPTION_KEY else request.command
-    )
+    return bool(_list_command_lines(item.body, item) if request.key == DESCRIPTION_KEY else request.command)
 
 
 def has_explicit(requests: Sequence[Request]) -> bool:
@@ -190,7 +207,24 @@ def _answers_colleague(item: Item, comment: Comment, writers: Collection[Person]
     return previous.author in writers and previous.author != comment.author and read_own_key(previous) is None
 
 
-def _list_command_lines(text: str, literal_tags: frozenset[str]) -> list[str]:
-    if _MARKER.match(text) or not _COMMAND.search(text):
+def _may_ask(text: str, source: Comment | Item) -> bool:
+    return bool(_COMMAND.search(text) or _find_mention(text, source.addressee))
+
+
+def _find_mention(text: str, login: str) -> re.Match[str] | None:
+    """Find a mention of a login, but not of a longer one, of a team or in an email address."""
+    return re.search(rf"(?<![\w`/@.-])@{re.escape(login)}(?![\w/-]|\.\w)", text, re.IGNORECASE) if login else None
+
+
+def _list_command_lines(text: str, source: Comment | Item) -> list[str]:
+    """Return the lines that address OAH. A mention within a line is a plain request, whatever its words are."""
+    if _MARKER.match(text) or not _may_ask(text, source):
         return []
-    return [each.strip() for each in prose_lines(text, literal_tags) if _COMMAND.match(each)]
+    lines = []
+    for line in prose_lines(text, source.literal_tags):
+        mention = _find_mention(_CODE_SPAN.sub("`", line).strip(), source.addressee)
+        if _COMMAND.match(line) or (mention and mention.start() == 0):
+            lines.append(line.strip())
+        elif mention:
+            lines.append("/oah")
+    return lines

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import replace
 
 from oah.core.model.run import RunStatus
@@ -29,6 +30,7 @@ BASE_OF_PULL_REQUEST = (
     "OAH did not act on this request, because the pull request decides the base branch. Change its base on the forge,"
     " then comment `/oah` there to have the work rebased."
 )
+_HOW_TO_ANSWER = "To answer, start a comment with `/oah`."
 _SETUP_HINT = "If the setup needs a host that the agent may not reach, allow it with `oah repo add --setup-host`."
 
 
@@ -51,6 +53,8 @@ def write_reply(thread: Thread, result: RunResult) -> str:
         parts.append(f"Pull request: {result.pull_request_url}")
     if not is_complete:
         parts.append("Comment `/oah retry` to repeat the request, or `/oah` with other instructions.")
+    elif result.pushed is None and thread.ended is None:
+        parts.append(_HOW_TO_ANSWER)
     return "\n\n".join(filter(None, parts))
 
 
@@ -95,6 +99,7 @@ def write_status(view: View) -> str:
         parts.append(f"Pull request: {session.pull_request_url}")
     if thread.ended is None or thread.review:
         parts.append(_describe_obstacle(thread, view.working))
+        parts.append(_describe_next_step(view))
     if (thread.ended is not None or view.is_stopped) and session.unpushed and not session.busy:
         text = f"The last run did not push its work. `oah session diff {thread.session_id}` shows what was saved."
         parts.append(text if thread.ended else f"{text} `/oah retry` or the next change pushes it.")
@@ -110,10 +115,18 @@ def write_status(view: View) -> str:
 def digest_status(view: View) -> str:
     """Return a value that changes when the status comment needs an edit.
 
-    The cost of a busy session is left out. It grows with each response, and each edit counts towards the rate limit.
+    The cost of a busy session and the numbers in the reason for a wait are left out. They change all the time, and each
+    edit counts towards the rate limit.
     """
     session = replace(view.session, usage=UNKNOWN_USAGE) if view.session.busy else view.session
-    return digest(write_status(replace(view, session=session)))
+    session = replace(session, wait=drop_numbers(session.wait))
+    reviewer = replace(view.reviewer, wait=drop_numbers(view.reviewer.wait))
+    return digest(write_status(replace(view, session=session, reviewer=reviewer)))
+
+
+def drop_numbers(wait: str | None) -> str | None:
+    """Return the reason for a wait without its counts. A time stays, because a reader would rely on it."""
+    return wait and re.sub(r"(?<![\w:.+-])\d+(?![\w:.+-])", "", wait)
 
 
 def _describe_push(thread: Thread, result: RunResult) -> str:
@@ -159,7 +172,28 @@ def _name_state(view: View) -> str:
         return "stopped until the next request"
     if session.failure:
         return "failed"
-    return "waiting for a person" if thread.stalled else "idle"
+    if thread.stalled:
+        return "waiting for a person"
+    return "waiting for a review" if _awaits_review(view) else "idle"
+
+
+def _awaits_review(view: View) -> bool:
+    return view.session.pull_request_url is not None if view.item.ref.is_issue else view.thread.own
+
+
+def _describe_next_step(view: View) -> str:
+    """Say what OAH does next, or what a person can do. A question has its own instructions."""
+    session = view.working
+    if session.question:
+        return ""
+    if session.busy:
+        then = "posts the review" if view.thread.review else "checks and pushes any change, and replies"
+        return f"When the agent has finished, OAH {then}. `/oah stop` cancels the run."
+    if view.is_stopped or session.failure:
+        return "Comment `/oah retry` to continue, or `/oah` with other instructions."
+    if view.thread.stalled or not _awaits_review(view):
+        return "Comment `/oah` with instructions to continue."
+    return "Review or merge the pull request. A review, a failed check or a conflict starts another run."
 
 
 def _describe_base(view: View) -> str:

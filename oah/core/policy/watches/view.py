@@ -124,6 +124,14 @@ class Execute:
 
 
 @dataclass(frozen=True, slots=True)
+class RequestReview:
+    """Ask a person to review the pull request, and then save the thread without that duty."""
+
+    login: str
+    thread: Thread
+
+
+@dataclass(frozen=True, slots=True)
 class Post:
     """Post a comment, on the `line` or in the `discussion` if the forge accepts that.
 
@@ -146,7 +154,7 @@ class Edit:
     key: str = STATUS_KEY
 
 
-Action = Record | Submit | CloseSession | Execute | Post | Edit
+Action = Record | Submit | CloseSession | Execute | RequestReview | Post | Edit
 
 
 def digest(*parts: object) -> str:

@@ -17,8 +17,11 @@ from oah.errors import InvalidRequest
 TEST_EVENT = "webhook.test"
 """Event type of a test delivery, which is never retried."""
 
+QUESTION_ASKED = "question.asked"
+"""The type of a delivery for a `run.waiting_tool` event that has a question."""
+
 RUN_END_EVENTS = (EventType.RUN_COMPLETED, EventType.RUN_FAILED, EventType.RUN_CANCELLED, EventType.RUN_TIMED_OUT)
-WEBHOOK_EVENTS: tuple[EventType, ...] = (
+WEBHOOK_EVENTS: tuple[str, ...] = (
     *RUN_END_EVENTS,
     EventType.RUN_QUARANTINED,
     EventType.RUN_RECOVERED,
@@ -28,6 +31,8 @@ WEBHOOK_EVENTS: tuple[EventType, ...] = (
     EventType.DEAD_LETTER_EVICTED,
     EventType.DEAD_LETTER_REDRIVEN,
     EventType.DEAD_LETTER_PURGED,
+    QUESTION_ASKED,
+    EventType.PULL_REQUEST_OPENED,
 )
 """Events available to webhooks. High-frequency events are available only through event streams."""
 EVENT_GROUPS = ("run.*", "dead_letter.*")

@@ -11,6 +11,7 @@ from oah.core.model.run import RunStatus
 from oah.core.model.usage import Usage
 from oah.core.model.watch import Note, OpenQuestion, Proposal, RunResult, SessionFacts, Thread
 from oah.core.policy.watches import decision as policy
+from oah.core.policy.watches import reading
 from oah.core.policy.watches.decision import decide
 from oah.core.policy.watches.prompts import describe_failure
 from oah.core.policy.watches.requests import mark, read_command
@@ -173,7 +174,7 @@ def test_failure_is_the_bases_only_if_the_same_workflow_has_not_passed_there(on_
 def test_conflict_must_last_before_it_starts_a_run():
     state = own(item={"conflicts": True})
     action, thread = settle(state)
-    assert action is None and policy.next_read_delay(replace(state, thread=thread)) == timedelta(0)
+    assert action is None and reading.find_next_delay(replace(state, thread=thread)) == timedelta(0)
     later = replace(state, thread=thread, now=NOW + policy.CONFLICT_DELAY)
     assert isinstance(settle(later)[0], Submit)
     assert settle(replace(later, item=replace(state.item, head="h2")))[0] is None
@@ -256,7 +257,7 @@ def test_growing_cost_alone_does_not_edit_a_working_status():
     post, _ = settle(own(thread={"reports": True}, session=replace(BUSY, usage=Usage(cost_usd=1))))
     state = own([comment(post.text, 7, by_token=True)], {"reports": True})
     assert decide(replace(state, session=replace(BUSY, usage=Usage(cost_usd=2)))) is None
-    assert "idle · 2.00 USD" in decide(replace(state, session=replace(IDLE, usage=Usage(cost_usd=2)))).text
+    assert "review · 2.00 USD" in decide(replace(state, session=replace(IDLE, usage=Usage(cost_usd=2)))).text
 
 
 def test_status_reports_a_failure_and_unpushed_work():
@@ -289,9 +290,32 @@ def test_failure_without_a_log_has_its_link_and_may_change_nothing(url, is_shown
     assert "change nothing" not in describe_failure(RED, "the log", "a.log")
 
 
-def test_only_quiet_threads_are_read_less_often():
+def test_only_a_pull_request_that_may_soon_change_is_read_again():
     quiet = own(now=NOW + timedelta(hours=1))
-    assert policy.next_read_delay(quiet) == policy.IDLE_DELAY
-    pending, unsent = [replace(RED, state="pending")], replace(quiet.thread, outbox=(Note("k", "t"),))
-    for fields in ({"session": BUSY}, {"checks": pending}, {"thread": unsent}, {"now": NOW}):
-        assert policy.next_read_delay(replace(quiet, **fields)) == timedelta(0)
+    assert reading.find_next_delay(quiet) is reading.find_next_delay(view(session=IDLE)) is None
+    assert reading.find_next_delay(replace(quiet, session=BUSY)) == reading.WORKING_DELAY
+    for fields in ({"checks": [replace(RED, state="pending")]}, {"now": NOW}):
+        assert reading.find_next_delay(replace(quiet, **fields)) == timedelta(0)
+    assert [reading.has_duties(replace(quiet.thread, outbox=each)) for each in ((), (Note("k", "t"),))] == [False, True]
+
+
+@pytest.mark.parametrize(
+    ("wait", "is_edited"), [("at its limit (7 active)", False), ("paused", True), ("at its limit until 10:15", True)]
+)
+def test_status_is_not_edited_for_a_count_in_the_reason_for_a_wait(wait, is_edited):
+    post, _ = settle(own(thread={"reports": True}, session=replace(BUSY, wait="at its limit (12 active)")))
+    state = own([comment(post.text, 7, by_token=True)], {"reports": True}, session=replace(BUSY, wait=wait))
+    assert isinstance(decide(state), Edit) == is_edited
+
+
+@pytest.mark.parametrize(
+    ("state", "expected"),
+    [
+        (own(session=BUSY), "`/oah stop` cancels"),
+        (own(), "Review or merge the pull request"),
+        (own(session=replace(IDLE, failure="no")), "`/oah retry` to continue"),
+        (view(thread={"session_id": "s"}, session=IDLE), "`/oah` with instructions"),
+    ],
+)
+def test_status_says_what_happens_next(state, expected):
+    assert expected in write_status(state)

@@ -1,0 +1,55 @@
+"""Keep the request quotas that forges report in their response headers."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Hashable, Mapping
+from datetime import UTC, datetime
+
+from oah.core.model.forge import Quota
+from oah.core.parsing.retry_after import parse_http_date
+
+_PREFIXES = ("x-ratelimit-", "ratelimit-")
+"""Those of GitHub and of GitLab."""
+
+
+class Quotas:
+    """A thread-safe record for each token. A quota is forgotten when its period ends, by the clock `monotonic`."""
+
+    def __init__(self, monotonic: Callable[[], float]) -> None:
+        self._monotonic = monotonic
+        self._lock = threading.Lock()
+        self._entries: dict[tuple[Hashable, str], tuple[Quota, float]] = {}
+
+    def record(self, token: Hashable, headers: Mapping[str, str]) -> None:
+        """Note the quota in a response's headers, if they have one."""
+        if (quota := _read_quota(headers)) is None:
+            return
+        left = quota.resets_at - (parse_http_date(headers.get("date")) or datetime.now(UTC))
+        now = self._monotonic()
+        with self._lock:
+            self._entries = {key: entry for key, entry in self._entries.items() if entry[1] > now}
+            self._entries[token, quota.resource] = (quota, now + left.total_seconds())
+
+    def find(self, token: Hashable) -> list[Quota]:
+        """Return a token's current quotas."""
+        now = self._monotonic()
+        with self._lock:
+            return [quota for (owner, _), (quota, end) in self._entries.items() if owner == token and end > now]
+
+    def pass_on(self, token: Hashable, successor: Hashable) -> None:
+        """Give a token the quotas of the one that it replaces."""
+        with self._lock:
+            self._entries |= {
+                (successor, name): each for (owner, name), each in self._entries.items() if owner == token
+            }
+
+
+def _read_quota(headers: Mapping[str, str]) -> Quota | None:
+    for prefix in _PREFIXES:
+        try:
+            limit, remaining, reset = (int(headers[prefix + name]) for name in ("limit", "remaining", "reset"))
+            return Quota(headers.get(f"{prefix}resource", "core"), limit, remaining, datetime.fromtimestamp(reset, UTC))
+        except (KeyError, ValueError, OverflowError, OSError):
+            continue
+    return None

@@ -1,0 +1,52 @@
+"""Share a forge's request quota, and the leader's time, between the kinds of polling.
+
+As a quota runs low, polling gives up its least urgent reads first. The last part is left for working sessions: their
+commands, their replies, and the pull requests that workers publish with the same account.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from datetime import timedelta
+from enum import IntEnum
+from statistics import median_low
+
+from oah.core.model.forge import Quota
+
+SURVEY_INTERVAL = timedelta(minutes=5)
+_SURVEY_SPACING = timedelta(seconds=3)
+"""The average time between two surveys of one account. That is about a quarter of GitHub's hourly GraphQL quota."""
+_REST = "core"
+
+
+class Priority(IntEnum):
+    """The reasons for a request, most urgent first."""
+
+    WORKING = 0
+    """An item with a run, or with a comment that is still to be posted."""
+    FOLLOWED = 1
+    """Any other item that has a session."""
+    NEW = 2
+    """An item that may ask for a session."""
+    RECHECK = 3
+    """A read for which the forge has reported no change."""
+
+
+_KEPT_SHARES = {Priority.FOLLOWED: 0.1, Priority.NEW: 0.2, Priority.RECHECK: 0.3}
+
+
+def find_shortage(quotas: Iterable[Quota], priority: Priority) -> Quota | None:
+    """Return the quota that is too low for a request of this priority. Only rechecks depend on GraphQL's quota."""
+    kept = _KEPT_SHARES.get(priority, 0)
+    needed = (each for each in quotas if each.resource == _REST or priority is Priority.RECHECK)
+    return next((each for each in needed if each.remaining < kept * each.limit), None)
+
+
+def compute_quiet_interval(interval: timedelta, list_durations: Sequence[timedelta], watches: int) -> timedelta:
+    """Return the time between polls of a quiet repository, so that those polls take at most half of the time."""
+    return max(interval, 2 * watches * median_low(list_durations)) if list_durations else interval
+
+
+def compute_survey_interval(watches: int) -> timedelta:
+    """Return the time between surveys of a repository whose account has this many watches."""
+    return max(SURVEY_INTERVAL, watches * _SURVEY_SPACING)

@@ -1,0 +1,78 @@
+"""Decide when an item must be read although the forge lists no update of it.
+
+After each read, its thread records what the read has covered, as `Seen`. The item then costs no request until its
+session, its linked thread or its pull request's summary differs from that record. The record is stored, so a new
+leader does not read every item again.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from datetime import timedelta
+
+from oah.core.model.forge import PullSummary
+from oah.core.model.usage import UNKNOWN_USAGE
+from oah.core.model.watch import Seen, SessionFacts, SessionMark, Thread
+from oah.core.policy.watches.decision import CONFLICT_DELAY, follows_checks
+from oah.core.policy.watches.texts import drop_numbers
+from oah.core.policy.watches.view import View, digest
+
+WORKING_DELAY = timedelta(minutes=5)
+"""The item of a working session is read this often, because no list reports its deletion."""
+_RECENT = timedelta(minutes=10)
+_LONGEST_CHECK = timedelta(hours=2)
+
+
+def has_duties(thread: Thread) -> bool:
+    """Return whether an active thread has a step left that does not wait for any change."""
+    pending = (thread.outbox, thread.orders, thread.posting_until, thread.refused_since, thread.reviewer)
+    return any(pending) or thread.ended is not None
+
+
+def is_surveyed(thread: Thread) -> bool:
+    """Return whether a thread's checks and conflicts can start a run."""
+    return not thread.ref.is_issue and thread.own and thread.is_live
+
+
+def digest_local_state(session: SessionMark | SessionFacts | None, linked: Thread | None) -> str:
+    """Return a value that changes with anything in OAH's own records that a decision depends on.
+
+    A working session has events all the time, so it is described by its facts, without the cost.
+    """
+    if isinstance(session, SessionFacts):
+        session = replace(session, usage=UNKNOWN_USAGE, wait=drop_numbers(session.wait), superseded=frozenset())
+    sibling = linked and (linked.is_live, linked.ended, linked.stopped_at, linked.lifted_stop, linked.unfinished)
+    return digest(session, sibling)
+
+
+def differs(thread: Thread, summary: PullSummary | None) -> bool:
+    """Return whether a pull request must be read after a survey. Without a summary, it always must."""
+    if summary is None or thread.seen is None or thread.seen.summary != _digest_summary(summary):
+        return True
+    return summary.conflicts is not None and summary.conflicts != (thread.conflict is not None)
+
+
+def find_next_delay(view: View) -> timedelta | None:
+    """Return the time after which an item is read again without any sign of a change, or None for never.
+
+    Checks and conflicts change without updating the item. While they are likely to, a survey would be too late.
+    """
+    thread = view.thread
+    if view.session.busy or thread.run_id is not None:
+        return WORKING_DELAY
+    if not follows_checks(thread, view.item):
+        return None
+    quiet_for = view.now - view.item.updated_at
+    awaits_checks = any(each.state == "pending" for each in view.checks) and quiet_for < _LONGEST_CHECK
+    awaits_conflict = thread.conflict is not None and view.now - thread.conflict[1] < CONFLICT_DELAY
+    return timedelta(0) if awaits_checks or awaits_conflict or quiet_for < _RECENT else None
+
+
+def record_read(view: View, local_state: str | None, summary: PullSummary | None) -> Seen:
+    """Describe a finished read. Both arguments date from before it, so a change during the read causes another."""
+    covered = _digest_summary(summary) if summary and find_next_delay(view) is None else None
+    return Seen(local_state, view.item.head, view.item.base, covered)
+
+
+def _digest_summary(summary: PullSummary) -> str:
+    return digest(summary.head, summary.checks)

@@ -1,0 +1,29 @@
+"""One installation's repositories stay within GitHub's quota, and commands stay quick, without a webhook."""
+
+import pytest
+
+from tests.support.mock_forge import MockForge, in_process
+from tests.support.watch_company import Company
+from tests.support.watch_world import WatchWorld
+
+pytestmark = [pytest.mark.timeout(3600), pytest.mark.parametrize("store_url", ["sqlite"], indirect=True)]
+
+
+@pytest.mark.system
+@pytest.mark.release
+def test_300_repositories_with_20_working_sessions(store, store_url, monkeypatch):
+    """The second leader's token is renewed after 55 minutes, so one hour has both its start and that renewal."""
+    world = WatchWorld(store, in_process(MockForge("github"), monkeypatch))
+    company = Company(world, store_url.removeprefix("sqlite:///"), repositories=300)
+    tokens = len(world.forge.granted)
+    company.run(72, sessions=20, leader_changes_at=12)
+
+    rest, both = company.count_busiest_hour({"core"}), company.count_busiest_hour({"core", "graphql"})
+    print(f"\nbusiest hour: {both} counted requests, {rest} without GraphQL; {company.finished} runs completed")
+    print(f"slowest of {len(company.stops)} stops: {max(company.stops):.0f} s")
+    print(
+        f"slowest of {len(company.labels)} labels: {max(company.labels):.0f} s; longest gap {company.longest_gap:.0f} s"
+    )
+    assert len(world.forge.granted) - tokens == 3 and company.finished >= 25
+    assert both <= 5000 and world.forge.limits.refused == 0 and world.errors() == []
+    assert max(company.stops) <= 60 and max(*company.labels, company.longest_gap) <= 180

@@ -1,0 +1,31 @@
+"""The shares of a quota, and the intervals among many repositories."""
+
+from datetime import timedelta
+
+import pytest
+
+from oah.core.model.forge import Quota
+from oah.core.policy.watches.budget import Priority, compute_quiet_interval, compute_survey_interval, find_shortage
+from tests.support.watch_views import NOW
+
+
+@pytest.mark.parametrize(
+    ("resource", "remaining", "lowest"),
+    [
+        ("core", 1500, Priority.RECHECK),
+        ("core", 1499, Priority.NEW),
+        ("core", 999, Priority.FOLLOWED),
+        ("core", 499, Priority.WORKING),
+        ("graphql", 0, Priority.NEW),
+    ],
+)
+def test_low_quota_holds_back_the_least_urgent_reads(resource, remaining, lowest):
+    quotas = [Quota(resource, 5000, remaining, NOW)]
+    assert [each for each in Priority if not find_shortage(quotas, each)] == [p for p in Priority if p <= lowest]
+
+
+@pytest.mark.parametrize(("watches", "quiet", "survey"), [(1, 30, 300), (75, 30, 300), (300, 120, 900)])
+def test_intervals_grow_only_among_many_repositories_and_ignore_one_slow_request(watches, quiet, survey):
+    durations = [timedelta(seconds=each) for each in (0.2, 30, 0.2)]
+    assert compute_quiet_interval(timedelta(seconds=30), durations, watches).total_seconds() == quiet
+    assert compute_survey_interval(watches).total_seconds() == survey
