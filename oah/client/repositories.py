@@ -68,6 +68,8 @@ class RepositoryCalls(ClientBase):
         webhook_secret: str | None = None,
         run: Mapping[str, Any] | None = None,
         approvals: bool | None = None,
+        mentions: bool | None = None,
+        create_label: bool | None = None,
         workspace: Ref | None = None,
     ) -> documents.Watch:
         """Let a stored repository's issues, reviews and checks start runs, or replace the options of its watch.
@@ -80,6 +82,8 @@ class RepositoryCalls(ClientBase):
             run: Limits of each run: `max_cost_usd`, `max_tokens` and `timeout_seconds`.
             approvals: Whether a comment can approve a tool call. A new watch allows it, and a replaced one keeps its
                 choice.
+            mentions: Whether a mention of the token's account, or an assignment to it, is a request. Default: false.
+            create_label: Create the label `oah` on the forge if it is missing.
             workspace: Workspace name or ID.
 
         Returns:
@@ -91,6 +95,7 @@ class RepositoryCalls(ClientBase):
         """
         path, params = f"/v1/repositories/{quote_id(name)}/watch", omit_none(workspace=workspace)
         body = omit_none(session=session, users=users, webhook_secret=webhook_secret, run=run, approvals=approvals)
+        body |= omit_none(mentions=mentions, create_label=create_label)
         return self._fetch(documents.Watch, "PUT", path, body=body, params=params)
 
     def unwatch_repository(self, name: str, *, workspace: Ref | None = None) -> documents.Watch:

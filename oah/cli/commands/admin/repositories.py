@@ -57,6 +57,8 @@ def repo() -> None:
     "--watch/--no-watch", default=None, help="Start or stop taking issues, reviews and checks from the forge."
 )
 @click.option("--watch-user", "users", metavar="LOGIN", multiple=True, help="Obey only these people. Repeatable.")
+@click.option("--mentions", is_flag=True, help="Take a mention of the token's account, or an assignment, as a request.")
+@click.option("--create-label", is_flag=True, help="Create the label `oah` on the forge if it is missing.")
 @click.option("--webhook-secret", metavar="NAME", help="Secret that signs the forge's optional webhook.")
 @click.option(
     "--approvals/--no-approvals", default=None, help="Let `/oah yes` approve a tool call. Default: on for a new watch."
@@ -99,9 +101,11 @@ def add(
         timeout_seconds=fields.pop("run_timeout"),
     )
     options |= omit_unset(run=limits or None, approvals=fields.pop("approvals"))
+    options |= {flag: True for flag in ("mentions", "create_label") if fields.pop(flag)}
     if options and not watch:
         raise click.UsageError(
-            "--watch-user, --webhook-secret, --approvals, run limits and session options need --watch"
+            "--watch-user, --mentions, --create-label, --webhook-secret, --approvals, run limits and session options"
+            " need --watch"
         )
     hosts = None if known_hosts is None else known_hosts.read(1 << 20)
     fields |= {
@@ -149,6 +153,8 @@ def _is_unknown_pool(connection: Connection, name: str) -> bool:
 
 def _print_watch(watch: documents.Watch, api_url: str) -> None:
     click.echo(f"{watch['repository']} is watched; add the label `oah` to an issue, or comment `/oah ...`")
+    if watch.get("has_label") is False:
+        click.echo("the forge has no label `oah` yet; repeat this command with --create-label to create it")
     if watch["webhook_path"]:
         click.echo(f"the forge can send its webhook to {api_url}{watch['webhook_path']}")
     for warning in watch["warnings"]:
