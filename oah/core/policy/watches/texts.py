@@ -130,11 +130,12 @@ def drop_numbers(wait: str | None) -> str | None:
 
 
 def _describe_push(thread: Thread, result: RunResult) -> str:
+    files = "1 file" if result.changed_files == 1 else f"{result.changed_files} files"
     if thread.review and result.changed_files:
-        return f"Nothing was pushed. The agent changed {result.changed_files} file(s), but a review is never published."
+        return f"Nothing was pushed. The agent changed {files}, but a review is never published."
     if result.pushed is None:
         return "Nothing was pushed."
-    changes = f"This run changed {result.changed_files} file(s)." if result.changed_files else ""
+    changes = f"This run changed {files}." if result.changed_files else ""
     return f"Pushed {result.pushed[:12]}. {changes}".strip()
 
 
