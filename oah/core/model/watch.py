@@ -235,6 +235,11 @@ class Thread:
         return self.own and (self.is_live or self.ended in (CLOSED, REOPENED))
 
     @property
+    def is_surveyed(self) -> bool:
+        """Whether it is a pull request whose checks and conflicts can start a run."""
+        return not self.ref.is_issue and self.own and self.is_live
+
+    @property
     def is_live(self) -> bool:
         """Whether new requests go to its session."""
         return self.session_id is not None and self.ended is None

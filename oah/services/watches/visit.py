@@ -125,7 +125,7 @@ class Visit:
         """Schedule a read of each item that may differ from its thread's record."""
         memory = self._memory
         resting = [each for each in self._threads.values() if each.ref not in self._working]
-        surveyed = [each for each in resting if reading.is_surveyed(each) and each.ref not in memory.next_reads]
+        surveyed = [each for each in resting if each.is_surveyed and each.ref not in memory.next_reads]
         summaries = self._summarize([each.ref for each in surveyed])
         differing = [each.ref for each in surveyed if reading.differs(each, summaries.get(each.ref))]
         memory.summaries.update((ref, summaries[ref]) for ref in differing if ref in summaries)

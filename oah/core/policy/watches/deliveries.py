@@ -12,7 +12,6 @@ from typing import Any
 
 from oah.core.model.forge import ItemKind, ItemRef
 from oah.core.model.watch import Thread
-from oah.core.policy.watches.reading import is_surveyed
 
 _MAX_NUMBER = 2**53
 _GITLAB_KINDS = {"issue": ItemKind.ISSUE, "work_item": ItemKind.ISSUE, "merge_request": ItemKind.PULL_REQUEST}
@@ -56,14 +55,14 @@ def list_named_items(delivery: Delivery, threads: Sequence[Thread]) -> list[Item
     """Return the item that a delivery names, or else OAH's pull requests whose head is its commit."""
     if delivery.item is not None:
         return [delivery.item]
-    return [each.ref for each in threads if is_surveyed(each) and each.seen and each.seen.head == delivery.commit]
+    return [each.ref for each in threads if each.is_surveyed and each.seen and each.seen.head == delivery.commit]
 
 
 def needs_survey(delivery: Delivery, threads: Sequence[Thread]) -> bool:
     """Return whether a delivery can concern any of OAH's pull requests: a push to their base, or an unknown event."""
     if delivery.item or delivery.commit:
         return False
-    bases = (each.seen and each.seen.base for each in threads if is_surveyed(each))
+    bases = (each.seen and each.seen.base for each in threads if each.is_surveyed)
     return delivery.branch is None or any(each in (None, delivery.branch) for each in bases)
 
 

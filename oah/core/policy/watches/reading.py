@@ -29,11 +29,6 @@ def has_duties(thread: Thread) -> bool:
     return any(pending) or thread.ended is not None
 
 
-def is_surveyed(thread: Thread) -> bool:
-    """Return whether a thread's checks and conflicts can start a run."""
-    return not thread.ref.is_issue and thread.own and thread.is_live
-
-
 def digest_local_state(session: SessionMark | SessionFacts | None, linked: Thread | None) -> str:
     """Return a value that changes with anything in OAH's own records that a decision depends on.
 
