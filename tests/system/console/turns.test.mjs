@@ -69,3 +69,8 @@ test("the output of OAH's own steps stays inside them, even if it was recorded e
 test("a script's own step does not hide its output", () => {
   assert.equal([own(1, "download"), say("50%")].reduce(addEvent, []).at(-1).text, "50%");
 });
+
+test("a reply that was recorded before an earlier tool call is still left out", () => {
+  const entries = [say("I will look."), say("Done."), call(2), call(4)].reduce(addEvent, []);
+  assert.deepEqual(interleave(STEPS, entries, "Done."), [{ text: "I will look." }, ...STEPS]);
+});

@@ -46,8 +46,11 @@ export function addEvent(entries, { type, data }) {
 export function interleave(steps, entries, reply = "") {
   const final = reply.trim();
   const messages = entries.flatMap(({ text }, index) => (text?.trim() ? [{ text, next: entries[index + 1] }] : []));
-  const endsTurn = ({ next }) => !next || isOwnStep(next);
-  const index = final ? messages.findLastIndex((each) => endsTurn(each) && each.text.includes(final)) : -1;
+  // Output can be recorded before an earlier step, so even the reply may seem to precede a tool call.
+  const isLast = (index) => messages.slice(index + 1).every(({ next }) => !next || isOwnStep(next));
+  const hasReply = ({ text, next }, index) =>
+    isLast(index) && (!next || isOwnStep(next) ? text.includes(final) : text.trim().endsWith(final));
+  const index = final ? messages.findLastIndex(hasReply) : -1;
   if (index >= 0) {
     const { text, next } = messages[index];
     messages.splice(index, Infinity, { text: text.slice(0, text.lastIndexOf(final)), next });
