@@ -8,7 +8,7 @@ from dataclasses import asdict, replace
 from datetime import datetime
 from typing import Any
 
-from sqlalchemy import Row, bindparam, or_, select, text, update
+from sqlalchemy import Row, RowMapping, bindparam, or_, select, text, update
 
 from oah.adapters.sql.db.decoding import decode_readable, row_decoder
 from oah.adapters.sql.db.text import sanitize_json
@@ -71,8 +71,8 @@ class ThreadRepository(Repository):
     def list_marks(self, watch: Watch) -> dict[ItemRef, tuple[int, SessionMark | None]]:
         """Return the version of each active thread, and the mark of its session if that exists."""
         with self._database.read() as connection:
-            rows = connection.execute(_MARKS, {"watch_id": watch.id}).all()
-        return {ItemRef(ItemKind(row.kind), row.number): (row.version, _mark_from_row(row)) for row in rows}
+            rows = connection.execute(_MARKS, {"watch_id": watch.id}).mappings().all()
+        return {ItemRef(ItemKind(row["kind"]), row["number"]): (row["version"], _mark_from_row(row)) for row in rows}
 
     def record_outcome(self, watch: Watch, number: int, state: str) -> None:
         """Record a pull request's state. It rarely changes, so a read precedes the write."""
@@ -132,8 +132,8 @@ class ThreadRepository(Repository):
             return decode_readable(_proposal_from_row, connection.execute(query))
 
 
-def _mark_from_row(row: Row[Any]) -> SessionMark | None:
-    return None if row.state is None else SessionMark(row.state, row.event_seq, bool(row.is_busy))
+def _mark_from_row(row: RowMapping) -> SessionMark | None:
+    return None if row["state"] is None else SessionMark(row["state"], row["event_seq"], bool(row["is_busy"]))
 
 
 def _identify(watch: Watch, ref: ItemRef) -> dict[str, Any]:
