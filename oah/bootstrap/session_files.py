@@ -15,6 +15,7 @@ def build_session_files(store: Store, registry: WorkerRegistry, blobs: Blobs, *,
     return SessionFiles(
         uploads=store.uploads,
         owners=store.owners,
+        runs=store.runs,
         registry=registry,
         open_remote=RemoteDirectory,
         snapshots=BlobSnapshots(blobs, limit),

@@ -76,6 +76,23 @@ class CloneState:
     history: str
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Salvaged:
+    """The result of repairing a clone that has lost objects.
+
+    Attributes:
+        base: The commit that the session's branch now starts from.
+        moved: The branches, tags and stashes whose commits were copied onto that commit.
+        lost: Those that could not be kept, and the submodules that have lost their history.
+        files: The paths whose committed content is lost.
+    """
+
+    base: str
+    moved: Sequence[str]
+    lost: Sequence[str]
+    files: Sequence[str]
+
+
 class Clone(Protocol):
     """The repository in a session's directory. The agent controls it, so it is used without credentials."""
 
@@ -91,6 +108,12 @@ class Clone(Protocol):
 
     def is_vacant(self) -> bool:
         """Return whether the directory is missing or empty, so that a new clone has only the server's files."""
+
+    def read_losses(self) -> list[str] | None:
+        """Return the paths that a restore could not supply, if it has also left the history incomplete."""
+
+    def forget_losses(self) -> None:
+        """Record that the history is complete again."""
 
     def adopt(self) -> str:
         """Give a clone that a fork inherited this session's branch, and return its base commit."""
@@ -250,10 +273,13 @@ class Remote(Protocol):
         """Record the current URL in the clone."""
 
     def check_out(self, base: str | None, *, continues: bool) -> str:
-        """Create the clone at `base` or at the repository's ref, and return its base commit.
+        """Create the clone at `base` if the server has it, or else at the repository's ref. Return its base commit.
 
         With `continues`, it starts at the session's branch instead, if the server has that.
         """
+
+    def salvage(self, base: str | None) -> Salvaged:
+        """Give a clone with an incomplete history the server's objects, and keep its own work where possible."""
 
     def create_base(self, signing_key: str | None) -> None:
         """Give an empty repository its base branch, with one empty commit."""

@@ -43,6 +43,7 @@ def test_each_policy_decides_after_a_kill_and_a_requeue_completes_the_rest(start
     for case, run in runs.items():
         if AFTER_THE_KILL[case][0] == "failed":
             assert len(client.attempts(run["id"])) == 1
+            assert client.download_file(run["session_id"], "attempts") == b"1\n"
             client.requeue(run["id"])
         assert client.wait(run["id"], timeout=120)["status"] == "completed"
         assert client.download_file(run["session_id"], "attempts") == b"1\n2\n"

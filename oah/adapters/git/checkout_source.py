@@ -11,13 +11,12 @@ from oah.adapters.git.remote import GitRemote
 
 _VERIFY_HISTORY = f"""
 export GIT_CONFIG_GLOBAL=/dev/null XDG_CONFIG_HOME=/nonexistent
-connected() {{ g rev-list --objects --quiet "$@"; }}
-if ! connected --all 2>/dev/null; then
+if ! is_complete --all; then
   GIT_REF_PARANOIA=1 g for-each-ref --format='%(refname)' refs/remotes {UPSTREAM_REF} | while read -r ref; do
-    connected "$ref" 2>/dev/null || g update-ref --no-deref -d "$ref"
+    is_complete "$ref" || g update-ref --no-deref -d "$ref"
   done
 fi
-connected --all --indexed-objects $(g stash list --format=%H) || exit
+g rev-list --objects --quiet --all --indexed-objects $(g stash list --format=%H) || exit
 [ ! -d .git/modules ] || find .git/modules -type d -name objects -prune | while read -r objects; do
   [ ! -e "${{objects%objects}}HEAD" ] ||
     g --git-dir="${{objects%objects}}" --work-tree=. rev-list --objects --quiet --branches HEAD -- || exit

@@ -21,6 +21,7 @@ from oah.adapters.git.summary import parse_summary
 from oah.adapters.homes.workdir.agent_user import AgentUser
 from oah.core.policy.repositories.change_texts import ChangeSummary
 from oah.core.policy.repositories.publishing import REVIEW_FILE
+from oah.core.policy.storage.bases import LOSS_NOTE
 from oah.core.policy.storage.snapshots import REBUILDABLE_NAMES
 from oah.errors import AgentError
 from oah.ports.repositories import CloneState
@@ -62,6 +63,18 @@ class GitClone:
     def is_vacant(self) -> bool:
         """Return whether the directory is missing or empty, so that a new clone has only the server's files."""
         return not (self.top.is_dir() and any(self.top.iterdir()))
+
+    def read_losses(self) -> list[str] | None:
+        """Return the paths that a restore could not supply, if it has also left the history incomplete."""
+        if not os.path.lexists(self.top / LOSS_NOTE):
+            return None
+        with contextlib.suppress(ValueError, TypeError):  # The agent can write the note.
+            return list(map(str, json.loads(self._read(LOSS_NOTE))))
+        return []
+
+    def forget_losses(self) -> None:
+        """Record that the history is complete again."""
+        self.shell('rm -f "$1"', LOSS_NOTE)
 
     def adopt(self) -> str:
         """Give a clone that a fork inherited this session's branch, and return its base commit."""

@@ -18,7 +18,7 @@ SYNCED_REF = "refs/oah/synced"
 RETIRED_REF = "refs/oah/retired"
 """The last merged commit, after which the clone restarted from the base branch."""
 OBJECT_ID = re.compile(r"[0-9a-f]{64}|[0-9a-f]{40}")
-_LIBRARIES = ("stage.sh", "clone.sh", "moves.sh", "history.sh")
+_LIBRARIES = ("stage.sh", "clone.sh", "moves.sh", "history.sh", "salvage.sh")
 
 
 def shell_prelude(*settings: str) -> str:

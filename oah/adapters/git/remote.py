@@ -20,6 +20,7 @@ from oah.adapters.git.cache import RepositoryCache
 from oah.adapters.git.clone import GitClone
 from oah.adapters.git.command import BASE_REF, OBJECT_ID, UPSTREAM_REF
 from oah.adapters.git.history import read_branches
+from oah.adapters.git.salvage import Salvage
 from oah.adapters.git.secret_scan import scan_commits, scan_file
 from oah.adapters.git.signing import sign_unpushed
 from oah.adapters.git.transport import GitTransport
@@ -27,7 +28,7 @@ from oah.adapters.homes.layout import staging
 from oah.core.model.branches import EMPTY_TREE, PLACEHOLDER_COMMIT, PLACEHOLDER_TEXT, Branches
 from oah.core.parsing.git_url import parse_git_url
 from oah.errors import AgentError
-from oah.ports.repositories import SecretScanner
+from oah.ports.repositories import Salvaged, SecretScanner
 
 _LFS_POINTER = re.compile(r"\nversion https://git-lfs\S+\noid sha256:([0-9a-f]{64})\nsize \d+\n")
 _SUBMODULE_ENTRY = re.compile(r"(?:^|\0)160000 commit (\w+)\t([^\0]+)")
@@ -210,6 +211,26 @@ class GitRemote:
             git.local(top, "checkout", "-q", "--detach", start)
             self._populate(top, git.repository.url, _MAX_SUBMODULE_DEPTH)
 
+    def salvage(self, base: str | None) -> Salvaged:
+        """Give a clone with an incomplete history the server's objects, and keep its own work where possible."""
+        clone = self.clone
+        self.cache.update()
+        self._read_heads()
+        with self.cache.locked():
+            onto = self._choose_start(None if base == PLACEHOLDER_COMMIT else base)
+            tips = self.git.local(self.cache.path, "rev-parse", "--all").split()
+        clone.call("reset_object_store")
+        if PLACEHOLDER_COMMIT in (base, onto):
+            clone.shell("g mktree </dev/null && g hash-object -w --stdin -t commit", stdin=PLACEHOLDER_TEXT)
+        wanted = "".join(f"{each}\n" for each in {onto, *tips} - {PLACEHOLDER_COMMIT}).encode()
+        with self._exchange() as exchange, tempfile.TemporaryFile(dir=exchange) as pack:
+            if wanted and clone.shell("is_complete --stdin || echo no", stdin=wanted):
+                self.git.local(exchange, "pack-objects", "-q", "--revs", "--stdout", stdin=wanted, into=pack)
+                pack.seek(0)
+                clone.shell("g index-pack --stdin", stdin=pack)
+            self._copy_lfs_files(exchange, onto, only_new=False)
+        return Salvage(clone, onto, self._heads).run()
+
     def create_base(self, signing_key: str | None) -> None:
         """Give an empty repository its base branch, with one empty commit."""
         if self._heads:
@@ -248,8 +269,12 @@ class GitRemote:
         """Return the commit from which a new branch starts. Call with the cache's lock."""
         repository = self.git.repository
         self._refuse_shared_branch()
-        if known is not None:
-            return self.cache.resolve_or_fetch(known)
+        try:
+            if known is not None:
+                return self.cache.resolve_or_fetch(known)
+        except AgentError as error:
+            if error.code != "repository_ref_not_found":  # A forced push may have removed the commit.
+                raise
         if not self._heads and self.cache.is_empty() and repository.ref in (None, self.base_branch()):
             return PLACEHOLDER_COMMIT
         if repository.base and repository.base not in self._heads:
@@ -305,12 +330,13 @@ class GitRemote:
             pack.seek(0)
             self.clone.shell("g index-pack --stdin", stdin=pack)
 
-    def _copy_lfs_files(self, exchange: Path, commit: str) -> None:
-        """Download the LFS files that the commit has and the clone's head lacks."""
+    def _copy_lfs_files(self, exchange: Path, commit: str, *, only_new: bool = True) -> None:
+        """Download the commit's LFS files, or only those that the clone's head lacks."""
         if not self.git.query(exchange, "grep", "-l", "filter=lfs", commit, "--", ":(glob)**/.gitattributes"):
             return
         # Only the head's history counts, because the clone has other branches without their LFS files.
-        known = OBJECT_ID.findall(self.clone.shell(f"g rev-list -100 HEAD; g rev-parse {BASE_REF}"))
+        script = f"g rev-list -100 HEAD; g rev-parse {BASE_REF}"
+        known = OBJECT_ID.findall(self.clone.shell(script)) if only_new else []
         if objects := self._find_lfs_objects(
             exchange, self._list_objects(exchange, self._range(exchange, [commit], known))
         ):

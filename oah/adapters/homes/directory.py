@@ -97,6 +97,7 @@ class DirectoryHomes:
             raise self._wait_for_base(session, str(error)) from error
         except (OSError, ValueError, Unavailable) as error:
             raise AgentError(f"cannot prepare the session's files: {error}", code="home_unavailable") from error
+        warnings = _add_pending(previous, recovered.warnings)
         cwd = session.cwd or str(trees.paths[WORK])
         own_cwd = session.cwd is None and trees.worktree is None  # Another host may lack a worktree's repository.
         state = SessionHome(mode=rules.mode, host=self._host, place=place, cwd=cwd, movable=rules.movable and own_cwd)
@@ -113,14 +114,18 @@ class DirectoryHomes:
             cwd=cwd,
             own_cwd=own_cwd,
             tmp=None if tmp is None else str(tmp),
-            state=replace(state, warnings=carry_warnings(previous, recovered.warnings)),
+            state=replace(
+                state,
+                warnings=carry_warnings(previous, recovered.warnings),
+                pending_warnings=tuple(each for each in warnings if each.is_loss),
+            ),
             lost=lost,
             omitted=(*recovered.omitted, *(lacking.get(WORK) or ())),
             restored=HOME in recovered.restored,
             cwd_is_older=set(recovered.restored) == {WORK} or (session.cwd is not None and _has_moved(previous, state)),
             forked=recovered.forked,
             awaits_setup=any(paths is not None for paths in lacking.values()),
-            warnings=tuple(recovered.warnings),
+            warnings=warnings,
         )
 
     def finish_setup(
@@ -143,7 +148,9 @@ class DirectoryHomes:
         warning = FileWarning(code, f"{damage}, and {problem}; {describe_way_back(state.snapshot)}")
         self._count_recovery([warning])
         state = replace(state, kept=_unite(state.kept, [state.snapshot]), warnings=(*state.warnings, warning))
-        return replace(place, state=state, awaits_setup=False, warnings=(*place.warnings, warning))
+        warnings = (*place.warnings, warning)
+        state = replace(state, pending_warnings=tuple(each for each in warnings if each.is_loss))
+        return replace(place, state=state, awaits_setup=False, warnings=warnings)
 
     def _wait_for_base(self, session: Session, problem: str) -> AgentError:
         self._telemetry.count("oah_damaged_base_restores_total", outcome="waiting")
@@ -391,6 +398,13 @@ class DirectoryHomes:
 
 def _unite(first: Iterable[str], second: Iterable[str]) -> tuple[str, ...]:
     return tuple(sorted({*first, *second}))
+
+
+def _add_pending(previous: SessionHome | None, warnings: Sequence[FileWarning]) -> tuple[FileWarning, ...]:
+    """Repeat the losses of a run that ended before its agent started, unless there is a newer one."""
+    if previous is None or any(each.is_loss for each in warnings):
+        return tuple(warnings)
+    return (*previous.pending_warnings, *warnings)
 
 
 def _has_moved(previous: SessionHome | None, state: SessionHome) -> bool:

@@ -1,8 +1,8 @@
 """Keep a session's own files safe while its setup runs again.
 
 A restore that lacks files of a cached setup moves directories such as `node_modules` aside, copies the session's other
-own files, and leaves a note. After the setup, both are put back. The note is on disk, so a later attempt completes an
-interrupted one.
+own files, and leaves a note. After the setup, both are put back, and the files that the session had deleted are deleted
+again. The note is on disk, so a later attempt completes an interrupted one.
 """
 
 from __future__ import annotations
@@ -11,11 +11,12 @@ import json
 import os
 import shutil
 import stat
-from collections.abc import Collection
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
 from oah.adapters.homes.layout import discard, resolve_path, sidecar
+from oah.adapters.homes.snapshots.scan import walk_position
 from oah.adapters.homes.workdir.agent_user import AgentUser
 
 
@@ -28,12 +29,24 @@ class SetupNote:
         held: The directories that are moved aside.
         installed: The unchanged files of the cached setup. The new setup's versions replace them.
         lost: Those of them that were not restored.
+        unsaved: The paths at or below which the snapshot lacks files that the session had.
+        gaps: Pairs of paths between which the snapshot's list of files is lost.
     """
 
     damage: str
     held: list[str]
     installed: list[str]
     lost: list[str]
+    unsaved: Sequence[str] = ()
+    gaps: Sequence[tuple[str, str]] = ()
+
+    def is_in_gap(self, path: str) -> bool:
+        """Return whether the snapshot cannot tell if the session had this path."""
+        position = walk_position(path)
+        return any(
+            walk_position(before) < position and (not after or position < walk_position(after))
+            for before, after in self.gaps
+        )
 
 
 class PendingSetup:
@@ -44,6 +57,7 @@ class PendingSetup:
         self._held = sidecar(directory, "held")
         self._note = self._held / "note"
         self._copies = self._held / "own"
+        self._listing = self._held / "paths"
 
     def begin(self, staged: Path, note: SetupNote, *, shared: Collection[str], user: AgentUser) -> None:
         """Secure the files of a restored copy that is about to take the directory's place.
@@ -55,6 +69,7 @@ class PendingSetup:
             if _is_plain_directory(staged, path):
                 (staged / path).rename(self._held / str(number))
         _copy_own_files(staged, self._copies, shared, user)
+        self._listing.write_text(json.dumps(list(_list_paths(staged, skipped=()))), encoding="ascii")
         self._note.write_text(json.dumps(asdict(note)), encoding="ascii")
 
     def read_damage(self) -> str | None:
@@ -75,6 +90,7 @@ class PendingSetup:
         note, root = self._read(), resolve_path(self._directory)
         if note is None:
             return []
+        self._delete_recreated(note, root)
         for name in os.listdir(self._copies):
             _put_back(self._copies / name, root, name, ())
         installed = set(note.installed)
@@ -91,11 +107,29 @@ class PendingSetup:
         """Forget the setup. The snapshot has all files that were moved aside."""
         discard(self._held)
 
+    def _delete_recreated(self, note: SetupNote, root: Path) -> None:
+        """Delete the setup's files that the session did not have. An installer's own directories stay as they are."""
+        known = {*json.loads(self._listing.read_text(encoding="ascii")), *note.lost}
+        for path in _list_paths(root, skipped={*note.held, *note.unsaved}):
+            if path not in known and not note.is_in_gap(path):
+                discard(root / path)
+                (root / path).unlink(missing_ok=True)
+
     def _read(self) -> SetupNote | None:
         try:
             return SetupNote(**json.loads(self._note.read_text(encoding="ascii")))
         except FileNotFoundError:
             return None
+
+
+def _list_paths(root: Path, *, skipped: Collection[str]) -> Iterator[str]:
+    """Yield each path before those below it, so the caller may delete it. Git's files at the top are left out."""
+    for directory, directories, files in os.walk(root):
+        parent = Path(directory).relative_to(root)
+        paths = {name: str(parent / name) for name in (*directories, *files)}
+        listed = {name for name, path in paths.items() if path not in skipped and not path.startswith(".git")}
+        directories[:] = listed.intersection(directories)
+        yield from map(paths.__getitem__, listed)
 
 
 def _copy_own_files(root: Path, target: Path, shared: Collection[str], user: AgentUser) -> None:

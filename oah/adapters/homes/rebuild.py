@@ -12,23 +12,25 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import itertools
+import json
 import posixpath
 import stat
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
-from oah.adapters.homes.layout import discard
 from oah.adapters.homes.pending_setup import SetupNote
 from oah.adapters.homes.shared_checkouts import select_shared_files
 from oah.adapters.homes.snapshots.format import BaseDamaged, Chunk, Node, Tree, outline_part
 from oah.adapters.homes.snapshots.scan import TreeRules, TreeTooLarge
 from oah.adapters.homes.snapshots.store import PackStore
 from oah.adapters.homes.snapshots.substitutes import Substitutes, find_indexed_parts
-from oah.core.policy.storage.bases import is_from_checkout, is_from_setup, is_git_store, is_shared
+from oah.core.policy.storage.bases import LOSS_NOTE, is_from_checkout, is_from_setup, is_git_store, is_shared
 from oah.core.policy.storage.snapshots import rebuildable_directory
 from oah.errors import AgentError
+from oah.files.atomic import write_atomic
 from oah.ports.homes import CheckoutSource
 
 _MAX_NAMED_PATHS = 3
@@ -80,6 +82,7 @@ class Rebuild:
         self._clone_failure: str | None = None
         self._lacks_history = False
         self._setups: dict[str, SetupNote] = {}
+        self._gaps: dict[str, list[tuple[str, str]]] = {}
         self.shared_files: dict[str, set[str]] = {}
         self.losses: list[str] = []
         self.omitted: list[str] = []
@@ -111,20 +114,23 @@ class Rebuild:
         of_setup = [node for node in incomplete if _is_from_setup(node) and not is_git_store(node.path)]
         if of_setup or len(lost_checkout) < len(lost_parts):
             self._setups[name] = _plan_setup(stored, of_setup, self._damage)
+        self._gaps[name] = _list_gaps([parts.get(reference) for reference in tree.manifest])
         if others := [node.path for node in incomplete if not (_is_from_setup(node) or is_git_store(node.path))]:
             self._lose(name_paths(others), others)
         own = {node.path for node in stored if not all(map(is_shared, node.packs))}
         self.shared_files[name] = {path for path, node in nodes.items() if node.chunks} - own
         return RebuiltTree(list(nodes.values()), self._store, self._substitutes)
 
-    def find_setup(self, name: str) -> SetupNote | None:
+    def find_setup(self, name: str, tree: Tree) -> SetupNote | None:
         """Return a tree's note if the setup must run again. It also writes to a tree that lacks none of its files."""
         if not self._setups:
             return None
-        return self._setups.get(name, SetupNote(damage=self._damage, held=[], installed=[], lost=[]))
+        note = self._setups.get(name, SetupNote(damage=self._damage, held=[], installed=[], lost=[]))
+        unsaved = [*tree.excluded, *tree.dropped, *tree.unreadable, *self.omitted]
+        return replace(note, unsaved=unsaved, gaps=self._gaps.get(name, []))
 
     def verify_history(self, top: Path) -> None:
-        """Check a restored clone that has lost git objects. If the loss is accepted, remove a broken `.git`."""
+        """Check a restored clone that has lost git objects. If the loss is accepted, mark the clone for a repair."""
         if not self._lacks_history:
             return
         try:
@@ -134,7 +140,8 @@ class Rebuild:
         except AgentError as error:
             self._clone_failure = self._clone_failure or error.message
             self._lose("the history", ())
-            discard(top / ".git")
+            if (top / ".git").is_dir() and not (top / ".git").is_symlink():
+                write_atomic(top / LOSS_NOTE, json.dumps(self.omitted), mode=0o644, durable=False)
 
     def _read_parts(self, tree: Tree, directory: Path) -> dict[str, list[Node]]:
         read_pack = functools.lru_cache(_CACHED_PACKS)(self._store.read_pack)
@@ -228,6 +235,20 @@ def _insert(nodes: dict[str, Node], node: Node) -> None:
         _insert(nodes, Node(parent, stat.S_IFDIR | 0o755, 0, [], ""))
     if not parent or (parent in nodes and stat.S_ISDIR(nodes[parent].mode)):
         nodes[node.path] = node
+
+
+def _list_gaps(parts: Iterable[Sequence[Node] | None]) -> list[tuple[str, str]]:
+    """Return the known paths before and after each run of lost manifest parts. An empty path is the start or end."""
+    gaps = []
+    last_known = ""
+    for is_lost, run in itertools.groupby(parts, key=lambda part: part is None):
+        if is_lost:
+            gaps.append((last_known, ""))
+        elif paths := [node.path for part in run for node in part or ()]:
+            if gaps and not gaps[-1][1]:
+                gaps[-1] = (gaps[-1][0], paths[0])
+            last_known = paths[-1]
+    return gaps
 
 
 def _is_from_setup(node: Node) -> bool:

@@ -171,7 +171,7 @@ class SessionTrees:
                 if name == HOME:
                     relocate_home(directory, moves, self._rules)
 
-            warnings = self._replace(paths, fill, rebuild)
+            warnings = self._replace(paths, fill, rebuild, snapshot.trees)
             for index in indexes.values():
                 index.commit()
         return warnings
@@ -184,7 +184,11 @@ class SessionTrees:
         )
 
     def _replace(
-        self, paths: Mapping[str, Path], fill: Callable[[str, Path], None], rebuild: Rebuild | None = None
+        self,
+        paths: Mapping[str, Path],
+        fill: Callable[[str, Path], None],
+        rebuild: Rebuild | None = None,
+        trees: Mapping[str, Tree] | None = None,
     ) -> list[FileWarning]:
         with contextlib.ExitStack() as stack:
             staged = {name: stack.enter_context(staging(path)) for name, path in paths.items()}
@@ -196,7 +200,7 @@ class SessionTrees:
             scatter(self._config.own, self._session.id)  # Another worker may still have an outdated warm agent.
             warnings = self._remove(self._compare(paths.keys() - {GIT_STATE}))
             for name, directory in reversed(staged.items()):
-                if rebuild is not None and name != GIT_STATE and (note := rebuild.find_setup(name)):
+                if rebuild and trees and name != GIT_STATE and (note := rebuild.find_setup(name, trees[name])):
                     shared = rebuild.shared_files.get(name, ())
                     PendingSetup(paths[name]).begin(directory, note, shared=shared, user=self._config.user)
                 if name == WORK and self.worktree is not None:

@@ -64,16 +64,20 @@ class SessionBody(SessionSpec):
     workspace: str | None = Field(default=None, description="Workspace name or ID. Defaults to the key's workspace.")
 
 
+def _check_snapshot_name(name: str) -> str:
+    if not re.fullmatch(r"s[0-9]{1,18}-[0-9]{1,18}-[0-9a-f]{16}(\.checkpoint)?\.snapshot", name):
+        raise ValueError("expected the name that a warning about lost files gives, which ends in .snapshot")
+    return name
+
+
 class ForkBody(Body):
     """The point at which to fork a session."""
 
     run_id: str | None = Field(
         default=None, pattern=r"^[\w-]{1,128}$", description="A finished run. Default: the latest."
     )
-    snapshot: str | None = Field(
-        default=None,
-        pattern=r"^s[0-9]{1,18}-[0-9]{1,18}-[0-9a-f]{16}(\.checkpoint)?\.snapshot$",
-        description="In place of `run_id`, the snapshot that a warning about lost files names.",
+    snapshot: Annotated[str, AfterValidator(_check_snapshot_name)] | None = Field(
+        default=None, description="In place of `run_id`, the snapshot that a warning about lost files names."
     )
 
 

@@ -146,6 +146,7 @@ class SessionHome:
         branch: The git branch that was checked out in `cwd` when the run ended.
         kept: Blob keys of the snapshots that runs have continued without. They do not expire.
         forked_from: The session of which this one is a fork.
+        pending_warnings: The losses that each run reports until an agent has worked on the remaining files.
     """
 
     mode: HomeMode
@@ -164,6 +165,7 @@ class SessionHome:
     kept: tuple[str, ...] = ()
     forked_from: str | None = None
     warnings: tuple[FileWarning, ...] = ()
+    pending_warnings: tuple[FileWarning, ...] = ()
 
     @property
     def is_saved(self) -> bool:
@@ -203,8 +205,8 @@ class SessionHome:
         if self.snapshot and is_snapshot_key(self.snapshot) and (self.mode is HomeMode.ARCHIVED or not self.place):
             document["work"] = [self.snapshot]
             document["archive"] = None if self.bound else self.snapshot
-        optional = ("snapshot", "unsaved", "movable", "work", "branch", "kept", "forked_from", "warnings")
-        return {name: value for name, value in document.items() if value or name not in optional}
+        required = ("mode", "host", "place", "cwd", "archive", "generation", "bound", "preferred")
+        return {name: value for name, value in document.items() if value or name in required}
 
 
 def session_home_from_dict(document: Mapping[str, Any] | None) -> SessionHome | None:
@@ -219,7 +221,8 @@ def session_home_from_dict(document: Mapping[str, Any] | None) -> SessionHome | 
                 known |= {"snapshot": work[0], "unsaved": known["generation"] != blob_generation(work[0])}
             known |= {"archive": None, "work": ()}
         known["kept"] = tuple(known.get("kept", ()))
-        known |= {"mode": HomeMode(known["mode"]), "warnings": warnings_from_list(known.get("warnings"))}
+        known["mode"] = HomeMode(known["mode"])
+        known |= {name: warnings_from_list(known.get(name)) for name in ("warnings", "pending_warnings")}
         return SessionHome(**known)
     except (AttributeError, KeyError, TypeError, ValueError):
         return None

@@ -92,7 +92,13 @@ class RepositoryWorkflow:
         return not self._from_forge
 
     def check_out(
-        self, *, omitted: Sequence[str], requeues: int, may_resume: bool, mid_turn: bool
+        self,
+        *,
+        omitted: Sequence[str],
+        requeues: int,
+        may_resume: bool,
+        mid_turn: bool,
+        complete_files: Callable[[], None],
     ) -> tuple[FinishedTurn, str] | None:
         """Create the clone if it is missing, or else follow the server.
 
@@ -102,14 +108,18 @@ class RepositoryWorkflow:
 
         With `mid_turn`, the agent continues an interrupted turn, so the clone does not follow the server. The files and
         refs must be those that the agent saw, and for which a person may have approved a command.
+
+        `complete_files` is called once the clone is usable, and before the server's commits can change its files.
         """
         finished = self._find_finished_turn(requeues, omitted, may_resume=may_resume)
         self._has_begun_turn = mid_turn or finished is not None
         self._record.state = policy.follow_check(self._state, _digest(self.repository.check or ""))
         if not self._clone.exists():
             self._create_clone()
+            complete_files()
         else:
             self._reopen_clone(omitted)
+            complete_files()
             if finished is not None:
                 self.descriptions.recover()
             elif not mid_turn:
@@ -127,19 +137,24 @@ class RepositoryWorkflow:
 
         `cache` is given only for a new clone, in which no agent has run.
         """
-        is_repeated = bool(self.repository.setup_inputs) and self._clone.was_set_up()
-        try:
-            self._set_up_if_needed(force=lost_directories, cache=cache)
-        except AgentError as error:
-            if error.code != "setup_failed" or not (is_repeated or self._is_forges_branch()):
-                raise
-            self._record.warn(f"the run started although {error.message}")
-            self.setup_failure = error.message
+        if self.setup_failure is None:
+            self.try_setup(cache, force=lost_directories)
         records_start = self._from_forge and not (self._has_run_start or self._has_begun_turn)
         if records_start:
             self._record.state = replace(self._state, run_start=self._identify_files())
         if records_start or self._had_check_result:  # If this attempt ends early, its files are unchecked.
             self._tools.save(replace(self._state, check="not_run", checked_tree=None))
+
+    def try_setup(self, cache: SetupCache | None, *, force: bool) -> None:
+        """Run the setup if it is needed. A failure that the agent may repair is kept in `setup_failure`."""
+        is_repeated = bool(self.repository.setup_inputs) and self._clone.was_set_up()
+        try:
+            self._set_up_if_needed(force=force, cache=cache)
+        except AgentError as error:
+            if error.code != "setup_failed" or not (is_repeated or self._is_forges_branch()):
+                raise
+            self._record.warn(f"the run started although {error.message}")
+            self.setup_failure = error.message
 
     def _is_forges_branch(self) -> bool:
         """Return whether a watch has asked to continue a branch, or to review a commit that is not on its base."""
@@ -299,6 +314,8 @@ class RepositoryWorkflow:
         with self._tools.step("checkout", self.repository.url) as data:
             data["output"] = self._retry(lambda: self._remote.check_out(base, continues=is_new))
             self._update(base_commit=data["output"])
+            if base and base not in (data["output"], PLACEHOLDER_COMMIT) and not self._clone.contains(base, base):
+                self._record.warn(policy.describe_new_base(base, data["output"]))
             self._clone.set_author(self.repository.author)
             if not is_new or self._remote.has_branch():
                 self._retry(lambda: self._sync.run(pushing=False))
@@ -352,6 +369,8 @@ class RepositoryWorkflow:
 
     def _reopen_clone(self, omitted: Sequence[str]) -> None:
         """Repair what a snapshot or a lost worker left incomplete, and apply the repository's current definition."""
+        if (losses := self._clone.read_losses()) is not None:
+            self._salvage(losses)
         self._clone.set_author(self.repository.author)
         if omitted:
             self._restore_tracked(omitted)
@@ -360,6 +379,20 @@ class RepositoryWorkflow:
             self._update(base_commit=self._clone.adopt())
         if self._retry(self._remote.has_moved):
             self._follow_move()
+
+    def _salvage(self, missing_paths: Sequence[str]) -> None:
+        """Repair a clone whose loss of history was accepted, and say what that has cost."""
+        before = self._state.base_commit
+        with self._tools.step("checkout", self.repository.url):
+            result = self._retry(lambda: self._remote.salvage(before or None))
+            self._clone.restore_tracked(missing_paths)
+        notes = [policy.describe_new_base(before, result.base)] if before and before != result.base else []
+        notes += policy.describe_salvage(moved=result.moved, lost=result.lost, files=result.files)
+        if notes:
+            self._record.warn("; ".join(notes))
+        if before:
+            self._update(base_commit=result.base)
+        self._clone.forget_losses()
 
     def _pull(self) -> None:
         """Follow the server if possible. The agent can work without it, and is the one to resolve a conflict."""

@@ -18,11 +18,13 @@ from oah.core.model.session_file import FileEntry, Upload, normalize_path
 from oah.core.model.worker import WorkerReport
 from oah.errors import Conflict, NotFound, Unavailable
 from oah.ports.broker.protocol import WorkerRegistry
-from oah.ports.store.protocol import OwnerStore
+from oah.ports.store.protocol import OwnerStore, RunStore
 from oah.ports.store.results import UploadStore
+from oah.ports.store.types import RunFilter
 from oah.ports.workdir import ReadableDirectory, Snapshots, WritableDirectory
 
 _T = TypeVar("_T")
+_SEARCHED_RUNS = 20
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -31,6 +33,7 @@ class SessionFiles:
 
     uploads: UploadStore
     owners: OwnerStore
+    runs: RunStore
     registry: WorkerRegistry
     open_remote: Callable[[WorkerReport, SessionId], WritableDirectory]
     snapshots: Snapshots
@@ -97,6 +100,12 @@ class SessionFiles:
                 raise
         if saved is not None:
             return read(saved)
+        if home is None and (name := self._name_last_worker(session)) is not None:
+            raise NotFound(
+                f"no run of the session has saved its files, and any that it has are on the stopped worker {name}",
+                code="file_not_found",
+                hint="start a worker with the same name and data directory",
+            )
         if home is None or (not home.place and home.is_saved):
             raise NotFound("the session has no directory before its first run", code="file_not_found")
         raise Conflict(
@@ -115,4 +124,13 @@ class SessionFiles:
             found = [
                 each for each in workers if (session.lane in each.lanes if shared else each.storage_id == home.place)
             ]
+        elif not found and (name := self._name_last_worker(session)) is not None:
+            found = [each for each in workers if each.name == name]
         return max(found, key=lambda each: each.last_seen_at or each.started_at, default=None)
+
+    def _name_last_worker(self, session: Session) -> str | None:
+        """Name the worker of the latest attempt. One that was lost, or whose setup failed, has recorded no location."""
+        for run in self.runs.list_runs(RunFilter(session_id=session.id, limit=_SEARCHED_RUNS)).items:
+            if attempts := self.runs.list_attempts(run.id):
+                return attempts[-1].worker_id.rpartition(".")[0]
+        return None

@@ -148,6 +148,7 @@ class AttemptRepository:
         self._tools = tools
         self._store = store
         self._profile = profile
+        self._lacks_directories = bool(tools.files.home.omitted)
         self._started = tools.control.assignment.started
         self._run = self._started.run
         self._session = self._started.session
@@ -180,6 +181,7 @@ class AttemptRepository:
             # Writing an upload again would undo the finished turn's edits of that file.
             may_resume=not outlast_outage(self._lacks_uploads),
             mid_turn=outlast_outage(self._is_mid_turn),
+            complete_files=self._complete_files,
         )
         if self._shares_checkout and self._tools.files.share_checkout(self.workflow.repository.url):
             self._clone.refresh_index()
@@ -199,17 +201,21 @@ class AttemptRepository:
 
     def set_up(self) -> None:
         """Run the setup if it is needed, or restore its result from the cache."""
+        self.workflow.set_up(self._cache, lost_directories=self._lacks_directories)
+
+    def _complete_files(self) -> None:
+        """Run the setup that replaces a damaged base, if the files await one."""
         files, outlast_outage = self._tools.files, self._tools.control.outlast_outage
         if not files.home.awaits_setup:
-            self.workflow.set_up(self._cache, lost_directories=bool(files.home.omitted))
             return
         try:
-            self.workflow.set_up(None, lost_directories=True)
+            self.workflow.try_setup(None, force=True)
         except AgentError as error:
             if error.code == "setup_failed":
                 files.finish_setup(error.message, outlast_outage)
             raise
         files.finish_setup(self.workflow.setup_failure, outlast_outage)
+        self._lacks_directories = False
 
     def extend_input(self, turn: Prompt | Continue) -> Prompt | Continue:
         """Add a failed setup to a model's prompt."""

@@ -2,16 +2,21 @@
 
 import json
 import random
+import shutil
+from dataclasses import replace
 
 import pytest
 from click.testing import CliRunner
 
+from oah.adapters.system.ids import SystemIds
 from oah.bootstrap.storage import build_storage_upkeep
 from oah.cli.main import oah
 from oah.core.policy.storage import bases
 from oah.errors import Conflict, RequestError
 from tests.support import eventually
 from tests.support.blob_damage import DAMAGES
+from tests.support.git_repos import git
+from tests.support.lfs_server import format_pointer, lfs_server
 
 pytestmark = pytest.mark.expensive
 
@@ -146,13 +151,16 @@ def test_setup_runs_again_and_keeps_the_sessions_edits(site, chosen):
 def test_repeated_setup_overwrites_no_file_of_the_session(site, chosen):
     """`lock` has the content of an installed file, so saving it again refers to a pack of the setup."""
     setup = f"{INSTALL}; mkdir -p conf; echo example > conf/env; echo line >> log; echo full > emptied; ln -sf app link"
+    setup += "; mkdir -p sample; echo x | tee conf/deleted sample/file ~/deleted"
     edits = "echo mine > conf/env; echo mine > ~/tool; echo mine >> log; : > emptied; ln -sf mine link"
-    state = "{ cat conf/env ~/tool log emptied; readlink link; }"
+    edits += "; rm -r conf/deleted sample ~/deleted"
+    state = "{ cat conf/env ~/tool log emptied; readlink link; ls . conf; }"
     work(site, f"{WORK}; {edits}; touch lock; {state} > ~/edits", **SETUP | {"setup": setup})
     for pack in list_packs(site, bases.is_from_setup)[chosen]:
         DAMAGES["removed"](site.resources.blobs, pack)
     move(site)
-    assert check_work(site, f"{state} | diff - ~/edits; test -s node_modules/a") == ["files_rebuilt"]
+    script = f"{state} | diff - ~/edits; test -s node_modules/a; test ! -e ~/deleted"
+    assert check_work(site, script) == ["files_rebuilt"]
     assert len(site.commands.turns) == 2, "the setup did not run again"
 
 
@@ -169,7 +177,7 @@ def test_failed_setup_overwrites_nothing(site):
     assert "files_lost" not in check_work(site, "test -s node_modules/a; grep -q patched node_modules/b")
 
 
-def test_session_waits_without_git_and_recovers_with_the_blob(site, command):
+def test_session_waits_without_git_and_recovers_with_the_blob(site, command, caplog):
     work(site)
     assert command("blobs verify").exit_code == 0 and command("blobs accept-loss ses_1").exit_code
     blobs, pack = site.resources.blobs, list_packs(site)[-1]
@@ -181,7 +189,9 @@ def test_session_waits_without_git_and_recovers_with_the_blob(site, command):
     assert result["code"] == "home_unavailable" and sorted(blobs.keys("homes/")) == own
     assert pack in result["error"]["message"] and "oah blobs accept-loss ses_1" in result["error"]["message"]
 
+    caplog.clear()
     report = command("blobs verify")
+    assert "retiring" not in caplog.text + report.stderr, "the worker has already retired the base"
     assert [(each["key"], each["sessions"]) for each in json.loads(report.stdout)["items"]] == [(pack, ["ses_1"])]
     build_storage_upkeep(site.resources)(lambda: True)
     assert report.exit_code == 1 and "oah_sessions_on_damaged_bases 1.0" in site.client.metrics()
@@ -214,6 +224,8 @@ def test_accepted_loss_keeps_own_files_and_names_the_way_back(site, command):
     name = warning["message"].rpartition("oah session fork ses_1 --snapshot ")[2]
     with pytest.raises(RequestError, match="both"):
         site.client.fork_session("ses_1", snapshot=name, run_id=result["id"])
+    with pytest.raises(RequestError, match="snapshot: expected the name that a warning"):
+        site.client.fork_session("ses_1", snapshot="latest")
     with pytest.raises(Conflict, match="is missing"):
         site.client.fork_session("ses_1", snapshot=f"s9{name[2:]}")
     site.session = site.client.fork_session("ses_1", snapshot=name)["id"]
@@ -232,3 +244,90 @@ def test_hold_pauses_the_session_until_it_is_resumed(site):
     site.agent.will(f"{STATE} | diff - ~/state")
     site.client.resume_session("ses_1")
     assert site.result(run)["code"] is None
+
+
+BRANCHES = """set -e; git mv lock renamed; git commit -qm Rename; git checkout -qb side; echo side > side
+git add side; git commit -qm Side; git checkout -q -"""
+HISTORY = "{ git log --format=%s -2; git show side:side; git stash show -p; git status -s; ls; }"
+
+
+def force_push(site, script=":"):
+    """Replace the server's only commit, and delete the old one's objects."""
+    site.server.on("main", f"{script}; git commit -qa --amend -m Rewritten")
+    git(site.server.path, "gc", "-q", "--prune=now")
+
+
+def lose_base(site):
+    for pack in list_packs(site):
+        site.resources.blobs.delete(pack)
+    move(site)
+
+
+def test_accepted_loss_after_a_force_push_keeps_commits_branches_and_stashes(site, command):
+    work(site, f"{BRANCHES}; {WORK}; {HISTORY} > ~/history")
+    force_push(site)
+    lose_base(site)
+    assert site.run()["code"] == "home_unavailable"
+    assert command("blobs accept-loss ses_1").exit_code == 0
+    site.agent.will(f"{HISTORY} | diff - ~/history; git fsck")
+    result = site.run(publish={"title": "Rest"})
+    assert (result["code"], site.server.subjects()) == (None, ["Rename", "Two", "Rest"])
+    assert site.server.changes() == {"app", "copy", "gone", "lock", "mine", "renamed"}
+    [warning] = result["warnings"]
+    assert all(each in warning for each in ("`oah/ses_1`", "`side`", "`stash@{0}`", site.server.head("main")[:12]))
+
+
+def test_accepted_loss_names_the_files_that_no_commit_has_any_more(site, command):
+    work(site, WORK.replace("cp large copy", "touch copy"))
+    force_push(site, "echo new > large")
+    lose_base(site)
+    assert site.run()["code"] == "home_unavailable" and command("blobs accept-loss ses_1").exit_code == 0
+    site.agent.will("git fsck; test $(git show HEAD:app) = 2; grep -q work mine; grep -q new large")
+    result = site.run()
+    assert result["code"] is None and "the old content of `large` is lost" in result["warnings"][0]
+
+
+def test_loss_that_was_accepted_while_git_was_away_is_reported_by_the_run_that_continues(site, command):
+    work(site, f"{BRANCHES}; {WORK}; git rev-parse HEAD side stash > ~/commits")
+    take_forge_away(site)
+    lose_base(site)
+    assert site.run()["code"] == "home_unavailable" and command("blobs accept-loss ses_1").exit_code == 0
+    assert site.run()["code"] == "repository_not_found"
+    (site.root / "away.git").rename(site.root / "server.git")
+    site.agent.will("git rev-parse HEAD side stash | diff - ~/commits; git fsck; test -s large; test ! -e lock")
+    continued, later = site.run(), site.run()
+    assert (continued["code"], [each["code"] for each in continued["file_warnings"]]) == (None, ["files_lost"])
+    assert later["file_warnings"] == []
+
+
+def test_session_without_any_files_continues_after_a_force_push(site):
+    work(site)
+    force_push(site)
+    move(site)
+    shutil.rmtree(site.root / "blobs")
+    result = site.run()
+    assert result["code"] is None and "no longer has the commit" in result["warnings"][0]
+
+
+def test_accept_loss_takes_the_end_of_an_id(site, command):
+    site.open_session()
+    session = site.store.sessions.get_session(site.session, None)
+    session = site.store.sessions.create_session(replace(session, id=SystemIds().new("ses")))
+    result = command(f"blobs accept-loss {session.id[-6:]}")
+    assert f"session {session.id} does not depend on a damaged base" in result.output
+
+
+@pytest.mark.system
+def test_checkout_with_lfs_files_is_rebuilt(site):
+    content = random.Random(2).randbytes(600_000)
+    with lfs_server(content) as url:
+        (site.server.clone / "data").write_text(format_pointer(content))
+        site.server.on("main", f"echo 'data filter=lfs -text' > .gitattributes; git config -f .lfsconfig lfs.url {url}")
+        settings = {"worker": {"repositories": ("ssh://", url)}}
+        site.start_worker(settings=dict(settings))
+        work(site, f"{WORK}; test $(wc -c < data) = 600000; sha1sum data > ~/data")
+        for pack in list_packs(site):
+            site.resources.blobs.delete(pack)
+        move(site, settings=settings)
+        script = "sha1sum -c ~/data; rm data; git checkout -q data; sha1sum -c ~/data"
+        assert check_work(site, script) == ["files_rebuilt"]

@@ -160,6 +160,11 @@ def _walk(directory: int, prefix: str, skip: Callable[[str, str], bool] | None) 
                 os.close(child)
 
 
+def walk_position(path: str) -> list[tuple[bool, str]]:
+    """Return a key that sorts paths in the order of `walk`."""
+    return [(name == GIT_OBJECTS, name) for name in path.split("/")]
+
+
 def _list_names(directory: int) -> list[str]:
     """Put `objects` last. Git writes an object before the ref that names it, so a live copy reads the ref first."""
     names = sorted(os.listdir(directory))

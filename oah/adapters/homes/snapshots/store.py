@@ -157,10 +157,11 @@ class PackStore:
         [base], mark = bases.list_bases([key]), key + bases.DAMAGE_SUFFIX
         listing = self._listings.get(_directory_of(key), self._marks)
         if mark not in listing:
-            log.warning("retiring the base %s: %s", base, message)
             listing.add(mark)
             with contextlib.suppress(OahError):  # The next process that reads the blob tries again.
-                self._blobs.delete(base + bases.MARKER)
+                if self._blobs.size(base + bases.MARKER) is not None:
+                    log.warning("retiring the base %s: %s", base, message)
+                    self._blobs.delete(base + bases.MARKER)
                 if key.startswith(base + bases.PACKS):
                     self._blobs.put(mark, message.encode())
         return BaseDamaged(message, key=key)

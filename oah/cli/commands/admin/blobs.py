@@ -94,7 +94,11 @@ def accept_loss(connection: Connection, /, session_id: str, *, as_json: bool) ->
     snapshot is kept until the session closes. Run this with the settings of the API.
     """
     from oah.bootstrap.storage import open_session_storage
+    from oah.ports.store.short_ids import IdKind
+    from oah.services.access.short_ids import expand_id
 
+    with direct_store(connection.settings) as store:
+        session_id = expand_id(store.short_ids, IdKind.SESSION, session_id, None)
     with open_session_storage(connection.settings) as storage:
         storage.accept_loss(session_id)
     if as_json:

@@ -91,6 +91,24 @@ def name_commits(commits: Iterable[Commit]) -> str:
     return name_files([f"{each.id[:12]} {subject(each.subject)}" for each in commits])
 
 
+def describe_new_base(lost: str, base: str) -> str:
+    """Explain that a session's files are now compared with another commit."""
+    return (
+        f"the server no longer has the commit {lost[:12]} on which the session began, so it continues from {base[:12]};"
+        " review its diff, which may also undo the differences between those commits"
+    )
+
+
+def describe_salvage(*, moved: Sequence[str], lost: Sequence[str], files: Sequence[str]) -> list[str]:
+    """Name the parts of a clone that a repair has changed or given up."""
+    notes = (
+        (moved, "the commits of {} were kept under new IDs"),
+        (lost, "the history of {} is lost"),
+        (files, "the old content of {} is lost, and the server's is used where it has any"),
+    )
+    return [text.format(name_files(names)) for names, text in notes if names]
+
+
 def format_review(comments: Iterable[ReviewComment]) -> str:
     """Write a pull request's comments as Markdown. If there are too many, the newest are kept."""
     entries = (

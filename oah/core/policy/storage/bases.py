@@ -31,6 +31,8 @@ CHECKOUT_LIFETIME = timedelta(days=30)
 """How long new sessions use and extend a repository's base. The next base drops the content of old commits."""
 DAMAGE_SUFFIX = ".damaged"
 _NAME_SEGMENTS = 4
+LOSS_NOTE = ".git/oah-losses"
+"""Marks a restored clone whose history is incomplete, and lists the paths that are missing too, as JSON."""
 _GIT_STORE = re.compile(r"\.git/(modules/.+/)?(objects(/.+)?|packed-refs)")
 
 
