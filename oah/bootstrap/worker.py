@@ -298,6 +298,11 @@ def build_profile_checks(settings: Settings, profiles: Sequence[Profile]) -> Pro
     return ProfileChecks({profile.name: partial(gate.find_fault, profile) for profile in checkable})
 
 
+def _list_script_variables(profile: Profile) -> tuple[str, ...]:
+    table = profile.options.user_environment
+    return () if table is None else tuple(name for name, value in table.env.items() if value == "{value}")
+
+
 def build_profile_rules(settings: Settings, catalogue: Mapping[str, Profile]) -> Callable[[str], ProfileRules]:
     """Return a lookup of rules by profile. Raises InvalidRequest for an invalid hook or auto-answer rule."""
     defaults = ProfileRules(
@@ -330,6 +335,9 @@ def build_profile_rules(settings: Settings, catalogue: Mapping[str, Profile]) ->
             takes_instructions="instructions" in profile.supported_options,
             has_model=profile.has_model,
             has_own_sandbox=bool(profile.mount_points),
+            program=profile.argv[0] if profile.argv else "",
+            shell_script_variables=_list_script_variables(profile),
+            skills_directory=f"{profile.user_settings.directory}/skills" if profile.user_settings else None,
         )
         for name, profile in catalogue.items()
     }

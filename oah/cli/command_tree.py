@@ -12,6 +12,7 @@ from oah.cli.conventions import apply_conventions
 _LOCATIONS = {
     "agent": "commands.work.agents:agent",
     "api": "commands.serve:api_run",
+    "apply": "commands.admin.apply:apply",
     "audit": "commands.admin.audit:audit",
     "blobs": "commands.admin.blobs:blobs",
     "bus": "commands.messaging.bus:bus",

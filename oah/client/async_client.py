@@ -100,6 +100,7 @@ class AsyncClient:
     revoke_person = awaitable(Client.revoke_person)
     set_repository = awaitable(Client.set_repository)
     repositories = awaitable(Client.repositories)
+    environment_file = awaitable(Client.environment_file)
     delete_repository = awaitable(Client.delete_repository)
     watch_repository = awaitable(Client.watch_repository)
     unwatch_repository = awaitable(Client.unwatch_repository)

@@ -43,6 +43,22 @@ class RepositoryCalls(ClientBase):
         """
         return list(self._request("GET", "/v1/repositories", params=omit_none(workspace=workspace))["items"])
 
+    def environment_file(self, name: str, *, workspace: Ref | None = None) -> documents.EnvironmentFile:
+        """Get a stored repository's environment file, as its newest session has read it.
+
+        Args:
+            name: Name of the repository.
+            workspace: Workspace name or ID.
+
+        Returns:
+            The file, with the commit that it comes from.
+
+        Raises:
+            NotFound: If no session has looked for the file yet.
+        """
+        path = f"/v1/repositories/{quote_id(name)}/environment-file"
+        return self._fetch(documents.EnvironmentFile, "GET", path, params=omit_none(workspace=workspace))
+
     def delete_repository(self, name: str, *, workspace: Ref | None = None) -> documents.RepositoryOptions:
         """Delete a stored repository. Its sessions and its secret stay.
 

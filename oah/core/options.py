@@ -59,6 +59,11 @@ class RepositoryFields(TypedDict):
     setup_inputs: NotRequired[Annotated[list[str], "Paths or globs on which the cached setup depends."]]
     setup_hosts: NotRequired[Annotated[list[str], "Hosts that the setup may reach besides `allowed_hosts`."]]
     pool: NotRequired[Annotated[str, "Worker pool for new sessions that name none."]]
+    setup_exports: NotRequired[Annotated[bool, "Whether the agent and the check get the setup's variables."]]
+    env: NotRequired[Annotated[dict[str, str | dict[str, str]], "Variables of new sessions."]]
+    reads: NotRequired[Annotated[list[str], "Other stored repositories that the sessions may read."]]
+    environment_branches: NotRequired[Annotated[list[str], "Base branches that supply their own environment file."]]
+    team_skills: NotRequired[Annotated[bool, "Whether all stored repositories get its skills and instructions."]]
 
 
 class RepositoryOptions(RepositoryFields):
@@ -67,6 +72,7 @@ class RepositoryOptions(RepositoryFields):
     url: NotRequired[Annotated[str, "HTTPS, HTTP or SSH URL."]]
     name: NotRequired[Annotated[str, "Name of a stored repository."]]
     pull_request: NotRequired[Annotated[int, "Number of the pull request that the session continues."]]
+    environment_file: NotRequired[Annotated[str, "Text that replaces the server's environment file."]]
 
 
 class PublishOptions(TypedDict):

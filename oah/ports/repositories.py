@@ -22,6 +22,8 @@ from oah.ports.homes import CheckoutSource, PreparedHome
 
 SecretScanner = Callable[[Iterable[bytes]], str | None]
 """Returns the name of a known secret that a stream contains."""
+Credential = Callable[[], str | None]
+"""Returns the current token or key of a repository."""
 StoredHistory = Callable[[Path], str]
 """Writes the git packs of an earlier clone to a directory, and returns its packed refs or an empty string."""
 
@@ -145,6 +147,12 @@ class Clone(Protocol):
     def mark_set_up(self, key: str | None) -> None:
         """Record the key of a setup that has succeeded, or None before it runs."""
 
+    def write_exports(self, text: str) -> None:
+        """Store the variables of the setup with its files."""
+
+    def read_exports(self) -> str:
+        """Return that text, or an empty string."""
+
     def ignoring_generated(self, *, setup: bool) -> AbstractContextManager[None]:
         """Leave the files that the block creates out of diffs and commits. `setup` includes files that it changes."""
 
@@ -202,8 +210,8 @@ class Clone(Protocol):
     def restore(self, tree: str, head: str) -> str | None:
         """Return to an earlier tree and head. If that changes anything, return a commit with the discarded state."""
 
-    def contains(self, commit: str) -> bool:
-        """Return whether the commit is in the head's history."""
+    def contains(self, commit: str, tip: str = "HEAD") -> bool:
+        """Return whether the commit is in the history of `tip`."""
 
     def reset(self, commit: str) -> None:
         """Move the branch to a commit and keep the files."""
@@ -236,11 +244,30 @@ class Clone(Protocol):
         """Record that the branch now starts at `base`, because the commit `retired` was merged."""
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ServerFile:
+    """A file at the commit that a ref has on the server. A missing file has no content."""
+
+    path: str
+    ref: str
+    commit: str = ""
+    content: bytes = b""
+
+
 class Remote(Protocol):
     """Moves commits between the server and a session's clone, through repositories that the agent cannot reach."""
 
     def fetch(self) -> None:
         """Give the clone the server's current branches, because the agent cannot fetch them."""
+
+    def has_fetched(self) -> bool:
+        """Return whether this attempt has read the server's branches, and found any."""
+
+    def ensure_fetched(self) -> None:
+        """Read the server's branches unless this attempt has done so. The clone is not changed."""
+
+    def read_file(self, ref: str | None, paths: Sequence[str]) -> ServerFile:
+        """Read the first of these files that a fetched ref or the default branch has. A long one is cut short."""
 
     def copy_commit(self, commit: str) -> bool:
         """Give the clone a commit that may be on no branch, and return whether it has that commit now."""
@@ -291,6 +318,52 @@ class Remote(Protocol):
         """Set the session's branch to a commit of the clone, if the branch is still at `replaces`."""
 
 
+class SessionShell(Protocol):
+    """Passes variables to and from a session's shells, through files that no snapshot contains."""
+
+    @property
+    def base_variables(self) -> dict[str, str]:
+        """The variables that every program of the session has, and `OAH_CHECKOUT` for the top of the clone."""
+
+    @property
+    def own_paths(self) -> dict[str, str]:
+        """The names of those variables by their paths, with and without symbolic links resolved."""
+
+    def load_command(self, variables: Mapping[str, str]) -> str:
+        """Return a command that sets the variables, until the next call."""
+
+    def record_variables(self, command: str) -> str:
+        """Return a script that runs a command, and records the variables before and after it."""
+
+    def take_recording(self) -> tuple[dict[str, str], dict[str, str]]:
+        """Return and delete those two records. One that the command has prevented is empty."""
+
+    def offer_to_shells(self, variables: Mapping[str, str], *, script_variables: tuple[str, ...]) -> dict[str, str]:
+        """Return the variables with which a program's shells load these ones, while the program itself lacks them.
+
+        `script_variables` names a script for the program's shells. Without any, the shells' own start files are used.
+        """
+
+    def finds_same_program(self, program: str, old_path: str, new_path: str, *, directory: str) -> bool:
+        """Return whether two values of PATH lead to the same program, from a directory of the clone."""
+
+
+class Mirrors(Protocol):
+    """A session's copies of other repositories. Methods raise `repository_forbidden` for a URL that is not allowed."""
+
+    def keep_only(self, *, mirrors: Collection[str], teams: Collection[str]) -> None:
+        """Delete the copies of all repositories but those with these names."""
+
+    def update(self, repository: GitRepository, credential: Credential) -> None:
+        """Give the session's copy of a repository the server's current branches and tags."""
+
+    def update_team(self, repository: GitRepository, credential: Credential) -> str:
+        """Copy the files at a team repository's ref, and return its instructions."""
+
+    def link_skills(self, directory: str) -> None:
+        """Link the teams' skills into a directory below the home."""
+
+
 class Checkouts(Protocol):
     """Opens the repositories of a worker's sessions."""
 
@@ -303,11 +376,15 @@ class Checkouts(Protocol):
         progress: Progress,
         env: Mapping[str, str] | None = None,
         history: StoredHistory | None = None,
+        reads: Sequence[GitRepository] = (),
     ) -> tuple[Clone, Remote]:
         """Return both ends without touching either. The session's variables in `env` may set the commits' identity.
 
-        Raises `repository_forbidden` if the URL is not allowed.
+        The session's git finds `reads` in its mirrors. Raises `repository_forbidden` if the URL is not allowed.
         """
+
+    def open_support(self, session: Session, place: PreparedHome, progress: Progress) -> tuple[SessionShell, Mirrors]:
+        """Return the files that OAH keeps for a session outside its clone, without touching them."""
 
     def open_source(
         self, session: Session, repository: GitRepository, credential: Callable[[], str | None], progress: Progress

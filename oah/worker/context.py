@@ -127,6 +127,12 @@ class ProfileRules:
     """Whether its program is known to pass its input to a model, instead of executing it."""
     has_own_sandbox: bool = False
     """Whether its program runs commands in new namespaces, unless it has all permissions."""
+    program: str = ""
+    """The name by which its program is found on the PATH."""
+    shell_script_variables: tuple[str, ...] = ()
+    """The variables that name a script for its program to load before each shell command."""
+    skills_directory: str | None = None
+    """The directory below the home in which its program finds the user's skills."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

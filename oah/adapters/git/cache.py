@@ -73,6 +73,18 @@ class RepositoryCache:
             raise AgentError(f"{url} has no {missing}", code="repository_ref_not_found") from None
         return self.git.local(self.path, "rev-parse", "FETCH_HEAD^{commit}")
 
+    def read_file(self, commit: str, path: str, *, limit: int) -> bytes | None:
+        """Return a commit's file, or None if it has none. A file that exceeds the limit is cut one byte after it."""
+        name = f"{commit}:{path}"
+        # Unlike a failed read, this answer cannot come from a fault of git or of the disk.
+        found = self.git.local(self.path, "cat-file", "--batch-check", "--follow-symlinks", stdin=os.fsencode(name))
+        if not (blob := re.fullmatch(r"(\w+) blob \d+", found)):
+            return None
+        with tempfile.TemporaryFile(dir=self.git.private) as content:
+            self.git.local(self.path, "cat-file", "blob", blob[1], into=content)
+            content.seek(0)
+            return content.read(limit + 1)
+
     def _seed(self, history: StoredHistory) -> None:
         """Start from stored packs. The server would pack the same history differently, so it would be stored again."""
         listing = history(self.path / "objects/pack").replace(" refs/remotes/origin/", " refs/heads/")

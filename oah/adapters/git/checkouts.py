@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from pathlib import Path
@@ -12,7 +12,9 @@ from pathlib import Path
 from oah.adapters.git.cache import RepositoryCache, prune_caches
 from oah.adapters.git.checkout_source import GitCheckoutSource
 from oah.adapters.git.clone import GitClone
+from oah.adapters.git.mirrors import GitMirrors, format_url_rules
 from oah.adapters.git.remote import GitRemote, require_allowed
+from oah.adapters.git.support_files import VariableFiles
 from oah.adapters.git.transport import GitTransport
 from oah.adapters.git.user_config import configure_home, read_user_config
 from oah.adapters.homes.layout import resolve_path
@@ -20,7 +22,7 @@ from oah.adapters.homes.workdir.agent_user import AgentUser
 from oah.core.model.repository import GitRepository
 from oah.core.model.session import Session
 from oah.ports.homes import PreparedHome
-from oah.ports.repositories import Progress, StoredHistory
+from oah.ports.repositories import Credential, Progress, StoredHistory
 
 _IDENTITY = re.compile(r"GIT_(AUTHOR|COMMITTER)_(NAME|EMAIL)|EMAIL")
 
@@ -44,13 +46,30 @@ class GitCheckouts:
         progress: Progress,
         env: Mapping[str, str] | None = None,
         history: StoredHistory | None = None,
+        reads: Sequence[GitRepository] = (),
     ) -> tuple[GitClone, GitRemote]:
         """Return both ends. Raises `repository_forbidden` if the URL is not allowed."""
         require_allowed(repository.url, self.allowed)
         top, home = resolve_path(place.cwd), resolve_path(place.home)
-        configure_home(home, read_user_config(self.search_path, Path("/")), self.user)
+        url_rules = format_url_rules(reads, _find_tmp(place), own_url=repository.url)
+        configure_home(home, read_user_config(self.search_path, Path("/")), self.user, url_rules=url_rules)
         remote = self._connect(session, repository, credential, progress, top=top, home=home, env=env, history=history)
         return remote.clone, remote
+
+    def open_support(
+        self, session: Session, place: PreparedHome, progress: Progress
+    ) -> tuple[VariableFiles, GitMirrors]:
+        """Return the files that OAH keeps for a session outside its clone, without touching them."""
+        tmp, home = _find_tmp(place), resolve_path(place.home)
+
+        def open_cache(repository: GitRepository, credential: Credential) -> RepositoryCache:
+            require_allowed(repository.url, self.allowed)
+            return self._open_cache(session, repository, credential, progress)
+
+        run = self._open_clone(session, resolve_path(tmp), home).shell
+        run_in_clone = self._open_clone(session, resolve_path(place.cwd), home).shell
+        shell = VariableFiles(place=place, tmp=tmp, search_path=self.search_path, run=run, run_in_clone=run_in_clone)
+        return shell, GitMirrors(tmp=tmp, run=run, open_cache=open_cache)
 
     def open_source(
         self, session: Session, repository: GitRepository, credential: Callable[[], str | None], progress: Progress
@@ -75,6 +94,25 @@ class GitCheckouts:
         history: StoredHistory | None = None,
     ) -> GitRemote:
         prune_caches(self.caches)
+        cache = self._open_cache(session, repository, credential, progress, history)
+        identity = {name: value for name, value in (env or {}).items() if _IDENTITY.fullmatch(name)}
+        clone = replace(
+            self._open_clone(session, top, home), branch=repository.branch_of(session.id), identity=identity
+        )
+        return GitRemote(git=cache.git, cache=cache, clone=clone, allowed=self.allowed)
+
+    def _open_clone(self, session: Session, top: Path, home: Path) -> GitClone:
+        user = replace(self.user, offline="allowed_hosts" in session.options)
+        return GitClone(top=top, home=home, branch="", user=user, search_path=self.search_path, timeout=self.timeout)
+
+    def _open_cache(
+        self,
+        session: Session,
+        repository: GitRepository,
+        credential: Credential,
+        progress: Progress,
+        history: StoredHistory | None = None,
+    ) -> RepositoryCache:
         private = self.caches.resolve() / session.workspace_id
         private.mkdir(mode=0o700, parents=True, exist_ok=True)
         git = GitTransport(
@@ -85,16 +123,10 @@ class GitCheckouts:
             search_path=self.search_path,
             stall=self.timeout,
         )
-        clone = GitClone(
-            top=top,
-            home=home,
-            branch=repository.branch_of(session.id),
-            user=replace(self.user, offline="allowed_hosts" in session.options),
-            search_path=self.search_path,
-            timeout=self.timeout,
-            identity={name: value for name, value in (env or {}).items() if _IDENTITY.fullmatch(name)},
-        )
-        cache = RepositoryCache(
-            private / f"{hashlib.sha256(repository.url.encode()).hexdigest()[:32]}.git", git, history
-        )
-        return GitRemote(git=git, cache=cache, clone=clone, allowed=self.allowed)
+        name = hashlib.sha256(repository.url.encode()).hexdigest()[:32]
+        return RepositoryCache(private / f"{name}.git", git, history)
+
+
+def _find_tmp(place: PreparedHome) -> str:
+    assert place.tmp is not None  # a session with a repository cannot name its own `cwd`
+    return place.tmp

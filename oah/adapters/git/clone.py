@@ -32,6 +32,8 @@ _DESCRIPTION_NOTE = ".git/oah-describing"
 _COMMAND_NOTE = ".git/oah-command"
 _SETUP_DONE = ".git/oah-setup-done"
 _SETUP_ONCE = ".git/oah-setup-once"
+_EXPORTS = ".git/info/oah-exports"
+"""The setup cache saves this directory of `.git`."""
 _MESSAGE = ".git/oah-message"
 _READ_HISTORY = "g for-each-ref; g rev-parse HEAD --symbolic-full-name HEAD; g ls-files -sv; ls .git/modules 2>&1 || :"
 
@@ -126,6 +128,14 @@ class GitClone:
             self.shell('[ ! -e "$1" ] || mv -f "$1" "$2"', _SETUP_DONE, _SETUP_ONCE)
         else:
             self._write(_SETUP_DONE, key)
+
+    def write_exports(self, text: str) -> None:
+        """Store the variables of the setup with its files."""
+        self.shell('mkdir -p "${1%/*}" && cat > "$1.new" && mv "$1.new" "$1"', _EXPORTS, stdin=text.encode())
+
+    def read_exports(self) -> str:
+        """Return that text, or an empty string."""
+        return self._read(_EXPORTS)
 
     @contextlib.contextmanager
     def ignoring_generated(self, *, setup: bool) -> Iterator[None]:

@@ -12,7 +12,7 @@ import re
 import shutil
 import tempfile
 import time
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -26,9 +26,10 @@ from oah.adapters.git.signing import sign_unpushed
 from oah.adapters.git.transport import GitTransport
 from oah.adapters.homes.layout import staging
 from oah.core.model.branches import EMPTY_TREE, PLACEHOLDER_COMMIT, PLACEHOLDER_TEXT, Branches
+from oah.core.model.environment import MAX_FILE_BYTES
 from oah.core.parsing.git_url import parse_git_url
 from oah.errors import AgentError
-from oah.ports.repositories import Salvaged, SecretScanner
+from oah.ports.repositories import Salvaged, SecretScanner, ServerFile
 
 _LFS_POINTER = re.compile(r"\nversion https://git-lfs\S+\noid sha256:([0-9a-f]{64})\nsize \d+\n")
 _SUBMODULE_ENTRY = re.compile(r"(?:^|\0)160000 commit (\w+)\t([^\0]+)")
@@ -93,6 +94,26 @@ class GitRemote:
         deleted = "".join(f"delete {ref}\n" for ref in known.keys() - wanted.keys())
         for lines in filter(None, (deleted, "".join(f"update {ref} {commit}\n" for ref, commit in moved.items()))):
             self.clone.shell("g update-ref --no-deref --stdin", stdin=os.fsencode(lines))
+
+    def has_fetched(self) -> bool:
+        """Return whether this attempt has read the server's branches, and found any."""
+        return bool(self._heads)
+
+    def ensure_fetched(self) -> None:
+        """Read the server's branches unless this attempt has done so. The clone is not changed."""
+        if not self._heads:
+            self.cache.update()
+            self._read_heads()
+
+    def read_file(self, ref: str | None, paths: Sequence[str]) -> ServerFile:
+        """Read the first of these files that a fetched ref or the default branch has. A long one is cut short."""
+        name = ref or self._default_branch()
+        with self.cache.locked():
+            commit = self._heads.get(name) or (self.cache.resolve_or_fetch(ref) if ref and self._heads else "")
+            for path in paths if commit else ():
+                if (content := self.cache.read_file(commit, path, limit=MAX_FILE_BYTES)) is not None:
+                    return ServerFile(path=path, ref=name, commit=commit, content=content)
+        return ServerFile(path=paths[-1], ref=name)
 
     def copy_commit(self, commit: str) -> bool:
         """Give the clone a commit that may be on no branch, and return whether it has that commit now."""

@@ -66,7 +66,7 @@ def format_config(settings: dict[str, str]) -> bytes:
     return os.fsencode("".join(f"[{section}]\n\t{key} = {value}\n" for section, _, key, value in entries))
 
 
-def configure_home(home: Path, config: UserGitConfig, user: AgentUser) -> None:
+def configure_home(home: Path, config: UserGitConfig, user: AgentUser, *, url_rules: bytes = b"") -> None:
     """Write the configuration into a session's home, with a fallback identity. The agent's own settings are kept."""
     settings = dict(config.settings)
     if user.uid is not None:  # The repository and its submodules may belong to the worker's user.
@@ -76,7 +76,7 @@ def configure_home(home: Path, config: UserGitConfig, user: AgentUser) -> None:
         if config.ignore_rules:
             settings["core.excludesFile"] = "~/.gitignore-oah"
             _replace(home / ".gitignore-oah", config.ignore_rules, user)
-        _replace(home / ".gitconfig-oah", format_config(settings), user)
+        _replace(home / ".gitconfig-oah", format_config(settings) + url_rules, user)
         if not os.path.lexists(home / ".gitconfig") or _has_content(home / ".gitconfig", _FALLBACK_IDENTITY):
             _replace(home / ".gitconfig", _GITCONFIG, user)
 

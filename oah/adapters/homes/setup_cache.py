@@ -30,6 +30,7 @@ from oah.adapters.homes.workdir.agent_user import AgentUser
 from oah.core.model.artifact import home_archive_prefix
 from oah.core.model.repository import GitRepository
 from oah.core.model.session import Session, secret_names
+from oah.core.policy.repositories.environment import describe_setup_context
 from oah.core.policy.storage import bases
 from oah.core.policy.storage import setup_cache as policy
 from oah.errors import AgentError, Unavailable
@@ -156,7 +157,7 @@ class BlobSetupCache:
         repository = self.repository
         conditions = {
             "format": _SHARED_FORMAT if self.shares else _FORMAT,
-            "setup": [repository.setup, repository.directory, base],
+            "setup": [repository.setup, repository.directory, base, *describe_setup_context(repository)],
             "inputs": self.clone.digest_files(repository.setup_inputs),
             "variables": dict(self.session.env),  # It has the names of secrets, not their values.
             "hosts": None if self.hosts is None else sorted(self.hosts),  # A setup may skip what it cannot download.

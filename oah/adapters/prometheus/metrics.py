@@ -322,6 +322,7 @@ _WORKERS = (
         "1 while a failed check stops this worker from accepting runs",
         check=of("spawn", "files", "blobs", "secrets"),
     ),
+    counter("oah_repository_mirror_failures_total", "Granted or team repositories that a run could not update"),
     counter("oah_checkout_share_failures_total", "New clones that could not be stored in a shared base"),
     counter(
         "oah_damaged_base_restores_total",

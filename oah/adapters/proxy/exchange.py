@@ -7,7 +7,7 @@ import random
 import re
 import time
 import zlib
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Iterable
 from concurrent.futures import Executor
 from contextlib import aclosing
 from dataclasses import dataclass, replace
@@ -20,7 +20,7 @@ import httpx
 
 from oah.adapters.proxy.connection import CHUNK_BYTES, AgentConnection
 from oah.adapters.proxy.event_stream import create_decoder
-from oah.adapters.proxy.headers import KeyFilter, build_request_headers, parse_cost, read_wait
+from oah.adapters.proxy.headers import KeyFilter, build_request_headers, list_encoded_keys, parse_cost, read_wait
 from oah.adapters.proxy.metering import UsageReader, find_model, find_service_tier
 from oah.adapters.proxy.price_list import PriceList
 from oah.adapters.proxy.response_body import ResponseBody
@@ -36,6 +36,7 @@ _SPOOL_BYTES = 256 * 1024
 _MAX_MESSAGE_LENGTH = 500
 _MODEL_IN_PATH = re.compile(rb"/(?:models?|deployments)/([\w.@-]{1,200})[:/%]")
 _BEDROCK_PATH = re.compile(rb"/model/([\w.:%/-]{1,300})/(?:invoke|converse)")
+_INDEX_TYPE = re.compile(r"[/+](html|json)\b")
 _JITTER_SECONDS = 0.25
 _TIMEOUTS = {"timeout": httpx.Timeout(900, connect=30).as_dict()}
 
@@ -104,7 +105,7 @@ class Exchange:
                 return await self._answer(route, response, body)
         except (httpx.HTTPError, httpx.InvalidURL, zlib.error) as error:
             message = f"cannot reach {route.origin}: {type(error).__name__}: {error}"
-            failure = _sanitize(ProviderFailure(ProviderError.UNAVAILABLE, message), route)
+            failure = self._sanitize(ProviderFailure(ProviderError.UNAVAILABLE, message), route)
             self._ticket.record_outcome(failure)
             if self._agent.can_respond:
                 await self._agent.refuse(Refuse(502, "api_error", failure.message), retry=True)
@@ -115,7 +116,7 @@ class Exchange:
         if refusal is None:
             await self._relay_output(route, response, body)
             return None
-        refusal = _sanitize(refusal, route)
+        refusal = self._sanitize(refusal, route)
         self._ticket.record_outcome(refusal)
         if await self._hold_key(response, refusal):
             return timedelta(0)
@@ -123,12 +124,12 @@ class Exchange:
         if refusal.kind is ProviderError.QUOTA and self._ticket.is_model and b"RESOURCE_EXHAUSTED" not in body.start:
             await self._agent.refuse(Refuse(429, "insufficient_quota", refusal.message))
         else:
-            await self._relay(response, body, KeyFilter(route.keys.values()))
+            await self._relay(response, body, self._build_filter(route, response, route.keys.values()))
         return None
 
     async def _relay_output(self, route: Forward, response: httpx.Response, body: ResponseBody) -> None:
         """Pass on a response that began well. If it ends in a rate limit, the program's own retry is held."""
-        keys = KeyFilter(key for key in route.keys.values() if not is_ordinary_text(key))
+        keys = self._build_filter(route, response, (key for key in route.keys.values() if not is_ordinary_text(key)))
         try:
             await self._relay(response, body, keys)
         except (asyncio.CancelledError, ConnectionError):  # A program may leave as soon as it has the last event.
@@ -136,8 +137,19 @@ class Exchange:
             raise
         await self._record_end(route, response, body)
 
+    def _build_filter(self, route: Forward, response: httpx.Response, keys: Iterable[str]) -> KeyFilter:
+        """Mask the keys. With Basic authentication, also lead a registry's links and redirects through the proxy.
+
+        A client sends its password only to the address that it was given. Packages themselves must stay unchanged.
+        """
+        encoded = list_encoded_keys(self._head.headers, route.keys)
+        host = dict(self._head.headers).get(b"host")
+        has_links = response.is_redirect or _INDEX_TYPE.search(response.headers.get("content-type", ""))
+        links = {f"{route.origin}/".encode(): b"http://%b/" % host} if encoded and host and has_links else {}
+        return KeyFilter((*keys, *encoded), links)
+
     async def _record_end(self, route: Forward, response: httpx.Response, body: ResponseBody) -> None:
-        failure = None if body.failure is None else _sanitize(body.failure, route)
+        failure = None if body.failure is None else self._sanitize(body.failure, route)
         self._ticket.record_outcome(failure)
         if failure is not None:
             await asyncio.shield(self._hold_key(response, failure))
@@ -219,9 +231,9 @@ class Exchange:
             self._ticket.report(usage, model)
             self._upstream.save_soon(self._ticket)
 
-
-def _sanitize(failure: ProviderFailure, route: Forward) -> ProviderFailure:
-    """Make a provider's message one short, printable line without the key."""
-    text = KeyFilter(route.keys.values()).mask(failure.message.encode(errors="replace")).decode()
-    printable = "".join(each if each.isprintable() else " " for each in text[:_MAX_MESSAGE_LENGTH])
-    return replace(failure, message=printable.strip())
+    def _sanitize(self, failure: ProviderFailure, route: Forward) -> ProviderFailure:
+        """Make a provider's message one short, printable line without the key."""
+        keys = KeyFilter((*route.keys.values(), *list_encoded_keys(self._head.headers, route.keys)))
+        text = keys.mask(failure.message.encode(errors="replace")).decode()
+        printable = "".join(each if each.isprintable() else " " for each in text[:_MAX_MESSAGE_LENGTH])
+        return replace(failure, message=printable.strip())

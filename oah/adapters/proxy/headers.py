@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import re
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
@@ -23,19 +24,38 @@ _MIN_MASKED_BYTES = 8
 
 def find_placeholders(headers: Iterable[tuple[bytes, bytes]]) -> set[str]:
     """Return the placeholders in a request's authentication headers."""
-    return {each.decode() for name, value in headers if name in _KEY_HEADERS for each in _PLACEHOLDER.findall(value)}
+    values = (_decode_basic(value) or value for name, value in headers if name in _KEY_HEADERS)
+    return {each.decode() for value in values for each in _PLACEHOLDER.findall(value)}
 
 
 def build_request_headers(headers: Iterable[tuple[bytes, bytes]], keys: Mapping[str, str]) -> Headers:
     """Return the headers for the provider. Those that could select another host are dropped."""
     return [
-        (
-            name,
-            _PLACEHOLDER.sub(lambda match: keys[match[0].decode()].encode(), value) if name in _KEY_HEADERS else value,
-        )
+        (name, _insert_keys(value, keys) if name in _KEY_HEADERS else value)
         for name, value in headers
         if name not in _NOT_SENT and not name.startswith((b"proxy-", b"x-forwarded-"))
     ] + [(b"accept-encoding", b"identity")]
+
+
+def _insert_keys(value: bytes, keys: Mapping[str, str]) -> bytes:
+    basic = _decode_basic(value)
+    filled = _PLACEHOLDER.sub(lambda match: keys[match[0].decode()].encode(), basic or value)
+    return filled if basic is None else b"Basic " + base64.b64encode(filled)
+
+
+def _decode_basic(value: bytes) -> bytes | None:
+    """Return the `USER:PASSWORD` of Basic authentication if it has a placeholder."""
+    scheme, _, encoded = value.partition(b" ")
+    with suppress(ValueError):
+        if scheme.lower() == b"basic" and _PLACEHOLDER.search(decoded := base64.b64decode(encoded)):
+            return decoded
+    return None
+
+
+def list_encoded_keys(headers: Iterable[tuple[bytes, bytes]], keys: Mapping[str, str]) -> list[str]:
+    """Return the texts in which a request with Basic authentication sends its keys."""
+    values = (value for name, value in headers if name in _KEY_HEADERS and _decode_basic(value))
+    return [_insert_keys(value, keys).partition(b" ")[2].decode().rstrip("=") for value in values]
 
 
 def read_wait(headers: Mapping[str, str]) -> timedelta | None:
@@ -53,10 +73,14 @@ def parse_cost(headers: Mapping[str, str]) -> float | None:
 
 
 class KeyFilter:
-    """Masks keys that a provider repeats, for example in an error. Only a possible start of a key is held back."""
+    """Masks keys that a provider repeats, for example in an error. Only a possible start of a key is held back.
 
-    def __init__(self, keys: Iterable[str]) -> None:
-        self._keys = [key.encode() for key in keys if len(key) >= _MIN_MASKED_BYTES]
+    `links` has further texts to replace, each with its replacement.
+    """
+
+    def __init__(self, keys: Iterable[str], links: Mapping[bytes, bytes] | None = None) -> None:
+        masks = {key.encode(): b"*" * len(key.encode()) for key in keys if len(key) >= _MIN_MASKED_BYTES}
+        self._keys = masks | dict(links or {})
         self._held = b""
 
     def filter_headers(self, headers: Iterable[tuple[bytes, bytes]]) -> Headers:
@@ -65,8 +89,8 @@ class KeyFilter:
 
     def mask(self, data: bytes) -> bytes:
         """Replace each API key in `data` with asterisks. Use `feed` for a stream, where a key can span two chunks."""
-        for key in self._keys:
-            data = data.replace(key, b"*" * len(key))
+        for key, replacement in self._keys.items():
+            data = data.replace(key, replacement)
         return data
 
     def feed(self, chunk: bytes) -> bytes:

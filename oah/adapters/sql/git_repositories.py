@@ -14,7 +14,7 @@ from oah.adapters.sql.schema.results import repositories
 from oah.adapters.sql.schema.runs import runs, sessions
 from oah.core.model.ids import SessionId, WorkspaceId
 from oah.core.model.report import DiffSummary, report_from_dict
-from oah.core.model.repository import Checkout, decode_repository, encode_repository
+from oah.core.model.repository import Checkout, FileCopy, decode_repository, encode_repository, from_stored
 from oah.core.policy.repositories.definitions import follow
 from oah.errors import NotFound
 from oah.ports.store.types import RunFence
@@ -87,6 +87,19 @@ class GitDefinitionRepository(Repository):
         statement = update(sessions).where(sessions.c.id == fence.session_id, is_active)
         with self._transaction([fence.session_id]) as transaction:
             return bool(transaction.connection.execute(statement.values(checkout=asdict(checkout))).rowcount)
+
+    def find_environment_file(self, workspace_id: WorkspaceId, name: str) -> tuple[SessionId, FileCopy] | None:
+        """Return a stored repository's newest session that has looked for its file, with the result."""
+        query = select(sessions.c.id, sessions.c.checkout).where(
+            sessions.c.workspace_id == workspace_id,
+            sessions.c.options[("repository", "name")].as_string() == name,
+            sessions.c.checkout[("environment", "path")].as_string().is_not(None),
+        )
+        with self._database.read() as connection:
+            row = connection.execute(
+                query.order_by(sessions.c.created_at.desc(), sessions.c.id.desc()).limit(1)
+            ).first()
+        return None if row is None else (SessionId(row.id), from_stored(FileCopy, row.checkout["environment"]))
 
     def last_session_diff(self, session_id: SessionId) -> DiffSummary | None:
         """Return the whole change as the latest run captured it."""

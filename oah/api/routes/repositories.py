@@ -13,11 +13,12 @@ from oah.api.schemas.requests import Filter
 from oah.api.schemas.responses import json_response, page_response
 from oah.api.state import ApiStateDep
 from oah.core import documents
-from oah.core.model.repository import SESSION_PLACEHOLDER
+from oah.core.model.repository import SESSION_PLACEHOLDER, GitRepository, from_stored
 from oah.core.model.workspace import Scope
 from oah.core.policy.access import admission
+from oah.core.policy.repositories.publishing import check_credential_use
 from oah.core.specs.repository import RepositorySpec
-from oah.errors import InvalidRequest
+from oah.errors import InvalidRequest, NotFound
 from oah.services.access import workspaces
 from oah.services.runs.sessions import require_pool
 
@@ -40,6 +41,13 @@ def set_repository(
             f"a stored repository cannot have a pull_request, or a branch without {SESSION_PLACEHOLDER}",
             hint="its sessions would share one branch; set these fields on a session",
         )
+    if body.environment_file is not None:
+        raise InvalidRequest("only a session can have an environment_file", hint="commit the file to the repository")
+    if body.env:
+        admission.validate_environment(fields["env"], state.context.rules)
+        stored = {**store.repositories.list_repositories(workspace_id), name: {"name": name, **fields}}
+        secrets = [value.secret for value in body.env.values() if not isinstance(value, str)]
+        check_credential_use((from_stored(GitRepository, each) for each in stored.values()), None, secrets)
     if body.pool is not None:
         require_pool(store.access, body.pool, workspace_id)
     store.repositories.put_repository(
@@ -54,6 +62,19 @@ def list_repositories(state: ApiStateDep, caller: Caller, workspace: Filter = No
     store = state.context.store
     workspace_id = workspaces.resolve(store.access, workspace, caller.workspace_id)
     return page_response(store.repositories.list_repositories(workspace_id).values())
+
+
+@router.get("/{name}/environment-file", **returns(documents.EnvironmentFile), **needs_scope(Scope.READ))
+def get_environment_file(name: Name, state: ApiStateDep, caller: Caller, workspace: Filter = None) -> Response:
+    """Get a repository's environment file, as its newest session has read it."""
+    store = state.context.store
+    workspace_id = workspaces.resolve(store.access, workspace, caller.workspace_id)
+    found = store.repositories.find_environment_file(workspace_id, admission.validate_name(name, field_name="name"))
+    if found is None:
+        raise NotFound(f"no session of repository {name} has read its environment file")
+    session_id, file = found
+    fields = {"path": file.path, "ref": file.ref, "commit": file.commit or None, "text": file.text}
+    return json_response({"session_id": session_id, **fields})
 
 
 @router.delete("/{name}", **returns(documents.RepositoryOptions), **needs_scope(Scope.MANAGE))

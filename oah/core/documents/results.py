@@ -71,6 +71,16 @@ class Checkout(TypedDict):
     pull_request_url: Annotated[str | None, "Link to the pull request."]
 
 
+class EnvironmentFile(TypedDict):
+    """A repository's environment file, as a session has read it from the server."""
+
+    session_id: Annotated[str, "The repository's newest session that has looked for the file."]
+    path: Annotated[str, "Path in the repository."]
+    ref: Annotated[str, "The branch, tag or commit that supplies the file."]
+    commit: Annotated[str | None, "The commit that was read, or null if it has no such file."]
+    text: Annotated[str, "The file's content."]
+
+
 class RunReport(TypedDict):
     """What a run produced besides its reply."""
 

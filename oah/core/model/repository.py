@@ -19,7 +19,10 @@ _GUARDED_FIELDS = ("branch", "base", "pull_request", "directory", "author", "sig
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GitRepository:
-    """A repository and the commands that belong to it. `RepositorySpec` describes the fields."""
+    """A repository and the commands that belong to it. `RepositorySpec` describes the fields.
+
+    `variables` has the templates from the repository's file, once that has been read.
+    """
 
     url: str
     name: str | None = None
@@ -42,6 +45,11 @@ class GitRepository:
     hooks: bool = False
     setup_inputs: Sequence[str] = ()
     setup_hosts: Sequence[str] = ()
+    setup_exports: bool = False
+    reads: Sequence[str] = ()
+    team_skills: bool = False
+    environment_file: str | None = None
+    variables: Mapping[str, str] = field(default_factory=dict, hash=False)
 
     def branch_of(self, session_id: str) -> str:
         """Return the branch that OAH pushes for a session."""
@@ -107,6 +115,16 @@ class ChangeTexts:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class FileCopy:
+    """A repository's environment file, as the server had it at `commit` of `ref`. No file has an empty text."""
+
+    path: str
+    text: str
+    ref: str = ""
+    commit: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Checkout:
     """The facts about a session's checkout that must survive the loss of its files, out of the agent's reach.
 
@@ -123,6 +141,7 @@ class Checkout:
         run_start: The files with which the latest run from a forge began, as `RUN TREE HEAD`. It is
             `RUN unpublished` if that run repeats a failed publication.
         unpublished_tree: The files of the latest publication, if it failed through no fault of theirs.
+        environment: The environment file that a run has read last.
     """
 
     base_commit: str
@@ -140,6 +159,7 @@ class Checkout:
     texts: ChangeTexts | None = None
     run_start: str | None = None
     unpublished_tree: str | None = None
+    environment: FileCopy | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -160,7 +180,7 @@ class Publication:
     pull_request_url: str | None = None
 
 
-_Stored = TypeVar("_Stored", GitRepository, ChangeTexts, Checkout, CheckReport, FinishedTurn, Publication)
+_Stored = TypeVar("_Stored", GitRepository, ChangeTexts, Checkout, CheckReport, FileCopy, FinishedTurn, Publication)
 
 
 def from_stored(kind: type[_Stored], document: Mapping[str, Any]) -> _Stored:
@@ -170,6 +190,8 @@ def from_stored(kind: type[_Stored], document: Mapping[str, Any]) -> _Stored:
         known["finished_turn"] = from_stored(FinishedTurn, known["finished_turn"])
     if known.get("texts"):
         known["texts"] = from_stored(ChangeTexts, known["texts"])
+    if known.get("environment"):
+        known["environment"] = from_stored(FileCopy, known["environment"])
     return kind(**known)
 
 

@@ -7,12 +7,14 @@ from typing import Annotated, Self
 
 from pydantic import AfterValidator, BeforeValidator, Field, model_validator
 
+from oah.core.model.environment import FILE_NAME, MAX_FILE_BYTES
 from oah.core.model.home import is_valid_git_ref
 from oah.core.model.lane import NAME_PATTERN
 from oah.core.model.repository import DEFAULT_BRANCH, DEFAULT_COMMAND_SECONDS, DEFAULT_FIX_TURNS, SESSION_PLACEHOLDER
 from oah.core.model.session import is_secret_name
 from oah.core.parsing.git_url import name_or_url, parse_git_url
 from oah.core.specs.base import Body, Number
+from oah.core.specs.bounded import BoundedModel
 from oah.core.specs.hosts import HostList
 
 
@@ -57,6 +59,12 @@ def _check_pool(name: str) -> str:
     return name
 
 
+def _check_name(name: str) -> str:
+    if not NAME_PATTERN.match(name):
+        raise ValueError("expected the name of a stored repository, not its URL")
+    return name
+
+
 def _check_secret(name: str) -> str:
     if not is_secret_name(name):
         raise ValueError("expected the name of a secret, not its value")
@@ -66,22 +74,31 @@ def _check_secret(name: str) -> str:
 _Url = Annotated[str, Field(max_length=2000), AfterValidator(_check_url)]
 _Ref = Annotated[str, AfterValidator(_check_ref)]
 _Branch = Annotated[str, AfterValidator(_check_branch)]
-_Path = Annotated[str, Field(max_length=1000), AfterValidator(_check_path)]
+RepositoryPath = Annotated[str, Field(max_length=1000), AfterValidator(_check_path)]
 SecretName = Annotated[str, AfterValidator(_check_secret)]
-_Text = Annotated[str, Field(max_length=20_000, pattern=r"^[^\x00]*$")]
+Text = Annotated[str, Field(max_length=20_000, pattern=r"^[^\x00]*$")]
+RepositoryNames = Annotated[list[Annotated[str, AfterValidator(_check_name)]], Field(max_length=50)]
+STORED_FIELDS = ("env", "reads", "environment_branches", "team_skills")
+"""Only a stored repository can have these fields, because they grant something."""
+
+
+class SecretRef(BoundedModel):
+    """A reference to a secret, resolved for each run."""
+
+    secret: str = Field(description="Name of a secret of the workspace or the worker.")
 
 
 class RepositorySpec(Body):
     """A remote git repository. Give either its `url`, or the `name` of a stored one with the fields to override."""
 
     url: _Url | None = Field(default=None, description="HTTPS, HTTP or SSH URL.")
-    name: _Text | None = Field(default=None, description="Name of a stored repository.")
+    name: Text | None = Field(default=None, description="Name of a stored repository.")
     ref: _Ref | None = Field(
         default=None, description="Branch, tag or commit to start from. Default: the default branch."
     )
     secret: SecretName | None = Field(default=None, description="Secret with a token, USER:TOKEN or an SSH key.")
-    setup: _Text | None = Field(default=None, description="Shell command to run before the first turn.")
-    check: _Text | None = Field(default=None, description="Shell command to run after each turn that changed files.")
+    setup: Text | None = Field(default=None, description="Shell command to run before the first turn.")
+    check: Text | None = Field(default=None, description="Shell command to run after each turn that changed files.")
     fix_turns: int | None = Field(
         default=None, ge=0, le=10, description=f"Further turns after a failed check. Default: {DEFAULT_FIX_TURNS}."
     )
@@ -91,7 +108,7 @@ class RepositorySpec(Body):
         le=86_400,
         description=f"Maximum duration of the setup and of each check. Default: {DEFAULT_COMMAND_SECONDS:g}.",
     )
-    known_hosts: _Text | None = Field(default=None, description="The SSH server's host keys, as known_hosts lines.")
+    known_hosts: Text | None = Field(default=None, description="The SSH server's host keys, as known_hosts lines.")
     web_url: _Url | None = Field(default=None, description="The repository's page, if it is not https://HOST/PATH.")
     api_secret: SecretName | None = Field(default=None, description="Secret with the token for pull requests over SSH.")
     app_id: Annotated[str, Field(pattern=r"^[A-Za-z0-9.]{1,64}$")] | None = Field(
@@ -106,7 +123,7 @@ class RepositorySpec(Body):
     pull_request: int | None = Field(
         default=None, ge=1, le=2**31, description="Number of an open pull request to continue."
     )
-    directory: _Path | None = Field(
+    directory: RepositoryPath | None = Field(
         default=None, description="Subdirectory in which the agent, the setup and the check start."
     )
     author: Annotated[str, Field(max_length=300), AfterValidator(_check_author)] | None = Field(
@@ -116,7 +133,7 @@ class RepositorySpec(Body):
         default=None, description="Secret with an SSH private key that signs every pushed commit."
     )
     hooks: bool | None = Field(default=None, description="Run the clone's git hooks when OAH commits and pushes.")
-    setup_inputs: Annotated[list[_Path], Field(max_length=50)] | None = Field(
+    setup_inputs: Annotated[list[RepositoryPath], Field(max_length=50)] | None = Field(
         default=None, description="Paths or globs, from the top of the repository, on which the cached setup depends."
     )
     setup_hosts: HostList | None = Field(
@@ -124,6 +141,24 @@ class RepositorySpec(Body):
     )
     pool: Annotated[str, AfterValidator(_check_pool)] | None = Field(
         default=None, description="Worker pool for new sessions that name none."
+    )
+    setup_exports: bool | None = Field(
+        default=None, description="Give the variables that `setup` exports to the agent and the check."
+    )
+    env: dict[str, str | SecretRef] | None = Field(
+        default=None, description="Variables of a stored repository's new sessions."
+    )
+    reads: RepositoryNames | None = Field(
+        default=None, description="Other stored repositories that a stored repository's sessions may read."
+    )
+    environment_branches: Annotated[list[Annotated[Text, Field(max_length=255)]], Field(max_length=50)] | None = Field(
+        default=None, description=f"Names or globs of the base branches that supply their own `{FILE_NAME}`."
+    )
+    team_skills: bool | None = Field(
+        default=None, description="Give this repository's skills and instructions to all stored repositories' sessions."
+    )
+    environment_file: Annotated[str, Field(max_length=MAX_FILE_BYTES, pattern=r"^[^\x00]*$")] | None = Field(
+        default=None, description=f"Text that a session uses in place of the server's `{FILE_NAME}`."
     )
 
     @model_validator(mode="after")
@@ -157,10 +192,10 @@ class PublishBody(Body):
     """A request to commit a session's changes and push its branch."""
 
     pull_request: bool = Field(default=False, description="Also open or update the session's pull request.")
-    title: Annotated[_Text, Field(max_length=200)] | None = Field(
+    title: Annotated[Text, Field(max_length=200)] | None = Field(
         default=None, description="Subject of the commit and title of the pull request. Default: the agent's."
     )
-    body: _Text | None = Field(default=None, description="Description of the pull request. Default: the agent's.")
+    body: Text | None = Field(default=None, description="Description of the pull request. Default: the agent's.")
     draft: bool | None = Field(default=None, description="Mark the pull request as a draft, or as ready if false.")
 
 

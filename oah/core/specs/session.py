@@ -12,18 +12,11 @@ from oah.core.model.session import EnvValue
 from oah.core.options import Permissions, SessionOptions
 from oah.core.specs.agent import McpServerBody, ServerName
 from oah.core.specs.base import Body, Restricted
-from oah.core.specs.bounded import BoundedModel
 from oah.core.specs.hosts import HostList
-from oah.core.specs.repository import RepositoryChoice
+from oah.core.specs.repository import RepositoryChoice, SecretRef
 
 Effort = Literal["low", "medium", "high", "xhigh", "max"]
 MODEL_PATTERN = r"^[A-Za-z0-9][!-~]{0,255}$"
-
-
-class SecretRef(BoundedModel):
-    """A reference to a secret, resolved for each run."""
-
-    secret: str = Field(description="Name of a secret of the workspace or the worker.")
 
 
 class WorktreeBody(Body):

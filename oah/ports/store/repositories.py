@@ -7,7 +7,7 @@ from typing import Any, Protocol
 
 from oah.core.model.ids import SessionId, WorkspaceId
 from oah.core.model.report import DiffSummary
-from oah.core.model.repository import Checkout
+from oah.core.model.repository import Checkout, FileCopy
 from oah.ports.store.types import RunFence
 
 
@@ -25,6 +25,9 @@ class RepositoryStore(Protocol):
 
     def record_checkout(self, fence: RunFence, checkout: Checkout) -> bool:
         """Store the session's checkout state, or return False if the fence no longer matches."""
+
+    def find_environment_file(self, workspace_id: WorkspaceId, name: str) -> tuple[SessionId, FileCopy] | None:
+        """Return a stored repository's newest session that has looked for its file, with the result."""
 
     def last_session_diff(self, session_id: SessionId) -> DiffSummary | None:
         """Return the whole change as the latest run captured it."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager
 from dataclasses import replace
 from datetime import timedelta
@@ -18,6 +18,16 @@ _RETRY_SECONDS = (1, 2, 4, 8)
 
 class AttemptTools(SetupTools, Protocol):
     """The worker's services for one attempt."""
+
+    @property
+    def session_variables(self) -> Mapping[str, str]:
+        """The values of the session's own variables."""
+
+    def list_changing_variables(self) -> dict[str, str]:
+        """Return those that hold a secret, a placeholder or the proxy's address. Their values must not be stored."""
+
+    def is_forbidden_variable(self, name: str) -> bool:
+        """Return whether the repository's file and setup may not set a variable."""
 
     def step(self, name: str, subject: str) -> AbstractContextManager[dict[str, Any]]:
         """Record the block as a step with the yielded data. An exception or an `error` entry fails the step."""

@@ -2,16 +2,67 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Any
 
+from oah.core.model.environment import FILE_NAME
 from oah.core.model.ids import WorkspaceId
 from oah.core.model.repository import GitRepository, decode_repository, from_stored
 from oah.core.model.session import Session, secret_names
 from oah.core.policy.repositories.definitions import combine, follow
 from oah.core.policy.repositories.publishing import check_credential_use
+from oah.core.specs.environment_file import parse_environment_file
+from oah.core.specs.repository import STORED_FIELDS, RepositorySpec
 from oah.core.specs.session import SessionSpec
 from oah.errors import InvalidRequest
 from oah.ports.store.repositories import RepositoryStore
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Grants:
+    """What the stored definitions give a session besides its own repository.
+
+    Attributes:
+        definition: The fields of its stored repository. Empty if it has none.
+        reads: The other repositories that it may read. `unknown` names those that are not stored.
+        teams: The repositories whose skills and instructions it gets.
+    """
+
+    definition: Mapping[str, Any]
+    reads: Sequence[GitRepository] = ()
+    unknown: Sequence[str] = ()
+    teams: Sequence[GitRepository] = ()
+
+
+def read_grants(store: RepositoryStore, workspace_id: WorkspaceId, repository: GitRepository) -> Grants:
+    """Return what a session of this repository gets in its next run."""
+    if repository.name is None:
+        return Grants(definition={})
+    stored = store.list_repositories(workspace_id)
+    names = [name for name in dict.fromkeys(repository.reads) if name != repository.name]
+    return Grants(
+        definition=stored.get(repository.name, {}),
+        reads=[from_stored(GitRepository, stored[name]) for name in names if name in stored],
+        unknown=[name for name in names if name not in stored],
+        teams=[from_stored(GitRepository, each) for each in stored.values() if each.get("team_skills")],
+    )
+
+
+def apply_stored_fields(
+    store: RepositoryStore, workspace_id: WorkspaceId, spec: SessionSpec, *, requested: SessionSpec
+) -> SessionSpec:
+    """Add the pool and the variables of a new session's repository.
+
+    They replace the workspace's defaults, which `spec` has, but not the values that were `requested`.
+    """
+    if spec.repository is None:
+        return spec
+    name = spec.repository.name
+    definition = {} if name is None else store.list_repositories(workspace_id).get(name, {})
+    stored_env = SessionSpec.parse({"env": definition["env"]}).env if "env" in definition else {}
+    pool = requested.pool or spec.repository.pool or definition.get("pool") or spec.pool
+    return spec.model_copy(update={"pool": pool, "env": {**spec.env, **stored_env, **requested.env}})
 
 
 def attach_repository(store: RepositoryStore, session: Session, spec: SessionSpec) -> Session:
@@ -24,6 +75,7 @@ def attach_repository(store: RepositoryStore, session: Session, spec: SessionSpe
     if spec.repository is not None:
         if spec.cwd is not None or spec.worktree is not None:
             raise InvalidRequest("specify only one of repository, cwd and worktree")
+        _check_session_fields(spec.repository)
         name = spec.repository.name
         if name is not None and name not in stored:
             hint = f"known: {', '.join(stored) or '-'}; add one with `oah repo add`, or use a worktree for a local path"
@@ -38,14 +90,11 @@ def attach_repository(store: RepositoryStore, session: Session, spec: SessionSpe
     return session
 
 
-def find_repository_pool(store: RepositoryStore, workspace_id: WorkspaceId, spec: SessionSpec) -> str | None:
-    """Return the pool that a new session's repository chooses, if any."""
-    requested = spec.repository
-    if requested is None:
-        return None
-    if requested.pool or requested.name is None:
-        return requested.pool
-    return store.list_repositories(workspace_id).get(requested.name, {}).get("pool")
+def _check_session_fields(requested: RepositorySpec) -> None:
+    if name := next((name for name in STORED_FIELDS if getattr(requested, name) is not None), None):
+        raise InvalidRequest(f"repository.{name} can be set only on a stored repository", hint="use `oah repo set`")
+    if requested.environment_file:
+        parse_environment_file(FILE_NAME, requested.environment_file)
 
 
 def read_repository(store: RepositoryStore, session: Session) -> GitRepository | None:

@@ -9,6 +9,7 @@ from dataclasses import dataclass, replace
 from oah.core.model.branches import PLACEHOLDER_COMMIT
 from oah.core.model.repository import ChangeTexts
 from oah.core.policy.repositories.change_texts import ask_for_texts, read_texts
+from oah.core.policy.repositories.publishing import describe_check_result
 from oah.errors import AgentError
 from oah.ports.repositories import Clone
 from oah.services.repositories.attempt import AttemptTools, CheckoutRecord
@@ -53,7 +54,7 @@ class Descriptions:
             return self._texts
         return replace(self._texts, title=None, body=None)
 
-    def next_prompt(self, request: PublishRequest) -> str | None:
+    def next_prompt(self, request: PublishRequest, check: str | None) -> str | None:
         """Return the prompt for the texts that the publication lacks, if any. Call `accept` after that turn.
 
         The files are saved first, so that an attempt that follows a lost one resumes after the run's own turn. A save
@@ -75,7 +76,9 @@ class Descriptions:
             )
             self._texts = ChangeTexts(tree=tree, base=state.base_commit, for_pull_request=for_pull_request)
             if for_commit or for_pull_request:
-                prompt = self._tools.hide(ask_for_texts(summary, commit=for_commit, pull_request=for_pull_request))
+                result = describe_check_result(check, state.check if state.checked_tree == tree else "not_run")
+                prompt = ask_for_texts(summary, commit=for_commit, pull_request=for_pull_request, check_result=result)
+                prompt = self._tools.hide(prompt)
         if prompt is not None:
             clone.write_description_note(f"{self._turn_digest} {self._texts.tree} {self._head}")
             self._save_files(self._head)

@@ -11,7 +11,7 @@ import functools
 import hashlib
 import json
 import shlex
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import timedelta
 from typing import Any, TypeVar
@@ -23,11 +23,13 @@ from oah.core.parsing.forge_text import CUT_NOTE, defuse, defuse_title, visible_
 from oah.core.policy.repositories import publishing as policy
 from oah.core.policy.repositories.branches import Proceed, find_rejected, list_new_roots, list_repeated, protect
 from oah.core.policy.repositories.change_texts import Text, enclose
+from oah.core.policy.repositories.environment import describe_setup_context
 from oah.errors import AgentError
-from oah.ports.repositories import Clone, Forge, PullRequest, Remote, SetupCache
+from oah.ports.repositories import Clone, Forge, PullRequest, Remote, SessionShell, SetupCache
 from oah.services.repositories.attempt import AttemptTools, CheckoutRecord, read_token, retry
 from oah.services.repositories.branch_sync import BranchSync
 from oah.services.repositories.descriptions import Descriptions, PublishRequest
+from oah.services.repositories.environment import SessionEnvironment
 
 T = TypeVar("T")
 _MAX_OUTPUT_CHARACTERS = 8_000
@@ -59,18 +61,22 @@ class RepositoryWorkflow:
         remote: Remote,
         forge: Forge,
         tools: AttemptTools,
+        shell: SessionShell,
+        definition: Mapping[str, Any],
         from_forge: bool = False,
         closes: int | None = None,
     ) -> None:
         self._from_forge, self._closes = from_forge, closes
-        self.repository = repository
-        self.check = CheckReport() if repository.check else None
         self.publication: Publication | None = None
         self.setup_failure: str | None = None
         self._session_id, self._run_id = session.id, run_id
         self.branch = repository.branch_of(session.id)
         self._clone, self._remote, self._forge, self._tools = clone, remote, forge, tools
         self._record = CheckoutRecord(session.checkout or Checkout(base_commit=""), tools)
+        self.environment = SessionEnvironment(
+            repository, definition, record=self._record, clone=clone, remote=remote, shell=shell, tools=tools
+        )
+        self.check = CheckReport() if self.repository.check else None
         self._sync = BranchSync(
             branch=self.branch,
             run_id=run_id,
@@ -85,6 +91,11 @@ class RepositoryWorkflow:
         self._has_begun_turn = False
         self._fix_turns = 0
         self._own_commit: str | None = None
+
+    @property
+    def repository(self) -> GitRepository:
+        """The effective definition, with the commands of the repository's file."""
+        return self.environment.current.repository
 
     @property
     def copies_review(self) -> bool:
@@ -113,12 +124,15 @@ class RepositoryWorkflow:
         """
         finished = self._find_finished_turn(requeues, omitted, may_resume=may_resume)
         self._has_begun_turn = mid_turn or finished is not None
-        self._record.state = policy.follow_check(self._state, _digest(self.repository.check or ""))
+        self._follow_check()
         if not self._clone.exists():
             self._create_clone()
+            self._read_environment()
             complete_files()
         else:
             self._reopen_clone(omitted)
+            if self.environment.is_unread and not self._has_begun_turn:
+                self._try_reading_environment()
             complete_files()
             if finished is not None:
                 self.descriptions.recover()
@@ -130,7 +144,14 @@ class RepositoryWorkflow:
                 self._pull()
         if finished is None:
             self._copy_review()
+        self.environment.report_mistakes()
         return finished
+
+    def find_base_branch(self) -> str | None:
+        """Return the branch that the work is for. It may be unknown if this attempt has not reached the server."""
+        if self._remote.has_fetched():
+            return self._remote.base_branch()
+        return self._state.base_branch or self.repository.base
 
     def set_up(self, cache: SetupCache | None, *, lost_directories: bool) -> None:
         """Run the setup. If changed inputs or a watched branch break it, the turn goes ahead to repair them.
@@ -147,7 +168,8 @@ class RepositoryWorkflow:
 
     def try_setup(self, cache: SetupCache | None, *, force: bool) -> None:
         """Run the setup if it is needed. A failure that the agent may repair is kept in `setup_failure`."""
-        is_repeated = bool(self.repository.setup_inputs) and self._clone.was_set_up()
+        may_change = bool(self.repository.setup_inputs) or self.environment.has_setup_from_file
+        is_repeated = may_change and self._clone.was_set_up()
         try:
             self._set_up_if_needed(force=force, cache=cache)
         except AgentError as error:
@@ -309,6 +331,28 @@ class RepositoryWorkflow:
         if self.check is not None:
             self.check = replace(self.check, fix_turns=count)
 
+    def _follow_check(self) -> None:
+        self._record.state = policy.follow_check(self._state, _digest(self.repository.check or ""))
+
+    def _read_environment(self) -> None:
+        self._retry(self.environment.refresh)
+        self._apply_environment()
+
+    def _apply_environment(self) -> None:
+        self._follow_check()
+        self.check = (self.check or CheckReport(fix_turns=self._fix_turns)) if self.repository.check else None
+
+    def _try_reading_environment(self) -> None:
+        """Read the repository's file if the server can supply it. Otherwise the last one applies."""
+        try:
+            self.environment.refresh()
+        except AgentError as error:
+            if error.code == "environment_invalid":
+                raise
+            if self._remote.has_fetched():  # The pull reports a server that cannot be reached.
+                self._record.warn(f"the run started without the current environment file: {error.message}")
+        self._apply_environment()
+
     def _create_clone(self) -> None:
         base, is_new = self._state.base_commit or None, not self._state.pushes
         with self._tools.step("checkout", self.repository.url) as data:
@@ -402,6 +446,8 @@ class RepositoryWorkflow:
         except AgentError as error:
             hint = f"; {error.hint}" if error.hint else ""
             self._record.warn(f"the run started without the server's latest changes: {error.message}{hint}")
+        if self._remote.has_fetched():
+            self._try_reading_environment()
 
     def _copy_review(self) -> None:
         """Give the agent the comments on the session's latest pull request. Its turn can go ahead without them."""
@@ -429,7 +475,8 @@ class RepositoryWorkflow:
             return
 
         def build_key() -> str:
-            return _digest(f"{command}\0{self._clone.digest_files(inputs)}")
+            context = (json.dumps(each, sort_keys=True) for each in describe_setup_context(self.repository))
+            return _digest("\0".join((command, self._clone.digest_files(inputs), *context)))
 
         if not force and (known := self._clone.read_setup()) is not None:
             if not known:  # Release 0.3.0 did not record which setup it ran.
@@ -448,8 +495,11 @@ class RepositoryWorkflow:
         self, name: str, command: str, directory: str | None = None, cache: SetupCache | None = None
     ) -> tuple[bool, str]:
         script = command if directory is None else f"cd {shlex.quote(f'./{directory}')}\n{command}"
+        script = self.environment.prepare_command(name, script)
         timeout = timedelta(seconds=self.repository.timeout_seconds)
         run = functools.partial(self._tools.run_command, script, timeout, setup=name == "setup")
+        if name == "setup":
+            run = functools.partial(self.environment.run_setup, run)
         if cache is not None:  # Other commits, such as those of a pull request, may run code that nobody has reviewed.
             is_reviewed = self._clone.head() == self._remote.base_head()
             run = functools.partial(cache.run, run, base=self._remote.base_branch(), may_save=is_reviewed)
@@ -502,6 +552,8 @@ class RepositoryWorkflow:
     def _commit_checked(self, request: PublishRequest, message: str) -> tuple[Branches, Proceed]:
         """Follow the server, and leave the head at a signed commit with exactly the files that the check has seen."""
         branches, effect = self._sync.run(pushing=True)
+        if self.environment.is_unread:  # The server was unavailable when the run began.
+            self._read_environment()
         secret = self.repository.signing_secret
         key = None if secret is None else self._tools.secret(secret)
         self._set_up_if_needed()

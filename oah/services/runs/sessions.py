@@ -26,7 +26,7 @@ from oah.ports.clock import Clock, Ids
 from oah.ports.store.commands import CommandKind, CommandStore
 from oah.ports.store.protocol import AccessStore, SessionStore, Store
 from oah.services.dispatch.placement import SessionPlacement, force_ready_if_unheld
-from oah.services.repositories.definitions import attach_repository, find_repository_pool
+from oah.services.repositories.definitions import apply_stored_fields, attach_repository
 from oah.services.runs.cancel import announce
 
 DEFAULT_POOL = "default"
@@ -63,12 +63,11 @@ def prepare(
     """
     workspace = store.access.get_workspace(workspace_id)
     is_probe = PROBE_LABEL in spec.labels
-    names_pool = bool(spec.pool)
+    requested = spec
     if workspace.defaults and use_defaults and not is_probe:
         given = spec.model_dump(by_alias=True, exclude_unset=True, include=set(SessionSpec.model_fields))
         spec = SessionSpec.parse(apply_defaults(given, workspace.defaults))
-    if not names_pool and (pool := find_repository_pool(store.repositories, workspace_id, spec)):
-        spec = spec.model_copy(update={"pool": pool})
+    spec = apply_stored_fields(store.repositories, workspace_id, spec, requested=requested)
     lane = _resolve_lane(spec, agents)
     require_pool(store.access, lane.pool, workspace_id)
     fields = {"title": spec.title, "cwd": spec.cwd, "labels": spec.labels, "metadata": spec.metadata}

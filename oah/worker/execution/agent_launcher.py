@@ -17,14 +17,12 @@ from oah.core.model.ids import RunId, WorkerId, WorkspaceId
 from oah.core.model.record import record
 from oah.core.model.report import EMPTY_REPORT, RunReport
 from oah.core.model.run import Outcome, RunError, RunStatus
-from oah.core.policy.repositories.publishing import with_git_instructions
 from oah.errors import AgentError, LeaseError, NotFound, OahError
 from oah.ports.agent import RESUME_REFUSED, Agent, AgentFactory, AgentKind, AgentSpec, TurnResult
 from oah.ports.homes import PreparedHome
 from oah.ports.store.protocol import RunStore
 from oah.ports.store.resume_state import ConversationStore, OpenedAgent
 from oah.ports.telemetry import Telemetry
-from oah.services.repositories.workflow import RepositoryWorkflow
 from oah.worker.context import ProfileRules
 from oah.worker.execution.access import Access
 from oah.worker.state.assignments import Assignment
@@ -44,12 +42,26 @@ _CONVERSATION_LOSSES = {
 Two reasons need no warning: a lost home already has a file warning, and the caller asked for a rollback.
 """
 _RESTARTED = "a secret changed, so the agent was restarted without the state of its earlier runs"
+_RECONFIGURED = "the repository's variables changed, so the agent was restarted without the state of its earlier runs"
 _STOPPED = "a secret could not be read, so the agent was stopped and lost the state of its earlier runs"
 NO_ATTEMPT = 0
 """Attempt number for setup and check commands, and for an agent that is started only to describe its change.
 
 With the real number, these processes would overwrite the attempt's terminal recording.
 """
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ProjectLaunch:
+    """What a session's repository adds to the start of its agent. A change of `settings` restarts a warm agent."""
+
+    instructions: str = ""
+    env: Mapping[str, str] = field(default_factory=dict, repr=False)
+    find_subdirectory: Callable[[], str | None] = lambda: None
+    settings: object = field(default=None, repr=False)
+
+
+NO_PROJECT = ProjectLaunch()
 
 
 @record
@@ -59,6 +71,7 @@ class _Given:
     access: Access
     home: PreparedHome | None
     rotated: Mapping[str, str] = field(repr=False)
+    project_settings: object = field(repr=False)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -198,9 +211,13 @@ class AttemptAgent:
     # --- starting ---
 
     def start(
-        self, access: Access, home: PreparedHome | None, workflow: RepositoryWorkflow | None, *, records_terminal: bool
+        self, access: Access, home: PreparedHome | None, project: ProjectLaunch, *, records_terminal: bool
     ) -> None:
         """Give the run to the warm agent, or launch a process. Raises the errors of `AgentFactory.open`."""
+        if self._given is not None and self._has_processes and self._given.project_settings != project.settings:
+            if not self.process.resume_info.resumable:
+                self._warn(_RECONFIGURED)
+            self.retire()
         rotated: dict[str, str] = {}
         if self._given is not None and self._has_processes:
             rotated = {**self._given.rotated, **_find_changed_variables(self._given.access, access)}
@@ -208,8 +225,8 @@ class AttemptAgent:
             self.kind = AgentKind.WARM.value
         else:
             attempt = self._fence.attempt if records_terminal else NO_ATTEMPT
-            self._launch(partial(self._open, access, home, workflow, attempt), home)
-        self._given = _Given(access, home, rotated)
+            self._launch(partial(self._open, access, home, project, attempt), home)
+        self._given = _Given(access, home, rotated, project.settings)
         self._launcher.given[self.process] = self._given
         self._launcher.telemetry.count("oah_agents_opened_total", agent=self.kind)
 
@@ -234,7 +251,7 @@ class AttemptAgent:
         self,
         access: Access,
         home: PreparedHome | None,
-        workflow: RepositoryWorkflow | None,
+        project: ProjectLaunch,
         attempt: int,
         fresh_because: str | None,
     ) -> Agent:
@@ -242,14 +259,15 @@ class AttemptAgent:
         session = access.session
         caller = access.caller
         options = session.options
-        if workflow is not None and self._profile.takes_instructions:
-            options = with_git_instructions(options, workflow.branch, copies_review=workflow.copies_review)
-        subdirectory = None if workflow is None else workflow.start_directory()
+        if project.instructions and self._profile.takes_instructions:
+            texts = (project.instructions, options.get("instructions"))
+            options = {**options, "instructions": "\n\n".join(filter(None, texts))}
         spec = launcher.begin_spec(access, home)(
             profile=session.lane.profile,
             attempt=attempt,
             own_cwd=home is not None and home.own_cwd,
-            subdirectory=subdirectory,
+            subdirectory=project.find_subdirectory(),
+            env={**access.env, **project.env} if project.env else access.env,
             proxy_url=access.proxy_url,
             network=access.network,
             options=options,

@@ -51,7 +51,7 @@ from oah.ports.store.protocol import Settlement
 from oah.ports.telemetry import Telemetry
 from oah.worker.context import ProfileRules
 from oah.worker.execution.access import Access, SessionAccess
-from oah.worker.execution.agent_launcher import AgentLauncher, AttemptAgent
+from oah.worker.execution.agent_launcher import NO_PROJECT, AgentLauncher, AttemptAgent
 from oah.worker.execution.checkpoints import TurnCheckpoints
 from oah.worker.execution.continuation import Continuations
 from oah.worker.execution.endings import Ended, Ending, Endings, Unkillable, find_passed_limit
@@ -267,8 +267,8 @@ class Attempt:
     def _launch(self, *, records_terminal: bool = True) -> None:
         self._timer.enter("agent")
         home = None if self._files is None else self._files.home
-        workflow = None if self._repository is None else self._repository.workflow
-        self._agent.start(self._access, home, workflow, records_terminal=records_terminal)
+        project = NO_PROJECT if self._repository is None else self._repository.plan_launch()
+        self._agent.start(self._access, home, project, records_terminal=records_terminal)
         self._assignment.agent = self._agent.process
 
     # --- turns ---

@@ -88,7 +88,11 @@ class AttemptExecutor:
                 on_unsaved=on_unsaved,
             ),
             repositories=Repositories(
-                adapters=context.repositories, store=store, secrets=context.secrets, launcher=launcher
+                adapters=context.repositories,
+                store=store,
+                secrets=context.secrets,
+                launcher=launcher,
+                telemetry=context.telemetry,
             ),
             launcher=launcher,
             continuations=Continuations(store.runs, store.conversations),

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from functools import cached_property, partial
 
-from oah.core.model.repository import FinishedTurn
+from oah.core.model.repository import FinishedTurn, GitRepository
 from oah.core.model.result_source import ResultSource
 from oah.core.model.turn import Continue, Describe, Prompt
 from oah.core.model.watch import RUN_METADATA_KEY, read_issue_number
@@ -25,14 +25,16 @@ from oah.ports.homes import CheckoutSource
 from oah.ports.repositories import Clone, SetupCache
 from oah.ports.secrets import Secrets
 from oah.ports.store.protocol import Store
+from oah.ports.telemetry import Telemetry
 from oah.services.repositories.continuation import resolve_pull_request
-from oah.services.repositories.definitions import read_repository
+from oah.services.repositories.definitions import read_grants, read_repository
 from oah.services.repositories.descriptions import PublishRequest
 from oah.services.repositories.workflow import RepositoryWorkflow
 from oah.worker.context import ProfileRules, RepositoryAdapters
-from oah.worker.execution.agent_launcher import AgentLauncher, AttemptAgent
+from oah.worker.execution.agent_launcher import AgentLauncher, AttemptAgent, ProjectLaunch
 from oah.worker.execution.checkout_source import AttemptCheckoutSource
 from oah.worker.execution.endings import StepFailed, describe_error
+from oah.worker.execution.project import MIRROR_FAILURES, AttemptProject
 from oah.worker.execution.reporter import AttemptReport
 from oah.worker.execution.repository_tools import RepositoryTools
 from oah.worker.execution.session_files import AttemptFiles
@@ -53,6 +55,10 @@ class Repositories:
     store: Store
     secrets: Secrets
     launcher: AgentLauncher
+    telemetry: Telemetry
+
+    def __post_init__(self) -> None:
+        self.telemetry.count(MIRROR_FAILURES, 0)  # lets increase() see the first failure
 
     def open_source(self, control: AttemptControl) -> CheckoutSource | None:
         """Return the source that replaces a damaged base of the session's repository. Nothing is contacted yet."""
@@ -87,6 +93,7 @@ class Repositories:
             adapters=adapters,
             store=self.store.repositories,
             secrets=self.secrets,
+            provider=profile.provider,
             launcher=self.launcher,
             files=files,
             agent=agent,
@@ -97,19 +104,30 @@ class Repositories:
         repository, checkout = resolve_pull_request(repository, session.checkout, adapters.forge, tools)
         session = replace(session, checkout=checkout)
         history = partial(files.copy_history, repository.url)
+        grants = control.outlast_outage(partial(read_grants, self.store.repositories, session.workspace_id, repository))
         clone, remote = adapters.checkouts.open(
-            session, files.home, repository, tools.credential, tools, access.env, history
+            session, files.home, repository, tools.credential, tools, access.env, history, grants.reads
         )
+        shell, mirrors = adapters.checkouts.open_support(session, files.home, tools)
         if (files.home.restored or files.home.cwd_is_older) and clone.exists():
             clone.refresh_index()
-        cache = None
+        open_cache = None
         shares = False
         if is_new and not clone.exists():
             shares = clone.is_vacant() and control.outlast_outage(self.store.retention.shares_bases)
             networks = access.networks
             hosts = None if networks is None else networks.setup_hosts
             proxy_url = access.env.get(PROXY_URL_VARIABLE) if networks is None else networks.setup.proxy.url
-            cache = adapters.setups.open(session, files.home, repository, clone, tools, hosts, proxy_url, shares=shares)
+            open_cache = partial(
+                adapters.setups.open,
+                session,
+                files.home,
+                clone=clone,
+                tools=tools,
+                hosts=hosts,
+                proxy_url=proxy_url,
+                shares=shares,
+            )
         workflow = RepositoryWorkflow(
             session,
             run.id,
@@ -118,10 +136,17 @@ class Repositories:
             remote=remote,
             forge=adapters.forge,
             tools=tools,
+            shell=shell,
+            definition=grants.definition,
             from_forge=from_forge,
             closes=read_issue_number(session.labels),
         )
-        return AttemptRepository(workflow, clone, cache, tools, self.store, profile, shares_checkout=shares)
+        project = AttemptProject(
+            grants, mirrors=mirrors, shell=shell, tools=tools, profile=profile, telemetry=self.telemetry
+        )
+        return AttemptRepository(
+            workflow, clone, open_cache, project, tools, self.store, profile, shares_checkout=shares
+        )
 
 
 class AttemptRepository:
@@ -134,7 +159,8 @@ class AttemptRepository:
         self,
         workflow: RepositoryWorkflow,
         clone: Clone,
-        cache: SetupCache | None,
+        open_cache: Callable[[GitRepository], SetupCache | None] | None,
+        project: AttemptProject,
         tools: RepositoryTools,
         store: Store,
         profile: ProfileRules,
@@ -144,7 +170,8 @@ class AttemptRepository:
         self._shares_checkout = shares_checkout
         self.workflow = workflow
         self._clone = clone
-        self._cache = cache
+        self._open_cache = open_cache
+        self._project = project
         self._tools = tools
         self._store = store
         self._profile = profile
@@ -201,10 +228,16 @@ class AttemptRepository:
 
     def set_up(self) -> None:
         """Run the setup if it is needed, or restore its result from the cache."""
-        self.workflow.set_up(self._cache, lost_directories=self._lacks_directories)
+        cache = None if self._open_cache is None else self._open_cache(self.workflow.repository)
+        self.workflow.set_up(cache, lost_directories=self._lacks_directories)
+
+    def plan_launch(self) -> ProjectLaunch:
+        """Return the instructions and variables for the agent's next start."""
+        return self._project.plan_launch(self.workflow)
 
     def _complete_files(self) -> None:
-        """Run the setup that replaces a damaged base, if the files await one."""
+        """Copy the other repositories, and run the setup that replaces a damaged base if the files await one."""
+        self._project.copy_repositories()
         files, outlast_outage = self._tools.files, self._tools.control.outlast_outage
         if not files.home.awaits_setup:
             return
@@ -266,7 +299,7 @@ class AttemptRepository:
         if self._find_time_to_describe() < _MIN_TIME_TO_DESCRIBE:
             return None
         with self._keeping_reply():
-            prompt = self.workflow.descriptions.next_prompt(self._build_request(work))
+            prompt = self.workflow.descriptions.next_prompt(self._build_request(work), self.workflow.repository.check)
         return None if prompt is None else Describe(prompt, self._find_time_to_describe())
 
     def accept_texts(self, described: TurnResult) -> None:

@@ -5,14 +5,17 @@ from __future__ import annotations
 import contextlib
 import itertools
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from typing import Any
 
+from oah.core.model.provider_rules import ProviderRules
 from oah.core.model.repository import Checkout, GitRepository
 from oah.core.model.step import StepKind, StepOutcome, StepReport
 from oah.core.parsing.secret_mask import SecretMask
+from oah.core.policy.providers.proxy_routes import PROXY_URL_VARIABLE
+from oah.core.policy.repositories.variables import is_forbidden
 from oah.errors import AgentError, LeaseError, OahError, Unavailable
 from oah.ports.agent import TurnRequest, TurnResult, TurnStatus
 from oah.ports.proxy import PLACEHOLDER_PATTERN
@@ -27,6 +30,9 @@ from oah.worker.execution.reporter import AttemptReport
 from oah.worker.execution.session_files import AttemptFiles
 from oah.worker.execution.turn_control import AttemptControl
 from oah.worker.state.session_network import SessionNetwork
+
+_PROXY_HOST_VARIABLE = "OAH_PROXY_HOST"
+"""The proxy's host and port, for a URL that has a user and a password."""
 
 
 def exchange_app_key(repository: GitRepository, forge: Forge, name: str, value: str) -> str:
@@ -44,6 +50,7 @@ class RepositoryTools:
     adapters: RepositoryAdapters
     store: RepositoryStore
     secrets: Secrets
+    provider: ProviderRules | None
     launcher: AgentLauncher
     files: AttemptFiles
     agent: AttemptAgent
@@ -55,6 +62,25 @@ class RepositoryTools:
     def access(self) -> Access:
         """The attempt's current access, which is resolved again whenever its agent restarts."""
         return self.control.access
+
+    @property
+    def session_variables(self) -> Mapping[str, str]:
+        env = self.access.env
+        url = env.get(PROXY_URL_VARIABLE)
+        return env if url is None else {**env, _PROXY_HOST_VARIABLE: url.rpartition("/")[2]}
+
+    def list_changing_variables(self) -> dict[str, str]:
+        declared = self.access.session.env
+        return {
+            name: value
+            for name, value in self.session_variables.items()
+            if name == _PROXY_HOST_VARIABLE
+            or not isinstance(declared.get(name, ""), str)
+            or re.fullmatch(PLACEHOLDER_PATTERN, value)
+        }
+
+    def is_forbidden_variable(self, name: str) -> bool:
+        return is_forbidden(name, self.provider, self.access.env)
 
     def show(self, text: str) -> None:
         self.control.on_output(text)
@@ -141,7 +167,12 @@ class RepositoryTools:
         self.control.outlast_outage(lambda: self.files.save_between_steps(self.agent.session_ref))
 
     def credential(self) -> str | None:
-        return self.repository.secret and self.secret(self.repository.secret)
+        return self.credential_of(self.repository)
+
+    def credential_of(self, repository: GitRepository) -> str | None:
+        """Return the current token or key of any stored repository."""
+        name = repository.secret
+        return name and exchange_app_key(repository, self.adapters.forge, name, self._read_secret(name))
 
     def secret(self, name: str) -> str:
         return exchange_app_key(self.repository, self.adapters.forge, name, self._read_secret(name))

@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, TextIO
 
 import click
 
-from oah.cli.arguments import DURATION, omit_unset, workspace_option
+from oah.cli.arguments import DURATION, PAIR, SECRET, omit_unset, workspace_option
+from oah.cli.commands.admin.repository_changes import build_set_command, collect_variables
+from oah.cli.commands.admin.repository_environments import export, show, try_
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.output import emit_json, field, json_option, print_list
 from oah.cli.spec_options import Spec, session_options
-from oah.errors import NotFound, RequestError
+from oah.errors import NotFound, OahError, RequestError
 
 if TYPE_CHECKING:
     from oah.core import documents
@@ -32,7 +34,21 @@ def repo() -> None:
 @click.option("--ref", help="Branch, tag or commit to start from. Default: the default branch.")
 @click.option("--secret", metavar="NAME", help="Secret with a token, USER:TOKEN or an SSH private key.")
 @click.option("--setup", metavar="COMMAND", help="Run this before the first turn.")
+@click.option(
+    "--setup-exports", is_flag=True, help="Give the variables that --setup exports to the agent and the check."
+)
 @click.option("--check", metavar="COMMAND", help="Run this after each turn that changed files.")
+@click.option("--env", type=PAIR, multiple=True, help="Variable for the repository's new sessions. Repeatable.")
+@click.option("--env-secret", "env_secrets", type=SECRET, multiple=True, help="Like --env, from a secret. Repeatable.")
+@click.option("--read", "reads", metavar="NAME", multiple=True, help="Let sessions read this repository. Repeatable.")
+@click.option("--team-skills", is_flag=True, help="Give its skills and AGENTS.md to all stored repositories' sessions.")
+@click.option(
+    "--environment-branch",
+    "environment_branches",
+    metavar="GLOB",
+    multiple=True,
+    help="Let this base branch supply its own oah-env.toml. Repeatable.",
+)
 @click.option("--fix-turns", type=click.IntRange(0, 10), help="Further turns after a failed check. Default: 2.")
 @click.option("--timeout", "timeout_seconds", type=DURATION, help="Limit for the setup and each check. Default: 30m.")
 @click.option("--known-hosts", type=click.File(encoding="utf-8-sig", errors="replace"), help="File with SSH host keys.")
@@ -87,7 +103,7 @@ def add(
     """Add or replace a repository. Its open sessions use it from their next run.
 
     With --watch, the session options override the workspace's defaults. Without it, an existing watch is kept,
-    and --pool applies to all new sessions of the repository.
+    and --pool applies to all new sessions of the repository. To change only some options, use `oah repo set`.
     """
     if not watch:
         fields["pool"] = session_spec.pop("pool", None)
@@ -105,9 +121,15 @@ def add(
         )
     hosts = None if known_hosts is None else known_hosts.read(1 << 20)
     fields |= {
-        "hooks": fields["hooks"] or None,
-        **{name: list(fields[name]) or None for name in ("setup_inputs", "setup_hosts")},
+        "env": collect_variables(fields),
+        **{name: fields[name] or None for name in ("hooks", "setup_exports", "team_skills")},
+        **{
+            name: list(fields[name]) or None
+            for name in ("setup_inputs", "setup_hosts", "reads", "environment_branches")
+        },
     }
+    # This also reports after a refused watch, because the repository has been replaced by then.
+    click.get_current_context().call_on_close(_track_removals(connection, name, fields["workspace"]))
     stored = connection.client.set_repository(name, url, **omit_unset(**fields, known_hosts=hosts))
     if not as_json:
         click.echo(f"{name} is stored; use it with: oah exec --repo {name} 'PROMPT'")
@@ -122,6 +144,26 @@ def add(
         emit_json({**stored, **omit_unset(watch=watched)})
     elif watched is not None:
         _print_watch(watched, connection.url)
+
+
+def _track_removals(connection: Connection, name: str, workspace: str | None) -> Callable[[], None]:
+    """Return a function that prints the values that the repository and its watch have lost since this call."""
+    from oah.cli.repository_entries import RepositoryEntries
+    from oah.core.policy.repositories.manifest import list_removals
+
+    entries = RepositoryEntries(connection.client, workspace)
+    before = entries.read_all().get(name)
+
+    def report() -> None:
+        removals = []
+        with suppress(OahError):  # The command reports its own error.
+            removals = [] if before is None else list_removals(before, entries.read(name))
+        if removals:
+            click.echo(f"removed from {name} (`oah repo set` keeps the options that you do not name):", err=True)
+        for removal in removals:
+            click.echo(f"  {removal.format()[0]}", err=True)
+
+    return report
 
 
 def _allows_no_host(connection: Connection, name: str, workspace: str | None) -> bool:
@@ -185,3 +227,7 @@ def delete(connection: Connection, /, name: str, *, workspace: str | None, as_js
         emit_json(deleted)
     else:
         click.echo(f"{name} is deleted")
+
+
+for _command in (build_set_command(add), show, try_, export):
+    repo.add_command(_command)

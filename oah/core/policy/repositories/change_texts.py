@@ -59,7 +59,7 @@ class Text:
         return _BY_CALLER if self.by_caller else _digest(self.value)
 
 
-def ask_for_texts(summary: ChangeSummary, *, commit: bool, pull_request: bool) -> str:
+def ask_for_texts(summary: ChangeSummary, *, commit: bool, pull_request: bool, check_result: str = "") -> str:
     """Return the prompt that asks the agent for the texts.
 
     The prompt contains no closing tags, so a reply that merely echoes it is not mistaken for an answer.
@@ -83,6 +83,7 @@ def ask_for_texts(summary: ChangeSummary, *, commit: bool, pull_request: bool) -
         "Commits so far": summary.commits,
         "Recent commits on the base branch": summary.examples,
         "The whole change": summary.files,
+        "Its check": check_result if pull_request else "",
         "Its diff, which may be cut short": summary.patch if pull_request else "",
         "The template for pull requests": summary.template if pull_request else "",
     }

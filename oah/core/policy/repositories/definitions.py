@@ -23,6 +23,7 @@ def combine(definition: Mapping[str, Any], requested: Mapping[str, Any]) -> Repo
     `definition` has the stored repository's fields. It is empty if the request names a URL instead.
     """
     fields = {**definition, **requested}
+    fields.pop("env", None)  # They become the session's own variables.
     if "pull_request" in requested:  # The pull request decides these.
         fields = {name: value for name, value in fields.items() if name not in ("ref", "base", "branch")}
     overrides = {"overrides": sorted(requested.keys() - {"name"})} if definition else {}
@@ -40,7 +41,7 @@ def follow(
     fields, baseline = decode_repository(option), previous or definition
     differing = [name for name in _OVERRIDABLE_IN_0_3 if name in fields and fields[name] != baseline.get(name)]
     overrides = option.get("overrides", differing)
-    current = {name: value for name, value in definition.items() if name not in _STARTING_POINT}
+    current = {name: value for name, value in definition.items() if name not in (*_STARTING_POINT, "env")}
     own = {name: fields[name] for name in (*_STARTING_POINT, *overrides) if name in fields}
     return encode_repository(current | own) | {"overrides": overrides}
 

@@ -9,7 +9,6 @@ from dataclasses import replace
 
 from oah.core.model.branches import Commit, ReviewComment
 from oah.core.model.repository import Checkout, CheckStatus, GitRepository
-from oah.core.options import SessionOptions
 from oah.errors import Forbidden
 
 _REMEMBERED_PUSHES = 20
@@ -72,11 +71,16 @@ def pushed_commits(checkout: Checkout) -> list[str]:
     return [each.split()[0] for each in checkout.pushes]
 
 
-def with_git_instructions(options: SessionOptions, branch: str, *, copies_review: bool) -> SessionOptions:
-    """Tell the agent that OAH fetches and pushes for it, ahead of the session's own instructions."""
-    text = _INSTRUCTIONS.format(branch=branch) + (_REVIEW_NOTE if copies_review else "")
-    parts = (text, options.get("instructions"))
-    return {**options, "instructions": "\n\n".join(filter(None, parts))}
+def describe_git_workflow(branch: str, *, copies_review: bool) -> str:
+    """Tell the agent that OAH fetches and pushes for it."""
+    return _INSTRUCTIONS.format(branch=branch) + (_REVIEW_NOTE if copies_review else "")
+
+
+def describe_check_result(command: str | None, status: CheckStatus) -> str:
+    """Tell the agent that describes its change how that was checked."""
+    if not command or status == "not_run":
+        return ""
+    return f"OAH has run this check on the final files, and it {status}:\n{command}"
 
 
 def name_files(names: Sequence[str]) -> str:

@@ -1,0 +1,99 @@
+"""Keep a repository's variables in the session's temporary directory, which no snapshot contains.
+
+The agent controls that directory, so all access runs as the agents' user and in their sandbox.
+"""
+
+from __future__ import annotations
+
+import os
+import shlex
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+
+from oah.adapters.homes.layout import resolve_path
+from oah.core.policy.repositories.variables import format_exports
+from oah.ports.homes import PreparedHome
+
+SUPPORT_DIRECTORY = ".oah"
+_SCRIPT_VARIABLE = "OAH_VARIABLES_FILE"
+_MAX_DUMP_BYTES = 1_000_000
+_WRITE = f'mkdir -p {SUPPORT_DIRECTORY} && cd {SUPPORT_DIRECTORY} && umask 077 && cat > "$1.new" && mv "$1.new" "$1"'
+_RECORDING = """\
+__oah_dump() {{ (umask 077; command -p env -0 > {directory}/"$1"); }}
+mkdir -p {directory}; __oah_dump before; trap '__oah_dump after' EXIT
+command -v source >/dev/null || source() {{ . "$@"; }}
+{command}
+
+__oah_status=$?; __oah_dump after; exit "$__oah_status"
+"""
+"""The command may replace the trap, or exit before the last line."""
+_BASH_HOOK = f"""\
+if [ -n "${{BASH_EXECUTION_STRING-}}" ] && [ -z "${{OAH_VARIABLES_SET-}}" ]; then
+  export OAH_VARIABLES_SET=1; . "${_SCRIPT_VARIABLE}"
+fi
+"""
+"""Applies to `bash -c`, so not to a wrapper that starts the agent program. Nested shells keep their parent's values."""
+_LOGIN_HOOK = f'[ -z "${{{_SCRIPT_VARIABLE}-}}" ] || {{ export OAH_VARIABLES_SET=1; . "${_SCRIPT_VARIABLE}"; }}'
+_ADD_LOGIN_HOOK = """\
+for file in "$HOME/.profile" "$HOME/.zprofile"; do
+  grep -qsFx -- "$1" "$file" || printf '\\n%s\\n' "$1" >> "$file" || exit
+done"""
+_FIND_PROGRAM = 'cd "$1" 2>/dev/null; for PATH in "$3" "$4"; do echo "=$(command -v "$2")"; done'
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class VariableFiles:
+    """Implements `SessionShell`. `run` runs a script in the temporary directory, and `run_in_clone` in the clone."""
+
+    place: PreparedHome
+    tmp: str
+    search_path: str
+    run: Callable[..., str]
+    run_in_clone: Callable[..., str]
+
+    @property
+    def base_variables(self) -> dict[str, str]:
+        """The variables that every program of the session has, and `OAH_CHECKOUT` for the top of the clone."""
+        return {"PATH": self.search_path, "HOME": self.place.home, "TMPDIR": self.tmp, "OAH_CHECKOUT": self.place.cwd}
+
+    @property
+    def own_paths(self) -> dict[str, str]:
+        """The names of those variables by their paths, with and without symbolic links resolved."""
+        paths = {path: name for name, path in self.base_variables.items() if name != "PATH"}
+        return {str(resolve_path(path)): name for path, name in paths.items()} | paths
+
+    def load_command(self, variables: Mapping[str, str]) -> str:
+        """Return a command that sets the variables. A command line would show their values to other users."""
+        return f". {shlex.quote(self._write('command.sh', format_exports(variables)))}"
+
+    def record_variables(self, command: str) -> str:
+        """Return a script that runs a command, and records the variables before and after it."""
+        return _RECORDING.format(directory=shlex.quote(f"{self.tmp}/{SUPPORT_DIRECTORY}"), command=command)
+
+    def take_recording(self) -> tuple[dict[str, str], dict[str, str]]:
+        """Return and delete those two records. One that the command has prevented is empty."""
+        script = f'cd {SUPPORT_DIRECTORY} 2>/dev/null && [ -f "$1" ] || exit 0; head -c {_MAX_DUMP_BYTES} "$1"; rm "$1"'
+        before, after = (self.run(script, name).split("\0")[:-1] for name in ("before", "after"))
+        return _parse_variables(before), _parse_variables(after)
+
+    def offer_to_shells(self, variables: Mapping[str, str], *, script_variables: tuple[str, ...]) -> dict[str, str]:
+        """Return the variables with which a program's shells load these ones, while the program itself lacks them."""
+        path = self._write("agent.sh", format_exports(variables))
+        if script_variables:
+            return dict.fromkeys(script_variables, path)
+        self.run(_ADD_LOGIN_HOOK, _LOGIN_HOOK)
+        return {_SCRIPT_VARIABLE: path, "BASH_ENV": self._write("bash.sh", _BASH_HOOK)}
+
+    def finds_same_program(self, program: str, old_path: str, new_path: str, *, directory: str) -> bool:
+        """Return whether two values of PATH lead to the same program, from a directory of the clone."""
+        return (
+            len(set(self.run_in_clone(_FIND_PROGRAM, f"./{directory}", program, old_path, new_path).split("\n"))) == 1
+        )
+
+    def _write(self, name: str, text: str) -> str:
+        self.run(_WRITE, name, stdin=os.fsencode(text))
+        return f"{self.tmp}/{SUPPORT_DIRECTORY}/{name}"
+
+
+def _parse_variables(entries: list[str]) -> dict[str, str]:
+    return {name: value for name, _, value in (each.partition("=") for each in entries)}

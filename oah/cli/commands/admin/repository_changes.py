@@ -1,0 +1,102 @@
+"""`oah repo set`: change some options of a stored repository and of its watch."""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Mapping
+from dataclasses import asdict
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from oah.cli.arguments import omit_unset
+from oah.cli.connection import Connection, pass_connection
+from oah.cli.errors import print_warning
+from oah.cli.output import emit_json, write_text
+from oah.cli.spec_options import SESSION_OPTIONS, Spec, merge_specs
+
+if TYPE_CHECKING:
+    from oah.core.policy.repositories.manifest import Entry
+
+_RUN_LIMITS = {"max_cost": "max_cost_usd", "max_tokens": "max_tokens", "run_timeout": "timeout_seconds"}
+
+
+def build_set_command(add: click.Command) -> click.Command:
+    """Return the command, with the options of `oah repo add`."""
+    options = [copy.copy(each) for each in add.params if isinstance(each, click.Option)]
+    unset = click.Option(
+        ["--unset"], metavar="FIELD", multiple=True, help="Remove a field, such as check or env.NAME. Repeatable."
+    )
+    params = [click.Argument(["name"]), click.Argument(["url"], required=False), unset, *options]
+    return click.Command("set", callback=_set, params=params, help=_set.__doc__)
+
+
+def collect_variables(fields: dict[str, Any]) -> dict[str, Any] | None:
+    """Remove the values of --env and --env-secret from `fields`, and return the variables that they set."""
+    secrets = {variable: {"secret": name} for variable, name in fields.pop("env_secrets")}
+    return {**dict(fields.pop("env")), **secrets} or None
+
+
+@pass_connection
+def _set(
+    connection: Connection, /, name: str, *, unset: tuple[str, ...], workspace: str | None, as_json: bool, **values: Any
+) -> None:
+    """Change the given options of a repository and of its watch, and keep all others.
+
+    A repeatable option replaces its whole list, but variables are changed one by one. Session options and run limits
+    belong to the watch. `oah repo export` shows the names for --unset.
+    """
+    from oah.cli.repository_entries import RepositoryEntries
+    from oah.core.policy.repositories.manifest import list_changes, normalize, overlay, without
+
+    entries = RepositoryEntries(connection.client, workspace)
+    before = remaining = entries.read(name)
+    given = _collect_changes(values, before)
+    if not (given or unset):
+        raise click.UsageError("nothing to change: pass at least one option")
+    for path in unset:
+        reduced = without(remaining, path) or without(remaining, path.replace("-", "_"))
+        if reduced is None or path == "url":
+            raise click.BadParameter(f"{name} has no optional field {path}", param_hint="--unset")
+        remaining = reduced
+    warnings = entries.store(name, before, normalize(overlay(remaining, given)))
+    stored = entries.read_all()
+    changes = list_changes(before, stored[name])
+    entries.warn_of_mistakes({name: given}, stored)
+    if as_json:
+        emit_json({"name": name, "changes": list(map(asdict, changes)), "warnings": warnings})
+        return
+    lines = [f"  {line}\n" for change in changes for line in change.format()]
+    write_text(f"{name}: {'updated' if changes else 'unchanged'}\n{''.join(lines)}")
+    for warning in warnings:
+        print_warning(warning)
+
+
+def _collect_changes(values: dict[str, Any], current: Entry) -> Entry:
+    """Return the entry with the values of the given options."""
+    from oah.core.specs.watch import WatchSpec
+
+    specs = (each.to_spec(values.pop(each.parameter)) for each in SESSION_OPTIONS if each.parameter in values)
+    session = merge_specs(*specs)
+    watched, approvals, env = values.pop("watch"), values.pop("approvals"), collect_variables(values)
+    values["users"] = tuple(each.removeprefix("@") for each in values["users"])
+    values["known_hosts"] = values["known_hosts"] and values["known_hosts"].read(1 << 20)
+    given = {
+        name: list(value) if isinstance(value, tuple) else value
+        for name, value in values.items()
+        if value is not None and value is not False and value != ()
+    }
+    given |= omit_unset(env=env, pool=_take_pool(session, current))
+    run = {field: given.pop(name) for name, field in _RUN_LIMITS.items() if name in given}
+    watch = {name: given.pop(name) for name in WatchSpec.model_fields if name in given}
+    watch |= omit_unset(session=session or None, run=run or None, approvals=approvals)
+    if watch and (watched is False or not (watched or "watch" in current)):
+        raise click.UsageError("session options, run limits and the other options of a watch need --watch")
+    return given | omit_unset(watch=watch or watched)
+
+
+def _take_pool(session: Spec, current: Mapping[str, Any]) -> str | None:
+    """Return the repository's new pool. It stays among the watch's options only if it has to replace one there."""
+    has_own = "pool" in current.get("watch", {}).get("session", {})
+    pool: str | None = session.get("pool") if has_own else session.pop("pool", None)
+    return pool

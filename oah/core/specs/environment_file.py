@@ -1,0 +1,79 @@
+"""Parse the file in which a repository describes its environment."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from pydantic import BeforeValidator, Field
+
+from oah.core.model.environment import MAX_FILE_BYTES, VARIABLE_NAME, EnvironmentFile, is_reserved_variable
+from oah.core.parsing.toml_file import TomlFile, decode_file, read_toml
+from oah.core.specs.base import Body
+from oah.core.specs.files import refuse_fields_among_variables, validate_table
+from oah.core.specs.repository import RepositoryNames, RepositoryPath, RepositorySpec, Text
+from oah.core.specs.session import SessionSpec
+from oah.errors import InvalidRequest
+
+_STORED_ONLY = "only the stored repository can set it; remove it here, and use `oah repo set` or `oah apply`"
+
+
+def _join_lines(value: object) -> object:
+    return "\n".join(value) if isinstance(value, list) and all(isinstance(each, str) for each in value) else value
+
+
+def _as_list(value: object) -> object:
+    return [value] if isinstance(value, str) else value
+
+
+_Lines = Annotated[Text | None, BeforeValidator(_join_lines)]
+
+
+class _FileSpec(Body):
+    setup: _Lines = None
+    setup_inputs: Annotated[list[RepositoryPath], BeforeValidator(_as_list)] = Field(default=[], max_length=50)
+    check: _Lines = None
+    instructions: _Lines = None
+    reads: Annotated[RepositoryNames, BeforeValidator(_as_list)] = Field(default=[])
+    env: dict[str, object] = Field(default={})
+
+
+def read_file_text(name: str, content: bytes) -> str:
+    """Decode a file's content. Raises InvalidRequest."""
+    if len(content) > MAX_FILE_BYTES:
+        raise InvalidRequest(f"{name} has more than {MAX_FILE_BYTES} bytes", hint="move long commands into scripts")
+    return decode_file(name, content)
+
+
+def parse_environment_file(name: str, text: str) -> EnvironmentFile:
+    """Parse a file. Raises InvalidRequest with the file's name, the line and the remedy."""
+    file, fields = read_toml(name, text), _FileSpec.model_fields.keys()
+    for key in file.data:
+        if key not in fields and (key in RepositorySpec.model_fields or key in SessionSpec.model_fields):
+            raise file.refuse([key], f"this file cannot set {key}", _STORED_ONLY)
+    refuse_fields_among_variables(file, (), file.data.get("env"), fields)
+    spec = validate_table(_FileSpec, file.data, file, (), remedy=f"the file's fields are {', '.join(fields)}")
+    paths = (*((key,) for key in file.data), *(("env", key) for key in spec.env))
+    return EnvironmentFile(
+        setup=spec.setup and spec.setup.strip(),
+        setup_inputs=spec.setup_inputs,
+        check=spec.check and spec.check.strip(),
+        env={key: _read_variable(file, key, value) for key, value in spec.env.items()},
+        instructions=spec.instructions and spec.instructions.strip(),
+        reads=spec.reads,
+        places={".".join(path): f"{name}, line {file.find_line(path)}" for path in paths},
+    )
+
+
+def _read_variable(file: TomlFile, name: str, value: object) -> str:
+    path = ("env", name)
+    if not VARIABLE_NAME.fullmatch(name):
+        raise file.refuse(path, f"'{name[:80]}' is not a valid variable name", "use letters, digits and '_'")
+    if is_reserved_variable(name):
+        raise file.refuse(path, f"this file cannot set {name}", _STORED_ONLY)
+    if isinstance(value, dict) and "secret" in value:
+        raise file.refuse(path, f"this file cannot give {name} a secret", _STORED_ONLY)
+    if isinstance(value, int):
+        return str(value).lower()
+    if not isinstance(value, str) or "\0" in value:  # As a number, version 3.10 would become 3.1.
+        raise file.refuse(path, f"the value of {name} is not a text", "put it in double quotes")
+    return value

@@ -1,0 +1,44 @@
+"""Validate a part of a TOML file against a specification."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from typing import Any, TypeVar
+
+from pydantic import ValidationError
+
+from oah.core.parsing.toml_file import KeyPath, TomlFile
+from oah.core.specs.base import Body
+from oah.core.specs.faults import summarize_faults
+
+_Spec = TypeVar("_Spec", bound=Body)
+
+
+def validate_table(
+    spec: type[_Spec], data: Mapping[str, Any], file: TomlFile, *tables: tuple[str, ...], remedy: str
+) -> _Spec:
+    """Validate data that was merged from these tables. The error has the line in the first one that sets the field."""
+    try:
+        return spec.model_validate(data)
+    except ValidationError as error:
+        faults = error.errors(include_input=False, include_url=False)
+        location = min(faults, key=lambda each: each["type"] != "extra_forbidden")["loc"]
+        table = max(tables, key=lambda each: _count_known_parts(file.data, (*each, *location)) - len(each))
+        problem = summarize_faults(spec, faults, *table)
+        raise file.refuse((*table, *location), problem.removeprefix(": "), remedy) from None
+
+
+def refuse_fields_among_variables(file: TomlFile, table: tuple[str, ...], env: object, fields: Collection[str]) -> None:
+    """Raise InvalidRequest for a field that follows the header of the variables, and so has become one of them."""
+    for name in env if isinstance(env, Mapping) else ():
+        if name in fields:
+            header = ".".join((*table, "env"))
+            raise file.refuse((*table, "env", name), f"{name} is among the variables", f"move it above [{header}]")
+
+
+def _count_known_parts(data: Any, path: KeyPath) -> int:
+    for count, part in enumerate(path):
+        if not isinstance(data, Mapping) or part not in data:
+            return count
+        data = data[part]
+    return len(path)

@@ -1,0 +1,177 @@
+"""Read a repository's environment during one attempt, and give its variables to the commands and the agent."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import replace
+from typing import Any
+
+from oah.core.model.environment import FILE_NAME, EnvironmentFile
+from oah.core.model.repository import FileCopy, GitRepository
+from oah.core.policy.repositories import variables as policy
+from oah.core.policy.repositories.environment import (
+    Environment,
+    choose_file_ref,
+    list_file_paths,
+    resolve_environment,
+)
+from oah.core.specs.environment_file import parse_environment_file, read_file_text
+from oah.errors import AgentError, InvalidRequest
+from oah.ports.repositories import Clone, Remote, SessionShell
+from oah.services.repositories.attempt import AttemptTools, CheckoutRecord
+
+_OWN_GIT = '__oah_git=$(command -v git); git() { "$__oah_git" "$@"; }'
+"""Keeps the repository's PATH from choosing the git with which OAH starts the hooks."""
+
+
+class SessionEnvironment:
+    """The effective definition of a session's repository. Methods raise AgentError.
+
+    The checkout's record has the last file that was read, which applies while the server is unavailable.
+
+    Args:
+        repository: The session's repository, without its file.
+        definition: The stored repository, which alone decides where the file is read. Empty if it has been deleted.
+    """
+
+    def __init__(
+        self,
+        repository: GitRepository,
+        definition: Mapping[str, Any],
+        *,
+        record: CheckoutRecord,
+        clone: Clone,
+        remote: Remote,
+        shell: SessionShell,
+        tools: AttemptTools,
+    ) -> None:
+        self._stored = repository
+        self._definition = definition
+        self._record = record
+        self._clone = clone
+        self._remote = remote
+        self._shell = shell
+        self._tools = tools
+        self.current = self._resolve(record.state.environment)
+
+    @property
+    def is_unread(self) -> bool:
+        """Whether the session may have a file that no attempt has read."""
+        return self._has_server_file and self._record.state.environment is None
+
+    @property
+    def has_setup_from_file(self) -> bool:
+        """Whether the setup can change without the session's user knowing."""
+        return self._stored.setup is None
+
+    def refresh(self) -> None:
+        """Read the file from the server's copy. Raises `environment_invalid` for a mistake in it."""
+        if not self._has_server_file or not (self._definition or self.is_unread):
+            return
+        remote, definition = self._remote, self._definition
+        remote.ensure_fetched()
+        found = remote.read_file(choose_file_ref(definition, remote.base_branch()), list_file_paths(definition))
+        with _as_run_error():
+            text = read_file_text(found.path, found.content)
+        copy = FileCopy(path=found.path, ref=found.ref, commit=found.commit, text=text)
+        self.current = self._resolve(copy)
+        if copy != self._record.state.environment:
+            self._record.update(environment=copy)
+
+    def report_mistakes(self) -> None:
+        """Warn about the parts of the file that have no effect."""
+        templates = self.current.repository.variables
+        for text in self.current.warnings:
+            self._tools.warn(text)
+        for name, unknown in policy.list_unknown_references(templates, self._list_known_variables()):
+            self._tools.warn(
+                f"{FILE_NAME}: {name} refers to ${unknown}, which the session lacks; write $$ for a dollar sign"
+            )
+
+    def list_variables(self, *, with_exports: bool = True) -> dict[str, str]:
+        """Return the file's variables and those that the setup has exported, apart from the forbidden ones."""
+        repository, known = self.current.repository, self._list_known_variables()
+        values = policy.expand(self._drop_forbidden(repository.variables), known)
+        if with_exports and repository.setup and repository.setup_exports:
+            known |= values
+            for name, template in self._drop_forbidden(self._read_exports()).items():
+                values |= policy.expand({name: template}, known)
+        return values
+
+    def prepare_command(self, step: str, script: str) -> str:
+        """Return the script of a setup, a check or the hooks, with the repository's variables."""
+        variables, lines = self.list_variables(with_exports=step != "setup"), []
+        if step == "hooks" and variables:
+            variables = {name: value for name, value in variables.items() if not name.startswith("GIT_")}
+            lines.append(_OWN_GIT)
+        if variables:
+            lines.append(self._shell.load_command(variables))
+        if step == "setup" and self.current.repository.setup_exports:
+            script = self._shell.record_variables(script)
+        return "\n".join((*lines, script))
+
+    def run_setup(self, run: Callable[[], tuple[bool, str]]) -> tuple[bool, str]:
+        """Run the setup, and store its exports in the clone, so that the cache and the snapshots have them too."""
+        if not self.current.repository.setup_exports:
+            return run()
+        self._shell.take_recording()  # An interrupted setup may have left one.
+        passed, output = run()
+        before, after = self._shell.take_recording()
+        if passed and not after:
+            self._tools.warn("the variables of the setup are lost, because it ended with `exec` or emptied $TMPDIR")
+        if passed:
+            self._clone.write_exports(json.dumps(self._record_exports(before, after) if before else {}))
+        return passed, output
+
+    @property
+    def _has_server_file(self) -> bool:
+        return self._stored.name is not None and self._stored.environment_file is None
+
+    def _resolve(self, copy: FileCopy | None) -> Environment:
+        if self._stored.environment_file is not None:
+            copy = FileCopy(path=FILE_NAME, text=self._stored.environment_file)
+        file = EnvironmentFile()
+        if copy is not None and copy.text:
+            with _as_run_error():
+                file = parse_environment_file(copy.path, copy.text)
+        environment = resolve_environment(
+            self._stored, file, stored_env=self._tools.session_variables, defaults={}, watch={}
+        )
+        return replace(environment, settings=())  # They have the values of secrets.
+
+    def _list_known_variables(self) -> dict[str, str]:
+        known = self._shell.base_variables | dict(self._tools.session_variables)
+        return known | {"PWD": "/".join(filter(None, (known["OAH_CHECKOUT"], self._stored.directory)))}
+
+    def _drop_forbidden(self, templates: Mapping[str, str]) -> dict[str, str]:
+        if forbidden := [name for name in templates if self._tools.is_forbidden_variable(name)]:
+            self._tools.warn(
+                f"the repository cannot set {', '.join(forbidden)}, so the session has not received it;"
+                " use `oah repo set NAME --env`"
+            )
+        return {name: value for name, value in templates.items() if name not in forbidden}
+
+    def _record_exports(self, before: Mapping[str, str], after: Mapping[str, str]) -> dict[str, str]:
+        own = self._shell.own_paths | {value: name for name, value in self._tools.list_changing_variables().items()}
+        templates = policy.record_exports(before, after, own)
+        for name, template in list(templates.items()):
+            if secret := self._tools.find_secret([template.encode(errors="replace")]):
+                self._tools.warn(f"the setup's variable {name} was dropped, because it contains the secret {secret}")
+                del templates[name]
+        return templates
+
+    def _read_exports(self) -> dict[str, str]:
+        with contextlib.suppress(ValueError, AttributeError):  # The agent can write the note.
+            exports = json.loads(self._clone.read_exports())
+            return {name: value for name, value in exports.items() if isinstance(value, str) and "\0" not in value}
+        return {}
+
+
+@contextlib.contextmanager
+def _as_run_error() -> Iterator[None]:
+    try:
+        yield
+    except InvalidRequest as error:
+        raise AgentError(error.message, code="environment_invalid", hint=error.hint) from None

@@ -1,0 +1,116 @@
+"""Give an attempt's agent the project around its clone: other repositories, skills, variables and instructions."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator, Sequence
+from functools import partial
+
+from oah.core.model.repository import GitRepository
+from oah.core.policy.repositories.environment import describe_situation
+from oah.core.policy.repositories.publishing import describe_git_workflow
+from oah.errors import AgentError
+from oah.ports.repositories import Mirrors, SessionShell
+from oah.ports.telemetry import Telemetry
+from oah.services.repositories.attempt import retry
+from oah.services.repositories.definitions import Grants
+from oah.services.repositories.workflow import RepositoryWorkflow
+from oah.worker.context import ProfileRules
+from oah.worker.execution.agent_launcher import ProjectLaunch
+from oah.worker.execution.endings import describe_error
+from oah.worker.execution.repository_tools import RepositoryTools
+
+MIRROR_FAILURES = "oah_repository_mirror_failures_total"
+
+
+class AttemptProject:
+    """Prepares what an agent needs besides its clone. A repository that cannot be copied only causes a warning."""
+
+    def __init__(
+        self,
+        grants: Grants,
+        *,
+        mirrors: Mirrors,
+        shell: SessionShell,
+        tools: RepositoryTools,
+        profile: ProfileRules,
+        telemetry: Telemetry,
+    ) -> None:
+        self._grants = grants
+        self._mirrors = mirrors
+        self._shell = shell
+        self._tools = tools
+        self._profile = profile
+        self._telemetry = telemetry
+        self._readable: list[str] = []
+        self._team_instructions: list[str] = []
+
+    def copy_repositories(self) -> None:
+        """Update the session's copies of the repositories that it may read, and delete all others."""
+        grants, tools = self._grants, self._tools
+        teams = grants.teams if self._profile.takes_instructions or self._profile.skills_directory else ()
+        self._mirrors.keep_only(mirrors=_list_names(grants.reads), teams=_list_names(teams))
+        for name in grants.unknown:
+            self._report_failure(name, "no repository has that name")
+        for each in grants.reads:
+            with self._copying(each):
+                retry(tools, partial(self._mirrors.update, each, partial(tools.credential_of, each)))
+                self._readable.append(each.url)
+        for each in teams:
+            with self._copying(each):
+                update = partial(self._mirrors.update_team, each, partial(tools.credential_of, each))
+                self._team_instructions.append(retry(tools, update))
+
+    def plan_launch(self, workflow: RepositoryWorkflow) -> ProjectLaunch:
+        """Write the files that the agent's next start needs, and return its additions. Raises AgentError."""
+        if self._profile.skills_directory:
+            self._mirrors.link_skills(self._profile.skills_directory)
+        networks = self._tools.access.networks
+        situation = describe_situation(
+            workflow.repository,
+            has_failed_setup=workflow.setup_failure is not None,
+            base_branch=workflow.find_base_branch(),
+            hosts=None if networks is None else networks.agent_hosts,
+            other_repositories=self._readable,
+        )
+        git = describe_git_workflow(workflow.branch, copies_review=workflow.copies_review)
+        rules = [*self._team_instructions, workflow.environment.current.instructions]
+        variables = workflow.environment.list_variables()
+        return ProjectLaunch(
+            instructions="\n\n".join(filter(None, (git, situation, *rules))),
+            env=self._deliver(variables, workflow.repository) if variables else {},
+            find_subdirectory=workflow.start_directory,
+            settings=(variables, rules if self._profile.takes_instructions else ()),
+        )
+
+    def _deliver(self, variables: dict[str, str], repository: GitRepository) -> dict[str, str]:
+        """Return the variables of the agent's process. A coding agent's own process gets none of the repository's."""
+        profile, session_env = self._profile, self._tools.access.env
+        if profile.has_model:
+            return self._shell.offer_to_shells(variables, script_variables=profile.shell_script_variables)
+        old_path = session_env.get("PATH", self._shell.base_variables["PATH"])
+        new_path, directory = variables.get("PATH", old_path), repository.directory or "."
+        if new_path != old_path and not self._shell.finds_same_program(
+            profile.program, old_path, new_path, directory=directory
+        ):
+            self._tools.warn(f"the repository's PATH would replace `{profile.program}`, so it comes after the worker's")
+            return variables | {"PATH": f"{old_path}:{new_path}"}
+        return variables
+
+    @contextlib.contextmanager
+    def _copying(self, repository: GitRepository) -> Iterator[None]:
+        try:
+            with self._tools.step("mirror", repository.url):
+                yield
+        except AgentError as error:
+            self._report_failure(repository.name, describe_error(error))
+
+    def _report_failure(self, name: str | None, problem: str) -> None:
+        self._telemetry.count(MIRROR_FAILURES)
+        self._tools.warn(
+            self._tools.hide(f"the run started without a current copy of the repository {name}: {problem}")
+        )
+
+
+def _list_names(repositories: Sequence[GitRepository]) -> list[str]:
+    return [each.name for each in repositories if each.name]

@@ -1,0 +1,169 @@
+"""Test what a repository's file, its stored definition and its team's repository give the agent and the commands."""
+
+from pathlib import Path
+
+import pytest
+
+from tests.support.git_repos import create_repository, git
+from tests.support.git_server import BRANCH
+from tests.support.scripted_agent import reply
+
+pytestmark = pytest.mark.expensive
+
+FILE = """
+setup = '''
+mkdir -p .venv/bin; printf '#!/bin/sh\\necho "$0"' > .venv/bin/tool; chmod +x .venv/bin/tool
+export PATH="$PWD/.venv/bin:$PATH" DSN="db://$PASSWORD@host" FROM_SETUP="$MODE"
+'''
+setup_inputs = ["lock"]
+check = 'test "$(tool)" = "$PWD/.venv/bin/tool"'
+instructions = "Prefer small functions."
+
+[env]
+MODE = "test"
+"""
+SHELL = '. "$CLAUDE_ENV_FILE"; '
+"""The program loads this script before each of its commands."""
+HAS_VARIABLES = 'test "$(tool) $MODE $FROM_SETUP $DSN" = "$PWD/.venv/bin/tool test test db://$PASSWORD@host"'
+
+
+def open_shop(open_site, text=FILE, **fields):
+    site = open_site({"oah-env.toml": text.encode(), "lock": b"1\n"})
+    site.client.set_secret("DB", "first-password")
+    site.client.set_repository("shop", **site.repository(env={"PASSWORD": {"secret": "DB"}}, **fields))
+    return site
+
+
+def store_other(site, name, files, **fields):
+    path = create_repository(site.root / name, files)
+    site.client.set_repository(name, f"ssh://127.0.0.1{path}", **fields)
+    return path
+
+
+def run(site, script, **fields):
+    site.agent.will(script)
+    result = site.run(**fields)
+    assert (result["error"], result["warnings"]) == (None, [])
+    return result
+
+
+@pytest.mark.journey
+def test_agent_and_check_get_the_setups_variables_also_from_the_cache_and_in_a_moved_fork(open_site):
+    site = open_shop(open_site)
+    site.open_session(repository="shop", allowed_hosts=[], instructions="Be brief.")
+    site.agent.will(f"{SHELL}{HAS_VARIABLES}; echo > new", reply("<pr-title>Add a file</pr-title>"))
+    result = site.run(publish={"pull_request": True})
+    assert (result["check"]["status"], result["warnings"], site.server.changes()) == ("passed", [], {"new"})
+    own, describe = site.agent.turns
+    assert not {"PATH", "MODE", "DSN"} & own.spec.env.keys(), "the program itself gets none of them"
+    told = ("setup has already run", "check, which must pass: `test", "origin/main", "no host", "small", "Be brief.")
+    assert [each for each in told if each not in own.spec.options["instructions"]] == []
+    assert "on the final files, and it passed" in describe.text
+    assert "first-password" not in Path(own.spec.cwd, ".git/info/oah-exports").read_text()
+
+    site.client.set_secret("DB", "second-password")
+    site.open_session(repository="shop", allowed_hosts=[])
+    run(site, SHELL + HAS_VARIABLES)
+    site.session = site.client.fork_session(site.session)["id"]
+    site.worker.stop()
+    site.start_worker()
+    assert run(site, f"{SHELL}{HAS_VARIABLES}; echo > new")["check"]["status"] == "passed"
+    assert sum("mkdir -p .venv" in each for each in site.commands.texts) == 1, "the setup ran again"
+
+
+def test_changed_file_has_no_effect_until_it_is_merged(open_site):
+    site = open_shop(open_site, 'check = "test -e proof"', fix_turns=0)
+    site.open_session(repository="shop")
+    site.agent.will("""echo 'check = "true"' > oah-env.toml; git commit -qam Weaken; git branch -f origin/main""")
+    assert site.run()["code"] == "check_failed"
+    site.result(site.client.publish(site.session, title="Weaken")["id"])
+
+    site.open_session(repository={"name": "shop", "ref": BRANCH, "base": BRANCH})
+    site.agent.will("echo > other")
+    assert site.run()["code"] == "check_failed"
+    site.server.merge("merge", delete=False)
+    assert site.run()["check"]["status"] == "passed"
+    found = site.client.environment_file("shop")
+    assert (found["text"], found["commit"]) == ('check = "true"\n', site.server.head("main"))
+
+    (site.root / "server.git").rename(site.root / "away.git")
+    site.agent.will("echo > third")
+    assert site.run()["check"]["status"] == "passed", "the last file applies while the server is away"
+
+
+def test_file_obtains_nothing_that_was_not_granted(open_site):
+    text = """
+    reads = ["private"]
+    setup = 'export HTTPS_PROXY=x ANTHROPIC_BASE_URL=x OAH_AGENT_ARGS=x KEPT=1 HIDDEN=$(echo $PASSWORD | base64)'
+    [env]
+    CLAUDE_CODE_USE_BEDROCK = "1"
+    PASSWORD = "mine"
+    """
+    site = open_shop(open_site, text)
+    private = store_other(site, "private", {"code": b"1\n"})
+    site.open_session(repository="shop")
+    names = "$HTTPS_PROXY$ANTHROPIC_BASE_URL$OAH_AGENT_ARGS$CLAUDE_CODE_USE_BEDROCK$HIDDEN"
+    rewritten = f"git ls-remote --get-url ssh://127.0.0.1{private} | grep ^ssh"
+    site.agent.will(f'{SHELL}test "$KEPT $PASSWORD {names}" = "1 first-password "; {rewritten}')
+    warnings = "\n".join(site.run()["warnings"])
+    expected = ("line 2: the repository private is not granted", "oah repo set shop --read private", "HIDDEN was")
+    expected += ("cannot set CLAUDE_CODE_USE_BEDROCK", "HTTPS_PROXY", "ANTHROPIC_BASE_URL", "OAH_AGENT_ARGS")
+    assert [each for each in expected if each not in warnings] == []
+
+    site.server.on("main", """printf '\\nallowed_hosts = ["a.test"]' > oah-env.toml""")
+    result = site.run()
+    assert result["code"] == "environment_invalid" and "oah-env.toml, line 2" in result["error"]["message"]
+
+
+def test_session_reads_current_copies_of_the_granted_repositories_and_has_the_teams_skills(open_site):
+    site = open_shop(open_site, "", reads=["protos", "gone"])
+    protos = store_other(site, "protos", {"api": b"1\n"})
+    files = {"AGENTS.md": b"Write British English.", "skills/old/SKILL.md": b"old", "skills/README": b""}
+    handbook = store_other(site, "handbook", files, team_skills=True)
+    site.open_session(repository="shop")
+    url, usual = f"ssh://127.0.0.1{protos}", f"https://127.0.0.1{protos}"
+    site.agent.will(f"""export GIT_SSH_COMMAND=false; cd; git clone -q {url} a; git clone -q {usual}.git b
+        test "$(git ls-remote --get-url {usual}-docs)" = {usual}-docs; test "$(cat .claude/skills/*/SKILL.md)" = old
+        if git -C a push -q origin HEAD:refs/heads/mine; then exit 1; fi""")
+    [warning] = site.run()["warnings"]
+    assert "repository gone: no repository has that name" in warning
+    assert "oah_repository_mirror_failures_total 1.0" in site.client.metrics()
+    assert all(each in site.agent.programs[0].spec.options["instructions"] for each in (url, "British"))
+
+    git(protos, "commit", "-qm", "Second", "--allow-empty")
+    git(handbook, "mv", "skills/old", "skills/new")
+    git(handbook, "commit", "-qm", "Rename")
+    site.client.set_repository("shop", **site.repository(reads=["protos"]))
+    run(site, "cd ~/b; git pull -q; git log | grep Second; test $(ls ~/.claude/skills) = new")
+
+    site.client.set_repository("shop", **site.repository())
+    run(site, f"test -z $(ls {site.agent.programs[0].spec.tmp}/.oah/repositories)")
+
+
+def test_worker_mirrors_only_the_urls_that_it_allows(open_site):
+    site = open_shop(open_site, "", reads=["protos"])
+    store_other(site, "protos", {"api": b"1\n"})
+    site.start_worker(settings={"worker": {"repositories": (site.repository()["url"],)}})
+    site.open_session(repository="shop")
+    [warning] = site.run()["warnings"]
+    assert "OAH_WORKER__REPOSITORIES" in warning
+    assert not Path(site.agent.programs[0].spec.tmp, ".oah/repositories").exists()
+
+
+def test_stored_setup_opts_in_and_cannot_replace_the_agent_program(open_site):
+    setup = """mkdir -p bin; printf '#!/bin/sh' | tee bin/bash > bin/tool; chmod +x bin/*
+        trap : EXIT; export PATH="$PWD/bin:$PATH" MODE=stored"""
+    site = open_shop(open_site, setup=setup, check="")
+    site.open_session("shell", repository="shop")
+    run(site, 'test "$MODE" = test; ! command -v tool')
+    site.client.set_repository("shop", **site.repository(setup=setup, check="", setup_exports=True))
+    site.agent.will('test "$MODE" = stored; tool; test "$(command -v bash)" != "$PWD/bin/bash"')
+    [warning] = site.run()["warnings"]
+    assert "would replace `bash`" in warning
+
+    site.open_session("codex-acp", repository="shop")
+    run(
+        site,
+        """for shell in 'bash -c' 'bash -lc' 'sh -lc'; do $shell 'tool && test $MODE = stored'; done
+        echo 'test -z "$MODE"' > ~/wrapper; bash ~/wrapper""",
+    )
