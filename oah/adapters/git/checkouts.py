@@ -16,7 +16,7 @@ from oah.adapters.git.mirrors import GitMirrors, format_url_rules
 from oah.adapters.git.remote import GitRemote, require_allowed
 from oah.adapters.git.support_files import VariableFiles
 from oah.adapters.git.transport import GitTransport
-from oah.adapters.git.user_config import configure_home, read_user_config
+from oah.adapters.git.user_config import configure_home, read_user_config, write_url_rules
 from oah.adapters.homes.layout import resolve_path
 from oah.adapters.homes.workdir.agent_user import AgentUser
 from oah.core.model.repository import GitRepository
@@ -51,8 +51,8 @@ class GitCheckouts:
         """Return both ends. Raises `repository_forbidden` if the URL is not allowed."""
         require_allowed(repository.url, self.allowed)
         top, home = resolve_path(place.cwd), resolve_path(place.home)
-        url_rules = format_url_rules(reads, _find_tmp(place), own_url=repository.url)
-        configure_home(home, read_user_config(self.search_path, Path("/")), self.user, url_rules=url_rules)
+        write_url_rules(home, format_url_rules(reads, _find_tmp(place), own_url=repository.url), self.user)
+        configure_home(home, read_user_config(self.search_path, Path("/")), self.user)
         remote = self._connect(session, repository, credential, progress, top=top, home=home, env=env, history=history)
         return remote.clone, remote
 

@@ -28,6 +28,7 @@ _FALLBACK_IDENTITY = b"""\
 \tpath = /etc/gitconfig
 \tpath = ~/.config/git/config
 """
+_URL_RULES = ".gitconfig-oah-urls"
 _GITCONFIG = b"[include]\n\tpath = ~/.gitconfig-oah\n" + _FALLBACK_IDENTITY
 
 
@@ -66,7 +67,17 @@ def format_config(settings: dict[str, str]) -> bytes:
     return os.fsencode("".join(f"[{section}]\n\t{key} = {value}\n" for section, _, key, value in entries))
 
 
-def configure_home(home: Path, config: UserGitConfig, user: AgentUser, *, url_rules: bytes = b"") -> None:
+def write_url_rules(home: Path, rules: bytes, user: AgentUser) -> None:
+    """Replace the settings that lead to a session's mirrors. The next `configure_home` includes them."""
+    with contextlib.suppress(OSError):
+        if rules:
+            user.make_directory(home)
+            _replace(home / _URL_RULES, rules, user)
+        else:
+            (home / _URL_RULES).unlink(missing_ok=True)
+
+
+def configure_home(home: Path, config: UserGitConfig, user: AgentUser) -> None:
     """Write the configuration into a session's home, with a fallback identity. The agent's own settings are kept."""
     settings = dict(config.settings)
     if user.uid is not None:  # The repository and its submodules may belong to the worker's user.
@@ -76,7 +87,9 @@ def configure_home(home: Path, config: UserGitConfig, user: AgentUser, *, url_ru
         if config.ignore_rules:
             settings["core.excludesFile"] = "~/.gitignore-oah"
             _replace(home / ".gitignore-oah", config.ignore_rules, user)
-        _replace(home / ".gitconfig-oah", format_config(settings) + url_rules, user)
+        if os.path.lexists(home / _URL_RULES):
+            settings["include.path"] = f"~/{_URL_RULES}"
+        _replace(home / ".gitconfig-oah", format_config(settings), user)
         if not os.path.lexists(home / ".gitconfig") or _has_content(home / ".gitconfig", _FALLBACK_IDENTITY):
             _replace(home / ".gitconfig", _GITCONFIG, user)
 

@@ -33,6 +33,8 @@ _MIN_HELD_BYTES = 4
 _MIN_CREDENTIAL_BYTES = 4
 """A line or fragment with less credential material would match other files of the same format by chance."""
 _MAX_ENCODED_BYTES = 4096
+_ZEROS = re.compile(rb".?-?0+|.{0,4}(?:MDAw)+.{0,4}")
+"""A run of zeros, also in base64. Each placeholder of the proxy ends with one, and so do many ordinary numbers."""
 _LINE = re.compile(rb"\S(?:[^\r\n]*\S)?")
 _FLAGGED = re.compile(rb"\x01+")
 _COLOUR = re.compile(rb"(\x1b\[[0-9;:]*[mK])")
@@ -75,8 +77,11 @@ class SecretMask:
                     exact.add(form)
         forms = exact | tokens
         self._short = [form for form in forms if len(form) < FRAGMENT_BYTES]
-        self._long = [form for form in exact - tokens if len(form) >= FRAGMENT_BYTES]
-        self._fragments = {fragment for token in tokens for fragment in _windows(token, FRAGMENT_BYTES)}
+        fragments = {fragment for token in tokens for fragment in _windows(token, FRAGMENT_BYTES)}
+        zeros = set(filter(_ZEROS.fullmatch, fragments))
+        whole = (exact - tokens) | {token for token in tokens if any(each in token for each in zeros)}
+        self._long = [form for form in whole if len(form) >= FRAGMENT_BYTES]
+        self._fragments = fragments - zeros
         self._words = {
             _words(window)[0]
             for form in (*tokens, *(form[:FRAGMENT_BYTES] for form in self._long))

@@ -17,6 +17,7 @@ from oah.core.model.record import record
 from oah.core.model.session import Session
 from oah.core.parsing.secret_mask import SecretMask
 from oah.core.policy.providers.proxy_routes import (
+    PROXY_HOST_VARIABLE,
     PROXY_URL_VARIABLE,
     RoutePlan,
     describe_provider,
@@ -114,6 +115,7 @@ class ProviderAccess:
                 **variables.env,
                 **grant.placeholders,
                 PROXY_URL_VARIABLE: url,
+                PROXY_HOST_VARIABLE: url.rpartition("/")[2],
                 **describe_provider(plan, provider, env),
                 **exempt_loopback(env),
             },

@@ -14,7 +14,7 @@ from oah.core.model.provider_rules import ProviderRules
 from oah.core.model.repository import Checkout, GitRepository
 from oah.core.model.step import StepKind, StepOutcome, StepReport
 from oah.core.parsing.secret_mask import SecretMask
-from oah.core.policy.providers.proxy_routes import PROXY_URL_VARIABLE
+from oah.core.policy.providers.proxy_routes import PROXY_HOST_VARIABLE
 from oah.core.policy.repositories.variables import is_forbidden
 from oah.errors import AgentError, LeaseError, OahError, Unavailable
 from oah.ports.agent import TurnRequest, TurnResult, TurnStatus
@@ -31,8 +31,6 @@ from oah.worker.execution.session_files import AttemptFiles
 from oah.worker.execution.turn_control import AttemptControl
 from oah.worker.state.session_network import SessionNetwork
 
-_PROXY_HOST_VARIABLE = "OAH_PROXY_HOST"
-"""The proxy's host and port, for a URL that has a user and a password."""
 
 
 def exchange_app_key(repository: GitRepository, forge: Forge, name: str, value: str) -> str:
@@ -65,16 +63,14 @@ class RepositoryTools:
 
     @property
     def session_variables(self) -> Mapping[str, str]:
-        env = self.access.env
-        url = env.get(PROXY_URL_VARIABLE)
-        return env if url is None else {**env, _PROXY_HOST_VARIABLE: url.rpartition("/")[2]}
+        return self.access.env
 
     def list_changing_variables(self) -> dict[str, str]:
         declared = self.access.session.env
         return {
             name: value
             for name, value in self.session_variables.items()
-            if name == _PROXY_HOST_VARIABLE
+            if name == PROXY_HOST_VARIABLE
             or not isinstance(declared.get(name, ""), str)
             or re.fullmatch(PLACEHOLDER_PATTERN, value)
         }

@@ -28,7 +28,7 @@ HAS_VARIABLES = 'test "$(tool) $MODE $FROM_SETUP $DSN" = "$PWD/.venv/bin/tool te
 
 
 def open_shop(open_site, text=FILE, **fields):
-    site = open_site({"oah-env.toml": text.encode(), "lock": b"1\n"})
+    site = open_site({"oah-env.toml": text.encode(), "lock": b"1\n", ".gitignore": b".venv\n"})
     site.client.set_secret("DB", "first-password")
     site.client.set_repository("shop", **site.repository(env={"PASSWORD": {"secret": "DB"}}, **fields))
     return site
@@ -122,7 +122,7 @@ def test_session_reads_current_copies_of_the_granted_repositories_and_has_the_te
     handbook = store_other(site, "handbook", files, team_skills=True)
     site.open_session(repository="shop")
     url, usual = f"ssh://127.0.0.1{protos}", f"https://127.0.0.1{protos}"
-    site.agent.will(f"""export GIT_SSH_COMMAND=false; cd; git clone -q {url} a; git clone -q {usual}.git b
+    site.agent.will(f"""export GIT_ALLOW_PROTOCOL=file; cd; git clone -q {url} a; git clone -q {usual}.git b
         test "$(git ls-remote --get-url {usual}-docs)" = {usual}-docs; test "$(cat .claude/skills/*/SKILL.md)" = old
         if git -C a push -q origin HEAD:refs/heads/mine; then exit 1; fi""")
     [warning] = site.run()["warnings"]
@@ -134,7 +134,10 @@ def test_session_reads_current_copies_of_the_granted_repositories_and_has_the_te
     git(handbook, "mv", "skills/old", "skills/new")
     git(handbook, "commit", "-qm", "Rename")
     site.client.set_repository("shop", **site.repository(reads=["protos"]))
-    run(site, "cd ~/b; git pull -q; git log | grep Second; test $(ls ~/.claude/skills) = new")
+    run(
+        site,
+        "export GIT_ALLOW_PROTOCOL=file; cd ~/b; git pull -q; git log | grep Second; test $(ls ~/.claude/skills) = new",
+    )
 
     site.client.set_repository("shop", **site.repository())
     run(site, f"test -z $(ls {site.agent.programs[0].spec.tmp}/.oah/repositories)")

@@ -1,5 +1,6 @@
 """Test the worker's proxy with a real store, between an HTTP client and a scripted provider."""
 
+import base64
 import gzip
 import json
 import os
@@ -111,6 +112,18 @@ def test_provider_gets_the_key_and_the_agent_a_placeholder(site):
     assert (f"http://{got.headers['host']}", got.headers["x-note"]) == (site.provider.url, attempt.env["KEY"])
     assert KEY not in repr(attempt.env)
     assert attempt.env["KEY"] not in attempt.assignment.mask.text(attempt.env["KEY"])
+
+
+@pytest.mark.parametrize(("kind", "has_links"), [("text/html", True), ("application/octet-stream", False)])
+def test_registry_gets_the_key_in_basic_authentication_and_its_links_lead_through_the_proxy(site, kind, has_links):
+    attempt, origin = site.begin(), site.provider.url
+    proxy, sent = attempt.env["OAH_PROXY_URL"], base64.b64encode(f"me:{KEY}".encode()).decode()
+    page = f"{origin}/a.whl {origin}1/b {sent}".encode()
+    site.provider.replies.append(Reply(body=[page[:9], page[9:]], headers={"content-type": kind}))
+    text = site.worker.http.get(f"{proxy}/simple/a/", auth=("me", attempt.env["KEY"])).text
+    assert site.provider.requests[0].headers["authorization"] == f"Basic {sent}"
+    assert text.startswith(f"{proxy if has_links else origin}/a.whl {origin}1/b ****")
+    assert site.worker.http.get(proxy, auth=("me", "guess")).status_code == 401
 
 
 def test_session_without_a_bound_secret_or_a_limit_starts_no_proxy(site):

@@ -13,6 +13,15 @@ from tests.support.separate_disks import fleet_with_separate_disks
 pytestmark = pytest.mark.timeout(900)
 
 AGENTS = ("claude-code-acp", "codex-acp")
+TEAM_FILES = {
+    "AGENTS.md": b"Prices are in euros.",
+    "skills/rounding/SKILL.md": b"---\nname: rounding\ndescription: Rounds a price.\n---\nRound up.\n",
+    "right-price": b"#!/bin/sh\necho 3\n",
+}
+ENVIRONMENT = """
+setup = ['[ -d ~/tools ] || git clone -q {url} ~/tools', 'chmod +x ~/tools/*', 'export PATH="$HOME/tools:$PATH"']
+check = "right-price | diff price -"
+"""
 
 
 @pytest.fixture(scope="module")
@@ -44,9 +53,10 @@ def test_agent_fixes_the_check_and_updates_the_pull_request_after_losing_its_wor
         assert (run["error"], run["check"]["status"]) == (None, "passed")
         return run
 
-    client, repo = fleet.client, gitea.create({"price": b"1\n"})
-    commands = {"setup": "mkdir -p node_modules; echo 3 > node_modules/price", "check": "diff price node_modules/price"}
-    client.set_repository("shop", repo.url, secret="GIT", **commands)
+    client, team = fleet.client, gitea.create(TEAM_FILES)
+    repo = gitea.create({"price": b"1\n", "oah-env.toml": ENVIRONMENT.format(url=team.url).encode()})
+    client.set_repository("team", team.url, secret="GIT", team_skills=True)
+    client.set_repository("shop", repo.url, secret="GIT", reads=["team"])
     with mock_model() as model:
         env = real_agents.environment(agent, model.url, tmp_path)
         session = client.create_session(agent, repository="shop", permissions="all", env=env)["id"]
@@ -54,7 +64,7 @@ def test_agent_fixes_the_check_and_updates_the_pull_request_after_losing_its_wor
             "Fix the price",
             shell("echo 2 > price"),
             "Changed.",
-            shell("echo 3 > price"),
+            shell("right-price > price"),
             "Fixed.",
             texts("Set the price to 3"),
         )
@@ -64,9 +74,10 @@ def test_agent_fixes_the_check_and_updates_the_pull_request_after_losing_its_wor
         fleet.kill(worker)
         shutil.move(fleet.data_dir.with_name(worker), fleet.data_dir.with_name(f"lost-{agent}"))
         fleet.restart(worker)
-        second = turn("Add a note", shell("cp price note"), "Added.", texts("Note the price"))
+        second = turn("Add a note", shell("right-price > note"), "Added.", texts("Note the price"))
         last_request = str([request for request in model.requests if request.tools][-1].body)
-        assert "1c1" in last_request and "OAH updates the origin/* branches" in last_request
+        told = ("1c1", "OAH updates the origin/* branches", "Prices are in euros", "Rounds a price")
+        assert [each for each in told if each not in last_request] == []
     assert (client.attempts(second["id"])[-1]["agent"], second["file_warnings"]) == ("resumed", [])
     assert [(each["title"], each["html_url"]) for each in repo.pull_requests()] == [
         ("PR: Note the price", second["publication"]["pull_request_url"])

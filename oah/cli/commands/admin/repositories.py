@@ -129,7 +129,7 @@ def add(
         },
     }
     # This also reports after a refused watch, because the repository has been replaced by then.
-    click.get_current_context().call_on_close(_track_removals(connection, name, fields["workspace"]))
+    click.get_current_context().call_on_close(_track_removals(connection, name, fields["workspace"], as_json=as_json))
     stored = connection.client.set_repository(name, url, **omit_unset(**fields, known_hosts=hosts))
     if not as_json:
         click.echo(f"{name} is stored; use it with: oah exec --repo {name} 'PROMPT'")
@@ -146,7 +146,7 @@ def add(
         _print_watch(watched, connection.url)
 
 
-def _track_removals(connection: Connection, name: str, workspace: str | None) -> Callable[[], None]:
+def _track_removals(connection: Connection, name: str, workspace: str | None, *, as_json: bool) -> Callable[[], None]:
     """Return a function that prints the values that the repository and its watch have lost since this call."""
     from oah.cli.repository_entries import RepositoryEntries
     from oah.core.policy.repositories.manifest import list_removals
@@ -159,9 +159,9 @@ def _track_removals(connection: Connection, name: str, workspace: str | None) ->
         with suppress(OahError):  # The command reports its own error.
             removals = [] if before is None else list_removals(before, entries.read(name))
         if removals:
-            click.echo(f"removed from {name} (`oah repo set` keeps the options that you do not name):", err=True)
+            click.echo(f"removed from {name} (`oah repo set` keeps the options that you do not name):", err=as_json)
         for removal in removals:
-            click.echo(f"  {removal.format()[0]}", err=True)
+            click.echo(f"  {removal.format()[0]}", err=as_json)
 
     return report
 

@@ -18,7 +18,7 @@ from oah.errors import InvalidRequest
 
 
 class ResumeTable(Schema):
-    """How a new process [continues the conversation](../how-to/keep-conversations.md) with the ID `{ref}`."""
+    """How a new process [continues the conversation](../explanation/homes.md) with the ID `{ref}`."""
 
     argv: SomeStrings
     """Arguments that resume it."""

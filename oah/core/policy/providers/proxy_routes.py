@@ -14,6 +14,8 @@ from oah.core.policy.isolation import egress
 from oah.core.policy.providers.resolution import ORIGIN_VARIABLE, Provider
 from oah.errors import AgentError, InvalidRequest
 
+PROXY_HOST_VARIABLE = "OAH_PROXY_HOST"
+"""Holds the host and port of the proxy, for a URL that has a user and a password."""
 PROXY_URL_VARIABLE = "OAH_PROXY_URL"
 _PROXY_VARIABLES = frozenset({"HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY"})
 _NEVER_AN_ORIGIN = (egress.AddressRange.LINK_LOCAL, egress.AddressRange.UNSPECIFIED, egress.AddressRange.MULTICAST)

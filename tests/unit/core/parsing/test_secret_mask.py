@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 from oah.adapters.agents.terminal.secret_filter import compile_prefilter
 from oah.core.parsing.patch_scan import patch_contains_secret
 from oah.core.parsing.secret_mask import RUN_KEY_MASK, MaskedStream, SecretMask
+from oah.ports.proxy import format_placeholder
 from tests.support.git_repos import create_repository, git
 
 TOKEN = "sk-Zq81mVx07LbT4cRw9HyK2dNf6PgJ3sAe5UoX"
@@ -140,3 +141,10 @@ def test_secret_that_is_drawn_in_pieces_is_masked(size):
     shown = [masked.feed_text(frame[:4]) + masked.feed_text(frame[4:]) for frame in frames]
     assert all(frame.endswith(spinner) for frame in shown)
     assert "".join(frame.partition("H")[2].removesuffix(spinner) for frame in shown)[7:] == "*" * (len(TOKEN) - 7)
+
+
+def test_zeros_at_the_end_of_a_placeholder_are_no_secret_on_their_own():
+    placeholder = format_placeholder("0123456789abcdef" * 2)
+    mask, zeros = SecretMask([placeholder]), b"id-" + b"0" * 40
+    assert not any(mask.found_in(each) for each in (zeros, base64.b64encode(zeros)))
+    assert mask.text(placeholder) == "*" * len(placeholder)

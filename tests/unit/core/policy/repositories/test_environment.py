@@ -2,7 +2,7 @@
 
 import pytest
 
-from oah.adapters.agents.profiles import read_catalogue
+from oah.adapters.agents.profiles import load_profiles
 from oah.core.dialogue.config.profile import build_provider_rules
 from oah.core.model.repository import GitRepository
 from oah.core.policy.repositories import variables
@@ -124,7 +124,7 @@ def test_only_an_allowed_base_supplies_the_file(definition, base, ref):
     ],
 )
 def test_repository_cannot_set_the_agents_own_variables(profile, name, session, is_forbidden):
-    assert variables.is_forbidden(name, build_provider_rules(read_catalogue()[profile]), session) == is_forbidden
+    assert variables.is_forbidden(name, build_provider_rules(load_profiles()[profile]), session) == is_forbidden
 
 
 def test_exports_follow_the_paths_and_secrets_of_another_session():
