@@ -143,6 +143,11 @@ class AttemptAgent:
         self._conversation = assignment.started.session.session_ref
 
     @property
+    def has_started(self) -> bool:
+        """Whether any process has taken the run."""
+        return bool(self.kind)
+
+    @property
     def process(self) -> Agent:
         """The latest process."""
         assert self._process is not None  # an agent has started
@@ -171,7 +176,7 @@ class AttemptAgent:
     @property
     def session_ref(self) -> str | None:
         """The program's ID of the conversation."""
-        return (self.process.resume_info.session_ref if self.kind else None) or self._conversation
+        return (self.process.resume_info.session_ref if self.has_started else None) or self._conversation
 
     @property
     def open_turn(self) -> OpenTurn | None:
@@ -232,7 +237,7 @@ class AttemptAgent:
 
     def _launch(self, open_process: Callable[[str | None], Agent], home: PreparedHome | None) -> None:
         # An earlier process of this attempt has already begun the conversation that replaces a lost one.
-        fresh_because = None if home is None or self.kind else home.lost
+        fresh_because = None if home is None or self.has_started else home.lost
         try:
             self._process = open_process(fresh_because)
         except AgentError as error:
@@ -316,7 +321,7 @@ class AttemptAgent:
         """Close the attempt's recording, and combine the run's result with the facts about its agent."""
         code = result.error_code
         error = None if code is None else RunError(code, result.error_message or code)
-        if not self.kind:
+        if not self.has_started:
             return Outcome(RunStatus(result.status), error=error, agent="")
         info = self.process.resume_info
         is_warm = self.kind == AgentKind.WARM

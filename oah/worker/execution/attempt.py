@@ -2,7 +2,7 @@
 
 A phase returns its result, or raises to end the attempt early. A new phase belongs in `_run_phases`: above the loop if
 it prepares the agent, or as a case of the loop if it depends on a turn. `oah.core.policy.runs.attempt` orders those
-cases.
+cases. A phase uses `AttemptControl.store`, which waits out an outage of the database.
 
 Other threads only request a stop, with `Assignment.stop`. That closes a working agent at once. Git and the repository's
 commands poll the request. The attempt then leaves through `_exit`:
@@ -210,7 +210,7 @@ class Attempt:
             self._report,
             warm_home=self._agent.warm_home,
             source=self._services.repositories.open_source(self._control),
-            outlast_outage=self._control.outlast_outage,
+            waiting_store=self._control.store.conversations,
         )
 
     def _open_repository(self) -> AttemptRepository | None:
@@ -260,7 +260,7 @@ class Attempt:
             self._files,
             has_model=self._profile.has_model,
             warn=self._report.warn,
-            outlast_outage=self._control.outlast_outage,
+            runs=self._control.store.runs,
         )
         return turn if self._repository is None else self._repository.extend_input(turn)
 
@@ -468,7 +468,7 @@ class Attempt:
         if self._files is None:
             return self._services.keeps_warm_agents
         # Until the agent has taken the run, it is not known to have the files and secrets of this attempt.
-        if not (self._agent.kind and self._services.keeps_warm_agents):
+        if not (self._agent.has_started and self._services.keeps_warm_agents):
             return False
         return not self._services.needs_disk_space(self._assignment.fence.session_id)
 
@@ -477,7 +477,7 @@ class Attempt:
         assignment = self._assignment
         seconds = self._services.clock.monotonic() - self._advanced_at
         if self._files is not None:
-            outcome = self._files.finish(outcome, self._agent.session_ref, were_used=bool(self._agent.kind))
+            outcome = self._files.finish(outcome, self._agent.session_ref, were_used=self._agent.has_started)
         workflow = None if self._repository is None else self._repository.workflow
         # An agent that was closed may have written files since the last step.
         if workflow is not None and stays_warm and outcome.status is RunStatus.COMPLETED:
@@ -497,7 +497,7 @@ class Attempt:
         Returns the key of the checkpoint, or an empty text if none was recorded.
         """
         has_work = self._assignment.is_stopped() or self._inbox.replies
-        if self._files is not None and self._agent.kind and has_work:
+        if self._files is not None and self._agent.has_started and has_work:
             return self._files.save_interrupted(self._agent.session_ref)
         return ""
 

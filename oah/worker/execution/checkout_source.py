@@ -8,8 +8,7 @@ from pathlib import Path
 from oah.core.model.repository import GitRepository
 from oah.errors import AgentError
 from oah.ports.homes import CheckoutSource
-from oah.ports.secrets import Secrets, require_secret
-from oah.ports.store.repositories import RepositoryStore
+from oah.ports.secrets import require_secret
 from oah.services.repositories.definitions import read_repository
 from oah.worker.context import RepositoryAdapters
 from oah.worker.execution.repository_tools import exchange_app_key
@@ -21,8 +20,6 @@ class AttemptCheckoutSource:
     """Implements `CheckoutSource` and `Progress`. It reads the repository's definition and secret only when used."""
 
     adapters: RepositoryAdapters
-    store: RepositoryStore
-    secrets: Secrets
     control: AttemptControl
 
     def clone(self, into: Path, commit: str | None) -> None:
@@ -40,7 +37,7 @@ class AttemptCheckoutSource:
 
     def _open(self) -> CheckoutSource:
         session = self.control.access.session
-        repository = self.control.outlast_outage(lambda: read_repository(self.store, session))
+        repository = read_repository(self.control.store.repositories, session)
         if repository is None:
             raise AgentError("the session has no repository", code="repository_failed")
         return self.adapters.checkouts.open_source(session, repository, lambda: self._read_credential(repository), self)
@@ -49,5 +46,5 @@ class AttemptCheckoutSource:
         name, workspace_id = repository.secret, self.control.access.session.workspace_id
         if not name:
             return None
-        value = self.control.outlast_outage(lambda: require_secret(self.secrets, name, workspace_id))
+        value = require_secret(self.control.secrets, name, workspace_id)
         return exchange_app_key(repository, self.adapters.forge, name, value)

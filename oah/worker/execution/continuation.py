@@ -24,7 +24,6 @@ log = logging.getLogger(__name__)
 class Continuations:
     """Writes the notice that continues a turn, and records where the attempt took it up."""
 
-    runs: RunStore
     conversations: ConversationStore
 
     def choose_input(
@@ -35,7 +34,7 @@ class Continuations:
         *,
         has_model: bool,
         warn: Callable[[str], None],
-        outlast_outage: Callable[[Callable[[], Sequence[Step]]], Sequence[Step]],
+        runs: RunStore,
     ) -> Prompt | Continue:
         """Return a notice if the open turn is this run's and the files match it, or else the run's prompt."""
         run = assignment.started.run
@@ -45,9 +44,9 @@ class Continuations:
             if policy.is_asked_to_continue(run):
                 warn("the agent could not continue the earlier turn, so it got the run's input again")
             if has_model and policy.follows_manual_requeue(run) and not run.allows_command:
-                return Prompt(policy.add_repeat_notice(run.input, outlast_outage(lambda: self._read_steps(assignment))))
+                return Prompt(policy.add_repeat_notice(run.input, self._read_steps(runs, assignment)))
             return Prompt(run.input)
-        steps = outlast_outage(lambda: self._read_steps(assignment))
+        steps = self._read_steps(runs, assignment)
         continuation = policy.plan_continuation(open_turn, restored, steps)
         answer = find_answer(steps, run.attempt)
         checkpoint = None if restored is None else home.state.snapshot
@@ -70,9 +69,9 @@ class Continuations:
             log.warning("run %s: cannot record where the attempt continued: %s", run.id, error)
         return Continue(notice, approval=None if answer is None or home.cwd_is_older else answer.approval)
 
-    def _read_steps(self, assignment: Assignment) -> Sequence[Step]:
+    def _read_steps(self, runs: RunStore, assignment: Assignment) -> Sequence[Step]:
         try:
-            return self.runs.list_steps(assignment.fence.run_id)
+            return runs.list_steps(assignment.fence.run_id)
         except Unavailable:
             raise
         except OahError as error:

@@ -89,13 +89,11 @@ class AttemptExecutor:
             ),
             repositories=Repositories(
                 adapters=context.repositories,
-                store=store,
-                secrets=context.secrets,
                 launcher=launcher,
                 telemetry=context.telemetry,
             ),
             launcher=launcher,
-            continuations=Continuations(store.runs, store.conversations),
+            continuations=Continuations(store.conversations),
             messages=MessageDeliverer(store.agent_messages, context.telemetry, context.message_attempts, on_events),
             turns=TurnRunner(
                 answer_rules=context.answer_rules,
@@ -144,6 +142,8 @@ class AttemptExecutor:
             lease,
             self._settler,
             context.clock,
+            store=context.store,
+            secrets=context.secrets,
             output_limit=context.rules.output_bytes,
             refresh_deadlines=self._refresh_deadlines,
         )

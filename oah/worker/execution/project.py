@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
+from typing import TypeVar
 
 from oah.core.model.repository import GitRepository
 from oah.core.policy.repositories.environment import describe_situation
@@ -20,6 +21,7 @@ from oah.worker.execution.agent_launcher import ProjectLaunch
 from oah.worker.execution.endings import describe_error
 from oah.worker.execution.repository_tools import RepositoryTools
 
+T = TypeVar("T")
 MIRROR_FAILURES = "oah_repository_mirror_failures_total"
 
 
@@ -42,6 +44,7 @@ class AttemptProject:
         self._tools = tools
         self._profile = profile
         self._telemetry = telemetry
+        self._has_failed = False
         self._readable: list[str] = []
         self._team_instructions: list[str] = []
 
@@ -54,12 +57,12 @@ class AttemptProject:
             self._report_failure(name, "no repository has that name")
         for each in grants.reads:
             with self._copying(each):
-                retry(tools, partial(self._mirrors.update, each, partial(tools.credential_of, each)))
+                self._try(partial(self._mirrors.update, each, partial(tools.credential_of, each)))
                 self._readable.append(each.url)
         for each in teams:
             with self._copying(each):
                 update = partial(self._mirrors.update_team, each, partial(tools.credential_of, each))
-                self._team_instructions.append(retry(tools, update))
+                self._team_instructions.append(self._try(update))
 
     def plan_launch(self, workflow: RepositoryWorkflow) -> ProjectLaunch:
         """Write the files that the agent's next start needs, and return its additions. Raises AgentError."""
@@ -97,12 +100,17 @@ class AttemptProject:
             return variables | {"PATH": f"{old_path}:{new_path}"}
         return variables
 
+    def _try(self, update: Callable[[], T]) -> T:
+        """Retry until one repository has failed. Waiting for each would multiply the delay of a forge's outage."""
+        return update() if self._has_failed else retry(self._tools, update)
+
     @contextlib.contextmanager
     def _copying(self, repository: GitRepository) -> Iterator[None]:
         try:
             with self._tools.step("mirror", repository.url):
                 yield
         except AgentError as error:
+            self._has_failed = True
             self._report_failure(repository.name, describe_error(error))
 
     def _report_failure(self, name: str | None, problem: str) -> None:

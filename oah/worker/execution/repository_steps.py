@@ -23,8 +23,6 @@ from oah.errors import AgentError, LeaseError, OahError
 from oah.ports.agent import TurnResult, TurnStatus
 from oah.ports.homes import CheckoutSource
 from oah.ports.repositories import Clone, SetupCache
-from oah.ports.secrets import Secrets
-from oah.ports.store.protocol import Store
 from oah.ports.telemetry import Telemetry
 from oah.services.repositories.continuation import resolve_pull_request
 from oah.services.repositories.definitions import read_grants, read_repository
@@ -52,8 +50,6 @@ class Repositories:
     """Connects attempts to the repository workflow."""
 
     adapters: RepositoryAdapters | None
-    store: Store
-    secrets: Secrets
     launcher: AgentLauncher
     telemetry: Telemetry
 
@@ -64,7 +60,7 @@ class Repositories:
         """Return the source that replaces a damaged base of the session's repository. Nothing is contacted yet."""
         if self.adapters is None or control.access.session.repository is None:
             return None
-        return AttemptCheckoutSource(self.adapters, self.store.repositories, self.secrets, control)
+        return AttemptCheckoutSource(self.adapters, control)
 
     def open(
         self,
@@ -77,7 +73,7 @@ class Repositories:
         """Return the session's repository, if it has one. Raises AgentError, LeaseError or StepFailed."""
         access = control.access
         adapters = self.adapters
-        repository = control.outlast_outage(lambda: read_repository(self.store.repositories, access.session))
+        repository = read_repository(control.store.repositories, access.session)
         if repository is None:
             return None
         if adapters is None:
@@ -91,8 +87,6 @@ class Repositories:
         tools = RepositoryTools(
             repository=repository,
             adapters=adapters,
-            store=self.store.repositories,
-            secrets=self.secrets,
             provider=profile.provider,
             launcher=self.launcher,
             files=files,
@@ -104,7 +98,7 @@ class Repositories:
         repository, checkout = resolve_pull_request(repository, session.checkout, adapters.forge, tools)
         session = replace(session, checkout=checkout)
         history = partial(files.copy_history, repository.url)
-        grants = control.outlast_outage(partial(read_grants, self.store.repositories, session.workspace_id, repository))
+        grants = read_grants(control.store.repositories, session.workspace_id, repository)
         clone, remote = adapters.checkouts.open(
             session, files.home, repository, tools.credential, tools, access.env, history, grants.reads
         )
@@ -114,7 +108,7 @@ class Repositories:
         open_cache = None
         shares = False
         if is_new and not clone.exists():
-            shares = clone.is_vacant() and control.outlast_outage(self.store.retention.shares_bases)
+            shares = clone.is_vacant() and control.store.retention.shares_bases()
             networks = access.networks
             hosts = None if networks is None else networks.setup_hosts
             proxy_url = access.env.get(PROXY_URL_VARIABLE) if networks is None else networks.setup.proxy.url
@@ -144,9 +138,7 @@ class Repositories:
         project = AttemptProject(
             grants, mirrors=mirrors, shell=shell, tools=tools, profile=profile, telemetry=self.telemetry
         )
-        return AttemptRepository(
-            workflow, clone, open_cache, project, tools, self.store, profile, shares_checkout=shares
-        )
+        return AttemptRepository(workflow, clone, open_cache, project, tools, profile, shares_checkout=shares)
 
 
 class AttemptRepository:
@@ -162,7 +154,6 @@ class AttemptRepository:
         open_cache: Callable[[GitRepository], SetupCache | None] | None,
         project: AttemptProject,
         tools: RepositoryTools,
-        store: Store,
         profile: ProfileRules,
         *,
         shares_checkout: bool,
@@ -173,7 +164,8 @@ class AttemptRepository:
         self._open_cache = open_cache
         self._project = project
         self._tools = tools
-        self._store = store
+        self._files = tools.files
+        self._store = tools.control.store
         self._profile = profile
         self._lacks_directories = bool(tools.files.home.omitted)
         self._started = tools.control.assignment.started
@@ -201,16 +193,15 @@ class AttemptRepository:
 
     def check_out(self) -> TurnResult | None:
         """Clone or update the repository. Return the result of the turn if an earlier attempt has finished it."""
-        outlast_outage = self._tools.control.outlast_outage
         finished = self.workflow.check_out(
-            omitted=self._tools.files.home.omitted,
+            omitted=self._files.home.omitted,
             requeues=self._requeues,
             # Writing an upload again would undo the finished turn's edits of that file.
-            may_resume=not outlast_outage(self._lacks_uploads),
-            mid_turn=outlast_outage(self._is_mid_turn),
+            may_resume=not self._lacks_uploads(),
+            mid_turn=self._is_mid_turn(),
             complete_files=self._complete_files,
         )
-        if self._shares_checkout and self._tools.files.share_checkout(self.workflow.repository.url):
+        if self._shares_checkout and self._files.share_checkout(self.workflow.repository.url):
             self._clone.refresh_index()
         if finished is None:
             return None
@@ -238,16 +229,16 @@ class AttemptRepository:
     def _complete_files(self) -> None:
         """Copy the other repositories, and run the setup that replaces a damaged base if the files await one."""
         self._project.copy_repositories()
-        files, outlast_outage = self._tools.files, self._tools.control.outlast_outage
+        files = self._files
         if not files.home.awaits_setup:
             return
         try:
             self.workflow.try_setup(None, force=True)
         except AgentError as error:
             if error.code == "setup_failed":
-                files.finish_setup(error.message, outlast_outage)
+                files.finish_setup(error.message, self._store.conversations)
             raise
-        files.finish_setup(self.workflow.setup_failure, outlast_outage)
+        files.finish_setup(self.workflow.setup_failure, self._store.conversations)
         self._lacks_directories = False
 
     def extend_input(self, turn: Prompt | Continue) -> Prompt | Continue:
@@ -258,12 +249,12 @@ class AttemptRepository:
         return turn
 
     def _lacks_uploads(self) -> bool:
-        storage_id = self._tools.files.home.state.place
+        storage_id = self._files.home.state.place
         return self._session.has_uploads and bool(self._store.uploads.missing_from(self._session.id, storage_id))
 
     def _is_mid_turn(self) -> bool:
         """Return whether the files are as this run's interrupted turn left them."""
-        files = self._tools.files
+        files = self._files
         if self._run.attempt == 1 or files.home.cwd_is_older or not files.can_continue_turns:
             return False
         if files.restored_position is not None:
@@ -371,5 +362,5 @@ class AttemptRepository:
         session = self._session
         if session.title:
             return session.title
-        overviews = self._tools.control.outlast_outage(lambda: self._store.sessions.get_overviews([session.id]))
+        overviews = self._store.sessions.get_overviews([session.id])
         return overviews[session.id].first_prompt or self._run.input

@@ -20,8 +20,7 @@ from oah.errors import AgentError, LeaseError, OahError, Unavailable
 from oah.ports.agent import TurnRequest, TurnResult, TurnStatus
 from oah.ports.proxy import PLACEHOLDER_PATTERN
 from oah.ports.repositories import Forge
-from oah.ports.secrets import Secrets, require_secret
-from oah.ports.store.repositories import RepositoryStore
+from oah.ports.secrets import require_secret
 from oah.worker.context import RepositoryAdapters
 from oah.worker.execution.access import Access
 from oah.worker.execution.agent_launcher import NO_ATTEMPT, AgentLauncher, AttemptAgent
@@ -30,7 +29,6 @@ from oah.worker.execution.reporter import AttemptReport
 from oah.worker.execution.session_files import AttemptFiles
 from oah.worker.execution.turn_control import AttemptControl
 from oah.worker.state.session_network import SessionNetwork
-
 
 
 def exchange_app_key(repository: GitRepository, forge: Forge, name: str, value: str) -> str:
@@ -46,8 +44,6 @@ class RepositoryTools:
 
     repository: GitRepository
     adapters: RepositoryAdapters
-    store: RepositoryStore
-    secrets: Secrets
     provider: ProviderRules | None
     launcher: AgentLauncher
     files: AttemptFiles
@@ -156,7 +152,7 @@ class RepositoryTools:
         return not self.control.is_cancelled() and bool(self.control.budget.find_exceeded() or self.control.overdue())
 
     def save(self, checkout: Checkout) -> None:
-        if not self.control.outlast_outage(lambda: self.store.record_checkout(self.access.fence, checkout)):
+        if not self.control.store.repositories.record_checkout(self.access.fence, checkout):
             raise LeaseError("the attempt no longer owns its session")
 
     def save_files(self) -> None:
@@ -174,8 +170,7 @@ class RepositoryTools:
         return exchange_app_key(self.repository, self.adapters.forge, name, self._read_secret(name))
 
     def _read_secret(self, name: str) -> str:
-        workspace_id = self.access.session.workspace_id
-        return self.control.outlast_outage(lambda: require_secret(self.secrets, name, workspace_id))
+        return require_secret(self.control.secrets, name, self.access.session.workspace_id)
 
     def find_secret(self, content: Iterable[bytes]) -> str | None:
         env = self.access.env

@@ -53,7 +53,7 @@ class SessionHomes:
         *,
         warm_home: PreparedHome | None,
         source: CheckoutSource | None,
-        outlast_outage: Callable[[Callable[[], object]], object],
+        waiting_store: ConversationStore,
     ) -> AttemptFiles:
         """Return the warm agent's directories, or else prepare them for a new agent.
 
@@ -70,7 +70,7 @@ class SessionHomes:
             raise
         # Record the warnings now, because a later attempt on this host could no longer detect their cause.
         if home.warnings:
-            outlast_outage(lambda: self.conversations.record_files(assignment.fence, home.state, home.warnings))
+            waiting_store.record_files(assignment.fence, home.state, home.warnings)
         position = None
         if is_checkpoint_key(home.state.snapshot):
             position = self.homes.resume(home, session, rules, turn_key(assignment.started.run))
@@ -129,7 +129,7 @@ class AttemptFiles:
             self._homes.keep_restored(self.home, self.session, self._rules)
             self.home = replace(self.home, restored=False)
 
-    def finish_setup(self, failure: str | None, outlast_outage: Callable[[Callable[[], object]], object]) -> None:
+    def finish_setup(self, failure: str | None, waiting_store: ConversationStore) -> None:
         """End the setup that replaces a damaged base. Raises the errors of `SessionHomes.restore`."""
         try:
             home = self._homes.finish_setup(self.home, self.session, self._rules, failure=failure)
@@ -138,7 +138,7 @@ class AttemptFiles:
                 _hold(self._conversations, self._fence, self.home.state, error.message)
             raise
         if home.warnings != self.home.warnings:
-            outlast_outage(lambda: self._conversations.record_files(self._fence, home.state, home.warnings))
+            waiting_store.record_files(self._fence, home.state, home.warnings)
         self.home = home
 
     def share_checkout(self, url: str) -> bool:

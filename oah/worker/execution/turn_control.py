@@ -19,12 +19,14 @@ from oah.core.policy.runs.step_tracker import StepTracker, select_step_timeout
 from oah.errors import InDoubt, Unavailable
 from oah.ports.agent import TurnStatus
 from oah.ports.clock import Clock
-from oah.ports.store.protocol import OutputChunk
+from oah.ports.secrets import Secrets
+from oah.ports.store.protocol import OutputChunk, Store
 from oah.worker.dispatch.settler import Settler
 from oah.worker.execution.access import Access
 from oah.worker.execution.endings import StepFailed
 from oah.worker.execution.secrets import mask_question
 from oah.worker.execution.time_budget import TimeBudget
+from oah.worker.execution.waiting_port import make_waiting
 from oah.worker.state.assignments import Assignment, AutoAnswer
 from oah.worker.state.lease_table import LeaseEntry
 
@@ -39,6 +41,10 @@ class AttemptControl:
 
     A stop request closes only the agent, so a command sees it as a cancel. A command sends no model requests, so a
     usage limit does not stop it.
+
+    Attributes:
+        store: The store for the attempt's phases. Each call waits out an outage, and may raise StepFailed.
+        secrets: The same for secrets.
     """
 
     def __init__(
@@ -48,11 +54,15 @@ class AttemptControl:
         settler: Settler,
         clock: Clock,
         *,
+        store: Store,
+        secrets: Secrets,
         output_limit: int,
         refresh_deadlines: Callable[[], None],
     ) -> None:
         self.assignment = assignment
         self.lease = lease
+        self.store = make_waiting(store, self.outlast_outage)
+        self.secrets = make_waiting(secrets, self.outlast_outage)
         self.budget = TimeBudget(assignment, clock)
         self.access = Access(assignment.started.session, assignment.fence)
         """The latest result of the access phase."""
@@ -90,7 +100,7 @@ class AttemptControl:
             threading.Event().wait(_POLL_SECONDS)
 
     def outlast_outage(self, operation: Callable[[], T]) -> T:
-        """Repeat a database operation until it succeeds. Raises StepFailed.
+        """Repeat an operation until the database answers. A single call can use `store` instead. Raises StepFailed.
 
         Ending the attempt would need the database too, and would lose an approval, which only one attempt may use.
         """

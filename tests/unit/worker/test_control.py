@@ -37,7 +37,14 @@ class ControlHarness:
         parts = context(ScriptedStore(), Scripted(), clock=self.clock)
         settler = build(Settler, parts, self.table, None)
         self.control = AttemptControl(
-            assignment, self.entry, settler, self.clock, output_limit=100, refresh_deadlines=self.refresh_deadlines
+            assignment,
+            self.entry,
+            settler,
+            self.clock,
+            store=None,
+            secrets=None,
+            output_limit=100,
+            refresh_deadlines=self.refresh_deadlines,
         )
 
     def refresh_deadlines(self) -> None:

@@ -1,0 +1,27 @@
+"""Wrap a store so that each of its calls waits out an outage of the database."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any, TypeVar, cast
+
+_Port = TypeVar("_Port")
+Outlast = Callable[[Callable[[], Any]], Any]
+
+
+def make_waiting(port: _Port, outlast: Outlast) -> _Port:
+    """Return a port whose methods run through `outlast`, as do those of the repositories that it holds."""
+    return cast(_Port, _WaitingPort(port, outlast))
+
+
+class _WaitingPort:
+    def __init__(self, port: object, outlast: Outlast) -> None:
+        self._port = port
+        self._outlast = outlast
+
+    def __getattr__(self, name: str) -> object:
+        member = getattr(self._port, name)
+        if not callable(member):
+            return _WaitingPort(member, self._outlast)
+        return lambda *arguments, **options: self._outlast(partial(member, *arguments, **options))
