@@ -144,5 +144,5 @@ def test_show_names_each_values_source_and_a_session_gets_those_values(api, forg
     session = client.create_session("shell", repository="shop", env={"DB": "mine"})
     assert api.store.sessions.get_session(session["id"], None).env == {"MODE": "test", "TEAM": "a", "DB": "mine"}
     for fields in ({"reads": ["shop"]}, {"environment_branches": ["*"]}, {"environment_file": "secret = 'GIT'"}):
-        with pytest.raises(RequestError, match="stored repository|cannot set secret"):
+        with pytest.raises(RequestError, match=r"stored repository|cannot set secret"):
             client.create_session("shell", repository={"name": "shop", **fields})
