@@ -52,6 +52,9 @@ def parse_environment_file(name: str, text: str) -> EnvironmentFile:
             raise file.refuse([key], f"this file cannot set {key}", _STORED_ONLY)
     refuse_fields_among_variables(file, (), file.data.get("env"), fields)
     spec = validate_table(_FileSpec, file.data, file, (), remedy=f"the file's fields are {', '.join(fields)}")
+    for key, command in (("setup", spec.setup), ("check", spec.check)):
+        if "\u00a0" in (command or ""):  # A shell would take it for part of a word.
+            raise file.refuse([key], f"{key} has a no-break space", "replace it with an ordinary space")
     paths = (*((key,) for key in file.data), *(("env", key) for key in spec.env))
     return EnvironmentFile(
         setup=spec.setup and spec.setup.strip(),

@@ -52,6 +52,7 @@ def test_file_is_read_as_editors_save_it(encoding, ending):
         ("check = \u201cmake\u201d".encode(), "Invalid value", "typographic"),
         (b'check = "grep \\d"', "", "single quotes"),
         (b'check = "caf\xe9"', "not valid UTF-8", "save the file"),
+        ('check = "make\u00a0test"'.encode(), "no-break space", "ordinary space"),
         (b"check = 1", "check: ", "fields are"),
         (b'setup_inputs = [\n"a",\n"../b"]', "below the top", "fields are"),
         (b'reads = ["https://a.test/b"]', "not its URL", "fields are"),
