@@ -208,7 +208,7 @@ class DirectoryHomes:
 
     def save(self, place: PreparedHome, session: Session, rules: HomeRules) -> SessionHome:
         """See ports.homes.Homes."""
-        state = place.state
+        state = replace(place.state, pending_warnings=())  # An agent has had the files, and its run the warnings.
         if session.cwd is not None and rules.mode is not HomeMode.ARCHIVED:  # it can neither move nor be forked
             return replace(state, snapshot=None, archive=None, unsaved=False)
         trees = SessionTrees(self._directories, self._blobs, session, rules)

@@ -217,7 +217,7 @@ class AttemptFiles:
             outcome = replace(outcome, agent_reason=outcome.agent_reason or "home_lost")
         if not were_used:
             return replace(outcome, report=replace(outcome.report, file_warnings=warnings))
-        saved = replace(self._take_snapshot(outcome.session_ref or session_ref), pending_warnings=())
+        saved = self._take_snapshot(outcome.session_ref or session_ref)
         warnings += self._list_added_warnings(saved)
         report = replace(outcome.report, snapshot=None if saved.unsaved else saved.snapshot, file_warnings=warnings)
         changed = saved != self.session.home or self._is_reported_unsaved
