@@ -21,6 +21,7 @@ from oah.adapters.git.summary import parse_summary
 from oah.adapters.homes.workdir.agent_user import AgentUser
 from oah.core.policy.repositories.change_texts import ChangeSummary
 from oah.core.policy.repositories.publishing import REVIEW_FILE
+from oah.core.policy.storage.bases import LOSS_NOTE
 from oah.core.policy.storage.snapshots import REBUILDABLE_NAMES
 from oah.errors import AgentError
 from oah.ports.repositories import CloneState
@@ -31,6 +32,8 @@ _DESCRIPTION_NOTE = ".git/oah-describing"
 _COMMAND_NOTE = ".git/oah-command"
 _SETUP_DONE = ".git/oah-setup-done"
 _SETUP_ONCE = ".git/oah-setup-once"
+_EXPORTS = ".git/info/oah-exports"
+"""The setup cache saves this directory of `.git`."""
 _MESSAGE = ".git/oah-message"
 _READ_HISTORY = "g for-each-ref; g rev-parse HEAD --symbolic-full-name HEAD; g ls-files -sv; ls .git/modules 2>&1 || :"
 
@@ -62,6 +65,18 @@ class GitClone:
     def is_vacant(self) -> bool:
         """Return whether the directory is missing or empty, so that a new clone has only the server's files."""
         return not (self.top.is_dir() and any(self.top.iterdir()))
+
+    def read_losses(self) -> list[str] | None:
+        """Return the paths that a restore could not supply, if it has also left the history incomplete."""
+        if not os.path.lexists(self.top / LOSS_NOTE):
+            return None
+        with contextlib.suppress(ValueError, TypeError):  # The agent can write the note.
+            return list(map(str, json.loads(self._read(LOSS_NOTE))))
+        return []
+
+    def forget_losses(self) -> None:
+        """Record that the history is complete again."""
+        self.shell('rm -f "$1"', LOSS_NOTE)
 
     def adopt(self) -> str:
         """Give a clone that a fork inherited this session's branch, and return its base commit."""
@@ -113,6 +128,14 @@ class GitClone:
             self.shell('[ ! -e "$1" ] || mv -f "$1" "$2"', _SETUP_DONE, _SETUP_ONCE)
         else:
             self._write(_SETUP_DONE, key)
+
+    def write_exports(self, text: str) -> None:
+        """Store the variables of the setup with its files."""
+        self.shell('mkdir -p "${1%/*}" && cat > "$1.new" && mv "$1.new" "$1"', _EXPORTS, stdin=text.encode())
+
+    def read_exports(self) -> str:
+        """Return that text, or an empty string."""
+        return self._read(_EXPORTS)
 
     @contextlib.contextmanager
     def ignoring_generated(self, *, setup: bool) -> Iterator[None]:

@@ -11,7 +11,7 @@ import functools
 import hashlib
 import json
 import shlex
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import timedelta
 from typing import Any, TypeVar
@@ -23,11 +23,13 @@ from oah.core.parsing.forge_text import CUT_NOTE, defuse, defuse_title, visible_
 from oah.core.policy.repositories import publishing as policy
 from oah.core.policy.repositories.branches import Proceed, find_rejected, list_new_roots, list_repeated, protect
 from oah.core.policy.repositories.change_texts import Text, enclose
+from oah.core.policy.repositories.environment import describe_setup_context
 from oah.errors import AgentError
-from oah.ports.repositories import Clone, Forge, PullRequest, Remote, SetupCache
+from oah.ports.repositories import Clone, Forge, PullRequest, Remote, SessionShell, SetupCache
 from oah.services.repositories.attempt import AttemptTools, CheckoutRecord, read_token, retry
 from oah.services.repositories.branch_sync import BranchSync
 from oah.services.repositories.descriptions import Descriptions, PublishRequest
+from oah.services.repositories.environment import SessionEnvironment
 
 T = TypeVar("T")
 _MAX_OUTPUT_CHARACTERS = 8_000
@@ -59,18 +61,22 @@ class RepositoryWorkflow:
         remote: Remote,
         forge: Forge,
         tools: AttemptTools,
+        shell: SessionShell,
+        definition: Mapping[str, Any],
         from_forge: bool = False,
         closes: int | None = None,
     ) -> None:
         self._from_forge, self._closes = from_forge, closes
-        self.repository = repository
-        self.check = CheckReport() if repository.check else None
         self.publication: Publication | None = None
         self.setup_failure: str | None = None
         self._session_id, self._run_id = session.id, run_id
         self.branch = repository.branch_of(session.id)
         self._clone, self._remote, self._forge, self._tools = clone, remote, forge, tools
         self._record = CheckoutRecord(session.checkout or Checkout(base_commit=""), tools)
+        self.environment = SessionEnvironment(
+            repository, definition, record=self._record, clone=clone, remote=remote, shell=shell, tools=tools
+        )
+        self.check = CheckReport() if self.repository.check else None
         self._sync = BranchSync(
             branch=self.branch,
             run_id=run_id,
@@ -87,12 +93,23 @@ class RepositoryWorkflow:
         self._own_commit: str | None = None
 
     @property
+    def repository(self) -> GitRepository:
+        """The effective definition, with the commands of the repository's file."""
+        return self.environment.current.repository
+
+    @property
     def copies_review(self) -> bool:
         """Whether the agent gets the review file. A watched run has a filtered copy of the discussion instead."""
         return not self._from_forge
 
     def check_out(
-        self, *, omitted: Sequence[str], requeues: int, may_resume: bool, mid_turn: bool
+        self,
+        *,
+        omitted: Sequence[str],
+        requeues: int,
+        may_resume: bool,
+        mid_turn: bool,
+        complete_files: Callable[[], None],
     ) -> tuple[FinishedTurn, str] | None:
         """Create the clone if it is missing, or else follow the server.
 
@@ -102,14 +119,21 @@ class RepositoryWorkflow:
 
         With `mid_turn`, the agent continues an interrupted turn, so the clone does not follow the server. The files and
         refs must be those that the agent saw, and for which a person may have approved a command.
+
+        `complete_files` is called once the clone is usable, and before the server's commits can change its files.
         """
         finished = self._find_finished_turn(requeues, omitted, may_resume=may_resume)
         self._has_begun_turn = mid_turn or finished is not None
-        self._record.state = policy.follow_check(self._state, _digest(self.repository.check or ""))
+        self._follow_check()
         if not self._clone.exists():
             self._create_clone()
+            self._read_environment()
+            complete_files()
         else:
             self._reopen_clone(omitted)
+            if self.environment.is_unread and not self._has_begun_turn:
+                self._try_reading_environment()
+            complete_files()
             if finished is not None:
                 self.descriptions.recover()
             elif not mid_turn:
@@ -120,26 +144,39 @@ class RepositoryWorkflow:
                 self._pull()
         if finished is None:
             self._copy_review()
+        self.environment.report_mistakes()
         return finished
+
+    def find_base_branch(self) -> str | None:
+        """Return the branch that the work is for. It may be unknown if this attempt has not reached the server."""
+        if self._remote.has_fetched():
+            return self._remote.base_branch()
+        return self._state.base_branch or self.repository.base
 
     def set_up(self, cache: SetupCache | None, *, lost_directories: bool) -> None:
         """Run the setup. If changed inputs or a watched branch break it, the turn goes ahead to repair them.
 
         `cache` is given only for a new clone, in which no agent has run.
         """
-        is_repeated = bool(self.repository.setup_inputs) and self._clone.was_set_up()
-        try:
-            self._set_up_if_needed(force=lost_directories, cache=cache)
-        except AgentError as error:
-            if error.code != "setup_failed" or not (is_repeated or self._is_forges_branch()):
-                raise
-            self._record.warn(f"the run started although {error.message}")
-            self.setup_failure = error.message
+        if self.setup_failure is None:
+            self.try_setup(cache, force=lost_directories)
         records_start = self._from_forge and not (self._has_run_start or self._has_begun_turn)
         if records_start:
             self._record.state = replace(self._state, run_start=self._identify_files())
         if records_start or self._had_check_result:  # If this attempt ends early, its files are unchecked.
             self._tools.save(replace(self._state, check="not_run", checked_tree=None))
+
+    def try_setup(self, cache: SetupCache | None, *, force: bool) -> None:
+        """Run the setup if it is needed. A failure that the agent may repair is kept in `setup_failure`."""
+        may_change = bool(self.repository.setup_inputs) or self.environment.has_setup_from_file
+        is_repeated = may_change and self._clone.was_set_up()
+        try:
+            self._set_up_if_needed(force=force, cache=cache)
+        except AgentError as error:
+            if error.code != "setup_failed" or not (is_repeated or self._is_forges_branch()):
+                raise
+            self._record.warn(f"the run started although {error.message}")
+            self.setup_failure = error.message
 
     def _is_forges_branch(self) -> bool:
         """Return whether a watch has asked to continue a branch, or to review a commit that is not on its base."""
@@ -294,11 +331,35 @@ class RepositoryWorkflow:
         if self.check is not None:
             self.check = replace(self.check, fix_turns=count)
 
+    def _follow_check(self) -> None:
+        self._record.state = policy.follow_check(self._state, _digest(self.repository.check or ""))
+
+    def _read_environment(self) -> None:
+        self._retry(self.environment.refresh)
+        self._apply_environment()
+
+    def _apply_environment(self) -> None:
+        self._follow_check()
+        self.check = (self.check or CheckReport(fix_turns=self._fix_turns)) if self.repository.check else None
+
+    def _try_reading_environment(self) -> None:
+        """Read the repository's file if the server can supply it. Otherwise the last one applies."""
+        try:
+            self.environment.refresh()
+        except AgentError as error:
+            if error.code == "environment_invalid":
+                raise
+            if self._remote.has_fetched():  # The pull reports a server that cannot be reached.
+                self._record.warn(f"the run started without the current environment file: {error.message}")
+        self._apply_environment()
+
     def _create_clone(self) -> None:
         base, is_new = self._state.base_commit or None, not self._state.pushes
         with self._tools.step("checkout", self.repository.url) as data:
             data["output"] = self._retry(lambda: self._remote.check_out(base, continues=is_new))
             self._update(base_commit=data["output"])
+            if base and base not in (data["output"], PLACEHOLDER_COMMIT) and not self._clone.contains(base, base):
+                self._record.warn(policy.describe_new_base(base, data["output"]))
             self._clone.set_author(self.repository.author)
             if not is_new or self._remote.has_branch():
                 self._retry(lambda: self._sync.run(pushing=False))
@@ -352,6 +413,8 @@ class RepositoryWorkflow:
 
     def _reopen_clone(self, omitted: Sequence[str]) -> None:
         """Repair what a snapshot or a lost worker left incomplete, and apply the repository's current definition."""
+        if (losses := self._clone.read_losses()) is not None:
+            self._salvage(losses)
         self._clone.set_author(self.repository.author)
         if omitted:
             self._restore_tracked(omitted)
@@ -361,6 +424,20 @@ class RepositoryWorkflow:
         if self._retry(self._remote.has_moved):
             self._follow_move()
 
+    def _salvage(self, missing_paths: Sequence[str]) -> None:
+        """Repair a clone whose loss of history was accepted, and say what that has cost."""
+        before = self._state.base_commit
+        with self._tools.step("checkout", self.repository.url):
+            result = self._retry(lambda: self._remote.salvage(before or None))
+            self._clone.restore_tracked(missing_paths)
+        notes = [policy.describe_new_base(before, result.base)] if before and before != result.base else []
+        notes += policy.describe_salvage(moved=result.moved, lost=result.lost, files=result.files)
+        if notes:
+            self._record.warn("; ".join(notes))
+        if before:
+            self._update(base_commit=result.base)
+        self._clone.forget_losses()
+
     def _pull(self) -> None:
         """Follow the server if possible. The agent can work without it, and is the one to resolve a conflict."""
         try:
@@ -369,6 +446,8 @@ class RepositoryWorkflow:
         except AgentError as error:
             hint = f"; {error.hint}" if error.hint else ""
             self._record.warn(f"the run started without the server's latest changes: {error.message}{hint}")
+        if self._remote.has_fetched():
+            self._try_reading_environment()
 
     def _copy_review(self) -> None:
         """Give the agent the comments on the session's latest pull request. Its turn can go ahead without them."""
@@ -396,7 +475,8 @@ class RepositoryWorkflow:
             return
 
         def build_key() -> str:
-            return _digest(f"{command}\0{self._clone.digest_files(inputs)}")
+            context = (json.dumps(each, sort_keys=True) for each in describe_setup_context(self.repository))
+            return _digest("\0".join((command, self._clone.digest_files(inputs), *context)))
 
         if not force and (known := self._clone.read_setup()) is not None:
             if not known:  # Release 0.3.0 did not record which setup it ran.
@@ -415,8 +495,11 @@ class RepositoryWorkflow:
         self, name: str, command: str, directory: str | None = None, cache: SetupCache | None = None
     ) -> tuple[bool, str]:
         script = command if directory is None else f"cd {shlex.quote(f'./{directory}')}\n{command}"
+        script = self.environment.prepare_command(name, script)
         timeout = timedelta(seconds=self.repository.timeout_seconds)
         run = functools.partial(self._tools.run_command, script, timeout, setup=name == "setup")
+        if name == "setup":
+            run = functools.partial(self.environment.run_setup, run)
         if cache is not None:  # Other commits, such as those of a pull request, may run code that nobody has reviewed.
             is_reviewed = self._clone.head() == self._remote.base_head()
             run = functools.partial(cache.run, run, base=self._remote.base_branch(), may_save=is_reviewed)
@@ -469,6 +552,8 @@ class RepositoryWorkflow:
     def _commit_checked(self, request: PublishRequest, message: str) -> tuple[Branches, Proceed]:
         """Follow the server, and leave the head at a signed commit with exactly the files that the check has seen."""
         branches, effect = self._sync.run(pushing=True)
+        if self.environment.is_unread:  # The server was unavailable when the run began.
+            self._read_environment()
         secret = self.repository.signing_secret
         key = None if secret is None else self._tools.secret(secret)
         self._set_up_if_needed()

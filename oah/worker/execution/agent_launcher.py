@@ -17,14 +17,12 @@ from oah.core.model.ids import RunId, WorkerId, WorkspaceId
 from oah.core.model.record import record
 from oah.core.model.report import EMPTY_REPORT, RunReport
 from oah.core.model.run import Outcome, RunError, RunStatus
-from oah.core.policy.repositories.publishing import with_git_instructions
 from oah.errors import AgentError, LeaseError, NotFound, OahError
 from oah.ports.agent import RESUME_REFUSED, Agent, AgentFactory, AgentKind, AgentSpec, TurnResult
 from oah.ports.homes import PreparedHome
 from oah.ports.store.protocol import RunStore
 from oah.ports.store.resume_state import ConversationStore, OpenedAgent
 from oah.ports.telemetry import Telemetry
-from oah.services.repositories.workflow import RepositoryWorkflow
 from oah.worker.context import ProfileRules
 from oah.worker.execution.access import Access
 from oah.worker.state.assignments import Assignment
@@ -44,12 +42,26 @@ _CONVERSATION_LOSSES = {
 Two reasons need no warning: a lost home already has a file warning, and the caller asked for a rollback.
 """
 _RESTARTED = "a secret changed, so the agent was restarted without the state of its earlier runs"
+_RECONFIGURED = "the repository's variables changed, so the agent was restarted without the state of its earlier runs"
 _STOPPED = "a secret could not be read, so the agent was stopped and lost the state of its earlier runs"
 NO_ATTEMPT = 0
 """Attempt number for setup and check commands, and for an agent that is started only to describe its change.
 
 With the real number, these processes would overwrite the attempt's terminal recording.
 """
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ProjectLaunch:
+    """What a session's repository adds to the start of its agent. A change of `settings` restarts a warm agent."""
+
+    instructions: str = ""
+    env: Mapping[str, str] = field(default_factory=dict, repr=False)
+    find_subdirectory: Callable[[], str | None] = lambda: None
+    settings: object = field(default=None, repr=False)
+
+
+NO_PROJECT = ProjectLaunch()
 
 
 @record
@@ -59,6 +71,7 @@ class _Given:
     access: Access
     home: PreparedHome | None
     rotated: Mapping[str, str] = field(repr=False)
+    project_settings: object = field(repr=False)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -130,6 +143,11 @@ class AttemptAgent:
         self._conversation = assignment.started.session.session_ref
 
     @property
+    def has_started(self) -> bool:
+        """Whether any process has taken the run."""
+        return bool(self.kind)
+
+    @property
     def process(self) -> Agent:
         """The latest process."""
         assert self._process is not None  # an agent has started
@@ -158,7 +176,7 @@ class AttemptAgent:
     @property
     def session_ref(self) -> str | None:
         """The program's ID of the conversation."""
-        return (self.process.resume_info.session_ref if self.kind else None) or self._conversation
+        return (self.process.resume_info.session_ref if self.has_started else None) or self._conversation
 
     @property
     def open_turn(self) -> OpenTurn | None:
@@ -198,9 +216,13 @@ class AttemptAgent:
     # --- starting ---
 
     def start(
-        self, access: Access, home: PreparedHome | None, workflow: RepositoryWorkflow | None, *, records_terminal: bool
+        self, access: Access, home: PreparedHome | None, project: ProjectLaunch, *, records_terminal: bool
     ) -> None:
         """Give the run to the warm agent, or launch a process. Raises the errors of `AgentFactory.open`."""
+        if self._given is not None and self._has_processes and self._given.project_settings != project.settings:
+            if not self.process.resume_info.resumable:
+                self._warn(_RECONFIGURED)
+            self.retire()
         rotated: dict[str, str] = {}
         if self._given is not None and self._has_processes:
             rotated = {**self._given.rotated, **_find_changed_variables(self._given.access, access)}
@@ -208,14 +230,14 @@ class AttemptAgent:
             self.kind = AgentKind.WARM.value
         else:
             attempt = self._fence.attempt if records_terminal else NO_ATTEMPT
-            self._launch(partial(self._open, access, home, workflow, attempt), home)
-        self._given = _Given(access, home, rotated)
+            self._launch(partial(self._open, access, home, project, attempt), home)
+        self._given = _Given(access, home, rotated, project.settings)
         self._launcher.given[self.process] = self._given
         self._launcher.telemetry.count("oah_agents_opened_total", agent=self.kind)
 
     def _launch(self, open_process: Callable[[str | None], Agent], home: PreparedHome | None) -> None:
         # An earlier process of this attempt has already begun the conversation that replaces a lost one.
-        fresh_because = None if home is None or self.kind else home.lost
+        fresh_because = None if home is None or self.has_started else home.lost
         try:
             self._process = open_process(fresh_because)
         except AgentError as error:
@@ -234,7 +256,7 @@ class AttemptAgent:
         self,
         access: Access,
         home: PreparedHome | None,
-        workflow: RepositoryWorkflow | None,
+        project: ProjectLaunch,
         attempt: int,
         fresh_because: str | None,
     ) -> Agent:
@@ -242,14 +264,15 @@ class AttemptAgent:
         session = access.session
         caller = access.caller
         options = session.options
-        if workflow is not None and self._profile.takes_instructions:
-            options = with_git_instructions(options, workflow.branch, copies_review=workflow.copies_review)
-        subdirectory = None if workflow is None else workflow.start_directory()
+        if project.instructions and self._profile.takes_instructions:
+            texts = (project.instructions, options.get("instructions"))
+            options = {**options, "instructions": "\n\n".join(filter(None, texts))}
         spec = launcher.begin_spec(access, home)(
             profile=session.lane.profile,
             attempt=attempt,
             own_cwd=home is not None and home.own_cwd,
-            subdirectory=subdirectory,
+            subdirectory=project.find_subdirectory(),
+            env={**access.env, **project.env} if project.env else access.env,
             proxy_url=access.proxy_url,
             network=access.network,
             options=options,
@@ -299,7 +322,7 @@ class AttemptAgent:
         """Close the attempt's recording, and combine the run's result with the facts about its agent."""
         code = result.error_code
         error = None if code is None else RunError(code, result.error_message or code)
-        if not self.kind:
+        if not self.has_started:
             return Outcome(RunStatus(result.status), error=error, agent="")
         info = self.process.resume_info
         is_warm = self.kind == AgentKind.WARM

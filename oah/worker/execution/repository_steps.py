@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from functools import cached_property, partial
 
-from oah.core.model.repository import FinishedTurn
+from oah.core.model.repository import FinishedTurn, GitRepository
 from oah.core.model.result_source import ResultSource
 from oah.core.model.turn import Continue, Describe, Prompt
 from oah.core.model.watch import RUN_METADATA_KEY, read_issue_number
@@ -23,16 +23,16 @@ from oah.errors import AgentError, LeaseError, OahError
 from oah.ports.agent import TurnResult, TurnStatus
 from oah.ports.homes import CheckoutSource
 from oah.ports.repositories import Clone, SetupCache
-from oah.ports.secrets import Secrets
-from oah.ports.store.protocol import Store
+from oah.ports.telemetry import Telemetry
 from oah.services.repositories.continuation import resolve_pull_request
-from oah.services.repositories.definitions import read_repository
+from oah.services.repositories.definitions import read_grants, read_repository
 from oah.services.repositories.descriptions import PublishRequest
 from oah.services.repositories.workflow import RepositoryWorkflow
 from oah.worker.context import ProfileRules, RepositoryAdapters
-from oah.worker.execution.agent_launcher import AgentLauncher, AttemptAgent
+from oah.worker.execution.agent_launcher import AgentLauncher, AttemptAgent, ProjectLaunch
 from oah.worker.execution.checkout_source import AttemptCheckoutSource
 from oah.worker.execution.endings import StepFailed, describe_error
+from oah.worker.execution.project import MIRROR_FAILURES, AttemptProject
 from oah.worker.execution.reporter import AttemptReport
 from oah.worker.execution.repository_tools import RepositoryTools
 from oah.worker.execution.session_files import AttemptFiles
@@ -50,15 +50,17 @@ class Repositories:
     """Connects attempts to the repository workflow."""
 
     adapters: RepositoryAdapters | None
-    store: Store
-    secrets: Secrets
     launcher: AgentLauncher
+    telemetry: Telemetry
+
+    def __post_init__(self) -> None:
+        self.telemetry.count(MIRROR_FAILURES, 0)  # lets increase() see the first failure
 
     def open_source(self, control: AttemptControl) -> CheckoutSource | None:
         """Return the source that replaces a damaged base of the session's repository. Nothing is contacted yet."""
         if self.adapters is None or control.access.session.repository is None:
             return None
-        return AttemptCheckoutSource(self.adapters, self.store.repositories, self.secrets, control)
+        return AttemptCheckoutSource(self.adapters, control)
 
     def open(
         self,
@@ -71,7 +73,7 @@ class Repositories:
         """Return the session's repository, if it has one. Raises AgentError, LeaseError or StepFailed."""
         access = control.access
         adapters = self.adapters
-        repository = control.outlast_outage(lambda: read_repository(self.store.repositories, access.session))
+        repository = read_repository(control.store.repositories, access.session)
         if repository is None:
             return None
         if adapters is None:
@@ -85,8 +87,7 @@ class Repositories:
         tools = RepositoryTools(
             repository=repository,
             adapters=adapters,
-            store=self.store.repositories,
-            secrets=self.secrets,
+            provider=profile.provider,
             launcher=self.launcher,
             files=files,
             agent=agent,
@@ -97,19 +98,30 @@ class Repositories:
         repository, checkout = resolve_pull_request(repository, session.checkout, adapters.forge, tools)
         session = replace(session, checkout=checkout)
         history = partial(files.copy_history, repository.url)
+        grants = read_grants(control.store.repositories, session.workspace_id, repository)
         clone, remote = adapters.checkouts.open(
-            session, files.home, repository, tools.credential, tools, access.env, history
+            session, files.home, repository, tools.credential, tools, access.env, history, grants.reads
         )
+        shell, mirrors = adapters.checkouts.open_support(session, files.home, tools)
         if (files.home.restored or files.home.cwd_is_older) and clone.exists():
             clone.refresh_index()
-        cache = None
+        open_cache = None
         shares = False
         if is_new and not clone.exists():
-            shares = clone.is_vacant() and control.outlast_outage(self.store.retention.shares_bases)
+            shares = clone.is_vacant() and control.store.retention.shares_bases()
             networks = access.networks
             hosts = None if networks is None else networks.setup_hosts
             proxy_url = access.env.get(PROXY_URL_VARIABLE) if networks is None else networks.setup.proxy.url
-            cache = adapters.setups.open(session, files.home, repository, clone, tools, hosts, proxy_url, shares=shares)
+            open_cache = partial(
+                adapters.setups.open,
+                session,
+                files.home,
+                clone=clone,
+                tools=tools,
+                hosts=hosts,
+                proxy_url=proxy_url,
+                shares=shares,
+            )
         workflow = RepositoryWorkflow(
             session,
             run.id,
@@ -118,10 +130,15 @@ class Repositories:
             remote=remote,
             forge=adapters.forge,
             tools=tools,
+            shell=shell,
+            definition=grants.definition,
             from_forge=from_forge,
             closes=read_issue_number(session.labels),
         )
-        return AttemptRepository(workflow, clone, cache, tools, self.store, profile, shares_checkout=shares)
+        project = AttemptProject(
+            grants, mirrors=mirrors, shell=shell, tools=tools, profile=profile, telemetry=self.telemetry
+        )
+        return AttemptRepository(workflow, clone, open_cache, project, tools, profile, shares_checkout=shares)
 
 
 class AttemptRepository:
@@ -134,9 +151,9 @@ class AttemptRepository:
         self,
         workflow: RepositoryWorkflow,
         clone: Clone,
-        cache: SetupCache | None,
+        open_cache: Callable[[GitRepository], SetupCache | None] | None,
+        project: AttemptProject,
         tools: RepositoryTools,
-        store: Store,
         profile: ProfileRules,
         *,
         shares_checkout: bool,
@@ -144,10 +161,13 @@ class AttemptRepository:
         self._shares_checkout = shares_checkout
         self.workflow = workflow
         self._clone = clone
-        self._cache = cache
+        self._open_cache = open_cache
+        self._project = project
         self._tools = tools
-        self._store = store
+        self._files = tools.files
+        self._store = tools.control.store
         self._profile = profile
+        self._lacks_directories = bool(tools.files.home.omitted)
         self._started = tools.control.assignment.started
         self._run = self._started.run
         self._session = self._started.session
@@ -173,15 +193,15 @@ class AttemptRepository:
 
     def check_out(self) -> TurnResult | None:
         """Clone or update the repository. Return the result of the turn if an earlier attempt has finished it."""
-        outlast_outage = self._tools.control.outlast_outage
         finished = self.workflow.check_out(
-            omitted=self._tools.files.home.omitted,
+            omitted=self._files.home.omitted,
             requeues=self._requeues,
             # Writing an upload again would undo the finished turn's edits of that file.
-            may_resume=not outlast_outage(self._lacks_uploads),
-            mid_turn=outlast_outage(self._is_mid_turn),
+            may_resume=not self._lacks_uploads(),
+            mid_turn=self._is_mid_turn(),
+            complete_files=self._complete_files,
         )
-        if self._shares_checkout and self._tools.files.share_checkout(self.workflow.repository.url):
+        if self._shares_checkout and self._files.share_checkout(self.workflow.repository.url):
             self._clone.refresh_index()
         if finished is None:
             return None
@@ -199,17 +219,27 @@ class AttemptRepository:
 
     def set_up(self) -> None:
         """Run the setup if it is needed, or restore its result from the cache."""
-        files, outlast_outage = self._tools.files, self._tools.control.outlast_outage
+        cache = None if self._open_cache is None else self._open_cache(self.workflow.repository)
+        self.workflow.set_up(cache, lost_directories=self._lacks_directories)
+
+    def plan_launch(self) -> ProjectLaunch:
+        """Return the instructions and variables for the agent's next start."""
+        return self._project.plan_launch(self.workflow)
+
+    def _complete_files(self) -> None:
+        """Copy the other repositories, and run the setup that replaces a damaged base if the files await one."""
+        self._project.copy_repositories()
+        files = self._files
         if not files.home.awaits_setup:
-            self.workflow.set_up(self._cache, lost_directories=bool(files.home.omitted))
             return
         try:
-            self.workflow.set_up(None, lost_directories=True)
+            self.workflow.try_setup(None, force=True)
         except AgentError as error:
             if error.code == "setup_failed":
-                files.finish_setup(error.message, outlast_outage)
+                files.finish_setup(error.message, self._store.conversations)
             raise
-        files.finish_setup(self.workflow.setup_failure, outlast_outage)
+        files.finish_setup(self.workflow.setup_failure, self._store.conversations)
+        self._lacks_directories = False
 
     def extend_input(self, turn: Prompt | Continue) -> Prompt | Continue:
         """Add a failed setup to a model's prompt."""
@@ -219,12 +249,12 @@ class AttemptRepository:
         return turn
 
     def _lacks_uploads(self) -> bool:
-        storage_id = self._tools.files.home.state.place
+        storage_id = self._files.home.state.place
         return self._session.has_uploads and bool(self._store.uploads.missing_from(self._session.id, storage_id))
 
     def _is_mid_turn(self) -> bool:
         """Return whether the files are as this run's interrupted turn left them."""
-        files = self._tools.files
+        files = self._files
         if self._run.attempt == 1 or files.home.cwd_is_older or not files.can_continue_turns:
             return False
         if files.restored_position is not None:
@@ -260,7 +290,7 @@ class AttemptRepository:
         if self._find_time_to_describe() < _MIN_TIME_TO_DESCRIBE:
             return None
         with self._keeping_reply():
-            prompt = self.workflow.descriptions.next_prompt(self._build_request(work))
+            prompt = self.workflow.descriptions.next_prompt(self._build_request(work), self.workflow.repository.check)
         return None if prompt is None else Describe(prompt, self._find_time_to_describe())
 
     def accept_texts(self, described: TurnResult) -> None:
@@ -332,5 +362,5 @@ class AttemptRepository:
         session = self._session
         if session.title:
             return session.title
-        overviews = self._tools.control.outlast_outage(lambda: self._store.sessions.get_overviews([session.id]))
+        overviews = self._store.sessions.get_overviews([session.id])
         return overviews[session.id].first_prompt or self._run.input

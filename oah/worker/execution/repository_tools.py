@@ -5,20 +5,22 @@ from __future__ import annotations
 import contextlib
 import itertools
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from typing import Any
 
+from oah.core.model.provider_rules import ProviderRules
 from oah.core.model.repository import Checkout, GitRepository
 from oah.core.model.step import StepKind, StepOutcome, StepReport
 from oah.core.parsing.secret_mask import SecretMask
+from oah.core.policy.providers.proxy_routes import PROXY_HOST_VARIABLE
+from oah.core.policy.repositories.variables import is_forbidden
 from oah.errors import AgentError, LeaseError, OahError, Unavailable
 from oah.ports.agent import TurnRequest, TurnResult, TurnStatus
 from oah.ports.proxy import PLACEHOLDER_PATTERN
 from oah.ports.repositories import Forge
-from oah.ports.secrets import Secrets, require_secret
-from oah.ports.store.repositories import RepositoryStore
+from oah.ports.secrets import require_secret
 from oah.worker.context import RepositoryAdapters
 from oah.worker.execution.access import Access
 from oah.worker.execution.agent_launcher import NO_ATTEMPT, AgentLauncher, AttemptAgent
@@ -42,8 +44,7 @@ class RepositoryTools:
 
     repository: GitRepository
     adapters: RepositoryAdapters
-    store: RepositoryStore
-    secrets: Secrets
+    provider: ProviderRules | None
     launcher: AgentLauncher
     files: AttemptFiles
     agent: AttemptAgent
@@ -55,6 +56,23 @@ class RepositoryTools:
     def access(self) -> Access:
         """The attempt's current access, which is resolved again whenever its agent restarts."""
         return self.control.access
+
+    @property
+    def session_variables(self) -> Mapping[str, str]:
+        return self.access.env
+
+    def list_changing_variables(self) -> dict[str, str]:
+        declared = self.access.session.env
+        return {
+            name: value
+            for name, value in self.session_variables.items()
+            if name == PROXY_HOST_VARIABLE
+            or not isinstance(declared.get(name, ""), str)
+            or re.fullmatch(PLACEHOLDER_PATTERN, value)
+        }
+
+    def is_forbidden_variable(self, name: str) -> bool:
+        return is_forbidden(name, self.provider, self.access.env)
 
     def show(self, text: str) -> None:
         self.control.on_output(text)
@@ -134,21 +152,25 @@ class RepositoryTools:
         return not self.control.is_cancelled() and bool(self.control.budget.find_exceeded() or self.control.overdue())
 
     def save(self, checkout: Checkout) -> None:
-        if not self.control.outlast_outage(lambda: self.store.record_checkout(self.access.fence, checkout)):
+        if not self.control.store.repositories.record_checkout(self.access.fence, checkout):
             raise LeaseError("the attempt no longer owns its session")
 
     def save_files(self) -> None:
         self.control.outlast_outage(lambda: self.files.save_between_steps(self.agent.session_ref))
 
     def credential(self) -> str | None:
-        return self.repository.secret and self.secret(self.repository.secret)
+        return self.credential_of(self.repository)
+
+    def credential_of(self, repository: GitRepository) -> str | None:
+        """Return the current token or key of any stored repository."""
+        name = repository.secret
+        return name and exchange_app_key(repository, self.adapters.forge, name, self._read_secret(name))
 
     def secret(self, name: str) -> str:
         return exchange_app_key(self.repository, self.adapters.forge, name, self._read_secret(name))
 
     def _read_secret(self, name: str) -> str:
-        workspace_id = self.access.session.workspace_id
-        return self.control.outlast_outage(lambda: require_secret(self.secrets, name, workspace_id))
+        return require_secret(self.control.secrets, name, self.access.session.workspace_id)
 
     def find_secret(self, content: Iterable[bytes]) -> str | None:
         env = self.access.env

@@ -9,7 +9,6 @@ from dataclasses import replace
 
 from oah.core.model.branches import Commit, ReviewComment
 from oah.core.model.repository import Checkout, CheckStatus, GitRepository
-from oah.core.options import SessionOptions
 from oah.errors import Forbidden
 
 _REMEMBERED_PUSHES = 20
@@ -72,11 +71,16 @@ def pushed_commits(checkout: Checkout) -> list[str]:
     return [each.split()[0] for each in checkout.pushes]
 
 
-def with_git_instructions(options: SessionOptions, branch: str, *, copies_review: bool) -> SessionOptions:
-    """Tell the agent that OAH fetches and pushes for it, ahead of the session's own instructions."""
-    text = _INSTRUCTIONS.format(branch=branch) + (_REVIEW_NOTE if copies_review else "")
-    parts = (text, options.get("instructions"))
-    return {**options, "instructions": "\n\n".join(filter(None, parts))}
+def describe_git_workflow(branch: str, *, copies_review: bool) -> str:
+    """Tell the agent that OAH fetches and pushes for it."""
+    return _INSTRUCTIONS.format(branch=branch) + (_REVIEW_NOTE if copies_review else "")
+
+
+def describe_check_result(command: str | None, status: CheckStatus) -> str:
+    """Tell the agent that describes its change how that was checked."""
+    if not command or status == "not_run":
+        return ""
+    return f"OAH has run this check on the final files, and it {status}:\n{command}"
 
 
 def name_files(names: Sequence[str]) -> str:
@@ -89,6 +93,24 @@ def name_files(names: Sequence[str]) -> str:
 def name_commits(commits: Iterable[Commit]) -> str:
     """List commits on one line."""
     return name_files([f"{each.id[:12]} {subject(each.subject)}" for each in commits])
+
+
+def describe_new_base(lost: str, base: str) -> str:
+    """Explain that a session's files are now compared with another commit."""
+    return (
+        f"the server no longer has the commit {lost[:12]} on which the session began, so it continues from {base[:12]};"
+        " review its diff, which may also undo the differences between those commits"
+    )
+
+
+def describe_salvage(*, moved: Sequence[str], lost: Sequence[str], files: Sequence[str]) -> list[str]:
+    """Name the parts of a clone that a repair has changed or given up."""
+    notes = (
+        (moved, "the commits of {} were kept under new IDs"),
+        (lost, "the history of {} is lost"),
+        (files, "the old content of {} is lost, and the server's is used where it has any"),
+    )
+    return [text.format(name_files(names)) for names, text in notes if names]
 
 
 def format_review(comments: Iterable[ReviewComment]) -> str:
