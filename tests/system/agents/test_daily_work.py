@@ -335,7 +335,8 @@ def verify_plan_mode(stack, agent):
     session = stack.new_session(agent, options={"permissions": "plan"}, IS_SANDBOX="1")
     early = write_file(session, "a.txt", "early"), shell(session, "touch b.txt")
     assert session.wait(session.submit(model.plan(*early, "Tried.")), allow=False)["diff"]["files"] == 0
-    assert len(session.questions) == 2  # No model decides in the user's place.
+    [question] = session.questions  # OAH refuses the edit, and no model decides about the command.
+    assert "touch b.txt" in question["text"]
     assert session.wait(_propose_plan(session, "Add a.txt."))["diff"]["files"] == 1
     assert session.wait(_propose_plan(session, "Change a.txt."), allow=False)["diff"]["files"] == 0
 

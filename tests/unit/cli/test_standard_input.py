@@ -187,6 +187,12 @@ def test_partly_read_file_is_left_to_the_loop(monkeypatch, tmp_path, capsys, mod
     assert printed.startswith(notice) if notice else not printed
 
 
+def test_lost_worker_is_mentioned(capsys):
+    client = SimpleNamespace(stream=lambda run_id, after: [SimpleNamespace(type="run.recovered", attempt=1, data={})])
+    RunFollower(client, "run_1", StandardInput("ignore"), approve=False, quiet=False, shared=False).follow()
+    assert "attempt 1 lost its worker" in capsys.readouterr().err
+
+
 def test_output_of_a_step_starts_on_a_new_line(capsys):
     events = [
         SimpleNamespace(type="run.output", data={"text": "Done."}),

@@ -260,6 +260,7 @@ class ProtocolAgent(CodingAgent):
             hook=self.tool_hook,
             identify=CallDigests(self.spec, self._rules, self.resume_info.session_ref),
             approval=request.approval,
+            forbids=self._mode.forbids,
         )
         request.delivered(InjectionOutcome.CONFIRMED)
         return self._drive(self._turn, monitor, control)

@@ -53,6 +53,10 @@ class SessionMode:
             return None
         return self._plan_mode if is_planning(self._latest, self._level, run_id, self._spec.is_voided) else None
 
+    def forbids(self, call: Json) -> bool:
+        """Return whether a call would edit a file at the level `plan`, before a plan is approved."""
+        return self._level == "plan" and self._is_planning and get_text(call, "kind") == "edit"
+
     def observe(self, update: Json) -> None:
         """Follow a session update."""
         if get_text(update, "sessionUpdate") == "current_mode_update":

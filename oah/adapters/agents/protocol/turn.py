@@ -54,12 +54,14 @@ class ProtocolTurn:
         hook: ToolHook,
         identify: Callable[[PermissionPrompt], str],
         approval: Approval | None,
+        forbids: Callable[[Json], bool],
     ) -> None:
         self.prompt = prompt
         self.state = state
         self.collector = collector
         self.signals = signals
         self._hook = hook
+        self._forbids = forbids
         self._identify, self._approval = identify, approval
         self._only_prompt: PermissionPrompt | None = None
         self._only_prompt_lock = threading.Lock()
@@ -226,11 +228,17 @@ class ProtocolTurn:
         if request.response.done() or request.options == ():
             self._client.answer(self._requests.popleft()[0], None)
             return None
-        answer = control.answer(prompt.question) or self._use_approval(prompt)
+        answer = self._refuse_if_forbidden(prompt) or control.answer(prompt.question) or self._use_approval(prompt)
         if answer is None:
             return prompt.question
         self.answer(answer)
         return None
+
+    def _refuse_if_forbidden(self, prompt: PermissionPrompt | FormPrompt) -> str | None:
+        if not (isinstance(prompt, PermissionPrompt) and self._forbids(prompt.call)):
+            return None
+        refusal = prompt.question.plain_choice(approve=False)
+        return None if refusal is None else refusal.key
 
     def _cancel(self) -> None:
         if not self._cancel_sent:

@@ -113,6 +113,10 @@ class CallerEnvironment:
         metadata = {key: value for key, value in facts.items() if value and isinstance(value, str)}
         return {"env": variables, **({"metadata": spec.get("metadata", {}) | metadata} if metadata else {})}
 
+    def has_more_than_an_address(self) -> bool:
+        """Return whether the user has exported a key or chosen a cloud. An address alone is often for other tools."""
+        return bool(self.exported.keys() - {self._rules.endpoint})
+
     def has_configured_provider(self) -> bool:
         """Return whether the user's settings name a provider. Unreadable settings name none."""
         with suppress(InvalidRequest):

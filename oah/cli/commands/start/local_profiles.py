@@ -89,7 +89,8 @@ class InstalledAgents:
         if the server has no coding agent.
         """
         callers = {name: CallerEnvironment(name, each) for name, each in self.profiles.items() if local}
-        configured = [name for name, caller in callers.items() if caller.exported]
+        configured = [name for name, caller in callers.items() if caller.has_more_than_an_address()]
+        configured = configured or [name for name, caller in callers.items() if caller.exported]
         configured = configured or [name for name, caller in callers.items() if caller.has_configured_provider()]
         if not local or any(name in served for names in programs for name in names):
             return choose_agent(programs, served, configured)

@@ -90,6 +90,8 @@ class RunFollower:
         elif event.type == "run.step_finished" and data["kind"] == "tool" and self._answers.is_terminal:
             for line in summarize_command_output(data.get("data") or {}):
                 self._print_line(format_cell(f"  {line}", width=120))
+        elif event.type == "run.recovered":
+            self._print_line(f"attempt {event.attempt} lost its worker, and the run is queued again")
         elif event.type == "run.retrying":
             self._print_line(
                 format_cell(f"attempt {event.attempt} failed, retrying: {data.get('error', {}).get('message')}")
