@@ -271,6 +271,21 @@ def test_issue_keeps_its_pull_request_when_it_is_labelled_again(world, repo):
         assert "Rename it" in world.runs(session)[1].input
 
 
+def test_pull_request_takes_reviews_if_its_issue_was_closed_at_once_and_reopened(world, repo):
+    issue, session = start_issue(world, repo)
+    repo.update(issue, state="closed")
+    pull = world.work(repo, session)
+    world.store.sessions.close_session(session.id, None)  # before the leader has seen the pull request
+    world.poll()
+    repo.update(issue, state="open")
+    world.say(repo, issue, "/oah continue")
+    assert world.work(repo, world.sessions()[1]) is pull
+    world.poll()
+    repo.review(pull, "Rename it")
+    world.poll()
+    assert "Rename it" in world.prompt()
+
+
 def test_reopened_pull_request_takes_reviews_and_knows_its_issue(world, repo):
     issue, _, pull = start_pull_request(world, repo)
     repo.edit(issue, "Round down")

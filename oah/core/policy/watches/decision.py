@@ -181,10 +181,15 @@ def _conclude(thread: Thread, result: RunResult | None) -> Unfinished | None:
 
 
 def _link(view: View) -> Action | None:
-    """Record an issue's pull request, or a pull request's issue, so that a later session can continue both."""
+    """Record an issue's pull request, or a pull request's issue, so that a later session can continue both.
+
+    A pull request with an issue is OAH's own, even if its first session was closed before the leader saw it.
+    """
     thread = view.thread
     number = read_pull_request_number(view.session.pull_request_url) if thread.ref.is_issue else view.session.issue
-    return None if number in (None, thread.linked) else Record(replace(thread, linked=number))
+    if number in (None, thread.linked):
+        return None
+    return Record(replace(thread, linked=number, own=thread.own or (thread.created and not thread.ref.is_issue)))
 
 
 def _end(view: View) -> Action | None:
