@@ -134,9 +134,10 @@ def format_url_rules(repositories: Sequence[GitRepository], tmp: str, *, own_url
     similar = [url + each for url in map(str, (each.web_address for each in repositories)) for each in _NAME_CHARACTERS]
     for url in (*similar, own_url) if rules else ():
         rules.setdefault(url, url)
-    return os.fsencode(
-        "".join(f"[url {_quote(target)}]\n\tinsteadOf = {_quote(url)}\n" for url, target in rules.items())
-    )
+    sections = [f"[url {_quote(target)}]\n\tinsteadOf = {_quote(url)}\n" for url, target in rules.items()]
+    if rules:  # Git otherwise refuses a submodule whose URL has become a path.
+        sections.append('[protocol "file"]\n\tallow = always\n')
+    return os.fsencode("".join(sections))
 
 
 def _list_urls(repository: GitRepository) -> set[str]:

@@ -124,7 +124,8 @@ def test_session_reads_current_copies_of_the_granted_repositories_and_has_the_te
     url, usual = f"ssh://127.0.0.1{protos}", f"https://127.0.0.1{protos}"
     site.agent.will(f"""export GIT_ALLOW_PROTOCOL=file; cd; git clone -q {url} a; git clone -q {usual}.git b
         test "$(git ls-remote --get-url {usual}-docs)" = {usual}-docs; test "$(cat .claude/skills/*/SKILL.md)" = old
-        if git -C a push -q origin HEAD:refs/heads/mine; then exit 1; fi""")
+        if git -C a push -q origin HEAD:refs/heads/mine; then exit 1; fi
+        unset GIT_ALLOW_PROTOCOL; git -C a submodule -q add {usual}.git inner""")
     [warning] = site.run()["warnings"]
     assert "repository gone: no repository has that name" in warning
     assert "oah_repository_mirror_failures_total 1.0" in site.client.metrics()
