@@ -146,3 +146,16 @@ def test_show_names_each_values_source_and_a_session_gets_those_values(api, forg
     for fields in ({"reads": ["shop"]}, {"environment_branches": ["*"]}, {"environment_file": "secret = 'GIT'"}):
         with pytest.raises(RequestError, match=r"stored repository|cannot set secret"):
             client.create_session("shell", repository={"name": "shop", **fields})
+
+
+def test_renamed_repository_keeps_a_watch(api, forge, command):
+    text = DEFAULTS + entry(forge, "shop")
+    command("apply -", text)
+    command("apply - --prune --yes", text.replace("repositories.shop", "repositories.store"))
+    assert [each["repository"] for each in api.client().watches()] == ["store"]
+
+
+def test_refused_watch_lists_the_changes_that_were_stored(api, forge, command):
+    lines = command("apply -", DEFAULTS + entry(forge, "bad", 'secret = "MISSING"'), status=1).stdout.splitlines()
+    assert lines[0].startswith("bad: failed") and "were stored" in lines[1]
+    assert '  + secret = "MISSING"' in lines and not [each for each in lines[2:] if "watch" in each]

@@ -66,7 +66,8 @@ def apply(
         confirm(f"Delete the repositories that the file lacks ({', '.join(unlisted)})?", abort=True)
     entries.warn_of_mistakes(wanted, wanted if prune else {*wanted, *current})
     results = []
-    for each in (*wanted, *unlisted):
+    # Deletions come first, because a renamed repository cannot be watched under both names.
+    for each in (*unlisted, *wanted) if prune else (*wanted, *unlisted):
         results.append(_apply_one(entries, each, current.get(each, {}), wanted.get(each), prune=prune, dry_run=dry_run))
         if not as_json:
             _print_result(results[-1], dry_run=dry_run)
@@ -81,6 +82,8 @@ def apply(
 def _apply_one(
     entries: RepositoryEntries, name: str, before: Entry, wanted: Entry | None, *, prune: bool, dry_run: bool
 ) -> _Result:
+    from oah.core.policy.repositories.manifest import list_changes
+
     after, result = _plan(name, before, wanted, prune=prune)
     if dry_run or not result.changes:
         return result
@@ -92,7 +95,9 @@ def _apply_one(
     except Unauthorized:
         raise
     except RequestError as error:
-        return replace(result, action="failed", error="; ".join(filter(None, (error.message, error.hint))))
+        stored = list_changes(before, entries.read_all().get(name, {}))  # The server may have refused only the watch.
+        reason = "; ".join(filter(None, (error.message, error.hint)))
+        return replace(result, action="failed", changes=stored, error=reason)
 
 
 def _plan(name: str, before: Entry, wanted: Entry | None, *, prune: bool) -> tuple[Entry, _Result]:
@@ -114,7 +119,8 @@ def _print_result(result: _Result, *, dry_run: bool) -> None:
         lines = [f"{result.name}: {'would be ' if dry_run and result.changes else ''}{result.action}"]
     if result.error:
         lines[0] += f": {result.error}"
-    elif dry_run or result.action != "created":
+        lines += ["  these changes were stored:"] if result.changes else []
+    if dry_run or result.action != "created":
         lines += [f"  {line}" for change in result.changes for line in change.format()]
     if result.kept:
         lines.append(f"  not in the file, and kept without --prune: {', '.join(result.kept)}")
