@@ -120,7 +120,10 @@ class SessionEnvironment:
         passed, output = run()
         before, after = self._shell.take_recording()
         if passed and not after:
-            self._tools.warn("the variables of the setup are lost, because it ended with `exec` or emptied $TMPDIR")
+            self._tools.warn(
+                "the variables of the setup are lost; it must not end with `exec`, "
+                "call `exit` after setting its own EXIT trap, or empty $TMPDIR"
+            )
         if passed:
             self._clone.write_exports(json.dumps(self._record_exports(before, after) if before else {}))
         return passed, output

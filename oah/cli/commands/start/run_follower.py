@@ -90,12 +90,8 @@ class RunFollower:
         elif event.type == "run.step_finished" and data["kind"] == "tool" and self._answers.is_terminal:
             for line in summarize_command_output(data.get("data") or {}):
                 self._print_line(format_cell(f"  {line}", width=120))
-        elif event.type == "run.recovered":
-            self._print_line(f"attempt {event.attempt} lost its worker, and the run is queued again")
-        elif event.type == "run.retrying":
-            self._print_line(
-                format_cell(f"attempt {event.attempt} failed, retrying: {data.get('error', {}).get('message')}")
-            )
+        elif event.type in ("run.recovered", "run.retrying"):
+            self._print_line(format_cell(_describe_repeat(event)))
 
     def _answer(self) -> None:
         question = self._open_question()
@@ -219,3 +215,9 @@ def _summarize_failure(output: object) -> str:
         return _summarize_failure(next(filter(None, map(output.get, _OUTPUT_FIELDS)), status))
     lines = (line.strip() for line in reversed(_ERROR_TAG.sub("", str(output or "")).splitlines()))
     return next((f": {line}" for line in lines if line and not line.startswith("```")), "")
+
+
+def _describe_repeat(event: Event) -> str:
+    if event.type == "run.recovered":
+        return f"attempt {event.attempt} lost its worker, and the run is queued again"
+    return f"attempt {event.attempt} failed, retrying: {event.data.get('error', {}).get('message')}"
