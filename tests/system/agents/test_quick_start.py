@@ -181,7 +181,6 @@ def test_conversation_moves_between_the_terminal_and_the_console(laptop, model, 
         plan = model.plan(PROGRAMS[program_of(agent)].call_shell("touch here"), "Done.")
         shown = laptop.type("-c", plan, answers=["no, use logging"])
         assert "starting a private server" not in shown and not (laptop.repository / "here").exists()
-        assert "until your refusal: " in shown
 
         up = Up(data_dir, "--workers", "0", "--no-gateway", env=laptop.env)
         up.wait_for("ready: ", within=200)

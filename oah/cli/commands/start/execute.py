@@ -262,7 +262,7 @@ def _converse(
         if run["patch"]:
             _print_changes(run, preview=options.shows_progress)
         if not options.quiet and (usage := describe_usage(run["usage"])):
-            click.echo(f"until your refusal: {usage}", err=True)
+            click.echo(f"until your refusal, {usage}", err=True)
         spec |= _deduct_usage(spec, run)
         run_id = client.submit(run["session_id"], _REFUSAL + follower.refusal, **to_submit_arguments(spec))["id"]
         after = None
