@@ -76,7 +76,7 @@ def test_agent_fixes_the_check_and_updates_the_pull_request_after_losing_its_wor
         fleet.restart(worker)
         second = turn("Add a note", shell("right-price > note"), "Added.", texts("Note the price"))
         last_request = str([request for request in model.requests if request.tools][-1].body)
-        told = ("1c1", "OAH updates the origin/* branches", "Prices are in euros", "Rounds a price")
+        told = ("1c1", "OAH updates the origin/* branches", "Prices are in euros", "- rounding: ")
         assert [each for each in told if each not in last_request] == []
     assert (client.attempts(second["id"])[-1]["agent"], second["file_warnings"]) == ("resumed", [])
     assert [(each["title"], each["html_url"]) for each in repo.pull_requests()] == [
