@@ -141,11 +141,11 @@ def find_project() -> Path:
 
 def find_checkout(path: Path) -> Path | None:
     """Return the root of this user's git checkout that contains a path."""
-    roots = (each for each in (path, *path.parents) if _is_checkout(each))
+    roots = (each for each in (path, *path.parents) if is_checkout(each))
     return next((each for each in roots if each.stat().st_uid == os.geteuid()), None)
 
 
-def _is_checkout(directory: Path) -> bool:
+def is_checkout(directory: Path) -> bool:
     """An empty `.git` does not count. An agent's own sandbox can leave one in a writable directory such as `/tmp`."""
     try:
         return bool(os.listdir(directory / ".git"))

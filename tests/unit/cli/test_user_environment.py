@@ -382,6 +382,13 @@ def test_claudes_settings_pass_unless_they_approve_or_the_project_replaces_them(
     assert configure("claude-code") is configure(CLAUDE, env={"CLAUDE_CONFIG_DIR": "a"}) is None
 
 
+def test_empty_git_directory_above_a_project_does_not_move_its_memory(home):
+    (home / "work/.git").mkdir(parents=True)
+    (home / "work/project").mkdir()
+    memory = configure(CLAUDE, cwd=str(home / "work/project")).settings["autoMemoryDirectory"]
+    assert memory.endswith("-work-project/memory")
+
+
 def test_codexs_settings_pass_unless_they_approve(home):
     config = """
         profile = "deep"

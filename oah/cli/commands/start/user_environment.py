@@ -33,7 +33,7 @@ from oah.core.parsing.text import decode_text
 from oah.core.policy.sessions.user_environment import is_credential, parse_names, select_variables
 from oah.errors import InvalidRequest
 from oah.runtime.credentials import credentials_path
-from oah.runtime.project_data import find_shared_git_dir, projects_directory
+from oah.runtime.project_data import find_shared_git_dir, is_checkout, projects_directory
 
 if TYPE_CHECKING:
     from oah.cli.commands.start.exec_options import ExecOptions
@@ -225,9 +225,7 @@ class UserEnvironmentReader:
             servers = self._take_servers(list_toml_servers(config), root / "config.toml")
             return UserEnvironment(links=links, mcp_servers=servers, instructions=instructions)
         settings = self._parse(root / "settings.json", json.loads)
-        project = next(
-            (os.path.realpath(each) for each in self._list_projects() if os.path.exists(f"{each}/.git")), None
-        )
+        project = next((os.path.realpath(each) for each in self._list_projects() if is_checkout(Path(each))), None)
         project = project or self._session["cwd"]
         divided = divide_json_settings(settings, root=str(root), project=project, endpoint=layout.endpoint)
         self._configure(divided, layout, owner)
@@ -282,7 +280,7 @@ class UserEnvironmentReader:
         directory = find_checkout(self._session)
         if directory is None:
             return []
-        root = next((each for each in (directory, *directory.parents) if (each / ".git").exists()), directory)
+        root = next((each for each in (directory, *directory.parents) if is_checkout(each)), directory)
         git_dir = find_shared_git_dir(root)  # All worktrees of a repository share its servers.
         return [str(git_dir.parent if git_dir.name == ".git" else git_dir), str(root), str(directory)]
 
