@@ -47,7 +47,7 @@ class BusTransport(Protocol):
     """
 
     def inspect(self, stream: str) -> StreamState:
-        """Return the state of a stream, creating it if necessary."""
+        """Return the state of a stream. Create the stream if it does not exist."""
 
     def publish(self, stream: str, generation: str, data: bytes) -> int:
         """Append an entry and return its position. Fails if the stream is full or has another generation."""

@@ -265,5 +265,8 @@ class S3Blobs:
 
 
 def _version(response: Any) -> str:
-    """Objects uploaded by other tools have no version. Servers differ in the case of metadata names."""
+    """Return the version in an object's metadata, or `_NO_VERSION` if another tool uploaded the object.
+
+    The name is compared in lower case, because S3 servers capitalize it differently.
+    """
     return next((str(value) for name, value in response["Metadata"].items() if name.lower() == _VERSION), _NO_VERSION)

@@ -1,4 +1,4 @@
-"""Name the results of a bus step. Each is the longest acceptable pause before the next step."""
+"""How long a loop of the event bus may pause before its next step. Each step returns one of these durations."""
 
 from __future__ import annotations
 

@@ -8,7 +8,10 @@ import pwd
 
 
 def build_java_env(home: str | None, uid: int | None) -> dict[str, str]:
-    """Return the tools' variables, unless the agents' user has a home of its own, which may hold their settings."""
+    """Return the variables that point Gradle, Maven and sbt at `home`.
+
+    Return none if the user `uid` owns a home directory, because that may hold the settings of these tools.
+    """
     if home is None or _owns_home(os.geteuid() if uid is None else uid):
         return {}
     return {"GRADLE_USER_HOME": f"{home}/.gradle", "MAVEN_USER_HOME": f"{home}/.m2", "SBT_OPTS": f"-Duser.home={home}"}

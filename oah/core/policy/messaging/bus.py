@@ -181,7 +181,7 @@ def _parse_envelope(body: bytes) -> Envelope:
 
 
 def split_entry(data: bytes) -> list[bytes]:
-    """Split a broker entry into frames.
+    """Split an entry of the broker's stream into frames, one for each line.
 
     An entry with too many lines is returned whole, so that it causes one rejection instead of one per line.
     """
