@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from fakeredis import FakeRedisConnection, FakeServer
+from fakeredis import FakeRedis, FakeRedisConnection, FakeServer
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,4 +24,8 @@ class MemoryServer:
 
 def start_memory() -> MemoryServer:
     """Create an empty in-process server."""
-    return MemoryServer({"server": FakeServer(version=(7,), server_type="redis")})
+    server = FakeServer(version=(7,), server_type="redis")
+    # fakeredis creates the database at the first connection, without a lock. Two threads could each get their own.
+    with FakeRedis(server=server) as client:
+        client.ping()
+    return MemoryServer({"server": server})
