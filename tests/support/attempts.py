@@ -5,6 +5,7 @@ A test acts as a user or an operator would, and then asserts what the agent and 
 
 import io
 import itertools
+import math
 import os
 import threading
 from contextlib import ExitStack
@@ -43,12 +44,17 @@ ENDED = ("completed", "failed", "cancelled", "timed_out")
 
 
 class SkippingClock(SystemClock):
-    """A clock on which a test can skip waits. Leases use the boot time, which does not skip."""
+    """A clock that a test can hold and advance. Leases use the boot time, which keeps running."""
 
     skipped = 0
+    _held_at = None
 
     def monotonic(self):
-        return super().monotonic() + self.skipped
+        return (self._held_at or super().monotonic()) + self.skipped
+
+    def hold(self):
+        """Let time pass only when the test skips it. A retry after a fault then needs a skip too."""
+        self._held_at = float(math.ceil(super().monotonic()))  # A whole second keeps sums exact.
 
 
 class _NumberedSessions(SystemIds):
@@ -127,6 +133,15 @@ class SiteWorker:
 
     def notify(self):
         self._site.resources.broker.notify_workers([self.id])
+
+    def await_pass(self, loop):
+        """Wait for a whole pass of a background loop that began after this call. No other worker may be running."""
+
+        def passes():
+            return self.context.telemetry.value("oah_loop_passes_total", loop=loop) or 0
+
+        before = passes()
+        eventually(lambda: self.notify() or passes() > before + 1, description=f"a pass of the loop {loop}")
 
     def drain(self, **options):
         """Drain with no time for the active runs, and wait until the worker owns no session."""

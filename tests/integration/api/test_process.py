@@ -8,6 +8,7 @@ from contextlib import closing
 from datetime import timedelta
 
 import httpx
+import psutil
 import pytest
 
 from oah.adapters.sql.store import open_store
@@ -40,6 +41,15 @@ def test_port_in_use_raises_port_unavailable(api):
         second.start()
     assert caught.value.code == "port_unavailable"
     assert str(api.server.port) in caught.value.message
+
+
+def test_responses_avoid_tcp_delayed_ack(api):
+    """Without TCP_NODELAY, each request on a persistent connection takes 40 ms on Linux."""
+    with httpx.Client(base_url=api.server.url) as client:
+        client_address = client.get("/healthz").extensions["network_stream"].get_extra_info("client_addr")
+        [accepted] = [each.fd for each in psutil.Process().net_connections("tcp") if each.raddr == client_address]
+        with socket.socket(fileno=os.dup(accepted)) as connection:
+            assert connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
 
 
 def test_a_server_that_was_bound_and_never_started_can_be_stopped(api):

@@ -118,12 +118,13 @@ def test_commands_use_the_runs_time_and_a_secret_in_the_diff_is_flagged(site):
     repository = site.repository(setup="true", check="true", directory="api", timeout_seconds=450)
     site.open_session(repository=repository, env={"DB": {"secret": "DB"}})
     site.commands.will(lambda _: site.worker.skip(100), lambda _: site.worker.skip(400))
-    site.agent.will("echo $DB > leak")
+    site.agent.will(["echo $DB > leak", lambda _: site.worker.skip(50)])
+    site.start_worker().clock.hold()
     result = site.run(timeout=500)
     setup, check = site.commands.turns
     [turn] = site.agent.turns
-    assert setup.request.timeout.seconds <= 450 and check.request.timeout < turn.request.timeout
-    assert (turn.request.timeout.seconds < 400, turn.spec.subdirectory) == (True, "api")
+    assert [each.request.timeout.total_seconds() for each in (setup, turn, check)] == [450, 400, 350]
+    assert turn.spec.subdirectory == "api"
     assert (result["code"], result["output"], result["diff"]["contains_secret"]) == ("run_timeout", "Done.", True)
 
 

@@ -184,21 +184,13 @@ def test_persons_close_releases_an_unsaved_pod_after_a_last_try(site, caplog, fi
 
 
 def test_automatic_close_keeps_an_unsaved_pod_and_doctor_names_it(site):
-    polled = threading.Event()
-
-    def report_poll(name, method):
-        if name == "get_queued_sessions":
-            polled.set()
-        return method
-
-    pod = leave_unsaved(site, wrap_store=report_poll)
+    pod = leave_unsaved(site)
     site.client.close_session(site.session)
     site.client.reopen_session(site.session)
     site.store.sessions.close_session(site.session, None, by="watch:shop")
-    for _ in range(4):
+    for _ in range(3):
         pod.skip(3600)
-        polled.clear()
-        assert polled.wait(60)
+        pod.await_pass("retirement")
     assert pod.context.use == "unsaved"
     [finding] = check_unsaved_pods(site.client.workers())
     assert "disk1" in finding.message

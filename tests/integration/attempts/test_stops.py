@@ -176,8 +176,7 @@ def test_run_that_could_not_continue_after_a_sleep_stays_awake(site, reason):
     run = site.await_question(site.submit(**fields.get(reason, {})))
     site.agent.programs[0].only_call = None if reason == "busy" else CALL
     worker.skip(600)
-    polls = worker.store.calls.count("get_open_waits")
-    eventually(lambda: worker.notify() or worker.store.calls.count("get_open_waits") > polls + 1)
+    worker.await_pass("waiting")
     site.answer(run, "1")
     assert (site.result(run)["status"], site.agent.turns[1].answer) == ("completed", "1")
 

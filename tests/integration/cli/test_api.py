@@ -6,7 +6,6 @@ import shutil
 import subprocess
 import sys
 import tempfile
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -288,17 +287,6 @@ def test_the_console_script_in_a_pipe(system: Fleet, session: str) -> None:
     )
     assert piped.stdout.startswith("SETTING")
     assert piped.stderr.strip() == "0"
-
-
-def test_responses_avoid_tcp_delayed_ack(system: Fleet) -> None:
-    """Without TCP_NODELAY, each request on a persistent connection takes 40 ms on Linux."""
-    system.client.health()
-    took = []
-    for _ in range(20):
-        began = time.perf_counter()
-        system.client.health()
-        took.append(time.perf_counter() - began)
-    assert min(took) < 0.035
 
 
 def test_failed_attempt_is_retried(session: str) -> None:
