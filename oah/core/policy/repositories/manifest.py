@@ -61,6 +61,8 @@ def _parse_entry(file: TomlFile, name: str, table: object) -> Entry:
     if "url" not in entry:
         raise file.refuse(path, f"{name} has no url", 'add url = "https://HOST/TEAM/NAME.git"')
     fields = _drop_removed(entry)
+    if isinstance(env := fields.get("env"), Mapping):
+        fields["env"] = {key: str(value) if type(value) is int else value for key, value in env.items()}
     watch = fields.pop(WATCH, None)
     spec = validate_table(RepositorySpec, fields, file, path, ("defaults",), remedy=_REMEDY)
     valid = spec.model_dump(mode="json", exclude_none=True)

@@ -36,6 +36,10 @@ def test_entry_overrides_or_removes_the_defaults():
     }
 
 
+def test_integer_is_a_variables_text():
+    assert parse(f"{DEFAULTS}env.PORT = 0")["a"]["env"] == {"A": "1", "B": "2", "PORT": "0"}
+
+
 def test_export_is_read_back_unchanged():
     shared = {"secret": "GIT", "env": {"KEY": {"secret": "KEY"}}}
     entries = {
