@@ -5,6 +5,7 @@ from datetime import timedelta
 import pytest
 
 from oah.core.model.capacity import Limit, Room
+from oah.core.policy.fleet import capacity
 from oah.core.policy.fleet.capacity import (
     STARTUP_PERIOD,
     Memory,
@@ -63,3 +64,23 @@ def test_reservation_covers_what_new_agents_lack_and_the_growth_of_all():
         StartedAgent(age=STARTUP_PERIOD, expected=300, current=40),
     ]
     assert compute_reservation(agents) == 300 + 100 + 225 + 10
+
+
+@pytest.mark.parametrize(("estimates", "peaks"), [([], []), ([0, 0], []), ([0, 0, 1], [1]), ([9, 2, 5, 0, 7], [7])])
+def test_new_worker_inherits_the_median_of_the_known_estimates(estimates, peaks):
+    assert capacity.inherit_peaks(estimates) == peaks
+
+
+def test_one_finished_run_sets_the_estimate():
+    assert capacity.estimate_memory(10, [300], []) == 300
+
+
+@pytest.mark.parametrize(("free", "fitting"), [(99, 0), (100, 1)])
+def test_worker_with_only_questions_takes_a_run_that_fits_in_the_free_memory(free, fitting):
+    view = capacity.View(slots=2, questions=1, waiting_limit=4, memory=capacity.Memory(headroom=0, free=free))
+    assert capacity.count_fitting_agents(view, 100) == fitting
+
+
+def test_waiting_runs_over_the_limit_leave_room_for_whole_runs_only():
+    view = capacity.View(slots=4, waiting=1, waiting_limit=0)
+    assert capacity.compute_room(view, weight=2, expected_bytes=0).runs == 1

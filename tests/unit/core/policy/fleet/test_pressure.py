@@ -2,9 +2,11 @@
 
 from datetime import timedelta
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from oah.core.policy.fleet import pressure
 from oah.core.policy.fleet.pressure import Pressure, Resource, Rules, Usage, evaluate_pressure
 
 RULES = Rules(memory=0.9, load=4.0, disk=0.95, hysteresis=0.1, hold=timedelta(seconds=10))
@@ -71,3 +73,17 @@ def test_idle_worker_on_a_busy_laptop_takes_runs_unless_thresholds_are_explicit(
     assert not evaluate_pressure(laptop, defaults, Pressure(), now=0, idle=True)
     for usage, rules, idle in ((laptop, defaults, False), (laptop, Rules(), True), (full, defaults, True)):
         assert evaluate_pressure(usage, rules, Pressure(), now=0, idle=idle).names == ("memory", "disk")
+
+
+@pytest.mark.parametrize(
+    ("free", "pressed"),
+    [
+        ({}, ("memory", "disk")),
+        ({"memory_free": pressure.RUN_MEMORY_BYTES, "disk_free": pressure.RUN_DISK_BYTES - 1}, ("disk",)),
+        ({"memory_free": pressure.RUN_MEMORY_BYTES - 1, "disk_free": pressure.RUN_DISK_BYTES}, ("memory",)),
+    ],
+)
+def test_idle_worker_ignores_a_soft_threshold_only_with_room_for_a_run(free, pressed):
+    usage = pressure.Usage(memory=1, disk=1, load=100, **free)
+    rules = pressure.Rules(soft=frozenset(pressure.Resource))
+    assert pressure.evaluate_pressure(usage, rules, pressure.Pressure(), now=0, idle=True).names == pressed

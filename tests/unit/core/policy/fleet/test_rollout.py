@@ -367,3 +367,86 @@ def test_concurrent_drains_never_exceed_batch_size(events: Sequence[tuple[str, s
         assert all(each.endswith(".1") for each in drained), "a successor is never drained"
         if not w.rollout.state.is_active:
             return
+
+
+def test_members_are_sorted_by_name_and_then_by_host() -> None:
+    members = policy.build_members([report("b", host="1"), report("a", 2, host="3"), report("a", 3, host="2")])
+    assert [(each.name, each.host, each.reason) for each in members] == [
+        ("a", "2", None),
+        ("a", "3", None),
+        ("b", "1", None),
+    ]
+
+
+@pytest.mark.parametrize(
+    ("state", "cordoned"), [({}, False), ({"cordoned": True}, True), ({"cordoned": True, "draining": True}, False)]
+)
+def test_cordon_of_a_drain_is_not_the_members_own(state: dict[str, bool], cordoned: bool) -> None:
+    assert policy.build_members([report("a", **state)])[0].cordoned is cordoned
+
+
+def test_only_the_first_step_announces_the_rollout() -> None:
+    w = RolloutSimulation({each.id: each for each in (report("a"), report("b"), report("c", embedded=True))})
+    alive = list(w.alive.values())
+    assert policy.advance(w.rollout, alive, BEGIN).announce == ("a.1", "b.1")
+    assert policy.advance(replace(w.rollout, revision=1), alive, BEGIN).announce == ()
+
+
+def test_worker_awaits_its_restart_until_a_successor_serves() -> None:
+    w = make_simulation("a", "b")
+    w.after()
+    w.gone("a")
+    w.born("a")
+    w.after()
+    assert [policy.awaits_restart(w.rollout, WorkerId(each)) for each in ("a.1", "a.2", "b.1")] == [False, False, True]
+
+
+def test_each_stage_records_when_it_began() -> None:
+    w = make_simulation("a", "b", "c")
+    w.after()
+    assert (w.rollout.members[0].since, w.rollout.members[0].told_at) == (w.now, w.now)
+    w.gone("a")
+    w.after()
+    assert (w.stages[0], w.rollout.members[0].since) == (Stage.STARTING, w.now)
+    w.born("a")
+    w.after()
+    w.after(5)
+    assert (w.stages[0], w.rollout.members[0].since) == (Stage.DONE, w.now)
+    later = w.now + timedelta(seconds=1)
+    ended = policy.end(w.rollout, RolloutState.FAILED, "stopped", list(w.alive.values()), later).rollout
+    assert (ended.ended_at, ended.members[1].stage, ended.members[1].since) == (later, Stage.RELEASED, later)
+
+
+def test_worker_that_was_restarted_by_other_means_must_become_healthy_in_time() -> None:
+    w = make_simulation("a")
+    w.gone("a")
+    w.born("a", state=WorkerState.STARTING)
+    assert w.after() == [Stage.STARTING]
+    [member] = w.rollout.members
+    assert (member.since, member.successor, member.successor_version) == (w.now, "a.2", "2.0")
+    assert w.after(59) == [Stage.STARTING]
+    assert w.after() == [Stage.FAILED]
+    assert (w.rollout.ended_at, w.rollout.members[0].since) == (w.now, w.now)
+
+
+def test_problem_of_a_successor_is_cleared_when_it_is_healthy() -> None:
+    w = make_simulation("a")
+    w.gone("a")
+    w.born("a", state=WorkerState.STARTING)
+    w.after()
+    w.born("a")
+    assert (w.after(), w.rollout.members[0].reason) == ([Stage.SETTLING], None)
+
+
+def test_drain_without_a_deadline_fails_after_the_assumed_one() -> None:
+    w = make_simulation("a", drain=DrainOptions())
+    w.after()
+    assert w.after((policy.ASSUMED_DRAIN_DEADLINE + policy.EXIT_GRACE).total_seconds() - 1) == [Stage.DRAINING]
+    assert w.after() == [Stage.FAILED]
+
+
+def test_cordon_from_after_the_start_of_the_rollout_outlasts_an_abort() -> None:
+    w = make_simulation("a")
+    w.born("a", 1, cordoned=True)
+    w.after()
+    assert policy.end(w.rollout, RolloutState.FAILED, "stopped", list(w.alive.values()), w.now).cordon == ("a.1",)

@@ -123,3 +123,37 @@ def test_loopback_url_is_rejected_before_resolution(host: str) -> None:
 
 def test_hostname_check_is_deferred_until_resolution() -> None:
     assert validate_target(parse_target_url("http://inner.example.org/"), STRICT) is None
+
+
+@pytest.mark.parametrize(
+    "url",
+    [
+        *(f"https://a.test/{each}" for each in (" ", "\\", "\n", "é", "x" * egress.MAX_URL_LENGTH)),
+        "https://a.test:0",
+        f"https://{'a.' * 126}ab",
+    ],
+    ids=lambda url: ascii(url[-8:]),
+)
+def test_unusual_url_is_invalid(url: str) -> None:
+    with pytest.raises(InvalidRequest) as refused:
+        parse_target_url(url)
+    assert refused.value.code == "invalid_url"
+
+
+@pytest.mark.parametrize(
+    "url",
+    ["http://a.test:1/", "http://a.test:65535/", f"http://{'a.' * 126}a/", "http://a.test/".ljust(2_048, "x")],
+    ids=lambda url: url[-8:],
+)
+def test_url_at_a_limit_is_valid(url: str) -> None:
+    target = parse_target_url(url)
+    assert f"http://{target.authority}{target.path}" == url
+
+
+def test_network_may_be_written_with_a_hosts_address() -> None:
+    assert parse_networks([" 10.1.2.3/16"]) == (ipaddress.ip_network("10.1.0.0/16"),)
+
+
+@pytest.mark.parametrize(("host", "expected"), [("localhost", True), ("::1", True), ("a.test", False), ("::2", False)])
+def test_loopback_hosts(host: str, expected: bool) -> None:
+    assert egress.is_loopback(host) is expected

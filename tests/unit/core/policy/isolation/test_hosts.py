@@ -3,6 +3,7 @@
 import pytest
 
 from oah.core.parsing.hosts import normalize_hosts
+from oah.core.policy.isolation import hosts
 from oah.core.policy.isolation.hosts import (
     HostLimits,
     allows,
@@ -65,3 +66,20 @@ def test_name_may_lead_to_a_private_address_but_not_to_the_worker():
     addresses = ("10.0.0.1", "8.8.8.8", "127.0.0.1", "::ffff:127.0.0.1", "169.254.1.1", "0.0.0.0", "fd00:ec2::254")
     assert [each for each in addresses if not explain_refused_address("a.test", each)] == ["10.0.0.1", "8.8.8.8"]
     assert explain_refused_address("127.0.0.2", "127.0.0.2") is None
+
+
+@pytest.mark.parametrize(("first", "second"), [(None, ["a.test"]), (["a.test"], None)])
+def test_missing_list_restricts_nothing(first, second):
+    assert hosts.intersect(first, second) == ["a.test"]
+    hosts.require_within(first, second, owner="the workspace")
+
+
+def test_refusal_lists_the_hosts_that_are_allowed():
+    with pytest.raises(Forbidden) as refused:
+        hosts.require_within(["b.test"], ["a.test"], owner="the workspace")
+    assert (refused.value.code, "a.test" in refused.value.hint) == ("hosts_forbidden", True)
+
+
+@pytest.mark.parametrize("url", ["ftp://a.test/", "https://*.a.test/"])
+def test_url_with_an_unknown_port_or_a_wildcard_has_no_endpoint(url):
+    assert hosts.find_endpoint(url) is None

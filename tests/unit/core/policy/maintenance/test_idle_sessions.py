@@ -1,15 +1,17 @@
 """Decide whether an idle session holds work."""
 
-from datetime import UTC, datetime
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
 
 import pytest
 
 from oah.core.model.artifact import snapshot_name
-from oah.core.model.home import EMPTY_SNAPSHOT, HomeMode, SessionHome
+from oah.core.model.home import EMPTY_SNAPSHOT, HomeMode, SessionHome, Worktree
 from oah.core.model.lane import Lane
 from oah.core.model.report import DiffSummary, RunReport
 from oah.core.model.repository import Publication
 from oah.core.model.session import Session, SessionState
+from oah.core.model.watch import REPOSITORY_LABEL
 from oah.core.policy.maintenance import idle_sessions as policy
 from oah.core.policy.maintenance.idle_sessions import clone_has_hidden_work
 
@@ -91,3 +93,77 @@ def test_commits_outside_the_checked_out_branch_are_found(files, expected):
 def test_staged_changes_and_linked_worktrees_are_work(files, expected):
     refs = {".git/HEAD": b"ref: refs/heads/main", ".git/refs/heads/main": b"1"}
     assert clone_has_hidden_work(refs | files) is expected
+
+
+@pytest.mark.parametrize(
+    ("report", "secured"),
+    [
+        (None, "old"),
+        (RunReport(), None),
+        (RunReport(session_diff=DiffSummary(files=0)), "empty"),
+        (RunReport(session_diff=DiffSummary(files=1, digest="old")), "old"),
+        (RunReport(session_diff=DiffSummary(files=1, digest="old", warning="a file is not readable")), None),
+        (RunReport(session_diff=DiffSummary(files=1, digest="new")), None),
+        (RunReport(session_diff=DiffSummary(files=1, digest="new"), publication=PUSHED), "new"),
+        (RunReport(publication=PUSHED), PUSHED.commit),
+    ],
+)
+def test_secured_change_lasts_until_a_run_changes_it(report, secured):
+    later = NOW + timedelta(hours=1)
+    assert policy.Activity(NOW, "old").after_run(later, report) == policy.Activity(later, secured)
+
+
+def build_idle(**fields):
+    session = Session("s1", "default", Lane("default", "shell"), SessionState.OPEN, NOW, **fields)
+    return policy.IdleSession(
+        session=session, activity=policy.Activity(NOW), is_busy=False, is_held=False, is_automated=False
+    )
+
+
+@pytest.mark.parametrize(
+    ("idle", "reason"),
+    [
+        (build_idle(), None),
+        (replace(build_idle(), is_busy=True, is_held=True), "busy"),
+        (replace(build_idle(), is_held=True, is_automated=True), "paused"),
+        (replace(build_idle(), is_automated=True), "automated"),
+        (build_idle(labels={REPOSITORY_LABEL: "shop"}), "automated"),
+    ],
+)
+def test_session_that_expects_more_runs_stays_open(idle, reason):
+    assert policy.find_use(idle) == reason
+
+
+HOME = SessionHome(mode=HomeMode.LOCAL, host="h", place="p", cwd="/w", snapshot="homes/s1/1")
+
+
+@pytest.mark.parametrize(
+    ("fields", "reason"),
+    [
+        ({}, None),
+        ({"home": HOME}, "has_files"),
+        ({"home": HOME, "cwd": "/project"}, None),
+        ({"home": HOME, "worktree": Worktree(repo="/project")}, "unapplied_work"),
+        ({"home": HOME, "options": SHOP}, "unpublished_work"),
+    ],
+)
+def test_kind_of_work_depends_on_the_sessions_directory(fields, reason):
+    assert policy.find_work(build_idle(**fields)) == reason
+
+
+@pytest.mark.parametrize(
+    ("files", "expected"),
+    [({}, False), ({"admin/index": b"DIRC.."}, True), ({"nested/wt/HEAD": b""}, True), ({"admin/HEAD": b""}, False)],
+)
+def test_worktree_with_staged_changes_or_a_nested_worktree_has_work(files, expected):
+    assert policy.worktree_has_hidden_work(files) is expected
+
+
+def test_clone_without_a_head_or_with_an_undecodable_one_counts_as_work():
+    assert clone_has_hidden_work({})
+    assert clone_has_hidden_work({".git/HEAD": b"ref: refs/heads/\xff"})
+
+
+def test_only_the_last_entry_of_a_branchs_log_counts():
+    log = f"{'0' * 40} {NEW} A <a@b> 1 +0000\tcommit: gone\n{CLONE['.git/logs/refs/heads/main']}"
+    assert not policy.has_other_commits(CLONE | {".git/logs/refs/heads/main": log})

@@ -100,3 +100,8 @@ def test_decision_reason_matches_session_state(view: View) -> None:
 
 def test_wakes_stop_after_three_failures() -> None:
     assert [should_disable_wakes(number, Rules()) for number in range(5)] == [False, False, False, True, True]
+
+
+@pytest.mark.parametrize(("pause_left", "after"), [(SECOND, SECOND), (-SECOND, timedelta(0))])
+def test_repeated_wake_of_a_live_agent_waits_for_the_pause(pause_left: timedelta, after: timedelta) -> None:
+    assert decide(View(waiting=1, alive=True, repeated=True, pause_left=pause_left)) == Wake(after)

@@ -13,6 +13,7 @@ from oah.core.model.group import ALL, Group, GroupKind, Pause
 from oah.core.model.home import HomeMode, SessionHome
 from oah.core.model.ids import RunId, WorkerId
 from oah.core.model.lane import Lane
+from oah.core.model.pods import NewWorkers
 from oah.core.model.run import RunStatus
 from oah.core.model.session import HoldReason
 from oah.core.model.worker import WorkerReport, WorkerState
@@ -231,3 +232,48 @@ def test_session_that_is_tied_to_a_host_waits_for_that_hosts_workers() -> None:
     assert explain(replace(BUSY, storage_id="disk")).code is WaitCode.NO_FREE_SLOT
     assert explain(worker(storage_id="disk")).code is WaitCode.DISPATCHING
     assert explain(mode=HomeMode.ARCHIVED).code is WaitCode.DISPATCHING
+
+
+def test_exhausted_budget_names_its_reset() -> None:
+    reason = find_wait_reason(replace(FREE, over_budget_until=NOON))
+    assert (reason.code, reason.data) == (WaitCode.BUDGET_EXHAUSTED, {"until": NOON})
+    assert NOON.isoformat() in reason.message
+
+
+@pytest.mark.parametrize("can_start", [True, False])
+@pytest.mark.parametrize(("workers", "code"), [((), WaitCode.NO_WORKER), ((BUSY,), WaitCode.NO_FREE_SLOT)])
+def test_run_that_waits_for_a_worker_learns_about_the_new_ones(workers, code, can_start) -> None:
+    view = replace(FREE, workers=workers)
+    plain = find_wait_reason(view)
+    reason = find_wait_reason(replace(view, new_workers=NewWorkers(can_start=can_start, reason="Pending")))
+    assert reason.code is code
+    assert reason.data == {**plain.data, "new_workers": {"can_start": can_start, "reason": "Pending"}}
+    assert reason.message.startswith(plain.message) and "Pending" in reason.message
+    assert ("cannot" in reason.message) is not can_start
+
+
+def test_run_with_a_free_slot_is_not_told_about_new_workers() -> None:
+    view = replace(FREE, new_workers=NewWorkers(can_start=False, reason="Pending"))
+    assert find_wait_reason(view) == find_wait_reason(FREE)
+
+
+def test_withdrawals_count_only_the_live_workers_of_the_pool() -> None:
+    disabled = worker(profiles=(), withdrawn={"shell": "missing"})
+    others = (replace(disabled, pool="other"), replace(disabled, state=WorkerState.STOPPING), worker(profiles=()))
+    reason = find_wait_reason(replace(FREE, workers=(disabled, disabled, *others)))
+    assert reason.data["withdrawn"] == {"missing": 2}
+    assert "missing" in reason.message
+
+
+@pytest.mark.parametrize(
+    ("change", "facts"),
+    [
+        ({"deferred": True, "due_at": NOON}, [NOON.isoformat()]),
+        ({"holds": {HoldReason.BACKOFF: NOON, HoldReason.PAUSED: None}}, [NOON.isoformat(), "backoff", "paused"]),
+        ({"workers": (worker(cordoned=True),)}, ["default/shell", "cordoned"]),
+        ({"pause": Pause(Group(GroupKind.PROFILE, "shell"), by="ops", at=NOON, reason="audit")}, ["shell", "audit"]),
+    ],
+)
+def test_message_has_the_facts_of_the_wait(change, facts) -> None:
+    message = find_wait_reason(replace(FREE, **change)).message
+    assert [fact for fact in facts if fact not in message] == []

@@ -6,7 +6,7 @@ import uuid
 
 import pytest
 
-from oah.core.policy.providers.dummy_keys import is_ordinary_text
+from oah.core.policy.providers.dummy_keys import is_ordinary_text, is_placeholder_key
 
 
 @pytest.mark.parametrize(
@@ -22,3 +22,17 @@ def test_generated_keys_are_not_ordinary_text():
     keys = ["sk-" + "".join(source.choices(alphabet, k=22)) for alphabet in alphabets * 1000]
     keys += [str(uuid.UUID(int=source.getrandbits(128))) for _ in range(1000)]
     assert list(filter(is_ordinary_text, keys)) == []
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "expected"),
+    [
+        ("A_API_KEY", "ollama", True),
+        ("A_AUTH_TOKEN", "ollama", True),
+        ("A_PASSWORD", "ollama", False),
+        ("A_API_KEY", "sk-no-key", False),
+        ("A_API_KEY", "qZxWvBnMkLpQwErTy", False),
+    ],
+)
+def test_only_one_plain_word_as_a_providers_key_is_a_placeholder(name, value, expected):
+    assert is_placeholder_key(name, value) is expected

@@ -2,6 +2,7 @@
 
 from datetime import timedelta
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -72,3 +73,19 @@ def test_every_jump_beyond_the_margin_is_seen(step: float, before: int) -> None:
 @given(st.integers(1, 100))
 def test_sample_history_is_limited_to_one_lease(passes: int) -> None:
     assert len(_run([0.0] * passes).samples) <= 8
+
+
+@pytest.mark.parametrize(("offset", "drift"), [(0.75, 0.5), (0.25, 0), (-0.25, 0), (-0.75, -0.5)])
+def test_drift_leaves_out_the_uncertainty(offset: float, drift: float) -> None:
+    assert _read(101, offset, width=0.25).drift_since(_read(100, 0, width=0.25)) == drift
+
+
+def test_slow_reading_keeps_the_hold_and_the_last_step() -> None:
+    seen = ClockState(hold_until=200, last_step=9)
+    assert record_clock_sample(seen, _read(100, 0, width=0.75), RULES) == ClockState((), 200, 9, imprecise=True)
+    assert not record_clock_sample(seen, _read(100, 0, width=0.5), RULES).imprecise
+
+
+def test_small_steps_backward_add_up() -> None:
+    assert _run([0, -0.75, -1.5]).on_hold(102)
+    assert not _run([0, -1], width=0).on_hold(101)

@@ -8,6 +8,7 @@ from hypothesis import strategies as st
 
 from oah.core.model.run import RunStatus
 from oah.core.policy.recovery.lost_runs import (
+    SUSPECT_AFTER_LOSSES,
     Cancel,
     DropOwner,
     Fail,
@@ -19,8 +20,10 @@ from oah.core.policy.recovery.lost_runs import (
     Strategy,
     View,
     decide,
+    is_suspect,
     parse_override,
     resolve,
+    takes_last_attempt,
 )
 
 views = st.builds(View, st.none() | st.sampled_from(RunStatus), st.integers(0, 9), st.booleans())
@@ -119,3 +122,22 @@ def test_empty_or_unknown_override_is_ignored() -> None:
     assert resolve(deployment).rules == deployment
     assert parse_override(None, None) == parse_override("of_a_later_release", None) == Override()
     assert parse_override("requeue_all", 0) == Override(Strategy.REQUEUE_ALL, 0)
+
+
+@pytest.mark.parametrize(
+    ("losses", "record", "expected"),
+    [
+        (0, None, False),
+        (1, None, True),
+        (1, {"suspect": True}, True),
+        (1, {"suspect": False}, False),
+        (SUSPECT_AFTER_LOSSES, {"suspect": False}, True),
+    ],
+)
+def test_recovered_run_is_a_suspect_unless_its_record_says_otherwise(losses, record, expected) -> None:
+    assert is_suspect(losses, record) is expected
+
+
+@pytest.mark.parametrize(("losses", "expected"), [(1, False), (2, True), (3, False)])
+def test_last_attempt_is_the_one_before_quarantine(losses: int, expected: bool) -> None:
+    assert takes_last_attempt(View(RUNNING, losses), Rules(Strategy.REQUEUE_RUNNING, 3)) is expected

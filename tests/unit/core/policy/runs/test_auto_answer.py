@@ -15,7 +15,17 @@ from oah.core.dialogue.tool_calls import ToolCall
 from oah.core.dialogue.tool_question import add_commands
 from oah.core.model.question import Choice, DialogKind, Question, question_from_dict
 from oah.core.policy.runs.answer_schema import parse_answer_rules
-from oah.core.policy.runs.auto_answer import ASK_ALWAYS, Action, Approve, AskUser, Deny, Rule, Rules, decide
+from oah.core.policy.runs.auto_answer import (
+    ASK_ALWAYS,
+    Action,
+    Approve,
+    AskUser,
+    Deny,
+    Rule,
+    Rules,
+    decide,
+    describe_tool_call,
+)
 from oah.errors import InvalidRequest
 
 YES_NO = (Choice("1", "Yes"), Choice("2", "Yes, and do not ask again"), Choice("3", "No, tell it what to do (esc)"))
@@ -180,3 +190,36 @@ def test_rules_defer_incomplete_dialog_to_user() -> None:
     assert decide(question(whole=False), of(DENY_RM, ALLOW_ALL)) == AskUser()
     assert decide(question("ls ", whole=False), of(ALLOW_LS)) == AskUser()
     assert decide(question(whole=False), of({**DENY_RM, "names": ["other"]}, ALLOW_ALL)) == AskUser()
+
+
+@pytest.mark.parametrize(
+    ("rule", "name", "applies"),
+    [
+        ({"names": ("unknown",)}, "hooks", True),
+        ({"names": ("unknown",)}, "permission", False),
+        ({"names": ("other",)}, "hooks", False),
+        ({"names": ("unknown",), "pattern": re.compile("")}, "hooks", False),
+        ({"names": ("unknown",), "kinds": (DialogKind.QUESTION,)}, "hooks", True),
+        ({"names": ("unknown",), "kinds": (DialogKind.PERMISSION,)}, "hooks", True),
+        ({"names": ("unknown",), "kinds": (DialogKind.TRUST,)}, "hooks", False),
+    ],
+)
+def test_rule_for_unknown_dialogs_still_covers_those_that_now_have_a_name(rule, name, applies) -> None:
+    assert Rule(Action.DENY, "old", **rule).matches(question(name=name)) is applies
+
+
+def test_deny_pattern_sees_a_continued_line_both_whole_and_split() -> None:
+    text = "git push \\\n--force"
+    for pattern in ("^--force", "push --force"):
+        assert decide(question(text), of({"action": "deny", "name": "no", "matches": pattern})) == Deny("3", "no")
+
+
+def test_call_without_a_dialog_is_decided_like_a_permission_request() -> None:
+    assert decide(describe_tool_call("rm -rf /"), of(DENY_RM | {"names": ["permission"]})) == Deny("no", "rm")
+    assert decide(describe_tool_call("ls"), of(ALLOW_ALL)) == Approve("yes", "all")
+
+
+def test_cut_question_is_denied_only_without_a_pattern() -> None:
+    cut = question("rm -rf /", whole=False)
+    assert decide(cut, of(DENY_RM)) == AskUser()
+    assert decide(cut, of(ALLOW_ALL | {"action": "deny"})) == Deny("3", "all")

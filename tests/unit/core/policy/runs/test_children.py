@@ -10,6 +10,7 @@ import pytest
 from oah.core.model.home import Worktree
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.lane import Lane
+from oah.core.model.message import WakeMode
 from oah.core.model.run import OnBusy, RunClass
 from oah.core.model.session import Session, SessionState
 from oah.core.policy.runs import children
@@ -100,3 +101,35 @@ def test_child_is_limited_to_parent_secrets_and_repository() -> None:
         with pytest.raises(Forbidden) as caught:
             children.validate_child_session(set(), Worktree(repo="/src/other"), own)
         assert caught.value.code == "child_worktree"
+
+
+def test_child_session_cannot_wake_eagerly() -> None:
+    with pytest.raises(Forbidden) as refused:
+        children.validate_child_session(set(), None, OWN, wake=WakeMode.EAGER)
+    assert refused.value.code == "child_wake"
+
+
+SHOP = {"url": "https://git.test/shop.git", "secret": "git"}
+
+
+@pytest.mark.parametrize(
+    "options", [{}, {"repository": SHOP}, {"repository": {"url": SHOP["url"]}}], ids=["none", "same", "no secret"]
+)
+def test_child_may_read_its_parents_repository(options) -> None:
+    parent = replace(OWN, options={"repository": SHOP})
+    assert children.validate_child_repository(replace(OWN, options=options), parent) is None
+
+
+@pytest.mark.parametrize(
+    ("options", "parent"),
+    [
+        ({"repository": SHOP}, {}),
+        ({"repository": SHOP | {"url": "https://git.test/other.git"}}, {"repository": SHOP}),
+        ({"repository": SHOP | {"secret": "other"}}, {"repository": SHOP}),
+        ({"repository": SHOP, "auto_publish": {}}, {"repository": SHOP}),
+    ],
+)
+def test_child_gets_no_other_repository_or_secret_and_cannot_publish(options, parent) -> None:
+    with pytest.raises(Forbidden) as refused:
+        children.validate_child_repository(replace(OWN, options=options), replace(OWN, options=parent))
+    assert refused.value.code == "child_repository"

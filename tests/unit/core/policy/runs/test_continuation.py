@@ -11,6 +11,9 @@ from oah.core.model.checkpoint import OpenTurn, TurnPosition
 from oah.core.model.home import FileWarning, FileWarningCode
 from oah.core.model.run import COMMAND_METADATA_KEY, StartReason, Step
 from oah.core.policy.runs.continuation import (
+    CONTINUED_TURN,
+    add_repeat_notice,
+    follows_manual_requeue,
     has_begun_turn,
     may_continue,
     plan_continuation,
@@ -123,3 +126,59 @@ def test_notice_warns_of_missing_calls_and_files_without_any_steps():
 def test_profile_that_continues_must_name_its_transcript():
     with pytest.raises(InvalidRequest, match="continues needs transcript"):
         parse_protocol_rules({"continues": True}, source="p.toml")
+
+
+REQUEUED = {"manual_requeue_count": 1}
+CONTINUED = {**REQUEUED, CONTINUED_TURN: KEY}
+
+
+@pytest.mark.parametrize(
+    ("recovery", "failed_attempts", "is_manual", "continues"),
+    [
+        (None, 0, False, False),
+        ({"manual_requeue_count": 0}, 0, False, False),
+        (REQUEUED, 0, True, False),
+        (CONTINUED, 0, True, True),
+        (CONTINUED, 1, False, False),
+    ],
+)
+def test_manual_requeue_continues_a_turn_only_on_request(recovery, failed_attempts, is_manual, continues):
+    run = replace(RUN, recovery=recovery, failed_attempts=failed_attempts)
+    assert follows_manual_requeue(run) is is_manual
+    assert (turn_key(run) == KEY) is (continues or not (failed_attempts or is_manual))
+    assert may_continue(run, StartReason.FIRST, OpenTurn(KEY, 1), ()) is continues
+    assert not may_continue(run, StartReason.FIRST, OpenTurn("another/0/0", 1), ())
+
+
+def requeue(previous_status):
+    return replace(call(0, 1, 1, kind="event"), name="run.requeued", data={"previous_status": previous_status})
+
+
+@pytest.mark.parametrize(
+    ("steps", "listed"),
+    [
+        ([], []),
+        ([call(1, 1, 5), requeue("completed")], []),
+        ([call(1, 1, 5), requeue("completed"), call(2, 2, 5)], [2]),
+        ([call(1, 1, 5), requeue("failed"), replace(requeue("completed"), name="other"), call(2, 2, 5)], [1, 2]),
+        ([call(number, 1, 5) for number in range(1, 43)], list(range(3, 43))),
+    ],
+)
+def test_repeated_prompt_lists_the_last_calls_of_unfinished_executions(steps, listed):
+    prompt = add_repeat_notice("Work.", steps)
+    assert [number for number in range(1, 43) if f'"make {number}"' in prompt] == listed
+    assert prompt.startswith("Work.\n\n[OAH]") if listed else prompt == "Work."
+
+
+@pytest.mark.parametrize(
+    ("step", "ending"),
+    [(call(1, 1, None), "started"), (call(1, 1, 5, "abandoned"), "started"), (call(1, 1, 5, "failed"), "failed")],
+)
+def test_listed_call_has_its_name_ending_and_input(step, ending):
+    assert add_repeat_notice("Work.", [step]).splitlines()[-1] == f'- "Bash" ({ending}): {{"command": "make 1"}}'
+
+
+def test_plain_notice_reports_no_missing_changes_and_no_further_calls():
+    steps = [call(number, 1, None) for number in range(40)]
+    notice = write_notice(plan_continuation(OpenTurn(KEY, 1), None, steps), steps)
+    assert "may lack changes" not in notice and "later calls" not in notice

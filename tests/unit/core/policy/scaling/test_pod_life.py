@@ -105,3 +105,8 @@ def test_marked_session_waits_for_its_disk_with_a_warning():
 )
 def test_only_a_users_own_close_releases_the_files(history, expected):
     assert is_released(history) == expected
+
+
+def test_mark_starts_a_generation_without_an_archive():
+    home = mark_unsaved(replace(HOME, archive="old", generation=4))
+    assert (home.archive, home.generation) == (None, 5)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
@@ -9,8 +10,8 @@ import pytest
 
 from oah.core.model.ids import WorkerId
 from oah.core.model.scaling import PendingRemoval
-from oah.core.model.worker import WorkerReport, WorkerState
-from oah.core.policy.scaling.scale_down import Member, Rules, can_remove, rank_for_removal
+from oah.core.model.worker import WorkerReport, WorkerState, WorkerUse
+from oah.core.policy.scaling.scale_down import Member, Rules, can_remove, count_kept, list_spent, rank_for_removal
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 RULES = Rules(missing=timedelta(seconds=60), patience=timedelta(seconds=30))
@@ -89,3 +90,30 @@ def test_worker_with_a_waiting_run_is_removed_last():
 def test_idle_worker_replaces_a_selected_one_that_waits_for_an_answer():
     members = [going("asking", chosen=LONG, waiting=1, cordoned=True), member("idle")]
     assert rank_for_removal(members, RULES) == ["idle", "asking"]
+
+
+def test_spent_worker_is_left_to_a_scale_down_for_a_while() -> None:
+    members = [
+        member("fresh", use=WorkerUse.FRESH),
+        member("spent", use=WorkerUse.SPENT),
+        going("chosen", use=WorkerUse.SPENT),
+        going("forgotten", use=WorkerUse.SPENT, chosen=RULES.patience),
+    ]
+    assert list_spent(members, RULES) == ["spent", "forgotten"]
+
+
+@pytest.mark.parametrize(("tied", "size"), [("", 0), ("a", 3), ("b", 2), ("bc", 2), ("c", 1)])
+def test_pool_shrinks_only_up_to_its_first_tied_worker(tied: str, size: int) -> None:
+    assert count_kept([Member(name=name, tied=name in tied) for name in "abc"], "abc") == size
+
+
+def test_worker_with_the_only_copy_of_some_files_goes_last() -> None:
+    members = [replace(member("tied"), tied=True), member("unsaved", use=WorkerUse.UNSAVED), member("busy", busy=4)]
+    assert rank_for_removal(members, RULES) == ["busy", "tied", "unsaved"]
+
+
+def test_worker_is_missing_or_stuck_as_soon_as_its_time_is_up() -> None:
+    missing = Member(name="missing", silent=RULES.missing)
+    members = [going("stuck", busy=1, chosen=RULES.patience), member("idle"), missing]
+    assert rank_for_removal(members, RULES) == ["missing", "idle", "stuck"]
+    assert can_remove(replace(missing, removal=PendingRemoval(NOW)), RULES, owns=False, has_run=False)

@@ -301,3 +301,40 @@ class TestDamping:
         assert less.desired == 4
         forgotten = decide(calm, law, current=6, history=grown.history, now=1_601.0)
         assert forgotten.desired == 5
+
+
+def test_hosts_of_sleeping_runs_stay() -> None:
+    assert make_decision(Signals(kept=2), current=2).pressures["sleeping"] == 2
+
+
+@pytest.mark.parametrize(
+    ("last_up", "last_change", "is_overload"), [(None, None, False), (900, 900, False), (1, 2, False), (1, 900, True)]
+)
+def test_growth_soon_after_a_scale_down_proves_the_size_too_small(last_up, last_change, is_overload) -> None:
+    history = History(above=5, last_up=last_up, last_change=last_change, started=True)
+    decision = make_decision(Signals(ready=3), current=1, history=history)
+    assert (decision.desired, decision.history.last_overload is not None) == (3, is_overload)
+
+
+def test_history_from_another_clock_is_clamped_to_now() -> None:
+    history = make_decision(Signals(), current=0, history=History(0, (), 5e3, 5e3, 5e3, started=True)).history
+    assert (history.last_up, history.last_change, history.last_overload) == (1_000, 1_000, 1_000)
+
+
+def test_correction_to_the_maximum_starts_the_cooldown() -> None:
+    assert make_decision(Signals(), current=101).history.last_change == 1_000
+
+
+@pytest.mark.parametrize(
+    ("ready", "running", "starting", "ages"), [(5, 9, 1, True), (4, 9, 1, False), (5, 8, 1, False), (1, 1, 0, False)]
+)
+def test_long_wait_adds_a_unit_only_if_the_starting_ones_will_not_do(ready, running, starting, ages) -> None:
+    seen = Signals(ready=ready, running=running, slots=9, starting=starting, oldest_wait=2 * SECOND)
+    limits = replace(CALM, slots_per_unit=4, busy_ratio=9 / 13)
+    assert ("ageing" in make_decision(seen, limits, current=3).pressures) is ages
+
+
+def test_wait_target_adds_no_unit_that_would_be_idle() -> None:
+    seen = Signals(ready=8, running=40, slots=40, oldest_wait=9 * SECOND, wait_p95=9 * SECOND)
+    limits = replace(CALM, slots_per_unit=4, target_wait=SECOND)
+    assert make_decision(seen, limits, current=10).pressures["wait"] == 12

@@ -26,3 +26,22 @@ def test_each_repository_keeps_its_ten_newest_entries_for_a_week():
 def test_untouched_directory_is_omitted_as_a_whole():
     paths = ["docs", "docs/a", "lib", "lib/code", "lib/new", "lib/new/file"]
     assert list_untouched(paths, ["lib/new", "lib/new/file"]) == ("docs", "lib/code")
+
+
+def test_key_does_not_depend_on_the_order_of_the_conditions():
+    assert name_key("one", "a", {"x": 1, "y": 2}) == name_key("one", "a", {"y": 2, "x": 1})
+
+
+def test_entry_expires_exactly_a_week_after_its_save():
+    saved = name_entry(name_key("default", "a", None), now=1_000_000, nonce="n-1")
+    before, after = 1_000_000 + WEEK - 1, 1_000_000 + WEEK
+    assert (choose_entry([saved], now=before), choose_entry([saved], now=after)) == (saved, None)
+    assert (find_expired_entries([saved], now=before), find_expired_entries([saved], now=after)) == (set(), {saved})
+
+
+def test_entry_with_another_kind_of_name_is_expired():
+    assert find_expired_entries(["setups/a/b/other"], now=WEEK) == {"setups/a/b/other"}
+
+
+def test_parents_of_a_deeply_nested_file_stay():
+    assert list_untouched(["a", "a/b", "a/b/c", "a/b/d", "e"], ["a/b/c"]) == ("a/b/d", "e")
