@@ -96,3 +96,14 @@ def test_failing_webhook_backoff_is_bounded() -> None:
     assert (pauses[0], pauses[-1]) == (RULES.pause, RULES.longest_pause)
     assert timedelta(hours=1) < sum(pauses, timedelta(0)) < timedelta(hours=2)
     assert compute_endpoint_backoff(10**6, RULES) == RULES.longest_pause
+
+
+def test_unknown_event_is_refused_with_the_known_ones() -> None:
+    with pytest.raises(InvalidRequest, match=r"run\.output") as refused:
+        validate_subscription(["run.output"])
+    assert (refused.value.code, "run.completed" in refused.value.hint) == ("unknown_event", True)
+
+
+def test_redirect_is_not_a_delivery() -> None:
+    decision = evaluate_delivery(300, tries=1, testing=False, retry_after=None, chance=0, rules=Rules())
+    assert decision == RetryDelivery(Rules().first)

@@ -83,3 +83,9 @@ def test_invalid_secret_is_rejected(secret: str) -> None:
         decode_secret(secret)
     with pytest.raises(InvalidRequest):
         decode_secret("whsec_" + base64.b64encode(b"x" * 65).decode())
+
+
+def test_secret_with_a_stray_character_is_refused() -> None:
+    with pytest.raises(InvalidRequest) as refused:
+        decode_secret(f"whsec_{'A' * 16}!{'A' * 16}")
+    assert refused.value.code == "invalid_secret"
