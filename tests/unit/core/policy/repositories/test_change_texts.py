@@ -93,3 +93,41 @@ def test_persons_edits_stay_until_a_caller_replaces_them(edited):
 def test_trailer_joins_the_agents_trailers():
     assert add_trailer("fix: a\n\nRefs: 7", "OAH-Session: s") == "fix: a\n\nRefs: 7\nOAH-Session: s\n"
     assert add_trailer("fix: a", "OAH-Session: s") == "fix: a\n\nOAH-Session: s\n"
+
+
+@pytest.mark.parametrize(
+    ("commit", "pull_request", "tags", "facts"),
+    [
+        (True, False, "commit-message", "uncommitted commits examples files"),
+        (False, True, "pr-title pr-description", "commits examples files check patch template"),
+    ],
+)
+def test_prompt_has_only_the_facts_for_the_wanted_texts(commit, pull_request, tags, facts):
+    summary = ChangeSummary(**{name: name for name in ChangeSummary.__slots__})
+    prompt = ask_for_texts(summary, commit=commit, pull_request=pull_request, check_result="check")
+    assert re.findall(r"(?m)^- <([\w-]+)>", prompt) == tags.split()
+    assert re.findall(r"(?m)^`{5}\n(.*)\n`{5}$", prompt) == facts.split()
+
+
+@pytest.mark.parametrize("template", ["", "## Why"])
+def test_prompt_asks_to_fill_in_a_template_only_if_there_is_one(template):
+    prompt = ask_for_texts(ChangeSummary(template=template), commit=False, pull_request=True)
+    [request] = (each for each in prompt.splitlines() if "<pr-description>" in each)
+    assert ("template" in request, "`````" in prompt) == (bool(template), bool(template))
+
+
+@pytest.mark.parametrize(
+    ("reply", "title"),
+    [
+        ("<pr-title>Draft</pr-title> <pr-title>Final</pr-title>", "Final"),
+        ("I use <pr-title> here: <pr-title>Final</pr-title>", "Final"),
+        ("<pr-title>Unclosed", None),
+        ("Unopened</pr-title>", None),
+    ],
+)
+def test_last_complete_pair_of_tags_counts(reply, title):
+    assert read_texts(reply, ChangeTexts()).title == title
+
+
+def test_text_that_is_not_valid_unicode_can_be_revised():
+    assert revise("caf\udce9", enclose(Text("caf\udce9"), Text("Body")), *NEW) == ("New title", enclose(*NEW))

@@ -2,11 +2,19 @@
 
 import pytest
 
-from oah.adapters.agents.profiles import load_profiles
-from oah.core.dialogue.config.profile import build_provider_rules
+from oah.core.model.environment import FILE_NAME, EnvironmentFile
 from oah.core.model.repository import GitRepository
-from oah.core.policy.repositories import variables
-from oah.core.policy.repositories.environment import choose_file_ref, describe_setup_context, resolve_environment
+from oah.core.policy.repositories.environment import (
+    DEFAULTS,
+    STORED,
+    WATCH,
+    Setting,
+    choose_file_ref,
+    describe_setup_context,
+    describe_situation,
+    list_file_paths,
+    resolve_environment,
+)
 from oah.core.specs.environment_file import parse_environment_file, read_file_text
 from oah.errors import InvalidRequest
 
@@ -111,32 +119,86 @@ def test_only_an_allowed_base_supplies_the_file(definition, base, ref):
     assert choose_file_ref(definition, base) == ref
 
 
+def combine(file, defaults=None, watch=None, **fields):
+    stored = GitRepository(url="https://a.test/b", name="shop", **fields)
+    return resolve_environment(stored, file, stored_env={}, defaults=defaults or {}, watch=watch or {})
+
+
+def test_file_supplies_what_the_stored_repository_lacks():
+    result = combine(EnvironmentFile(setup="make", setup_inputs=["lock"], check="test", env={"A": "1"}))
+    repository = result.repository
+    assert (repository.setup, repository.setup_inputs, repository.check) == ("make", ["lock"], "test")
+    assert (result.instructions, result.warnings, {each.source for each in result.settings}) == ("", [], {FILE_NAME})
+
+
+@pytest.mark.parametrize(("places", "source"), [({}, FILE_NAME), ({"instructions": "line 3"}, "line 3")])
+def test_files_instructions_are_added_to_the_stored_ones(places, source):
+    result = combine(EnvironmentFile(instructions="Use tabs", places=places), {"instructions": "Be brief"})
+    assert result.instructions == "Use tabs"
+    assert result.settings == [
+        Setting("instructions", "Be brief", DEFAULTS),
+        Setting("instructions", "Use tabs", source),
+    ]
+
+
 @pytest.mark.parametrize(
-    ("profile", "name", "session", "is_forbidden"),
+    ("watch", "value", "source"),
     [
-        ("claude-code-acp", "ANTHROPIC_CUSTOM_HEADERS", {}, True),
-        ("claude-code-acp", "CLAUDE_ENV_FILE", {}, True),
-        ("claude-code-acp", "AWS_REGION", {}, False),
-        ("claude-code-acp", "AWS_REGION", {"CLAUDE_CODE_USE_BEDROCK": "1"}, True),
-        ("claude-code-acp", "PATH", {}, False),
-        ("codex-acp", "CODEX_CONFIG", {}, True),
-        ("codex-acp", "INITIAL_AGENT_MODE", {}, True),
-        ("codex-acp", "A=1; B", {}, True),
+        ({}, ["a.test"], DEFAULTS),
+        ({"allowed_hosts": ["b.test"]}, ["b.test"], WATCH),
+        ({"allowed_hosts": []}, "none", WATCH),
     ],
 )
-def test_repository_cannot_set_the_agents_own_variables(profile, name, session, is_forbidden):
-    assert variables.is_forbidden(name, build_provider_rules(load_profiles()[profile]), session) == is_forbidden
+def test_watchs_hosts_replace_the_defaults(watch, value, source):
+    result = combine(EnvironmentFile(), {"allowed_hosts": ["a.test"]}, watch, setup_hosts=["c.test"])
+    assert result.settings == [Setting("setup_hosts", ["c.test"], STORED), Setting("allowed_hosts", value, source)]
 
 
-def test_exports_follow_the_paths_and_secrets_of_another_session():
-    before = {"PATH": "/usr/bin", "KEY": "password", "SAME": "1"}
-    after = before | {"PATH": "/work/one/bin:/usr/bin", "URL": "a:password@b", "PRICE": "$KEY", "OLDPWD": "/"}
-    templates = variables.record_exports(before, after, {"/work/one": "TOP", "password": "KEY"})
-    values = variables.expand(templates, {"PATH": "/bin", "KEY": "rotated", "TOP": "/two"})
-    assert values == {"PATH": "/two/bin:/bin", "URL": "a:rotated@b", "PRICE": "$KEY"}
+@pytest.mark.parametrize(("places", "place"), [({}, FILE_NAME), ({"reads": "line 3"}, "line 3")])
+def test_file_grants_no_repository_and_the_warning_has_the_command_that_does(places, place):
+    result = combine(EnvironmentFile(reads=["docs", "protos"], places=places), reads=["web", "docs"])
+    [warning] = result.warnings
+    problem, _, arguments = warning.partition("oah repo set ")
+    assert problem.startswith(f"{place}: ") and "protos" in problem
+    assert (arguments, result.repository.reads) == ("shop --read web --read docs --read protos", ["web", "docs"])
 
 
-def test_template_uses_earlier_variables_and_reports_unknown_ones():
-    templates = {"A": "$HOME/a", "B": "${A}:$$C:$C"}
-    assert variables.expand(templates, {"HOME": "/h"}) == {"A": "/h/a", "B": "/h/a:$C:$C"}
-    assert variables.list_unknown_references(templates, {"HOME": "/h"}) == [("B", "C")]
+def test_file_in_the_sessions_directory_is_preferred():
+    assert list_file_paths({}) == [FILE_NAME]
+    assert list_file_paths({"directory": "api"}) == [f"api/{FILE_NAME}", FILE_NAME]
+
+
+def describe(repository=None, **facts):
+    facts = {"has_failed_setup": False, "base_branch": None, "hosts": None, "other_repositories": (), **facts}
+    return describe_situation(GitRepository(url="", **repository or {}), **facts)
+
+
+def test_situation_has_one_line_for_each_known_fact():
+    commands = {"setup": "make deps", "check": "make test"}
+    text = describe(commands, base_branch="next", hosts=["a.test", "b.test"], other_repositories=["docs", "protos"])
+    facts = ("`make deps`", "`make test`", "origin/next", "a.test, b.test", "docs, protos")
+    assert all(fact in line for fact, line in zip(facts, text.splitlines(), strict=True))
+    assert describe() == describe(has_failed_setup=True) == ""
+    assert "no host" in describe(hosts=[])
+
+
+@pytest.mark.parametrize(
+    ("has_failed", "exports", "words"), [(True, True, "failed"), (False, True, "are set"), (False, False, "not set")]
+)
+def test_situation_says_what_the_setup_has_left(has_failed, exports, words):
+    text = describe({"setup": "make deps", "setup_exports": exports}, has_failed_setup=has_failed)
+    assert words in text and "`make deps`" in text
+
+
+@pytest.mark.parametrize(
+    ("command", "quoted"),
+    [
+        ("a\nb", "\n```sh\na\nb\n```"),
+        ("echo `date`", "\n```sh\necho `date`\n```"),
+        ("x" * 1_000, f" `{'x' * 1_000}`"),
+        ("x" * 1_001, f" `{'x' * 1_000} [...]`"),
+    ],
+    ids=["lines", "backticks", "longest", "too long"],
+)
+def test_command_is_quoted_as_code(command, quoted):
+    assert describe({"check": command}).endswith(quoted)
