@@ -1,13 +1,15 @@
 """Which comments mention OAH, which issues a text names, and what a forge's webhook is about."""
 
 import json
+from dataclasses import replace
 
 import pytest
 
 from oah.core.model.forge import ItemKind, ItemRef
-from oah.core.policy.watches.deliveries import Delivery, parse_delivery
+from oah.core.model.watch import Seen, Thread
+from oah.core.policy.watches.deliveries import Delivery, list_named_items, needs_survey, parse_delivery
 from oah.core.policy.watches.passages import Passage
-from oah.core.policy.watches.references import list_references
+from oah.core.policy.watches.references import list_references, split_address
 from oah.core.policy.watches.requests import read_answer, read_command
 from tests.support.watch_views import ISSUE, PULL, comment
 
@@ -73,3 +75,46 @@ def test_delivery_names_its_subject(fields, expected):
 @pytest.mark.parametrize("body", [b"", b"[]", b"payload=%7B", b"\xff", b"[" * 100_000], ids=range(5))
 def test_unreadable_delivery_names_nothing(body):
     assert parse_delivery(body) == Delivery()
+
+
+@pytest.mark.parametrize(
+    ("document", "expected"),
+    [
+        ({"repository": {"id": 1}}, Delivery(project="1")),
+        ({"project_id": 2**53 - 1}, Delivery(project=str(2**53 - 1))),
+        ({"project_id": 2**53, "project": {"id": 0}, "repository": {"id": True}}, Delivery()),
+        ({"object_kind": "note", "merge_request": {"iid": 2}}, Delivery(item=PULL)),
+        ({"ref": "refs/heads/new"}, Delivery()),
+    ],
+)
+def test_delivery_needs_a_usable_number_and_a_push_needs_a_commit(document, expected):
+    assert parse_delivery(json.dumps(document).encode()) == expected
+
+
+SURVEYED = Thread(ref=PULL, session_id="s", own=True, seen=Seen(None, "h1", "main", None))
+
+
+@pytest.mark.parametrize(
+    ("delivery", "thread", "items", "surveys"),
+    [
+        (Delivery(item=ISSUE), SURVEYED, [ISSUE], False),
+        (Delivery(commit="h1"), SURVEYED, [PULL], False),
+        (Delivery(commit="h2"), SURVEYED, [], False),
+        (Delivery(commit="h1"), replace(SURVEYED, own=False), [], False),
+        (Delivery(branch="main"), SURVEYED, [], True),
+        (Delivery(branch="other"), SURVEYED, [], False),
+        (Delivery(branch="other"), replace(SURVEYED, seen=None), [], True),
+        (Delivery(branch="main"), replace(SURVEYED, own=False), [], False),
+        (Delivery(), SURVEYED, [], True),
+    ],
+)
+def test_delivery_wakes_only_the_items_that_it_can_concern(delivery, thread, items, surveys):
+    assert (list_named_items(delivery, [thread]), needs_survey(delivery, [thread])) == (items, surveys)
+
+
+@pytest.mark.parametrize(
+    ("url", "path"),
+    [("https://git.test/team/shop/pull/1", "team/shop"), ("https://git.test/a/b/c/-/issues/1", "a/b/c")],
+)
+def test_address_is_split_into_origin_and_repository(url, path):
+    assert split_address(url) == ("https://git.test", path)

@@ -1,57 +1,38 @@
 """The decisions about one issue or pull request: trust, gathering, loops and endings."""
 
 from dataclasses import replace
-from datetime import UTC, datetime, timedelta
+from datetime import timedelta
 
 import pytest
 
-from oah.core.model.forge import Check, Comment, Item, ItemKind, ItemRef, Labelling, Person, Revision
+from oah.core.model.forge import Revision
 from oah.core.model.question import question_from_dict
 from oah.core.model.run import RunStatus
 from oah.core.model.usage import Usage
-from oah.core.model.watch import Note, OpenQuestion, Proposal, RunResult, SessionFacts, Thread
+from oah.core.model.watch import Note, OpenQuestion, Proposal, RunResult, SessionFacts
 from oah.core.policy.watches import decision as policy
 from oah.core.policy.watches import reading
 from oah.core.policy.watches.decision import decide
 from oah.core.policy.watches.prompts import describe_failure
 from oah.core.policy.watches.requests import mark, read_command
 from oah.core.policy.watches.texts import write_status
-from oah.core.policy.watches.view import CloseSession, Edit, Post, Record, Submit, View
-
-SINCE = datetime(2026, 1, 1, tzinfo=UTC)
-NOW = SINCE + timedelta(hours=1)
-ANN, EVE, BOT = Person(1, "ann"), Person(2, "eve"), Person(3, "ci", is_bot=True)
-ISSUE, PULL = ItemRef(ItemKind.ISSUE, 1), ItemRef(ItemKind.PULL_REQUEST, 2)
-IDLE, BUSY = SessionFacts(is_open=True), SessionFacts(is_open=True, busy=True)
-RED = Check(name="tests", state="failed", finished_at=NOW)
-
-
-def comment(text, number=1, **fields):
-    return Comment(**{"id": number, "author": ANN, "text": text, "created_at": NOW, "url": f"u#{number}", **fields})
-
-
-def view(ref=ISSUE, comments=(), thread=None, item=None, **fields):
-    known = {"state": "open", "title": "Fix it", "body": "It is broken", "author": ANN, "head": "h1", "base": "main"}
-    found = Item(ref=ref, url="u", created_at=SINCE, updated_at=NOW, comments=tuple(comments), **known)
-    fields = {"now": NOW, "since": SINCE, "writers": frozenset({ANN, BOT}), **fields}
-    return View(thread=Thread(ref=ref, **thread or {}), item=replace(found, **item or {}), **fields)
-
-
-def own(comments=(), thread=None, **fields):
-    thread = {"active": True, "session_id": "s", "own": True, "created": True, **(thread or {})}
-    return view(PULL, comments, thread, **{"session": IDLE, **fields})
-
-
-def settle(state):
-    """Apply the records, and return the first other action with the thread that it was decided for."""
-    while isinstance(action := decide(state), Record):
-        assert action.thread != state.thread
-        state = replace(state, thread=action.thread)
-    return action, state.thread
-
-
-def labelled(author=ANN, **fields):
-    return {"has_label": True, "labelling": Labelling(id=9, author=author, created_at=NOW), **fields}
+from oah.core.policy.watches.view import CloseSession, Edit, Post, Submit
+from tests.support.watch_views import (
+    ANN,
+    BOT,
+    BUSY,
+    EVE,
+    IDLE,
+    NOW,
+    PULL,
+    RED,
+    SINCE,
+    comment,
+    labelled,
+    own,
+    settle,
+    view,
+)
 
 
 def test_label_starts_a_session():

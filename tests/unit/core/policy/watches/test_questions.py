@@ -1,5 +1,6 @@
 """Which comments answer an agent's question."""
 
+import re
 from dataclasses import replace
 
 import pytest
@@ -8,7 +9,7 @@ from oah.core.model.question import Choice, DialogKind, Question
 from oah.core.model.watch import OpenQuestion, Order, SessionFacts
 from oah.core.policy.watches import questions
 from oah.core.policy.watches.requests import mark
-from tests.support.watch_views import NOW, comment, view
+from tests.support.watch_views import NOW, SECOND, comment, view
 
 
 def build(kind, *labels, **fields):
@@ -93,3 +94,69 @@ def test_question_is_posted_once_and_only_for_the_threads_run():
 
 def test_answer_without_any_question_stays_a_prompt():
     assert questions.answer(view(comments=[comment("/oah yes")])) is None
+
+
+def add(state, *comments):
+    return replace(state, item=replace(state.item, comments=(*state.item.comments, *comments)))
+
+
+@pytest.mark.parametrize("key", ["reply-run", "review-run"])
+def test_answer_after_the_runs_reply_stays_a_prompt(key):
+    state = add(ask(PERMISSION), comment(mark(key, "Done"), 2, by_token=True), comment("/oah yes", 3))
+    assert questions.answer(replace(state, session=SessionFacts())) is None
+
+
+def test_earlier_prompt_and_other_comments_do_not_hide_an_answer():
+    state = add(ask(PERMISSION), comment("/oah and test it", 2), comment(mark("status", "Waiting"), 3, by_token=True))
+    assert answer(state, "yes") == "1"
+
+
+@pytest.mark.parametrize(("delay", "passed_on"), [(0, None), (1, "1")])
+def test_answer_in_a_review_must_be_from_a_later_second_than_the_question(delay, passed_on):
+    assert answer(ask(PERMISSION), "yes", kind="review", created_at=NOW + delay * SECOND) == passed_on
+
+
+def test_refusal_gives_its_reason():
+    def refuse(state, text="yes", **fields):
+        [note] = questions.answer(add(state, comment(f"/oah {text}", 9, **fields))).thread.outbox
+        return note.text
+
+    state = ask(PERMISSION)
+    assert "no longer open" in refuse(replace(state, session=SessionFacts()))
+    assert "not posted" in refuse(replace(state, item=view().item))
+    assert "edited" in refuse(state, edited_at=NOW)
+    assert "edited" in refuse(add(state, replace(state.item.comments[0], id=2, edited_at=NOW)))
+    assert "in full" in refuse(ask(replace(PERMISSION, whole=False)))
+    assert "choices" in refuse(state, "answer maybe")
+    assert "approvals" in refuse(ask(PERMISSION, approvals=False))
+    assert "single call" in refuse(state, "answer 2")
+
+
+@pytest.mark.parametrize(
+    ("question", "with_approvals", "without"),
+    [
+        (PERMISSION, ["yes", "no"], ["no"]),
+        (FORM, ["answer"], ["stop"]),
+        (OPEN_ENDED, ["answer"], ["answer"]),
+        (build(DialogKind.TRUST, "Yes", "No"), ["stop"], ["stop"]),
+        (replace(PERMISSION, whole=False), ["stop"], ["stop"]),
+    ],
+)
+def test_question_offers_only_the_commands_that_can_count(question, with_approvals, without):
+    for approvals, offered in ((True, with_approvals), (False, without)):
+        assert re.findall(r"`/oah (\w+)`", ask(question, approvals=approvals).item.comments[0].text) == offered
+
+
+@pytest.mark.parametrize(
+    ("question", "shown"),
+    [
+        (replace(PERMISSION, text="make deploy \n"), "make deploy "),
+        (OPEN_ENDED, "make deploy\n1. Cents\n2. Always euros"),
+        (
+            replace(PERMISSION, edits=({"path": "a.py", "old": "one\n", "new": "two\n"},)),
+            "make deploy\n--- a.py\n+++ a.py\n@@ -1 +1 @@\n-one\n+two",
+        ),
+    ],
+)
+def test_comment_shows_the_question_with_its_edits_and_choices(question, shown):
+    assert f"```\n{shown}\n```" in ask(question).item.comments[0].text

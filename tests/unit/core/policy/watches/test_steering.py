@@ -8,15 +8,9 @@ import pytest
 from oah.core.model.watch import Order, SessionFacts, Thread, Unfinished
 from oah.core.policy.watches import steering, texts
 from oah.core.policy.watches.view import Execute
-from tests.support.watch_views import NOW, PULL, comment, view
+from tests.support.watch_views import NOW, PULL, SECOND, commands, view
 
 LIVE = {"session_id": "s"}
-SECOND = timedelta(seconds=1)
-
-
-def write(*commands):
-    """Return one comment per second, starting at `NOW`."""
-    return [comment(f"/oah {text}", at + 1, created_at=NOW + at * SECOND) for at, text in enumerate(commands)]
 
 
 def list_open(state, action):
@@ -24,7 +18,7 @@ def list_open(state, action):
 
 
 @pytest.mark.parametrize(
-    ("commands", "still_open", "to_retry"),
+    ("written", "still_open", "to_retry"),
     [
         (["stop"], [], []),
         (["fix a", "stop"], [], [1]),
@@ -34,8 +28,8 @@ def list_open(state, action):
         (["yes", "stop"], [], []),
     ],
 )
-def test_stop_cancels_only_the_requests_before_it(commands, still_open, to_retry):
-    comments = write(*commands)
+def test_stop_cancels_only_the_requests_before_it(written, still_open, to_retry):
+    comments = commands(*written)
     state = view(comments=comments)
     action = steering.stop(state)
     assert list_open(state, action) == still_open
@@ -44,7 +38,7 @@ def test_stop_cancels_only_the_requests_before_it(commands, still_open, to_retry
 
 
 def test_without_a_stop_nothing_is_cancelled():
-    assert steering.stop(view(comments=write("fix a"))) is None
+    assert steering.stop(view(comments=commands("fix a"))) is None
 
 
 @pytest.mark.parametrize(
@@ -53,7 +47,7 @@ def test_without_a_stop_nothing_is_cancelled():
 )
 def test_stop_orders_a_cancel_of_the_threads_own_runs(thread, reviews, cancelled):
     sessions = {"session": SessionFacts(open_runs=("work",)), "reviewer": SessionFacts(open_runs=reviews)}
-    stopped = steering.stop(view(comments=write("stop"), thread=thread, **sessions)).thread
+    stopped = steering.stop(view(comments=commands("stop"), thread=thread, **sessions)).thread
     assert stopped.orders == tuple(Order(run_id=each, by="ann") for each in cancelled)
     assert [each.text for each in stopped.outbox] == [texts.STOPPED if cancelled else texts.NOTHING_TO_STOP]
 
@@ -62,7 +56,9 @@ def test_stop_orders_a_cancel_of_the_threads_own_runs(thread, reviews, cancelled
     ("earlier", "stopped_at"), [(None, NOW), (NOW - SECOND, NOW), (NOW, NOW + timedelta(microseconds=1))]
 )
 def test_each_stop_has_a_later_time_than_the_last(earlier, stopped_at):
-    assert steering.stop(view(comments=write("stop"), thread={"stopped_at": earlier})).thread.stopped_at == stopped_at
+    assert (
+        steering.stop(view(comments=commands("stop"), thread={"stopped_at": earlier})).thread.stopped_at == stopped_at
+    )
 
 
 def test_oldest_order_is_executed_first():
@@ -74,7 +70,7 @@ def test_oldest_order_is_executed_first():
 
 def test_stop_on_the_sibling_cancels_the_requests_up_to_its_time():
     sibling = Thread(ref=PULL, stopped_at=NOW + SECOND, **LIVE)
-    state = view(comments=write("fix a", "fix b", "fix c"), thread=LIVE, linked=sibling)
+    state = view(comments=commands("fix a", "fix b", "fix c"), thread=LIVE, linked=sibling)
     action = steering.follow_stop(state)
     assert (list_open(state, action), action.thread.stopped_at) == ([3], sibling.stopped_at)
 
@@ -93,7 +89,7 @@ def test_known_or_foreign_stop_is_not_followed(thread, sibling):
 
 
 @pytest.mark.parametrize(
-    ("commands", "state", "run_id", "repeats"),
+    ("written", "state", "run_id", "repeats"),
     [
         (["retry"], "failed", None, True),
         (["retry"], "running", "run", False),
@@ -103,7 +99,7 @@ def test_known_or_foreign_stop_is_not_followed(thread, sibling):
         ([], "undelivered", None, False),
     ],
 )
-def test_retry_or_a_request_after_an_undelivered_run_repeats_its_causes(commands, state, run_id, repeats):
+def test_retry_or_a_request_after_an_undelivered_run_repeats_its_causes(written, state, run_id, repeats):
     thread = {"handled": ("done", "cause"), "unfinished": Unfinished(("cause",), state), "run_id": run_id}
-    action = steering.repeat(view(comments=write(*commands), thread=thread))
+    action = steering.repeat(view(comments=commands(*written), thread=thread))
     assert (action and (action.thread.handled, action.thread.unfinished)) == ((("done",), None) if repeats else None)
