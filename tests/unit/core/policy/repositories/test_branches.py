@@ -111,6 +111,8 @@ def test_other_branch_without_the_published_work_follows_the_server_only_for_a_p
         pytest.param(clone("a p", "a", "a", remote="p", position="other_branch"), Merge("p"), id="other branch"),
         pytest.param(clone("a p", "a", "a", remote="p", position="detached", local="a"), Merge("p"), id="detached"),
         pytest.param(clone("a p, a p'", "p'", "a", remote="p"), Merge("p"), id="agent has picked it"),
+        pytest.param(clone("a p m, a q m", "a", "a", remote="m"), Merge("m"), id="merge commit"),
+        pytest.param(clone("a m", "a", "a", remote="m"), Merge("m"), id="commit without changes"),
         pytest.param(clone("a p", "p", "a", remote="p"), Record("p"), id="agent has pulled it"),
         pytest.param(clone("a p m, a b m", "m", "a", remote="p"), Record("p"), id="agent has merged it"),
         pytest.param(clone("a p, a' p'", "p'", "a", remote="p"), Record("p"), id="agent has rebased it"),

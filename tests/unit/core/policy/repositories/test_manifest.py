@@ -168,8 +168,8 @@ def test_secrets_are_found_in_fields_variables_and_the_watch():
 def test_credentials_in_variables_and_headers_are_reported():
     env = {"API_TOKEN": "abc", "MODE": "fast", "DB_PASSWORD": "${OTHER}", "API_KEY": {"secret": "KEY"}}
     server = {"headers": {"Authorization": f"Bearer ghp_{'a' * 36}"}, "env": {"LEVEL": "1"}}
-    entry = {"api_secret": "TOKEN", "env": env, "watch": {"session": {"mcp_servers": {"my_token": server}}}}
+    entry = {"api_secret": "TOKEN", "env": env, "watch": {"session": {"mcp_servers": {"my_secret_store": server}}}}
     assert list_plain_credentials(entry) == [
         "env.API_TOKEN",
-        "watch.session.mcp_servers.my_token.headers.Authorization",
+        "watch.session.mcp_servers.my_secret_store.headers.Authorization",
     ]

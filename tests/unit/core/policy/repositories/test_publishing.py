@@ -143,8 +143,7 @@ def test_status_line_is_read_back_and_replaced_in_place(command, status, omitted
     line = publishing.status_line(command, status, COMMIT, omitted)
     assert ("`make test`" in line, "0123456789ab" in line, "abc" in line) == (bool(command), bool(command), False)
     assert ("passed" in line) == (bool(command) and status == "passed")
-    assert ("`big.bin`" in line) == bool(omitted)
-    assert line.endswith(("`big.bin`.", "ab.") if command or omitted else ".")
+    assert ("`big.bin`" in line, "the commit" in line) == (bool(omitted), bool(omitted))
     description = publishing.with_status("Not **failed**", line)
     assert description == f"Not **failed**\n\n{line}"
     assert publishing.reports_failure(description) == (bool(command) and status == "failed")

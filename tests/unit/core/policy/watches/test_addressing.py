@@ -23,6 +23,7 @@ from tests.support.watch_views import ISSUE, PULL, comment
         ("@oah-bot[bot] review", "review"),
         ("@bob review this with @oah-bot", "prompt"),
         ("@bob stop", None),
+        ("Meet @ noon", None),
         ("@oah-bot2 and @oah-bot.x and @oah-bot/team", None),
         ("mail a@oah-bot", None),
         ("Write `hi @oah-bot` to ask", None),

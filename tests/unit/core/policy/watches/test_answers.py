@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from oah.core.policy.watches.answers import list_earlier_messages, write_earlier
+from oah.core.policy.watches.answers import has_messages, list_earlier_messages, write_earlier
 
 TOOL = ("run.step_started", {"kind": "tool"})
 MODEL = ("run.step_started", {"kind": "model"})
@@ -22,6 +22,8 @@ ATTEMPT = ("run.started", {})
         (["Found it.", TOOL], "Found it.", []),
         (["Found it.", TOOL], "", ["Found it."]),
         ([TOOL, "Done."], "Done.", []),
+        (["Found it.", "\n\nDone.", CHECK, "1 passed", CHECKED], "Done.", ["Found it."]),
+        (["Half", "\n\na sen"], "", []),
         ([CHECK, "Cloning", CHECKED, "Found it.", TOOL, "Done.", CHECK, "1 passed", CHECKED], "Done.", ["Found it."]),
         (["Cloning", CHECK, CHECKED, TOOL, "Done.", "1 passed", CHECK, CHECKED], "Done.", []),
         (["Done.", CHECK, "1 failed", CHECKED, "A typo.", TOOL, "\n\nFixed."], "Done.\n\nFixed.", ["A typo."]),
@@ -36,7 +38,7 @@ def test_earlier_messages_have_only_the_agents_other_text(stream, reply, earlier
 
 @pytest.mark.parametrize(
     ("lengths", "reply_length", "is_shown"),
-    [([], 5, False), ([3], 30, True), ([40, 900], 300, True), ([200, 200], 300, False)],
+    [([], 5, False), ([3], 30, True), ([40, 900], 300, True), ([200, 200], 300, False), ([3], 200, True)],
 )
 def test_section_is_omitted_only_before_a_substantial_reply(lengths, reply_length, is_shown):
     assert bool(write_earlier(["x" * each for each in lengths], "y" * reply_length)) == is_shown
@@ -47,3 +49,17 @@ def test_section_keeps_the_longest_messages_that_fit_and_cannot_be_closed_early(
     assert len(section) < 50_000 and "aaa" not in section and "only in the session" in section
     assert section.count("</details>") == 1
     assert section.index("/details") < section.index("bbb") < section.index("ccc")
+
+
+@pytest.mark.parametrize(("room", "kept"), [(304, "az"), (303, "a"), (202, "a"), (200, "z"), (101, "")])
+def test_reply_and_section_share_the_room_of_one_comment(room, kept):
+    reply, longest = "y" * 20_000, "x" * (30_000 - room - 2)
+    section = write_earlier([longest, "a" * 200, "z" * 101], reply)
+    assert "".join(letter for letter in "az" if letter * 100 in section) == kept
+
+
+@pytest.mark.parametrize(
+    ("source", "expected"), [("acp", True), ("transcript", True), ("screen", False), (None, False)]
+)
+def test_output_of_a_screen_has_no_messages(source, expected):
+    assert has_messages(source) == expected

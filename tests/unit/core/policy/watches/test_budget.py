@@ -29,3 +29,7 @@ def test_intervals_grow_only_among_many_repositories_and_ignore_one_slow_request
     durations = [timedelta(seconds=each) for each in (0.2, 30, 0.2)]
     assert compute_quiet_interval(timedelta(seconds=30), durations, watches).total_seconds() == quiet
     assert compute_survey_interval(watches).total_seconds() == survey
+
+
+def test_interval_is_unchanged_before_the_first_measurement():
+    assert compute_quiet_interval(timedelta(seconds=30), [], 300) == timedelta(seconds=30)

@@ -24,8 +24,8 @@ LITERAL = frozenset({"script"})
 PLAIN = Passage(ref=ISSUE, key="comment:1", origin="writer", heading="Heading", source="Text")
 
 
-def describe(approved=None, *, is_own=False, **item):
-    [passage] = list_passages(view(item=item).item, {ANN}, approved, is_own=is_own)
+def describe(approved=None, **item):
+    [passage] = list_passages(view(item=item).item, {ANN}, approved)
     return passage
 
 
@@ -64,8 +64,8 @@ def test_agent_reads_an_outsiders_description_as_the_writer_approved_it(edit):
 
 
 def test_description_of_oahs_own_pull_request_is_the_agents_text():
-    assert describe(is_own=True) == replace(describe(), origin="agent")
-    assert describe(is_own=True, author=EVE).omission == ""
+    assert list_passages(view().item, {ANN}, None, is_own=True) == [replace(describe(), origin="agent")]
+    assert [each.omission for each in list_passages(view().item, set(), None, is_own=True)] == [""]
 
 
 @pytest.mark.parametrize(
@@ -169,7 +169,7 @@ def test_passage_is_quoted_with_its_additions(changes, addition):
 
 
 def test_long_diff_keeps_its_end():
-    lines = [f"+{number}" for number in range(50)]
+    lines = [f"+  line {number}" for number in range(50)]
     assert replace(PLAIN, hunk="\n".join(lines)).write().endswith("\n".join(("```diff", *lines[10:], "```")))
     assert replace(PLAIN, hunk="-" + "+" * 4_000).write().endswith(f"```diff\n{'+' * 4_000}\n```")
 

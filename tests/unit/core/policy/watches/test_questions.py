@@ -60,6 +60,7 @@ def answer(state, text, **fields):
         (build(DialogKind.TRUST, "Yes", "No"), "yes", None, None),
         (replace(PERMISSION, whole=False), "yes", None, None),
         (replace(PERMISSION, text="x" * 9_000), "yes", "1", None),
+        (replace(PERMISSION, text="x" * 9_000 + "\n"), "yes", "1", None),
         (replace(PERMISSION, text="x" * 9_001), "yes", None, None),
         (replace(PERMISSION, text="make \u202edeploy"), "yes", None, None),
     ],
@@ -160,3 +161,9 @@ def test_question_offers_only_the_commands_that_can_count(question, with_approva
 )
 def test_comment_shows_the_question_with_its_edits_and_choices(question, shown):
     assert f"```\n{shown}\n```" in ask(question).item.comments[0].text
+
+
+def test_late_answer_is_refused_even_after_one_that_stays_a_prompt():
+    [posted] = ask(PERMISSION).item.comments
+    thread = questions.answer(view(comments=[comment("/oah no", 8), posted, comment("/oah yes", 9)])).thread
+    assert (thread.handled, len(thread.outbox)) == (("comment:9",), 1)

@@ -55,7 +55,7 @@ def test_plain_comments_are_not_even_candidates():
         ([comment("Needs work", kind="review")], [1]),
         ([comment("```\n/oah go\n```")], []),
         ([line("<!-- hidden -->", 1)], []),
-        ([line("<script>", 1, literal_tags=LITERAL)], [1]),
+        ([line("<script></script>", 1, literal_tags=LITERAL)], [1]),
         ([line("Why?", 1), line("Because", 2, BOB)], [1]),
         ([line("Why?", 1), line("/oah explain", 2, BOB)], [1, 2]),
         ([line("Why?", 1), line("And why?", 2)], [1, 2]),

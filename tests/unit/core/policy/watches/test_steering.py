@@ -103,3 +103,15 @@ def test_retry_or_a_request_after_an_undelivered_run_repeats_its_causes(written,
     thread = {"handled": ("done", "cause"), "unfinished": Unfinished(("cause",), state), "run_id": run_id}
     action = steering.repeat(view(comments=commands(*written), thread=thread))
     assert (action and (action.thread.handled, action.thread.unfinished)) == ((("done",), None) if repeats else None)
+
+
+def test_stop_keeps_the_running_request_for_a_retry():
+    state = view(comments=commands("fix a", "stop"), thread={"unfinished": Unfinished(("cause",), "running")})
+    thread = steering.stop(state).thread
+    assert thread.unfinished == Unfinished(("cause", "comment:1"), "stopped")
+    assert [each.key.partition("-")[0] for each in thread.outbox] == ["stopped"]
+
+
+def test_stop_on_the_sibling_leaves_the_threads_own_stop_to_be_answered():
+    state = view(comments=commands("stop"), thread=LIVE, linked=Thread(ref=PULL, stopped_at=NOW, **LIVE))
+    assert list_open(state, steering.follow_stop(state)) == [1]

@@ -212,3 +212,7 @@ def test_waiting_review_edits_the_status_for_a_new_reason_but_not_a_new_count():
 
 def test_times_and_names_keep_their_digits():
     assert drop_numbers("(12) on gpu-2 until 2026-01-01T10:15") == "() on gpu-2 until 2026-01-01T10:15"
+
+
+def test_new_cost_edits_the_status_of_an_idle_session():
+    assert digest_status(own()) != digest_status(own(session=replace(IDLE, usage=Usage(cost_usd=1))))
