@@ -47,7 +47,7 @@ def test_section_is_omitted_only_before_a_substantial_reply(lengths, reply_lengt
 def test_section_keeps_the_longest_messages_that_fit_and_cannot_be_closed_early():
     section = write_earlier(["a" * 15_000, "</details>", "b" * 25_000, "c" * 20_000], "Done.")
     assert len(section) < 50_000 and "aaa" not in section and "only in the session" in section
-    assert section.count("</details>") == 1
+    assert section.startswith("<details>") and section.count("</details>") == 1
     assert section.index("/details") < section.index("bbb") < section.index("ccc")
 
 
