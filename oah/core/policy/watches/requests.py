@@ -85,9 +85,12 @@ def read_answer(comment: Comment) -> str:
     line = _list_command_lines(comment.text, comment)[0]
     found = _CONTROL.match(line)
     assert found is not None
-    return (
-        found[1] or (line[found.end() :] + visible_text(comment.text, comment.literal_tags).rpartition(line)[2]).strip()
-    )
+    if found[1]:
+        return found[1]
+    lines = visible_text(comment.text, comment.literal_tags).split("\n")
+    is_command = (each.rstrip().endswith(line) and not each.lstrip().startswith(">") for each in lines)
+    start = next((number for number, matches in enumerate(is_command, 1) if matches), 0)
+    return "\n".join((line[found.end() :], *lines[start:])).strip()
 
 
 def mark(key: str, text: str, digest: str = "") -> str:

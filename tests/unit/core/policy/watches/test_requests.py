@@ -108,6 +108,8 @@ def test_only_visible_lines_hold_commands(fields, command):
         ("Sure.\n\n/oah yes!", "yes"),
         ("Well.\n\n/oah answer Euros,\nand cents <!-- hidden -->", "Euros,\nand cents"),
         ("> /oah answer\n\n/oah answer\n\nEuros", "Euros"),
+        ("/oah answer\n\nDocument how /oah answer works", "Document how /oah answer works"),
+        ("Is it `/oah answer`?\n\n/oah answer\n\nEuros", "Euros"),
         ("/oah answer Use\n\na <script> tag", "Use\n\na <script> tag"),
     ],
 )
