@@ -31,6 +31,7 @@ BASE_OF_PULL_REQUEST = (
     " then comment `/oah` there to have the work rebased."
 )
 _HOW_TO_ANSWER = "To answer, start a comment with `/oah`."
+_BASE_HINT = "If the base branch is wrong, choose another with `/oah base BRANCH`."
 _SETUP_HINT = "If the setup needs a host that the agent may not reach, allow it with `oah repo add --setup-host`."
 
 
@@ -47,6 +48,8 @@ def write_reply(thread: Thread, result: RunResult) -> str:
         parts.append(f"Warnings:\n\n{_show(lines)}")
     if result.error.startswith("setup_failed"):
         parts.append(_SETUP_HINT)
+    if result.error.startswith("repository_ref_not_found") and thread.ref.is_issue:
+        parts.append(_BASE_HINT)
     parts += list(dict.fromkeys(thread.omissions))[:_MAX_WARNINGS]
     parts.append(_describe_push(thread, result))
     if thread.ref.is_issue and result.pull_request_url:

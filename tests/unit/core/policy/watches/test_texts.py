@@ -17,6 +17,7 @@ COMMIT = "0123456789abcdef"
 REVIEW = {"review": Review("v", "h1")}
 STOPPED = {"stopped_at": NOW}
 FAILED = replace(IDLE, failure="check_failed\nthe output")
+MISSING_BASE = {"status": RunStatus.FAILED, "error": "repository_ref_not_found: no branch mian", "pushed": None}
 UNPUSHED = replace(IDLE, unpushed=True)
 ASKING = replace(BUSY, question=OpenQuestion("r", 1, question_from_dict({"text": "May I?"})))
 
@@ -62,6 +63,8 @@ def test_reply_says_what_was_pushed(thread, fields, facts):
         ({}, {"pushed": None}, ["/oah"]),
         ({"ended": MERGED}, {"pushed": None}, []),
         ({}, {"status": RunStatus.FAILED}, ["/oah retry", "/oah"]),
+        ({}, MISSING_BASE, ["/oah retry", "/oah"]),
+        ({"ref": ISSUE}, MISSING_BASE, ["/oah base BRANCH", "/oah retry", "/oah"]),
     ],
 )
 def test_reply_offers_the_commands_that_continue_the_work(thread, fields, offered):
