@@ -54,13 +54,18 @@ def forget_secrets() -> dict[str, str]:
     return pop_env_secrets(os.environ)
 
 
+def hide_process() -> None:
+    """Disable core dumps and deny other processes access to this process through /proc."""
+    if sys.platform == "linux":
+        make_undumpable()
+
+
 def harden_worker(settings: Settings, directory: Path) -> None:
-    """Disable core dumps and deny other processes access to this process through /proc.
+    """Hide a worker's process from its agents.
 
     If agents run as another user, also let them traverse the homes directory and the worker's own `directory`.
     """
-    if sys.platform == "linux":
-        make_undumpable()
+    hide_process()
     if settings.worker.agent_uid is None:
         return
     homes = settings.data_dir / "homes"

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from datetime import timedelta
+from pathlib import Path
 
 from oah.adapters.git.worktree import GitWorktrees
 from oah.adapters.homes.cleanup import DirectoryCleanup
@@ -22,8 +23,8 @@ from oah.settings import Settings
 from oah.worker.capacity.disk_eviction import DiskEviction
 
 
-def build_home_directories(settings: Settings) -> HomeDirectories:
-    """Build this host's directory configuration from settings."""
+def build_home_directories(settings: Settings, granted: Callable[[], Sequence[Path]] = tuple) -> HomeDirectories:
+    """Build this host's directory configuration. `granted` returns further repositories for worktrees."""
     section = settings.worker
     sandbox = build_sandbox(settings)
     return HomeDirectories(
@@ -40,6 +41,7 @@ def build_home_directories(settings: Settings) -> HomeDirectories:
         sandbox=sandbox,
         worktrees=GitWorktrees(
             allowed=section.repository_directories,
+            granted=granted,
             path=agent_path(settings),
             timeout=timedelta(seconds=section.git_seconds),
             uid=section.agent_uid,

@@ -62,6 +62,7 @@ from oah.core.model.resources import ResourceLimits
 from oah.core.parsing.names import did_you_mean
 from oah.core.policy.dispatch import claim_order
 from oah.core.policy.fleet import pressure
+from oah.core.policy.providers.grant import Grant
 from oah.core.policy.runs import retry
 from oah.ports.agent import AgentFactory
 from oah.ports.blobs import Blobs
@@ -75,6 +76,7 @@ from oah.worker.context import ProfileRules, RepositoryAdapters, WorkerContext, 
 from oah.worker.control.drain import resolve_shutdown_grace
 from oah.worker.identity import Identity, reserve_name
 from oah.worker.profile_checks import ProfileChecks
+from oah.worker.served_pools import ServedPools
 from oah.worker.sole_session import SoleSession
 from oah.worker.worker import Worker
 
@@ -96,7 +98,7 @@ class Programs:
 class ProcessCallbacks:
     """The calls from a worker to the process around it. `WorkerContext` describes each."""
 
-    caller_secrets: Callable[[str], Mapping[str, str]]
+    find_grant: Callable[[str], Grant | None]
     address: Callable[[], str | None]
     api_url: Callable[[], str | None]
     has_viewer: Callable[[SessionId], bool]
@@ -109,7 +111,8 @@ def build_worker(
     endpoint: PrivateEndpoint | None = None,
     api_url: Callable[[], str | None] | None = None,
     on_drain: Callable[[], None] | None = None,
-    caller_secrets: Callable[[str], Mapping[str, str]] = lambda _: {},
+    find_grant: Callable[[str], Grant | None] = lambda _: None,
+    served_pools: ServedPools | None = None,
 ) -> Worker:
     """Build a worker under the configured name or the next free one.
 
@@ -136,14 +139,19 @@ def build_worker(
     agents, commands = _build_agent_factories(resources, blobs, identity, host, loaded.profiles, live_views)
     programs = Programs(catalogue=loaded, host=host, monitor=host.resources, agents=agents, commands=commands)
     callbacks = ProcessCallbacks(
-        caller_secrets=caller_secrets,
+        find_grant=partial(_find_grant_with_path, settings, find_grant),
         address=(lambda: None) if endpoint is None else endpoint.address,
         api_url=api_url or (lambda: settings.api_url),
         has_viewer=lambda session: endpoint is not None and endpoint.component.has_viewer(session),
         on_drain=on_drain or _keep_running,
     )
-    context = build_worker_context(replace(resources, blobs=blobs), identity, worker_id, programs, callbacks)
+    context = build_worker_context(
+        replace(resources, blobs=blobs), identity, worker_id, programs, callbacks, served_pools=served_pools
+    )
     serves_own_sandbox = any(context.profile(lane.profile).has_own_sandbox for lane in context.lanes)
+    if served_pools is not None:  # Its callers may have programs that this process does not find.
+        lanes = tuple(Lane(section.pool, name) for name in loaded.profiles)
+        context = replace(context, lanes=lanes, withdrawn=loaded.invalid)
     disks = {settings.data_dir, settings.work_dir or settings.data_dir}
     ephemeral = {*disks, Path(tempfile.gettempdir())}
     quota = DiskQuota(section.disk_bytes, ephemeral, resources.clock) if section.disk_bytes else None
@@ -159,12 +167,20 @@ def build_worker(
     return worker
 
 
+def _find_grant_with_path(settings: Settings, find: Callable[[str], Grant | None], session_id: str) -> Grant | None:
+    """Complete the caller's `PATH` with the worker's own."""
+    grant = find(session_id)
+    return grant and replace(grant, path=agent_path(settings, grant.path))
+
+
 def build_worker_context(
     resources: ProcessResources,
     identity: Identity,
     worker_id: WorkerId,
     programs: Programs,
     callbacks: ProcessCallbacks,
+    *,
+    served_pools: ServedPools | None = None,
 ) -> WorkerContext:
     """Connect a worker to its settings, stores and directories. This changes nothing about the process."""
     settings = resources.settings
@@ -176,7 +192,8 @@ def build_worker_context(
     withdrawn = {**withdrawn, **_find_unloaded_profiles(programs.catalogue, profiles)}
     gauge = ProcessStatsSampler()
     profile_rules = build_profile_rules(settings, catalogue)
-    homes = DirectoryHomes(build_home_directories(settings), blobs, telemetry=resources.telemetry)
+    granted = tuple if served_pools is None else served_pools.list_repositories
+    homes = DirectoryHomes(build_home_directories(settings, granted), blobs, telemetry=resources.telemetry)
     slots = 1 if section.single_use else section.slots
     return WorkerContext(
         worker_id=worker_id,
@@ -253,8 +270,9 @@ def build_worker_context(
         workspace_answers=WorkspaceRuleCache(resources.store.access, resources.clock),
         message_attempts=settings.mail.max_attempts,
         sole_session=SoleSession(settings.data_dir) if section.single_use else None,
+        served_pools=served_pools,
         on_ready=identity.mark_ready,
-        caller_secrets=callbacks.caller_secrets,
+        find_grant=callbacks.find_grant,
         address=callbacks.address,
         api_url=callbacks.api_url,
         has_viewer=callbacks.has_viewer,
@@ -412,7 +430,7 @@ def _build_agent_factories(
     return AgentsByProfile(pty, NoopAgentFactory()), commands
 
 
-def run_worker(settings: Settings, *, caller_secrets: Callable[[str], Mapping[str, str]] = lambda _: {}) -> int:
+def run_worker(settings: Settings, *, find_grant: Callable[[str], Grant | None] = lambda _: None) -> int:
     """Run `oah-worker` and return its exit code."""
     require_redis_server(settings, "oah-worker")
     resources = open_resources(settings, process="worker")
@@ -425,9 +443,7 @@ def run_worker(settings: Settings, *, caller_secrets: Callable[[str], Mapping[st
         stuck=lambda: worker.liveness.stuck(),
         pages={"/pool": lambda: worker.slot_scaler.view()},
     )
-    worker = build_worker(
-        resources, endpoint=endpoint, on_drain=lambda: _request_stop(group), caller_secrets=caller_secrets
-    )
+    worker = build_worker(resources, endpoint=endpoint, on_drain=lambda: _request_stop(group), find_grant=find_grant)
     startup_gate = build_startup_gate(resources, "worker-prelude", resources.store.migrate, lambda: [worker])
     collector = Loop("gc", collect_garbage, interval=timedelta(minutes=1), clock=resources.clock)
     group = ComponentGroup([collector, endpoint.component, startup_gate], clock=resources.clock)

@@ -1,4 +1,4 @@
-"""Read the user's keys and rules for `oah up`, whose supervisor does not load the libraries that this needs.
+"""Read the grant that this process's environment gives a session, for a supervisor that has none from a command.
 
 Standard input has the session's document. Standard output gets `secrets`, or `error` and `hint`, as JSON.
 """
@@ -9,14 +9,14 @@ import json
 import sys
 from pathlib import Path
 
-from oah.cli.commands.start.private_server import build_request
+from oah.cli.commands.start.handover import build_handover
 from oah.errors import OahError
 
 
 def main() -> None:
-    """Print the secrets that this process's environment gives the session. The argument is the data directory."""
+    """Print the encoded grant. The argument is the data directory."""
     try:
-        json.dump({"secrets": build_request(json.load(sys.stdin), Path(sys.argv[1])).secrets}, sys.stdout)
+        json.dump({"secrets": build_handover(json.load(sys.stdin), Path(sys.argv[1])).grant.encode()}, sys.stdout)
     except OahError as error:
         json.dump({"error": error.message, "hint": error.hint}, sys.stdout)
 

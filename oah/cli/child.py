@@ -24,12 +24,11 @@ def main() -> None:
     fd = int(sys.argv[1])
     # Subprocesses must not inherit the pipe.
     os.set_inheritable(fd, False)  # noqa: FBT003  # the standard library takes it by position
-    watcher = threading.Thread(target=_end_with_parent, args=(fd,), name="parent-watch", daemon=True)
-    if sys.argv[2] == "session-worker":  # It first reads its request from the pipe.
+    if sys.argv[2] == "session-worker":  # It reads the pipe itself.
         from oah.cli.session_worker import session_worker_run
 
-        session_worker_run.main(args=[sys.argv[3], str(fd)], prog_name="oah worker run", obj=watcher.start)
-    watcher.start()
+        session_worker_run.main(args=[sys.argv[3], str(fd)], prog_name="oah worker run")
+    threading.Thread(target=_end_with_parent, args=(fd,), name="parent-watch", daemon=True).start()
     # The long-lived children of `oah up` save memory by not loading the whole command tree.
     match sys.argv[2:]:
         case ["server", *options]:

@@ -89,6 +89,7 @@ class AgentSpec:
         tmp: The session's private TMPDIR, which must exist.
         deadline_boottime: CLOCK_BOOTTIME at which the deadman kills the agent, unless extended.
         env: Additions to the profile's clean environment, with secret references already resolved.
+        path: The `PATH` that replaces the worker's, unless it is empty.
         proxy_url: The address that replaces the provider's, as the profile's `[proxy]` table describes.
         network: The program's own network, if the session has a host list.
         session_ref: The program's own conversation ID, if the profile supports resuming.
@@ -117,6 +118,7 @@ class AgentSpec:
     tmp: str | None = None
     deadline_boottime: float
     env: Mapping[str, str] = field(default_factory=dict)
+    path: str = ""
     proxy_url: str | None = None
     network: PrivateNetwork | None = None
     session_ref: str | None = None

@@ -21,6 +21,7 @@ from oah.core.policy.dispatch import claim_order
 from oah.core.policy.fleet import pressure
 from oah.core.policy.fleet.pressure import Usage
 from oah.core.policy.isolation.protection import list_run_warnings
+from oah.core.policy.providers.grant import Grant
 from oah.core.policy.runs import auto_answer
 from oah.core.policy.runs.auto_answer import Rule
 from oah.core.policy.runs.retry import Rules as RetryRules
@@ -42,6 +43,7 @@ from oah.ports.workdir import ChangeTracker, LocalDirectories
 from oah.services.recovery.recover import RecoverOwners
 from oah.worker.preflight import Preflight
 from oah.worker.profile_checks import ProfileChecks
+from oah.worker.served_pools import ServedPools
 from oah.worker.sole_session import SoleSession
 
 
@@ -211,7 +213,7 @@ class WorkerContext:
     read_blob: Callable[[str], bytes | None]
     secrets: Secrets
     key_ids: Callable[[], frozenset[str]]
-    caller_secrets: Callable[[str], Mapping[str, str]]
+    find_grant: Callable[[str], Grant | None]
     """Returns the keys and rules of the user whose `oah exec` started a session, if this worker can get them."""
     start_proxy: Callable[[TicketOffice], Proxy] | None
     has_private_networks: bool = False
@@ -247,6 +249,8 @@ class WorkerContext:
     """Identifies this host's home storage. None disables host affinity."""
     sole_session: SoleSession | None = None
     """None for a shared worker."""
+    served_pools: ServedPools | None = None
+    """The pools that a session worker serves in place of `pool`."""
 
     @property
     def use(self) -> WorkerUse | None:
@@ -282,6 +286,8 @@ class WorkerContext:
     @property
     def served_lanes(self) -> tuple[Lane, ...]:
         """The lanes whose profile has no pending or failed check."""
+        if self.served_pools is not None:
+            return self.served_pools.lanes
         unserved = self.profile_checks.unserved
         return tuple(lane for lane in self.lanes if lane.profile not in unserved) if unserved else self.lanes
 

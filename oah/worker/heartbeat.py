@@ -46,13 +46,17 @@ def send_heartbeat(
         telemetry.count("oah_cost_usd_total", 0, agent=lane.profile)
         for kind in ("input", "output", "cached"):
             telemetry.count("oah_tokens_total", 0, agent=lane.profile, kind=kind)
+    pools = context.served_pools
+    names = None if pools is None else pools.names
+    withdrawn = context.profile_checks.unserved if pools is None else pools.withdrawn
     report = WorkerReport(
         id=context.worker_id,
         name=context.name,
         host=context.host,
         pid=context.pid,
-        pool=context.pool,
-        profiles=tuple(lane.profile for lane in context.served_lanes),
+        pool=names[0] if names else context.pool,
+        pools=names,
+        profiles=tuple(dict.fromkeys(lane.profile for lane in context.served_lanes)),
         state=state,
         slots=slots.size,
         busy=slots.busy,
@@ -68,7 +72,7 @@ def send_heartbeat(
         rss_bytes=process_stats.rss_bytes,
         sessions={a.fence.session_id: a.fence.run_id for a in working},
         session_loads=context.resources.loads(),
-        withdrawn={**context.withdrawn, **context.profile_checks.unserved},
+        withdrawn={**context.withdrawn, **withdrawn},
         embedded=context.embedded,
         waits=waits.within(LONG_WINDOW),
         waits_now=waits.within(SHORT_WINDOW),

@@ -30,6 +30,7 @@ from oah.worker.context import WorkerContext
 from oah.worker.control.child_waits import ChildWaitHandler
 from oah.worker.control.commands import CommandHandler
 from oah.worker.control.cordons import CordonState
+from oah.worker.control.pool_release import PoolRelease
 from oah.worker.control.retirement import Retirement
 from oah.worker.control.rollout_membership import RolloutMembership
 from oah.worker.control.run_commands import RunCommandHandler
@@ -87,6 +88,7 @@ class Worker(ThreadComponent):
         self._build_execution()
         self._build_control()
         self._build_retirement()
+        self._release_loops = self._build_pool_release()
         self._build_lease_renewal()
         self._loops = self._build_periodic_loops()
         self._configure_dispatch_loops()
@@ -282,6 +284,19 @@ class Worker(ThreadComponent):
         )
         self._retirement_loops = [self._build_loop("retirement", self._retirement, timedelta(seconds=1))]
 
+    def _build_pool_release(self) -> list[Loop]:
+        if self._context.served_pools is None:
+            return []
+        release = PoolRelease(
+            pools=self._context.served_pools,
+            leases=self.table,
+            slots=self._slots,
+            waiting=self._waiting,
+            warm_agents=self._warm_agents,
+            deadline_action=lambda: self._shutdown.drains.deadline_action,
+        )
+        return [self._build_loop("pools", release, timedelta(seconds=1))]
+
     def _build_periodic_loops(self) -> list[Loop]:
         rules, second = self._context.rules, timedelta(seconds=1)
         self._mark_loop = self._build_loop("mark", self._marker, rules.period)
@@ -299,6 +314,7 @@ class Worker(ThreadComponent):
             *self._build_check_loops(),
             *self._build_guard_loops(),
             *self._retirement_loops,
+            *self._release_loops,
         ]
 
     def _build_guard_loops(self) -> list[Loop]:
@@ -404,6 +420,13 @@ class Worker(ThreadComponent):
         self._run_shutdown()
         if self._crash is not None:
             raise self._crash
+
+    def follow_pools(self) -> None:
+        """Claim from a session worker's current pools, and release the sessions of its earlier ones."""
+        self.slot_scaler.shares.set_lanes(self._context.all_lanes)
+        self._claim_gate.on_lanes_changed()
+        for loop in self._release_loops:
+            loop.wake()
 
     def _run_shutdown(self) -> None:
         self._phase = WorkerState.STOPPING

@@ -11,6 +11,7 @@ import json
 import logging
 import os
 import shutil
+from collections.abc import Callable, Sequence
 from dataclasses import asdict, dataclass, replace
 from datetime import timedelta
 from pathlib import Path
@@ -52,9 +53,13 @@ class _GitFailed(Exception):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GitWorktrees:
-    """Manage worktrees of repositories under the `allowed` directories. `timeout` applies to each git command."""
+    """Manage worktrees of repositories under the `allowed` directories. `timeout` applies to each git command.
+
+    `granted` returns further repositories, which the worker's current callers have named.
+    """
 
     allowed: tuple[Path, ...] = ()
+    granted: Callable[[], Sequence[Path]] = tuple
     path: str = os.defpath
     timeout: timedelta = timedelta(minutes=2)
     uid: int | None = None
@@ -200,7 +205,7 @@ class GitWorktrees:
         return os.fsdecode(read_user_config(self.path, repo).ignore_rules.replace(b"\0", b""))
 
     def _is_allowed(self, path: Path) -> bool:
-        return any(path.is_relative_to(os.path.realpath(root)) for root in self.allowed)
+        return any(path.is_relative_to(os.path.realpath(root)) for root in (*self.allowed, *self.granted()))
 
     def _find_common_dir(self, at: Path, *, code: str = "not_a_repository") -> Path:
         """Return the directory's git common directory, without searching parent directories."""

@@ -133,6 +133,7 @@ def _encode(worker: WorkerReport) -> dict[str, Any]:
         "reserved": worker.reserved,
         "suspects": worker.suspects,
         "use": worker.use,
+        **({} if worker.pools is None else {"pools": list(worker.pools)}),
         "protection": None if worker.protection is None else asdict(worker.protection),
         **({} if worker.cordon is None else {"cordon": _encode_cordon(worker.cordon)}),
     }
@@ -186,6 +187,7 @@ def _decode(data: dict[str, Any], *, seen_ms: int) -> WorkerReport:
         reserved=int(data.get("reserved", 0)),
         suspects=int(data.get("suspects", 0)),
         use=next((each for each in WorkerUse if each == data.get("use")), None),
+        pools=tuple(map(str, data["pools"])) if "pools" in data else None,
         protection=_decode_protection(data.get("protection")),
     )
 

@@ -14,7 +14,7 @@ from oah.cli.supervisor.stack import ChildExit, LocalStack, describe_exit
 if TYPE_CHECKING:
     from types import FrameType
 
-    from oah.cli.supervisor.session_workers import SessionWorkers
+    from oah.cli.supervisor.worker_process import WorkerProcess
 
 _COLOURS = ("cyan", "green", "yellow", "magenta", "blue", "bright_cyan", "bright_green", "bright_yellow")
 
@@ -83,14 +83,14 @@ def stop_stack(
     interrupts: InterruptCounter,
     *,
     grace: float,
-    session_workers: SessionWorkers | None = None,
+    session_worker: WorkerProcess | None = None,
 ) -> None:
     """Stop all children. A further signal skips the grace period."""
     seen = max(1, interrupts.count)
     lines.log("stopping: " + ", ".join(stack.running()))
     stack.terminate()
-    if session_workers is not None:
-        session_workers.stop(grace=grace, hurry=lambda: interrupts.count > seen)
+    if session_worker is not None:
+        session_worker.stop(grace=grace, hurry=lambda: interrupts.count > seen)
     killed = stack.wait_stopped(grace=grace, hurry=lambda: interrupts.count > seen)
     if killed:
         lines.log("killed after the grace period: " + ", ".join(killed))

@@ -10,19 +10,37 @@ import json
 import os
 import sys
 import tempfile
+import threading
+from collections.abc import Callable
+from contextlib import ExitStack
 from dataclasses import asdict, dataclass
 from pathlib import Path
-from typing import NoReturn
+from typing import Any, NoReturn
 
 import click
 
 from oah.adapters.processes.state_file import PoolStateFile
+from oah.cli.connection import read_admin_key
 from oah.cli.errors import Exit, OneLineErrors, print_error
-from oah.cli.supervisor.exec_sessions import ExecSessions
+from oah.cli.supervisor.control import listen
+from oah.cli.supervisor.control_server import ControlServer
+from oah.cli.supervisor.grants import GrantReader, Grants
+from oah.cli.supervisor.local_api import LocalApi
 from oah.cli.supervisor.log_output import InterruptCounter, LogOutput, report_child_exit, stop_stack
-from oah.cli.supervisor.session_workers import SessionWorkers
-from oah.cli.supervisor.stack import EMBEDDED_URL, WORKER, ChildExit, LocalStack, StackPlan, key_path, shell_hint
+from oah.cli.supervisor.stack import (
+    EMBEDDED_URL,
+    REPOSITORIES_VARIABLE,
+    WORKER,
+    ChildExit,
+    LocalStack,
+    StackPlan,
+    key_path,
+    shell_hint,
+)
+from oah.cli.supervisor.supervisor import Supervisor
 from oah.cli.supervisor.worker_pool import LocalWorkerPool
+from oah.cli.supervisor.worker_process import WorkerProcess
+from oah.core.policy.sessions.supervision import Ending, Forever
 from oah.runtime.running_stack import publish_settings
 
 _MAX_STARTUP_FAILURES = 3
@@ -70,35 +88,62 @@ def _run(config: SupervisorConfig) -> Exit:
     if config.scaled_pool is not None:
         state_file = PoolStateFile(plan.data_dir, config.scaled_pool)
         worker_pool = LocalWorkerPool(stack, state_file, output.log, count=plan.workers, prefix=WORKER)
-    session_workers = SessionWorkers(plan, sink=output)
-    exec_sessions = ExecSessions(plan, session_workers, output.log, has_workers=bool(plan.workers or worker_pool))
+    session_worker = WorkerProcess(plan, sink=output)
     interrupts = InterruptCounter()
     interrupts.install()
     broker = EMBEDDED_URL if plan.redis_url == EMBEDDED_URL else None  # Another URL may contain a password.
+    published = {"api_url": plan.url, "gateway_port": plan.gateway_port, "redis_url": broker}
+    with ExitStack() as cleanup:
+        cleanup.callback(
+            stop_stack, stack, output, interrupts, grace=config.grace_seconds, session_worker=session_worker
+        )
+        cleanup.enter_context(publish_settings(plan.data_dir, published))
+        stack.start()
+        supervisor = _serve_sessions(plan, session_worker, output, has_workers=bool(plan.workers or worker_pool))
+        cleanup.callback(supervisor.end, Ending.STOPPED)
+
+        def maintain() -> bool:
+            if worker_pool is not None:
+                worker_pool()
+            session_worker.maintain()
+            return not supervisor.is_over
+
+        return _supervise(stack, output, interrupts, maintain, config.bus_url)
+
+
+def _serve_sessions(plan: StackPlan, worker: WorkerProcess, lines: LogOutput, *, has_workers: bool) -> Supervisor:
+    """Accept the commands of `oah exec`. A private server on the same directory notices this and exits."""
+
+    def describe() -> dict[str, Any]:
+        can_poll = read_admin_key(plan.data_dir) is not None  # Otherwise, no pool would ever be found idle.
+        repositories = json.loads(plan.env.get(REPOSITORIES_VARIABLE, "[]"))
+        return {"url": plan.url, "has_workers": has_workers and can_poll, "repositories": repositories}
+
+    listener = token = None
     try:
-        with publish_settings(
-            plan.data_dir, {"api_url": plan.url, "gateway_port": plan.gateway_port, "redis_url": broker}
-        ):
-            stack.start()
-            exec_sessions.start()
-            return _supervise(stack, output, interrupts, worker_pool, config.bus_url)
-    finally:
-        exec_sessions.stop()
-        stop_stack(stack, output, interrupts, grace=config.grace_seconds, session_workers=session_workers)
+        listener, token = listen(plan.data_dir)
+    except OSError as error:
+        lines.log(f"oah exec cannot pass its keys to this server: {error}")
+    api = LocalApi(plan)
+    grants = Grants(GrantReader(plan.data_dir, plan.environment(), api.get_session))
+    grants.offer(plan.environment())
+    supervisor = Supervisor(Forever(), data_dir=plan.data_dir, token=token, api=api, grants=grants, worker=worker)
+    if listener is not None and token is not None:
+        ControlServer(supervisor, describe).accept(listener, token)
+    threading.Thread(target=supervisor.run, name="supervisor", daemon=True).start()
+    return supervisor
 
 
 def _supervise(
-    stack: LocalStack, lines: LogOutput, interrupts: InterruptCounter, worker_pool: LocalWorkerPool | None, bus_url: str
+    stack: LocalStack, lines: LogOutput, interrupts: InterruptCounter, maintain: Callable[[], bool], bus_url: str
 ) -> Exit:
-    """Supervise the children until interrupted or until startup fails."""
+    """Supervise the children until interrupted, until `maintain` returns false or until startup fails."""
     ready = False
-    while not interrupts.count:
+    while not interrupts.count and maintain():
         for child_exit in stack.restart_dead():
             if not ready and (code := check_startup_failure(child_exit)) is not None:
                 return code
             report_child_exit(child_exit, lines)
-        if worker_pool is not None:
-            worker_pool()
         if not ready and stack.can_run() and stack.ready():
             ready = True
             _print_ready_banner(stack, lines, bus_url)

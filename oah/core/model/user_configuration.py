@@ -7,8 +7,6 @@ from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field
 from typing import Any
 
-CONFIGURATION_SECRET = "USER_CONFIGURATION"
-"""The caller's secret with the encoded `UserConfiguration`. Workers of earlier releases ignore it."""
 SESSION_DIRECTORY = "{oah.settings_directory}"
 """In a key of the settings, this stands for the program's directory in the session's home."""
 

@@ -11,9 +11,6 @@ from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field
 from typing import Any, Literal
 
-USER_SECRET = "USER_ENVIRONMENT"
-"""The caller's secret with the encoded `UserEnvironment`."""
-
 EnvironmentMode = Literal["clean", "automatic", "user"]
 """`automatic` means `user`, unless `CI` is set or the session has a host list or a bound key."""
 

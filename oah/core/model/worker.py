@@ -133,6 +133,13 @@ class WorkerReport:
     """None for releases before 0.5.0."""
     use: WorkerUse | None = None
     """None for a shared worker."""
+    pools: tuple[str, ...] | None = None
+    """All the pools of a session worker, whose `pool` is only the first. None for any other worker."""
+
+    @property
+    def served_pools(self) -> tuple[str, ...]:
+        """The pools from which the worker claims."""
+        return (self.pool,) if self.pools is None else self.pools
 
     @property
     def capacity(self) -> int:
@@ -177,4 +184,4 @@ class WorkerReport:
     @property
     def lanes(self) -> tuple[Lane, ...]:
         """The lanes that the worker serves."""
-        return tuple(Lane(self.pool, profile) for profile in self.profiles)
+        return tuple(Lane(pool, profile) for pool in self.served_pools for profile in self.profiles)

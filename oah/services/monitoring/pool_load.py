@@ -82,7 +82,8 @@ class _Sample:
 
     def pools(self) -> set[str]:
         waiting = {depth.lane.pool for depth in self.ready if depth.sessions}
-        return waiting | {lane.pool for lane in self.runs} | {worker.pool for worker in self.workers}
+        staffed = {pool for worker in self.workers for pool in worker.served_pools}
+        return waiting | {lane.pool for lane in self.runs} | staffed
 
 
 @dataclass(slots=True)
@@ -155,7 +156,7 @@ class PoolLoadReader:
         return _Sample(_max_depths(before.ready, after.ready), runs, workers, tuple(doubts))
 
     def _build_view(self, pool: str, sample: _Sample) -> PoolView:
-        workers = sorted((worker for worker in sample.workers if worker.pool == pool), key=lambda worker: worker.id)
+        workers = sorted((each for each in sample.workers if pool in each.served_pools), key=lambda worker: worker.id)
         doubts = (*sample.doubts, *self._check_missing_workers(pool, workers))
         view = build_pool_view(
             pool,
@@ -175,7 +176,7 @@ class PoolLoadReader:
         names = {(worker.host, worker.name) for worker in workers}
         for worker_id, last in members.known.items():
             was_leaving = last.draining or last.state is WorkerState.STOPPING or last.use is WorkerUse.SPENT
-            if worker_id not in present and not was_leaving:
+            if worker_id not in present and not was_leaving and last.pools is None:  # A session worker changes pools.
                 members.missing.setdefault(worker_id, now)
         gone = [
             worker_id

@@ -225,7 +225,7 @@ def count_workers_by_agent(profiles: Sequence[str], broker: Broker, pool: str | 
     """Map each known agent profile to its live worker count, which is 0 if Redis is unavailable."""
     known = Counter(dict.fromkeys(profiles, 0))
     for worker in live_workers(broker):
-        if pool in (None, worker.pool):
+        if pool in (None, *worker.served_pools):
             known.update(set(worker.profiles))
     return dict(sorted(known.items()))
 

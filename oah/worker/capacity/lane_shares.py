@@ -42,11 +42,15 @@ class LaneShares:
         self.set_lanes(lanes)
 
     def set_lanes(self, lanes: tuple[Lane, ...]) -> None:
-        """Set the lanes that share the slots. They must include all previous lanes."""
+        """Set the lanes that share the slots."""
         weights = sorted({self.weight(lane.profile) for lane in lanes})
         groups = {each: tuple(lane for lane in lanes if self.weight(lane.profile) == each) for each in weights}
         with self._lock:
             self._lanes, self._groups = lanes, groups
+            self._remaining = [weight for weight in self._remaining if weight in groups]
+            self._waiting_since = {weight: at for weight, at in self._waiting_since.items() if weight in groups}
+            if self._reserved_weight not in groups:
+                self._reserved_weight = None
 
     def weight(self, profile: str) -> int:
         """Return the number of slots that a profile's agent occupies on this worker."""

@@ -8,10 +8,10 @@ from dataclasses import dataclass, field, replace
 from oah.core.model.record import record
 from oah.core.model.run import Run
 from oah.core.model.session import Session
-from oah.core.model.user_configuration import CONFIGURATION_SECRET, UserConfiguration
-from oah.core.model.user_environment import USER_SECRET, UserEnvironment
+from oah.core.model.user_configuration import UserConfiguration
+from oah.core.model.user_environment import UserEnvironment
 from oah.core.parsing.secret_mask import RUN_KEY_MASK, SecretMask
-from oah.core.policy.providers.caller import CALLER_SECRET, Caller, apply_login, combine_environment
+from oah.core.policy.providers.caller import Caller, apply_login, combine_environment
 from oah.core.policy.runs import auto_answer
 from oah.core.policy.sessions.own_permissions import find_obstacle, is_users_run
 from oah.errors import AgentError
@@ -35,6 +35,7 @@ class Access:
         env: The values of its variables. A key that stays in the worker's proxy appears as a placeholder.
         mask: Hides the secrets. It also covers their earlier values, which a warm agent may still print.
         caller: The environment of the user whose `oah exec` started the session.
+        path: That user's `PATH`, or an empty text for the worker's.
         user: That user's home and variables, if the agent runs as its user.
         configuration: The settings of that user's program, as far as they apply to this run.
         warning: Says why the user's own permissions do not apply.
@@ -48,6 +49,7 @@ class Access:
     env: Mapping[str, str] = field(default_factory=dict, repr=False)
     mask: SecretMask = RUN_KEY_MASK
     caller: Caller | None = None
+    path: str = ""
     user: UserEnvironment | None = None
     configuration: UserConfiguration | None = None
     warning: str | None = None
@@ -102,21 +104,21 @@ class SessionAccess:
         started = assignment.started
         caller = None
         links_settings = False
-        caller_secrets = dict(self.callers.find_secrets(started.session)) if has_program else {}
-        user = caller_secrets.pop(USER_SECRET, None)  # No variable may refer to it.
-        configuration = caller_secrets.pop(CONFIGURATION_SECRET, None)
-        if caller_secrets:
-            caller = Caller.decode(caller_secrets[CALLER_SECRET])
+        grant = self.callers.find_grant(started.session) if has_program else None
+        if grant is not None:
+            caller = grant.caller
             links_settings = any(caller.home_links.values())  # The link to a login, added next, names no provider.
             rules = self.providers.get_rules(started.session)
             caller = apply_login(started.session, caller, rules)
             env = combine_environment(started.session, caller, rules)
+            if grant.path and started.session.options.get("repository"):
+                env = {"PATH": grant.path, **env}  # The setup's cache and variables depend on it.
             started = replace(started, session=replace(started.session, env=env))
 
         def resolve() -> Access:
             try:
                 known = RUN_KEY_MASK if previous is None else previous.mask
-                variables = resolve_variables(started.session, self.secrets, caller_secrets, known)
+                variables = resolve_variables(started.session, self.secrets, grant.keys if grant else {}, known)
             except AgentError:
                 on_unreadable_secret()
                 raise
@@ -127,13 +129,15 @@ class SessionAccess:
             except AgentError as error:  # It may quote an address that comes from a secret.
                 hide = variables.mask.text
                 raise AgentError(hide(error.message), code=error.code, hint=error.hint and hide(error.hint)) from None
-            access = _add_user(access, user, has_bound_key=bool(variables.bound))
+            if grant is None:
+                return access
+            access = _add_user(replace(access, path=grant.path), grant.user, has_bound_key=bool(variables.bound))
+            configuration = grant.configuration
             return access if configuration is None else self._add_configuration(access, configuration, started.run)
 
         return outlast_outage(resolve)
 
-    def _add_configuration(self, access: Access, encoded: str, run: Run) -> Access:
-        configuration = UserConfiguration.decode(encoded)
+    def _add_configuration(self, access: Access, configuration: UserConfiguration, run: Run) -> Access:
         session = access.session
         is_own_session = access.caller is not None and access.caller.session_id == session.id
         if configuration.own is not None and is_own_session and is_users_run(configuration.own, session, run):
@@ -175,11 +179,10 @@ class SessionAccess:
         )
 
 
-def _add_user(access: Access, encoded: str | None, *, has_bound_key: bool) -> Access:
+def _add_user(access: Access, user: UserEnvironment | None, *, has_bound_key: bool) -> Access:
     """Let the command's own session run as its user. Children and forks do not, because the API creates them."""
-    if encoded is None or access.caller is None or access.caller.session_id != access.session.id:
+    if user is None or access.caller is None or access.caller.session_id != access.session.id:
         return access
-    user = UserEnvironment.decode(encoded)
     if (has_bound_key or access.networks is not None) and not user.is_explicit:
         return access
     return replace(access, user=user, mask=access.mask.including(user.variables[name] for name in user.credentials))

@@ -108,6 +108,7 @@ class AgentLauncher:
             tmp=None if home is None else home.tmp,
             deadline_boottime=deadline,
             env=access.env,
+            path=access.path,
             mask=access.mask,
             uid=self.uid,
             gid=self.gid,
@@ -359,7 +360,7 @@ class AttemptAgent:
 def _launch_settings(access: Access) -> tuple[object, ...]:
     """Return the settings whose change needs a new process. A repository's definition is read for each run."""
     options = {**access.session.options, "repository": None}
-    return options, access.caller, access.user, access.configuration, access.network
+    return options, access.caller, access.path, access.user, access.configuration, access.network
 
 
 def _find_changed_variables(before: Access, now: Access) -> dict[str, str]:

@@ -2,33 +2,35 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 
 from oah.core.model.ids import SessionId
 from oah.core.model.session import Session
+from oah.core.policy.providers.grant import Grant
 from oah.errors import NotFound
 from oah.ports.store.protocol import Store
 from oah.runtime.exec_records import ExecRecords
 
 
 class Callers:
-    """Gives a user's secrets only to a session that `oah exec` recorded as its own, and to its children and forks.
+    """Gives a user's grant only to a session that `oah exec` recorded as its own, and to its children and forks.
 
-    The records are files in the data directory. `read_secrets` returns the secrets for a recorded session, or none if
-    this worker cannot get them.
+    The records are files in the data directory. `request` asks the supervisor for the grant of a recorded session.
     """
 
-    def __init__(self, store: Store, records: ExecRecords, read_secrets: Callable[[str], Mapping[str, str]]) -> None:
-        self._store, self._records, self._read_secrets = store, records, read_secrets
+    def __init__(self, store: Store, records: ExecRecords, request: Callable[[str], Grant | None]) -> None:
+        self._store = store
+        self._records = records
+        self._request = request
 
-    def find_secrets(self, session: Session) -> Mapping[str, str]:
-        """Return the secrets by name, or none if the session has no caller. Raises AgentError or Unavailable."""
+    def find_grant(self, session: Session) -> Grant | None:
+        """Return the grant, or None if the session has no caller. Raises AgentError or Unavailable."""
         if self._records.exist():
             for session_id in self._list_lineage(session):
-                if self._records.has(session_id) and (secrets := self._read_secrets(session_id)):
-                    return secrets
-        return {}
+                if self._records.has(session_id) and (grant := self._request(session_id)):
+                    return grant
+        return None
 
     def _list_lineage(self, session: Session) -> Iterator[SessionId]:
         with suppress(NotFound):  # Retention has removed an ancestor.

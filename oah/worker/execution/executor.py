@@ -73,7 +73,7 @@ class AttemptExecutor:
         self._services = AttemptServices(
             hooks=hooks,
             access=SessionAccess(
-                callers=Callers(store, ExecRecords(context.data_dir), context.caller_secrets),
+                callers=Callers(store, ExecRecords(context.data_dir), context.find_grant),
                 secrets=context.secrets,
                 providers=providers,
                 networks=NetworkAccess(context, providers.start_proxy),

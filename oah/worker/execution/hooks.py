@@ -67,8 +67,10 @@ class HookRunner:
     def take_owed(self) -> None:
         """Queue the hooks of runs that ended in their sleep, while the queue has room. Raises Unavailable."""
         commands = self._context.store.commands
-        while self._queue.qsize() < MAX_QUEUED_CALLS // 4:
-            batch = commands.take_owed_hooks(self._context.lanes, limit=THREADS)
+        pools = self._context.served_pools
+        lanes = self._context.lanes if pools is None else pools.lanes
+        while (pools is None or lanes) and self._queue.qsize() < MAX_QUEUED_CALLS // 4:
+            batch = commands.take_owed_hooks(lanes, limit=THREADS)
             if not batch:
                 return
             for owed in batch:

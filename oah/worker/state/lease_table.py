@@ -238,6 +238,12 @@ class LeaseTable:
         with self._lock:
             return session_id in self._entries
 
+    def get_lane(self, session_id: SessionId) -> Lane | None:
+        """Return the lane of a session that has started a run here."""
+        with self._lock:
+            entry = self._entries.get(session_id)
+            return None if entry is None else entry.lane
+
     def find_token(self, session_id: SessionId) -> ClaimToken | None:
         """Return the token under which the session is in the table, if it is."""
         with self._lock:

@@ -142,12 +142,13 @@ class PtyAgent:
             "{scratch}": str(self.scratch),
             "{package}": str(Path(oah.__file__).parent),
         }
+        path = spec.path or self.context.path
         env = {
-            "PATH": self.context.path,
+            "PATH": path,
             "HOME": spec.home,
             "LANG": "C.UTF-8",
             "SHELL": "/bin/sh",
-            **user_home.build_variables(spec, profile.user_settings, self.context.path),
+            **user_home.build_variables(spec, profile.user_settings, path),
             **({} if spec.tmp is None else {"TMPDIR": spec.tmp}),
             "TERM": "xterm-256color",
             "OAH_SCRATCH": str(self.scratch),

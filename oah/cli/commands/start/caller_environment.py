@@ -24,7 +24,6 @@ from oah.core.parsing.hosts import format_host
 from oah.core.parsing.masking import mask_text
 from oah.core.policy.isolation.hosts import allows, expand, find_endpoint
 from oah.core.policy.providers.caller import (
-    CALLER_SECRET,
     EXPORTED_ENDPOINTS,
     SECRET_PREFIX,
     Caller,
@@ -32,6 +31,7 @@ from oah.core.policy.providers.caller import (
     refer_to,
 )
 from oah.core.policy.providers.choice import UserProvider
+from oah.core.policy.providers.grant import Grant
 from oah.core.policy.providers.resolution import resolve_provider
 from oah.errors import InvalidRequest
 
@@ -192,10 +192,10 @@ class CallerEnvironment:
                 hint=f"export the helper's output as {layout.key}, or {layout.variable} to let the program run it",
             )
 
-    def worker_secrets(
+    def build_grant(
         self, session: documents.Session, data_dir: Path, *, program: str = "", inherited: Collection[str] = ()
-    ) -> dict[str, str]:
-        """Return the secrets for the session's worker, and report unused settings. Raises InvalidRequest."""
+    ) -> Grant:
+        """Return the session's keys and rules, and report unused settings. Raises InvalidRequest."""
         checkout, directory = find_checkout(session), session["metadata"].get(_SETTINGS_DIRECTORY)
         loaded = linked = None
         if self._layout and self._layout.variable in session["env"]:
@@ -231,14 +231,14 @@ class CallerEnvironment:
             login=settings.login,
             rules=settings.rules,
             program=program,
-        ).encode()
-        if len(caller) > _MAX_VARIABLE_BYTES:
+        )
+        if len(caller.encode()) > _MAX_VARIABLE_BYTES:
             raise InvalidRequest(f"the rules in {settings.source} exceed {_MAX_VARIABLE_BYTES} bytes")
-        secrets = {SECRET_PREFIX + name: value for name, value in {**choice.values, **logins}.items()}
-        return {CALLER_SECRET: caller, **secrets}
+        keys = {SECRET_PREFIX + name: value for name, value in {**choice.values, **logins}.items()}
+        return Grant(caller=caller, keys=keys)
 
     def variables(self, session: documents.Session) -> dict[str, str | None]:
-        """Return the variables on which `worker_secrets` and the agent's program depend, with None for unset ones."""
+        """Return the variables on which `build_grant` and the agent's program depend, with None for unset ones."""
         names = (*_PLACES, *_INHERITED, *self._names, *(self._layout.env if self._layout else ()))
         settings = self._read_provider_settings(find_checkout(session), session["metadata"].get(_SETTINGS_DIRECTORY))
         provider = UserProvider(self._rules, os.environ, settings.variables).list_sources()

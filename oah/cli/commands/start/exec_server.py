@@ -15,10 +15,10 @@ import click
 
 from oah.cli.commands.start.caller_environment import CallerEnvironment
 from oah.cli.commands.start.continuation import Conversations, describe_missing_conversation
+from oah.cli.commands.start.handover import build_handover
 from oah.cli.commands.start.local_profiles import InstalledAgents, find_profile, get_arguments, list_served
 from oah.cli.commands.start.private_server import (
     PrivateHost,
-    build_request,
     finds_server,
     has_private_data,
     leads_terminal,
@@ -61,7 +61,7 @@ def choose_server(connection: Connection, cleanup: ExitStack, *, continues: bool
     With `stay`, a private server outlasts the command even in a script.
     Raises NotFound if the command `continues` a conversation in a project without data.
     """
-    host = None if connection.url_is_given or is_inside_run() else PrivateHost.find_idle(cleanup)
+    host = None if connection.url_is_given or is_inside_run() else PrivateHost.find_running(cleanup)
     if host is None and finds_server(connection):
         return _connect(connection, cleanup)
     if host is None and continues and not has_private_data():
@@ -259,7 +259,7 @@ class _UsersServer(ExecServer):
 
 
 class PrivateServer(_UsersServer):
-    """The server that `oah exec` has started. Each session gets a pool and a worker of its own."""
+    """The server that `oah exec` has started. Each session gets a pool of its own."""
 
     shared = False
 
@@ -280,18 +280,18 @@ class PrivateServer(_UsersServer):
 
     def serve(self, session: documents.Session) -> Service:
         """See `ExecServer`."""
-        self._host.serve(build_request(session, self._data_dir))
+        self._host.serve(build_handover(session, self._data_dir))
         if not self._records.has(session["id"]):
             return self._serve_without_keys(session)
-        return Service(has_keys=True, keeps_agent=self._host.stays and _has_own_pool(session))
+        return Service(has_keys=True, keeps_agent=self._host.link.stays and _has_own_pool(session))
 
     def detach(self, session: documents.Session) -> None:
         """See `ExecServer`."""
-        self._host.attend(session["id"])
+        self._host.detach(session["id"])
 
     def resume(self, session: documents.Session) -> None:
-        """See `ExecServer`. A running worker keeps its keys, which this shell may not have."""
-        if not any(each["pool"] == session["pool"] and _is_working(each) for each in self.client.workers()):
+        """See `ExecServer`. A session that is being served keeps its keys, which this shell may not have."""
+        if session["id"] not in self._host.link.sessions:
             self.serve(session)
         self.detach(session)
 
@@ -336,18 +336,13 @@ class OwnServer(_UsersServer):
         if self._link is None:
             host = PrivateHost(self._data_dir, self._cleanup)
             return PrivateServer(host.start(with_worker=True), self._agents, host).serve(session)
-        self._link.serve(build_request(session, self._data_dir))
+        self._link.serve(build_handover(session, self._data_dir))
         return Service(has_keys=True, keeps_agent=True)
 
     def detach(self, session: documents.Session) -> None:
         """See `ExecServer`."""
         if self._link is None and _has_own_pool(session):
             raise Unavailable("this `oah up` cannot take over the session's worker", hint="restart `oah up`")
-
-
-def _is_working(worker: documents.Worker) -> bool:
-    """Return whether a local worker can take runs. A killed one is listed until its heartbeat expires."""
-    return not worker["draining"] and Path(f"/proc/{worker['pid']}").exists()
 
 
 def _add_own_pool(spec: Spec) -> Spec:

@@ -1,49 +1,37 @@
 """The server that `oah exec` runs if the user has none.
 
-It keeps each project's data, so history, rules and sessions last. Each session has a pool of its own.
-Several commands can therefore share the directory, and a worker with the caller's keys takes no other work.
-
-In a script, the server ends with the command. In a terminal, it stays for the next prompt.
+It keeps each project's data, so history, rules and sessions last. Commands with the same settings share it. It ends
+with the last of them, unless one has asked it to stay for the next prompt, as a command in a terminal does.
 """
 
 from __future__ import annotations
 
-import hashlib
 import os
-import sys
+import threading
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
+from urllib.parse import urlsplit
 
 import click
 
-import oah
-from oah.cli.commands.start.caller_environment import CallerEnvironment
-from oah.cli.commands.start.local_profiles import find_profile, stamp_program
-from oah.cli.commands.start.user_environment import UserEnvironmentReader
 from oah.cli.connection import Connection, load_settings, read_admin_key
 from oah.cli.data.placement import find_private_data_dir, open_private_data
 from oah.cli.errors import print_warning
 from oah.cli.notices import print_once
-from oah.cli.supervisor import idle_server
-from oah.cli.supervisor.control import SupervisorLink
-from oah.cli.supervisor.private_stack import PrivateStack
-from oah.cli.supervisor.session_workers import WorkerRequest
-from oah.cli.supervisor.stack import EMBEDDED_URL, EXEC_LOCK_FILE, StackPlan, free_port, is_port_in_use
-from oah.core.dialogue.profiles import PROFILES_DIR
-from oah.core.model.user_configuration import CONFIGURATION_SECRET
-from oah.core.model.user_environment import USER_SECRET
+from oah.cli.supervisor.control import Handover, SupervisorLink
+from oah.cli.supervisor.private_launch import StartingServer, compute_fingerprint
+from oah.cli.supervisor.stack import EMBEDDED_URL, EXEC_LOCK_FILE, free_port, is_port_in_use
 from oah.core.policy.sessions.exec_pools import is_exec_pool
-from oah.errors import OahError, Unavailable
+from oah.errors import OahError
 from oah.files import locks
-from oah.runtime.credentials import credentials_path
 from oah.runtime.exec_records import ExecRecords
-from oah.runtime.project_data import INSIDE, find_outside, find_project, find_shared_git_dir, locate_data
+from oah.runtime.project_data import find_outside, find_project, find_shared_git_dir, locate_data
 
 if TYPE_CHECKING:
     from oah.client import Client
-    from oah.core import documents
+    from oah.settings import Settings
 
 _DATA_GROUPS = ("secret", "repo", "workspace", "usage", "requeue", "recovery", "quarantine")
 _DATA_COMMANDS = (
@@ -58,7 +46,8 @@ _SUBMITTING_COMMANDS = (
     *("console", "session send", "session wake", "schedule trigger"),
 )
 """They leave runs that no command provides a worker for."""
-_PLAN_ENV = {"OAH_CONTROLLER__PORT": "0", "OAH_WORKER__DRAIN_GRACE_SECONDS": "0"}
+_MAX_RESTARTS = 3
+_WATCH_SECONDS = 0.5
 
 
 def finds_server(connection: Connection) -> bool:
@@ -97,14 +86,16 @@ def start_for_command(connection: Connection) -> Client | None:
         return None
     server = PrivateHost.open(context.with_resource(ExitStack()))
     client = server.start(with_worker=command in _WORKER_COMMANDS, stay=command in _SUBMITTING_COMMANDS)
-    connection.use_private_server(server.url)
+    connection.use_private_server(server.link.url)
     if command in _SUBMITTING_COMMANDS:
-        server.attend(None)
+        server.serve_all(context.params.get("session_id"))
     if command in _WORKER_COMMANDS:
+        from oah.cli.commands.start.handover import build_handover
+
         session, records = client.session(context.params["session_id"]), ExecRecords(server.data_dir)
         if is_exec_pool(session["pool"]) or records.has(session["id"]):
             records.add(session["id"], session["pool"])
-            server.serve(build_request(session, server.data_dir))
+            server.serve(build_handover(session, server.data_dir))
     return client
 
 
@@ -132,24 +123,6 @@ def _is_running() -> bool:
     return link is not None
 
 
-def build_request(session: documents.Session, data_dir: Path) -> WorkerRequest:
-    """Describe the worker that this user's environment calls for. Raises InvalidRequest."""
-    profile = find_profile(data_dir, session["agent"])
-    caller = CallerEnvironment(session["agent"], profile)
-    secrets = {}
-    inherited: set[str] = set()
-    if profile is not None:
-        reader = UserEnvironmentReader(session, profile)
-        if (user := reader.read(ExecRecords(data_dir).get_environment(session["id"]))) is not None:
-            secrets[USER_SECRET] = user.encode()
-        if reader.configuration is not None:
-            secrets[CONFIGURATION_SECRET] = reader.configuration.encode()
-        inherited = reader.entries
-        print_once(data_dir, *reader.notices, again=not session.get("last_run"))
-    secrets |= caller.worker_secrets(session, data_dir, program=stamp_program(profile), inherited=inherited)
-    return WorkerRequest(session=session, variables=caller.variables(session), secrets=secrets)
-
-
 def leads_terminal() -> bool:
     """Return whether a person typed this command: it leads its terminal's foreground process group, outside CI."""
     with suppress(OSError), open("/dev/tty", "rb", buffering=0) as terminal:
@@ -158,13 +131,20 @@ def leads_terminal() -> bool:
 
 
 class PrivateHost:
-    """A command's use of a private server. `cleanup` ends it."""
+    """A command's use of a private server. `cleanup` ends it.
+
+    If the server dies meanwhile, the command starts another on the same port and repeats its requests. The new server
+    recovers the run, and the command's client reconnects.
+    """
 
     def __init__(self, data_dir: Path, cleanup: ExitStack) -> None:
-        self.data_dir, self._cleanup = data_dir, cleanup
+        self.data_dir = data_dir
+        self._cleanup = cleanup
         self._placement = cleanup.enter_context(ExitStack())
         self._link: SupervisorLink | None = None
-        self._stack: PrivateStack | None = None
+        self._requests: list[Callable[[SupervisorLink], None]] = []
+        self._lock = threading.Lock()
+        self._has_left = False
 
     @classmethod
     def open(cls, cleanup: ExitStack) -> PrivateHost:
@@ -175,111 +155,127 @@ class PrivateHost:
         return host
 
     @classmethod
-    def find_idle(cls, cleanup: ExitStack) -> PrivateHost | None:
-        """Return the server that an earlier command with the same settings has left, without loading the settings."""
-        server = cls(Path(os.environ.get("OAH_DATA_DIR") or locate_data(find_project())).absolute(), cleanup)
-        return server if server._join(replace=False) else None
+    def find_running(cls, cleanup: ExitStack) -> PrivateHost | None:
+        """Return the server of another command with the same settings, without loading the settings."""
+        host = cls(Path(os.environ.get("OAH_DATA_DIR") or locate_data(find_project())).absolute(), cleanup)
+        if (link := host._join(replace=False)) is None:
+            return None
+        host._use(link)
+        return host
 
     @property
-    def stays(self) -> bool:
-        """Whether the server outlasts this command."""
-        return self._link is not None
-
-    @property
-    def url(self) -> str:
-        """The base URL of the started server's API."""
-        return self._link.url if self._link else self._require_stack().plan.url
+    def link(self) -> SupervisorLink:
+        """The connection to the started server."""
+        assert self._link is not None
+        return self._link
 
     def start(self, *, with_worker: bool, stay: bool = False, meanwhile: Callable[[], object] = tuple) -> Client:
-        """Join the idle server or start one, and return a client for it. Raises Unavailable.
+        """Join the running server or start one, and return a client for it. Raises Unavailable.
 
         `meanwhile` is called while a new server loads.
         """
         if self._link is None:
             with locks.locked(self.data_dir / EXEC_LOCK_FILE):  # Only one command creates the database and keys.
-                if not self._join():
-                    self._launch(meanwhile, with_worker=with_worker, stay=stay)
-                    if with_worker and leads_terminal():
-                        click.echo("the server is ready; starting a worker and the agent", err=True)
+                self._use(self._join() or self._launch(meanwhile, with_worker=with_worker, stay=stay))
         self._placement.close()
+        if stay:
+            self._request(SupervisorLink.stay)
         from oah.client import Client
 
-        return self._cleanup.enter_context(Client(self.url, read_admin_key(self.data_dir)))
+        return self._cleanup.enter_context(Client(self.link.url, read_admin_key(self.data_dir)))
 
-    def serve(self, request: WorkerRequest) -> None:
-        """Get a ready worker for a session. Raises Unavailable."""
-        if self._link is not None:
-            self._link.serve(request)
-            return
-        self._require_stack().workers.acquire_ready(request)
-        self._cleanup.enter_context(self._require_stack().maintained())
+    def serve(self, handover: Handover) -> None:
+        """Give a session its grant and a ready worker. Raises Unavailable."""
+        self._request(lambda link: link.serve(handover))
 
-    def attend(self, session_id: str | None) -> None:
-        """Keep working after this command, for one session or with None for all. Raises Unavailable."""
-        if self._link is None:
-            hint = "use `oah up`, or a data directory on a file system with sockets"
-            raise Unavailable(f"the private server on {self.data_dir} cannot outlast this command", hint=hint)
-        self._link.attend(session_id)
+    def detach(self, session_id: str) -> None:
+        """Let a session's runs continue after this command. Raises Unavailable."""
+        self._request(lambda link: link.detach(session_id))
 
-    def _require_stack(self) -> PrivateStack:
-        assert self._stack is not None  # set by `start`
-        return self._stack
+    def serve_all(self, session_id: str | None) -> None:
+        """Let the runs of all sessions start and continue, with this shell's variables if they have none."""
+        self._request(lambda link: link.open(os.environ, session_id))
 
-    def _join(self, *, replace: bool = True) -> bool:
-        """Connect to the idle server. If it has other settings or another version, `replace` stops it."""
+    def _request(self, request: Callable[[SupervisorLink], None]) -> None:
+        with self._lock:
+            request(self.link)
+            self._requests.append(request)
+
+    def _join(self, *, replace: bool = True) -> SupervisorLink | None:
+        """Connect to the running server. If it has other settings or another version, `replace` stops it."""
         link = SupervisorLink.connect(self.data_dir)
-        if link is None:
-            return False
-        if link.fingerprint == _compute_fingerprint(self.data_dir):
-            self._link = link
-            self._cleanup.callback(link.close)
-        elif link.fingerprint is None or not replace:  # `oah up` has no fingerprint.
+        if link is None or link.fingerprint == compute_fingerprint(self.data_dir):
+            return link
+        if link.fingerprint is None or not replace:  # `oah up` has no fingerprint.
             link.close()
         else:
             link.stop(wait=False)
-        return self._link is not None
+        return None
 
-    def _launch(self, meanwhile: Callable[[], object], *, with_worker: bool, stay: bool) -> None:
-        plan = StackPlan(self.data_dir, workers=0, port=free_port(), one_server=True, env=_PLAN_ENV)
-        _validate_secrets_key(self.data_dir)
+    def _launch(self, meanwhile: Callable[[], object], *, with_worker: bool, stay: bool) -> SupervisorLink:
         if stay:
-            with suppress(OSError):  # Some file systems have no sockets.
-                idle_server.launch(plan, _compute_fingerprint(self.data_dir))
-                lifetime = "it stops when it has been idle, or with `oah down`"
-                click.echo(f"starting a private server with its data in {self.data_dir}; {lifetime}", err=True)
-                meanwhile()
-                self._report_isolation()
-            if self._join():
-                return
-        click.echo(f"starting a private server for this command, with its data in {self.data_dir}", err=True)
-        self._stack = self._cleanup.enter_context(PrivateStack(plan, with_worker=with_worker))
-        meanwhile()
-        if with_worker:
-            self._report_isolation()
-        self._stack.wait_ready()
+            lifetime = "it stops when it has been idle, or with `oah down`"
+            click.echo(f"starting a private server with its data in {self.data_dir}; {lifetime}", err=True)
+        else:
+            click.echo(f"starting a private server for this command, with its data in {self.data_dir}", err=True)
+        settings = self._load_settings()
+        _validate_secrets_key(settings)
+        with StartingServer(settings, port=free_port(), with_worker=with_worker) as server:
+            meanwhile()
+            if with_worker or stay:
+                from oah.bootstrap.sandbox import describe_isolation_limits
 
-    def _report_isolation(self) -> None:
-        from oah.bootstrap.sandbox import describe_isolation_limits
+                print_once(self.data_dir, *describe_isolation_limits(settings))
+            return server.wait_ready()
 
-        settings = load_settings(data_dir=self.data_dir, redis_url=EMBEDDED_URL)
-        print_once(self.data_dir, *describe_isolation_limits(settings))
+    def _load_settings(self) -> Settings:
+        return load_settings(data_dir=self.data_dir, redis_url=EMBEDDED_URL)
+
+    def _use(self, link: SupervisorLink) -> None:
+        self._link = link
+        self._cleanup.callback(self._leave)
+        threading.Thread(target=self._watch, name="private-server", daemon=True).start()
+
+    def _leave(self) -> None:
+        with self._lock:
+            self._has_left = True
+            self.link.close()
+
+    def _watch(self) -> None:
+        for _ in range(_MAX_RESTARTS):
+            with suppress(ValueError):  # The link has been closed.
+                while not (self._has_left or self.link.is_lost(within=_WATCH_SECONDS)):
+                    pass
+            with self._lock:
+                if self._has_left:
+                    return
+                print_warning("the private server has ended; starting it again")
+                try:
+                    self._restart()
+                except (OahError, OSError) as error:
+                    print_warning(f"cannot start the private server again: {error}")
+                    return
+
+    def _restart(self) -> None:
+        lost = self.link
+        lost.close()
+        with locks.locked(self.data_dir / EXEC_LOCK_FILE):
+            link = self._join(replace=False)
+            if link is not None and link.url != lost.url:  # This command's client knows only the old address.
+                link.close()
+                link = None
+            if link is None:
+                port = urlsplit(lost.url).port or 0
+                with StartingServer(self._load_settings(), port=port, with_worker=False) as server:
+                    link = server.wait_ready()
+        self._link = link
+        if lost.stays:
+            link.stay()
+        for request in self._requests:
+            request(link)
 
 
-def _validate_secrets_key(data_dir: Path) -> None:
+def _validate_secrets_key(settings: Settings) -> None:
     from oah.cli.commands.start.up import validate_secrets_key
 
-    validate_secrets_key(load_settings(data_dir=data_dir))
-
-
-def _compute_fingerprint(data_dir: Path) -> str:
-    """Digest the version of OAH and everything that a server reads only at its start."""
-    variables = sorted(each for each in os.environ.items() if each[0].upper().startswith("OAH_"))
-    files = [Path(oah.__file__), Path(os.environ.get("OAH_CONFIG") or "oah.toml"), credentials_path()]
-    project = None if os.environ.get("OAH_DATA_DIR") else find_project()
-    # A new server follows a renamed project, and finds profiles that the checkout has gained.
-    place = (str(project), os.path.isdir(project / INSIDE / PROFILES_DIR)) if project else None
-    stamps = []
-    for file in (*files, *sorted((data_dir / PROFILES_DIR).glob("*.toml"))):
-        with suppress(OSError):
-            stamps.append((str(file.absolute()), file.stat().st_ctime_ns))
-    return hashlib.sha256(ascii((oah.__version__, sys.executable, variables, stamps, place)).encode()).hexdigest()
+    validate_secrets_key(settings)

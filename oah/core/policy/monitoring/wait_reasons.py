@@ -133,7 +133,7 @@ class View:
 
 def count_withdrawals(workers: Sequence[WorkerReport], lane: Lane) -> dict[str, int]:
     """Count the pool's live workers by their reason for disabling the lane's profile, most frequent first."""
-    pool = (w for w in workers if w.pool == lane.pool and w.state is not WorkerState.STOPPING)
+    pool = (w for w in workers if lane.pool in w.served_pools and w.state is not WorkerState.STOPPING)
     return dict(
         Counter(w.withdrawn[lane.profile] for w in pool if lane.profile in w.withdrawn).most_common(
             MAX_WITHDRAWAL_REASONS

@@ -17,8 +17,6 @@ from oah.core.policy.providers.resolution import Provider, resolve_provider
 from oah.errors import AgentError
 
 SECRET_PREFIX = "CALLER_"
-CALLER_SECRET = "CALLER_ENVIRONMENT"
-"""The name of the caller's secret that holds the encoded `Caller`."""
 EXPORTED_ENDPOINTS = "oah.exported_endpoints"
 """Metadata key that lists the endpoint variables that a session took from the user's environment.
 

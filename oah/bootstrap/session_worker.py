@@ -1,0 +1,70 @@
+"""Assemble the worker that serves the sessions of `oah exec`, in the pools that its supervisor names."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from datetime import timedelta
+from typing import Any
+
+from oah.adapters.agents.profiles import load_profiles
+from oah.bootstrap.agent_path import agent_path
+from oah.bootstrap.endpoint import PrivateEndpoint
+from oah.bootstrap.resources import ProcessResources
+from oah.bootstrap.worker import build_worker, find_unusable_profiles
+from oah.core.dialogue.profiles import PROFILES_DIR
+from oah.core.model.duty import Duty
+from oah.core.parsing.git_url import URL_SCHEMES
+from oah.core.policy.providers.grant import Grant
+from oah.runtime.component import Component
+from oah.runtime.gc_tuning import collect_garbage
+from oah.runtime.loop import Loop
+from oah.settings import Settings
+from oah.worker.served_pools import ServedPools
+
+_SLOTS = 64
+"""Each command expects to start at once, so the usual number of slots is only the minimum."""
+
+
+class SessionWorker:
+    """Raises InvalidRequest if this host cannot run a worker. `components` are in start order."""
+
+    def __init__(
+        self,
+        resources: ProcessResources,
+        name: str,
+        *,
+        find_grant: Callable[[str], Grant | None],
+        on_drain: Callable[[], None],
+    ) -> None:
+        self._settings = _configure(resources.settings, name)
+        self._catalogue = load_profiles(self._settings.data_dir / PROFILES_DIR)
+        self._pools = ServedPools()
+        resources = replace(resources, settings=self._settings)
+        endpoint = PrivateEndpoint(resources, host=self._settings.worker.host, port=0, reasons=list)
+        self._worker = build_worker(
+            resources, endpoint=endpoint, on_drain=on_drain, find_grant=find_grant, served_pools=self._pools
+        )
+        collector = Loop("gc", collect_garbage, interval=timedelta(minutes=1), clock=resources.clock)
+        self.components: tuple[Component, ...] = (collector, endpoint.component, self._worker)
+
+    def assign(self, duty: Duty) -> None:
+        """Serve these pools from now on, and release the sessions of all others."""
+        profiles = [name for name in self._settings.worker.profiles or self._catalogue if name in self._catalogue]
+        settings = _change_worker(self._settings, path=agent_path(self._settings, *duty.paths))
+        withdrawn = find_unusable_profiles(settings, self._catalogue, profiles) if duty.pools else {}
+        self._pools.replace(duty, profiles, withdrawn)
+        self._worker.follow_pools()
+
+
+def _configure(settings: Settings, name: str) -> Settings:
+    """Name the pool after the worker, so that it shares no runs with the session workers of other supervisors."""
+    section = settings.worker
+    urls = () if section.repository_urls else URL_SCHEMES
+    slots = {} if "slots" in section.model_fields_set else {"slots": _SLOTS, "slots_min": section.slots}
+    repositories = (*section.repositories, *urls)
+    return _change_worker(settings, name=name, pool=name, check_profiles="program", repositories=repositories, **slots)
+
+
+def _change_worker(settings: Settings, **changes: Any) -> Settings:
+    return settings.model_copy(update={"worker": settings.worker.model_copy(update=changes)})

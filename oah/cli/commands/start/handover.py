@@ -1,0 +1,35 @@
+"""Collect what a session gets from the user's environment."""
+
+from __future__ import annotations
+
+import os
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from oah.cli.commands.start.caller_environment import CallerEnvironment
+from oah.cli.commands.start.local_profiles import find_profile, stamp_program
+from oah.cli.commands.start.user_environment import UserEnvironmentReader
+from oah.cli.notices import print_once
+from oah.cli.supervisor.control import Handover
+from oah.runtime.exec_records import ExecRecords
+
+if TYPE_CHECKING:
+    from oah.core import documents
+
+
+def build_handover(session: documents.Session, data_dir: Path) -> Handover:
+    """Read the user's keys, `PATH` and settings, and report those that the agent lacks. Raises InvalidRequest."""
+    profile = find_profile(data_dir, session["agent"])
+    caller = CallerEnvironment(session["agent"], profile)
+    user = configuration = None
+    inherited: set[str] = set()
+    if profile is not None:
+        reader = UserEnvironmentReader(session, profile)
+        user = reader.read(ExecRecords(data_dir).get_environment(session["id"]))
+        configuration = reader.configuration
+        inherited = reader.entries
+        print_once(data_dir, *reader.notices, again=not session.get("last_run"))
+    grant = caller.build_grant(session, data_dir, program=stamp_program(profile), inherited=inherited)
+    grant = replace(grant, path=os.environ.get("PATH", ""), user=user, configuration=configuration)
+    return Handover(session=session, grant=grant, variables=caller.variables(session))

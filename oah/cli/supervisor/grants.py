@@ -1,0 +1,127 @@
+"""Keep the callers' grants in a supervisor's memory, for the workers that ask for them."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from oah.cli.supervisor.control import Handover
+from oah.core.policy.providers.grant import Grant
+from oah.errors import AgentError, Unavailable
+
+if TYPE_CHECKING:
+    from oah.core import documents
+
+FRESH_SECONDS = 300
+"""An older grant is read again, because the user may have changed their rules."""
+_REMEMBERED_SESSIONS = 1_000
+_READ_SECONDS = 120
+
+Variables = Mapping[str, str | None]
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class _Entry:
+    """A session's source of variables and its latest grant. `command` is the grant that `oah exec` has brought."""
+
+    variables: Variables = field(repr=False)
+    grant: Grant | None = None
+    read_at: float = 0.0
+    command: Grant | None = None
+
+
+class Grants:
+    """Thread-safe. A session has the variables of its last `oah exec`, or else those of a shell that was offered.
+
+    `read` builds the grant that some variables give a session.
+    """
+
+    def __init__(self, read: Callable[[str, Variables], Grant], *, clock: Callable[[], float] = time.monotonic) -> None:
+        self._read = read
+        self._clock = clock
+        self._lock = threading.Lock()
+        self._entries: dict[str, _Entry] = {}
+        self._shell: Variables | None = None
+
+    def remember(self, handover: Handover) -> None:
+        """Use a command's grant for its session's next runs."""
+        entry = _Entry(handover.variables, handover.grant, self._clock(), command=handover.grant)
+        with self._lock:
+            self._store(handover.session["id"], entry)
+
+    def offer(self, shell: Variables, session_id: str | None = None) -> None:
+        """Use a shell's variables for the sessions that have none. With a session, do not replace an earlier shell."""
+        with self._lock:
+            if session_id is None or self._shell is None:
+                self._shell = shell
+            if session_id is not None and self._entries.get(session_id, _Entry({})).command is None:
+                self._store(session_id, _Entry(shell))
+
+    def knows(self, session_id: str) -> bool:
+        """Return whether a session has variables of its own."""
+        return session_id in self._entries
+
+    def get_path(self, session_id: str) -> str:
+        """Return the `PATH` of the session's caller, or an empty text."""
+        entry = self._entries.get(session_id) or _Entry(self._shell or {})
+        return entry.variables.get("PATH") or ""
+
+    def find(self, session_id: str, *, may_reload: bool) -> Grant | None:
+        """Return the session's grant, or None if it has no caller. Raises AgentError or Unavailable."""
+        with self._lock:
+            if session_id not in self._entries and self._shell is not None:
+                self._store(session_id, _Entry(self._shell))
+            entry = self._entries.get(session_id)
+        if entry is None:
+            return None
+        if entry.grant is not None and not (may_reload and self._clock() - entry.read_at > FRESH_SECONDS):
+            return entry.grant
+        grant = self._read(session_id, entry.variables)
+        if entry.command is not None:  # The variables are only a part of the command's shell.
+            grant = replace(grant, user=entry.command.user)
+        with self._lock:
+            current = self._entries.get(session_id, entry)
+            if current is entry:
+                self._store(session_id, replace(entry, grant=grant, read_at=self._clock()))
+        return grant if current is entry else current.grant or grant
+
+    def _store(self, session_id: str, entry: _Entry) -> None:
+        self._entries.pop(session_id, None)
+        self._entries[session_id] = entry
+        if len(self._entries) > _REMEMBERED_SESSIONS:
+            del self._entries[next(iter(self._entries))]
+
+
+@dataclass(frozen=True, slots=True)
+class GrantReader:
+    """Reads a grant in a process with the caller's variables, which are applied to `environment`."""
+
+    data_dir: Path
+    environment: Mapping[str, str] = field(repr=False)
+    get_session: Callable[[str], documents.Session]
+
+    def __call__(self, session_id: str, variables: Variables) -> Grant:
+        """Return the session's grant. Raises AgentError or Unavailable."""
+        env = {name: value for name, value in {**self.environment, **variables}.items() if value is not None}
+        try:
+            done = subprocess.run(
+                [sys.executable, "-P", "-m", "oah.cli.caller_secrets", str(self.data_dir)],
+                input=json.dumps(self.get_session(session_id)).encode(),
+                stdout=subprocess.PIPE,
+                env=env,
+                timeout=_READ_SECONDS,
+                check=True,
+            )
+        except (OSError, subprocess.SubprocessError) as error:
+            raise Unavailable(f"cannot read the user's settings for session {session_id}: {error}") from error
+        reply = json.loads(done.stdout)
+        if "error" in reply:
+            raise AgentError(reply["error"], code="secret_missing", hint=reply["hint"])
+        return Grant.decode(reply["secrets"])

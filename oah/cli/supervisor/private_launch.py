@@ -1,0 +1,132 @@
+"""Start the process of a private server, and tell whether a running one suits this command.
+
+The process gets only the variables that OAH itself reads. Commands share it only if they agree on those, so it has
+nothing of its first caller that another one lacks.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import os
+import re
+import socket
+import subprocess
+import sys
+import threading
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Self
+
+import oah
+from oah.cli.supervisor.control import SupervisorLink, listen
+from oah.cli.supervisor.stack import EMBEDDED_URL, StackPlan, describe_exit
+from oah.cli.supervisor.worker_process import lock_free_name
+from oah.core.dialogue.profiles import PROFILES_DIR
+from oah.errors import Unavailable
+from oah.runtime.credentials import credentials_path
+from oah.runtime.project_data import INSIDE, find_project
+from oah.runtime.running_stack import read_published_settings
+
+if TYPE_CHECKING:
+    from oah.settings import Settings
+
+_SYSTEM = re.compile(
+    r"HOME|PATH|USER|LOGNAME|LANG|LC_(ALL|CTYPE)|TZ|TMPDIR|XDG_RUNTIME_DIR|LD_(LIBRARY_PATH|PRELOAD)|PYTHON[A-Z0-9]+"
+    r"|COVERAGE_(FILE|PROCESS_\w+)"
+)
+"""The variables that the interpreter needs. None of them holds a key."""
+_SETTINGS = re.compile(
+    r"(?i:OAH_.*|(https?|all|no)_proxy)|OTEL_\w+|HOME|XDG_(CONFIG|STATE)_HOME|GIT_CONFIG_(GLOBAL|SYSTEM|NOSYSTEM)"
+    r"|SSL_CERT_(FILE|DIR)|GIT_SSL_CA(INFO|PATH)|\w+_CA_(CERTS|CERTIFICATE|BUNDLE)"
+)
+"""The variables that configure the server, including its own connections to providers and git servers."""
+_LAST_LINES = 5
+
+
+def compute_fingerprint(data_dir: Path) -> str:
+    """Digest the version of OAH and everything that a server reads only at its start."""
+    variables = sorted(each for each in os.environ.items() if _SETTINGS.fullmatch(each[0]))
+    files = [Path(oah.__file__), Path(os.environ.get("OAH_CONFIG") or "oah.toml"), credentials_path()]
+    project = None if os.environ.get("OAH_DATA_DIR") else find_project()
+    # A new server follows a renamed project, and finds profiles that the checkout has gained.
+    place = (str(project), os.path.isdir(project / INSIDE / PROFILES_DIR)) if project else None
+    stamps = []
+    for file in (*files, *sorted((data_dir / PROFILES_DIR).glob("*.toml"))):
+        with suppress(OSError):
+            stamps.append((str(file.absolute()), file.stat().st_ctime_ns))
+    # A container that shares the data directory has other files, and cannot reach the server's port.
+    container = [os.path.realpath(f"/proc/self/ns/{kind}").rpartition("/")[2] for kind in ("mnt", "net")]
+    facts = (oah.__version__, sys.executable, variables, stamps, place, container)
+    return hashlib.sha256(ascii(facts).encode()).hexdigest()
+
+
+class StartingServer:
+    """A new server, with a connection that keeps it running. It is stopped if the `with` block fails.
+
+    With `with_worker`, the worker starts at once instead of for the first session. Raises OSError.
+    """
+
+    def __init__(self, settings: Settings, *, port: int, with_worker: bool) -> None:
+        data_dir = settings.data_dir
+        self._connection, first_command = socket.socketpair()
+        with ExitStack() as files:
+            name, log_lock = lock_free_name(data_dir, "exec-{}.log")
+            self._log = data_dir / f"{name}.log"
+            descriptors = [files.enter_context(log_lock).fileno(), files.enter_context(first_command).fileno()]
+            token = None
+            with suppress(OSError):  # Some file systems have no sockets.
+                if not read_published_settings(data_dir):  # The workers of `oah up` need its socket.
+                    listener, token = listen(data_dir)
+                    descriptors.append(files.enter_context(listener).fileno())
+            config = {
+                "descriptors": descriptors,
+                "token": token,
+                "fingerprint": compute_fingerprint(data_dir),
+                "variables": _list_settings(settings, port),
+                "with_worker": with_worker,
+            }
+            self._process = subprocess.Popen(
+                [sys.executable, "-P", "-m", "oah.cli.supervisor.private_main", str(data_dir)],
+                stdin=subprocess.PIPE,
+                stdout=files.enter_context(self._log.open("wb")),
+                stderr=subprocess.STDOUT,
+                env={name: value for name, value in os.environ.items() if _SYSTEM.fullmatch(name)},
+                pass_fds=descriptors,
+                start_new_session=True,
+            )
+        assert self._process.stdin is not None
+        with suppress(BrokenPipeError), self._process.stdin as pipe:  # Unlike the environment, `ps` cannot show it.
+            pipe.write(json.dumps(config).encode())
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, error_type: object, *_: object) -> None:
+        if error_type is None:
+            threading.Thread(target=self._process.wait, name="reaper", daemon=True).start()
+            return
+        self._connection.close()
+        self._process.terminate()
+        self._process.wait()
+
+    def wait_ready(self) -> SupervisorLink:
+        """Return the link to the server once its API is ready. Raises Unavailable."""
+        if (link := SupervisorLink.greet(self._connection)) is not None:
+            return link
+        with suppress(subprocess.TimeoutExpired):
+            self._process.wait(5)
+        lines = self._log.read_text(encoding="utf-8", errors="replace").splitlines()[-_LAST_LINES:]
+        ending = f"{describe_exit(self._process.returncode)}: {' / '.join(lines)}"
+        raise Unavailable(f"the private server ended before it was ready, with {ending}", hint=f"see {self._log}")
+
+
+def _list_settings(settings: Settings, port: int) -> dict[str, str]:
+    """Return the variables from which the server loads its settings."""
+    stores_in_s3 = str(settings.blobs_url or "").startswith("s3:")
+    plan = StackPlan(settings.data_dir, port=port, redis_url=EMBEDDED_URL)
+    return {
+        name: value
+        for name, value in plan.environment().items()
+        if _SETTINGS.fullmatch(name) or (stores_in_s3 and name.startswith("AWS_"))
+    }

@@ -1,0 +1,48 @@
+"""Everything that a session gets from the user of `oah exec`. It stays in memory."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+from oah.core.model.user_configuration import UserConfiguration
+from oah.core.model.user_environment import UserEnvironment
+from oah.core.policy.providers.caller import Caller
+
+_CALLER = "CALLER_ENVIRONMENT"
+_USER = "USER_ENVIRONMENT"
+_CONFIGURATION = "USER_CONFIGURATION"
+_PATH = "USER_PATH"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Grant:
+    """A caller's keys, `PATH` and settings for one session.
+
+    Attributes:
+        keys: The values of the secrets to which the session's and the caller's variables refer.
+        path: The directories in which the session's programs are found.
+        user: The user's home and variables, if the agent may run as its user.
+        configuration: The settings of that user's program.
+    """
+
+    caller: Caller
+    keys: Mapping[str, str] = field(default_factory=dict, repr=False)
+    path: str = ""
+    user: UserEnvironment | None = None
+    configuration: UserConfiguration | None = None
+
+    def encode(self) -> dict[str, str]:
+        """Serialize for a supervisor's socket, in the form that earlier releases read too."""
+        parts = {_CALLER: self.caller, _USER: self.user, _CONFIGURATION: self.configuration}
+        return {**self.keys, _PATH: self.path, **{name: part.encode() for name, part in parts.items() if part}}
+
+    @classmethod
+    def decode(cls, entries: Mapping[str, str]) -> Grant:
+        """Deserialize the output of `encode`."""
+        keys = dict(entries)
+        caller = Caller.decode(keys.pop(_CALLER))
+        path = keys.pop(_PATH, "")
+        user = UserEnvironment.decode(keys.pop(_USER)) if _USER in keys else None
+        configuration = UserConfiguration.decode(keys.pop(_CONFIGURATION)) if _CONFIGURATION in keys else None
+        return cls(caller=caller, keys=keys, path=path, user=user, configuration=configuration)

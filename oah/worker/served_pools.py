@@ -1,0 +1,34 @@
+"""The pools of a session worker, which its supervisor changes while it runs."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+
+from oah.core.model.duty import Duty
+from oah.core.model.lane import Lane
+
+
+class ServedPools:
+    """Written by one thread at a time. Each attribute is replaced, never modified.
+
+    Attributes:
+        withdrawn: The profiles that cannot be served on any caller's `PATH`, with the reason.
+    """
+
+    def __init__(self) -> None:
+        self.names: tuple[str, ...] = ()
+        self.lanes: tuple[Lane, ...] = ()
+        self.withdrawn: Mapping[str, str] = {}
+        self._repositories: tuple[Path, ...] = ()
+
+    def replace(self, duty: Duty, profiles: Sequence[str], withdrawn: Mapping[str, str]) -> None:
+        """Serve the duty's pools with the profiles that are not withdrawn."""
+        self._repositories = tuple(map(Path, duty.repositories))
+        self.names = tuple(duty.pools)
+        self.withdrawn = withdrawn
+        self.lanes = tuple(Lane(pool, name) for pool in duty.pools for name in profiles if name not in withdrawn)
+
+    def list_repositories(self) -> Sequence[Path]:
+        """Return the repositories of which the pools' sessions may have worktrees."""
+        return self._repositories
