@@ -4,7 +4,19 @@ from __future__ import annotations
 
 import click
 
-from benchmarks import checkpoints, compare, density, drivers, fleet, growth, releases, repositories, snapshots, turns
+from benchmarks import (
+    checkpoints,
+    compare,
+    density,
+    drivers,
+    fleet,
+    growth,
+    prompts,
+    releases,
+    repositories,
+    snapshots,
+    turns,
+)
 from benchmarks.report import publish
 
 BENCHMARKS = {
@@ -14,6 +26,7 @@ BENCHMARKS = {
     "drivers": drivers.measure,
     "fleet": fleet.measure,
     "growth": growth.measure,
+    "prompts": prompts.measure,
     "releases": releases.measure,
     "repositories": repositories.measure,
     "snapshots": snapshots.measure,

@@ -1,76 +1,196 @@
-"""Time the README's prompts as a user types them, without a server."""
+"""Measure the README's prompts as a user types them, beside the previous release and `claude -p`.
+
+The CPU time and the memory are those of all processes, including the server and the agent. Reading a worker's memory
+needs root. `BENCH_PREVIOUS` may name a checkout of the previous release that has its own `.venv`.
+"""
 
 from __future__ import annotations
 
+import compileall
+import ctypes
+import os
 import statistics
 import subprocess
 import sys
 import tempfile
-from collections.abc import Callable, Mapping, Sequence
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
+from typing import NamedTuple
 
 import pexpect
+import psutil
 
 from benchmarks.deployment import seconds
-from benchmarks.previous_release import previous_source
+from benchmarks.previous_release import PROJECT, previous_source
+from benchmarks.report import Report, describe_machine, progress, table
 from oah.cli.supervisor.stack import free_port
 from tests.compatibility.versions import PREVIOUS
+from tests.support import real_agents
 from tests.support.git_repos import create_repository
+from tests.support.mock_llm import mock_model
 
 OAH = Path(sys.executable).with_name("oah")
+PROMPT = "Add a --verbose flag"
+KINDS = ("First prompt in a project", "Follow-up with `-c`", "New conversation")
+_PR_SET_CHILD_SUBREAPER = 36
+_QUIET_CORES = 0.25
 
 
-def type_prompt(project: Path, env: Mapping[str, str], *arguments: str) -> None:
-    """Run `oah exec` as the foreground job of a terminal."""
-    output, status = pexpect.run(
-        subprocess.list2cmdline([str(OAH), "exec", *arguments]), cwd=project, env=env, timeout=300, withexitstatus=True
-    )
-    if status:
-        raise RuntimeError(output.decode())
+class Cost(NamedTuple):
+    """The elapsed and the CPU seconds of one command."""
+
+    elapsed: float
+    cpu: float
 
 
-def time_project(prompt: str, variables: Mapping[str, str]) -> list[float]:
-    """Return the seconds of a new project's first prompt, a follow-up, a new conversation and a start from stopped."""
+@dataclass(frozen=True)
+class Release:
+    """The command of a release, and the variables that select it."""
+
+    command: Path
+    env: Mapping[str, str]
+
+
+@dataclass(frozen=True)
+class Sample:
+    """The cost of each kind of prompt in one project, and the memory of its server with one agent."""
+
+    costs: Sequence[Cost]
+    megabytes: float
+
+
+def read_cpu() -> float:
+    """Return the CPU seconds of all descendants so far, including those that have exited."""
+    own = psutil.Process()
+    total = sum(own.cpu_times()[2:4])
+    for process in own.children(recursive=True):
+        with suppress(psutil.NoSuchProcess):
+            total += sum(process.cpu_times()[:4])
+    return total
+
+
+def read_megabytes() -> float:
+    """Return the proportional set size of all descendants."""
+    total = 0
+    for process in psutil.Process().children(recursive=True):
+        with suppress(psutil.NoSuchProcess):
+            total += process.memory_full_info().pss
+    return total / 1e6
+
+
+def wait_until_quiet() -> None:
+    """Let a server finish its background work, as it does while a user reads the reply."""
+    for _ in range(60):
+        before = read_cpu()
+        time.sleep(0.5)
+        if read_cpu() - before < _QUIET_CORES * 0.5:
+            return
+
+
+def measure_cost(action: Callable[[], object]) -> Cost:
+    """Run an action, and return its cost until it returns."""
+    before = read_cpu()
+    return Cost(seconds(action), read_cpu() - before)
+
+
+def type_prompt(command: Sequence[str], project: Path, env: Mapping[str, str]) -> None:
+    """Run a command as the foreground job of a terminal."""
+    with pexpect.spawn(command[0], list(command[1:]), cwd=project, env=env, timeout=300) as terminal:
+        output = terminal.read()
+        terminal.ptyproc.delayafterclose = 0
+        if terminal.wait():
+            raise RuntimeError(output.decode())
+
+
+def measure_project(release: Release, variables: Mapping[str, str]) -> Sample:
+    """Send the README's prompts in a new project of a new user."""
     with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as home:
         project = create_repository(Path(home, "project"), {"a": b""})
-        env = {**variables, "HOME": home, "OAH_API_PORT": str(free_port())}
+        env = {**variables, **release.env, "HOME": home, "OAH_API_PORT": str(free_port())}
 
-        def time_prompt(*options: str) -> float:
-            return seconds(lambda: type_prompt(project, env, *options, prompt))
-
-        def stop() -> None:
-            subprocess.run([OAH, "down"], cwd=project, env=env, capture_output=True, check=True)
+        def send(*options: str) -> Cost:
+            wait_until_quiet()
+            return measure_cost(partial(type_prompt, [str(release.command), "exec", *options, PROMPT], project, env))
 
         try:
-            first = time_prompt()
-            follow_up = statistics.median(time_prompt("-c") for _ in range(3))
-            another = time_prompt()
-            stop()
-            return [first, follow_up, another, time_prompt()]
+            first = send()
+            follow_up = _median([send("-c") for _ in range(3)])
+            megabytes = read_megabytes()
+            return Sample([first, follow_up, send()], megabytes)
         finally:
-            stop()
+            subprocess.run([release.command, "down"], cwd=project, env=env, capture_output=True, check=True)
 
 
-def measure_prompts(
-    rounds: int, prompt: str, variables: Mapping[str, str], baselines: Mapping[str, Callable[[], object]]
-) -> list[list[object]]:
-    """Return a table row for each kind of prompt and each baseline. The previous release is one more baseline."""
-    kinds = ("first prompt in a project", "follow-up with `-c`", "new conversation", "first prompt after `oah down`")
-    current, previous, direct = [], [], []
+def measure_alone(variables: Mapping[str, str]) -> Cost:
+    """Send the prompt with `claude -p`."""
+    with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as home:
+        project = create_repository(Path(home, "project"), {"a": b""})
+        env = {**variables, "HOME": home, "CLAUDE_CODE_DISABLE_NONESSENTIAL_TRAFFIC": "1"}
+        run = partial(subprocess.run, ["claude", "-p", PROMPT], cwd=project, env=env, input=b"", capture_output=True)
+        return _median([measure_cost(partial(run, check=True)) for _ in range(3)])
+
+
+@contextmanager
+def open_previous() -> Iterator[Release]:
+    """Yield the previous release."""
+    if checkout := os.environ.get("BENCH_PREVIOUS"):
+        yield Release(Path(checkout, ".venv/bin/oah"), {"PYTHONDONTWRITEBYTECODE": "1"})
+        return
     with previous_source() as source:
-        releases = [(current, variables), (previous, {**variables, "PYTHONPATH": str(source)})]
-        for _ in range(rounds):
-            for samples, env in releases:
-                samples.append(time_project(prompt, env))
-            releases.reverse()  # The second release starts while the first one's server stops.
-            direct.append([seconds(each) for each in baselines.values()])
-    others = dict(zip(baselines, _medians(direct), strict=True))
-    return [
-        [f"`oah exec` without a server, {kind}", name, own, other, f"{own / other:.2f} ×"]
-        for kind, own, before in zip(kinds, _medians(current), _medians(previous), strict=True)
-        for name, other in {**others, f"OAH {PREVIOUS}": before}.items()
+        yield Release(OAH, {"PYTHONPATH": str(source)})
+
+
+def measure(*, quick: bool) -> Report:
+    """Alternate the two releases and the program alone."""
+    machine = describe_machine()
+    ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)  # Servers stay descendants after their command.
+    compileall.compile_dir(PROJECT / "oah", quiet=1)
+    current: list[Sample] = []
+    previous: list[Sample] = []
+    alone = []
+    with tempfile.TemporaryDirectory() as name, mock_model() as model, open_previous() as earlier:
+        env = real_agents.environment("claude-code-acp", model.url, Path(name))
+        # The previous release's README also installs the ACP adapter.
+        env |= {"PATH": real_agents.path("claude-code", real_agents.package_of("claude-code-acp"))}
+        env |= {"HTTPS_PROXY": model.url, "NO_PROXY": "127.0.0.1"}
+        releases = [(current, Release(OAH, {})), (previous, earlier)]
+        for number in range(1 if quick else 3):
+            progress(f"round {number + 1}")
+            alone.append(measure_alone(env))
+            for samples, release in releases:
+                samples.append(measure_project(release, env))
+            releases.reverse()
+    return _build_report(current, previous, _median(alone), machine)
+
+
+def _build_report(current: Sequence[Sample], previous: Sequence[Sample], alone: Cost, machine: str) -> Report:
+    own, before = (list(map(_median, zip(*(s.costs for s in each), strict=True))) for each in (current, previous))
+    memory, memory_before = (statistics.median(s.megabytes for s in each) for each in (current, previous))
+    rows = [
+        [kind, cost.elapsed, cost.cpu, _ratio(cost.elapsed, alone.elapsed), _ratio(cost.cpu, alone.cpu)]
+        for kind, cost in zip(KINDS, own, strict=True)
     ]
+    rows.append(["`claude -p`", alone.elapsed, alone.cpu, None, None])
+    header = ["Prompt", "Elapsed, s", "CPU, s", "Elapsed ÷ `claude -p`", "CPU ÷ `claude -p`"]
+    compared: list[list[str | float]] = [
+        [f"{kind}, {name}", new, old, _ratio(new, old)]
+        for kind, cost, earlier in zip(KINDS, own, before, strict=True)
+        for name, new, old in zip(("elapsed s", "CPU s"), cost, earlier, strict=True)
+    ]
+    compared.append(["Server with one agent, MB", memory, memory_before, _ratio(memory, memory_before)])
+    return Report(
+        f"{table(header, rows)}\n\nThe server with one idle agent takes {memory:.0f} MB (PSS).\n\n{machine}",
+        comparison=table(["Measure", "OAH", f"OAH {PREVIOUS}", "Ratio"], compared),
+    )
 
 
-def _medians(rounds: Sequence[Sequence[float]]) -> list[float]:
-    return [statistics.median(column) for column in zip(*rounds, strict=True)]
+def _median(costs: Sequence[Cost]) -> Cost:
+    return Cost(*map(statistics.median, zip(*costs, strict=True)))
+
+
+def _ratio(own: float, other: float) -> str:
+    return f"{own / other:.2f} ×"

@@ -13,11 +13,10 @@ from functools import partial
 from pathlib import Path
 
 from benchmarks.deployment import seconds
-from benchmarks.prompts import OAH, measure_prompts
+from benchmarks.prompts import OAH
 from benchmarks.report import Report, describe_machine, progress, table
 from oah.adapters.agents.profiles import load_profiles
 from oah.testing.fleet import Fleet
-from tests.compatibility.versions import PREVIOUS
 from tests.support import real_agents
 from tests.support.git_repos import create_repository
 from tests.support.mock_llm import mock_model
@@ -64,28 +63,8 @@ def measure_list_without_keys(rounds: int) -> list[object]:
     return ["`oah run list` with `OAH_AUTH=off`", "Importing httpx and click", *times]
 
 
-def measure_without_server(rounds: int) -> list[list[object]]:
-    """Compare the README's prompts with a bare ACP client and with `claude -p`."""
-    agent = "claude-code-acp"
-    progress("oah exec without a server")
-    with tempfile.TemporaryDirectory() as name, mock_model() as model:
-        project = create_repository(Path(name, "project"), {"a": b""})
-        env = real_agents.environment(agent, model.url, Path(name))
-        env |= {"PATH": real_agents.path("claude-code", real_agents.package_of(agent))}
-        env |= {"HTTPS_PROXY": model.url, "NO_PROXY": "127.0.0.1"}
-        direct = {**env, "HOME": name, "CLAUDE_CODE_DISABLE_NONESSENTIAL_TRAFFIC": "1"}
-        command = direct_commands(model.url)["claude-code"]
-        baselines: dict[str, Callable[[], object]] = {
-            "A bare ACP client": partial(run_bare_client, agent, project, env),
-            "`claude -p`": partial(
-                subprocess.run, command, cwd=project, env=direct, input=b"", capture_output=True, check=True
-            ),
-        }
-        return measure_prompts(rounds, PROMPT, env, baselines)
-
-
 def measure(*, quick: bool) -> Report:
-    """Measure warm turns, new sessions, one list command and prompts without a server."""
+    """Measure warm turns, new sessions and one list command."""
     rounds, rows = 1 if quick else 7, []
     path = real_agents.path("claude-code", "codex", *map(real_agents.package_of, ("claude-code-acp", "codex-acp")))
     machine = describe_machine()
@@ -134,8 +113,5 @@ def measure(*, quick: bool) -> Report:
         imports = partial(run, IMPORTS, env=caller)
         rows.append(["`oah run list`", "Importing httpx and click", *compare(rounds, listing, imports)])
     rows.append(measure_list_without_keys(rounds))
-    rows += measure_without_server(rounds)
     header = ["Measure", "Baseline", "OAH, s", "Baseline, s", "Ratio"]
-    earlier = [row for row in rows if row[1] == f"OAH {PREVIOUS}"]
-    current = table(header, [row for row in rows if row not in earlier])
-    return Report(f"{current}\n\n{machine}", comparison=table(header, earlier))
+    return Report(f"{table(header, rows)}\n\n{machine}")

@@ -31,11 +31,6 @@ def build_turn_pricer(settings: Settings) -> TurnPricer:
     return TurnPricer(partial(_find_cost, prices), prices.keys())
 
 
-def preload_prices() -> None:
-    """Load the price list now, so that the first run's result does not wait for it."""
-    _is_listed("any")
-
-
 def _is_listed(model: str) -> bool:
     from oah.adapters.proxy.price_list import PriceList
 

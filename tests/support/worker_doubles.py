@@ -96,7 +96,7 @@ def epochs() -> Scripted:
 
 
 NO_PROCESS = {
-    "caller_secrets": lambda session_id: {},
+    "find_grant": lambda session_id: None,
     "address": lambda: None,
     "api_url": lambda: None,
     "has_viewer": lambda session_id: False,

@@ -15,6 +15,7 @@ import subprocess
 import sys
 import threading
 import time
+import weakref
 from collections.abc import Callable, Mapping
 from datetime import timedelta
 from pathlib import Path
@@ -33,6 +34,8 @@ IDLE_TIMEOUT = timedelta(seconds=60)
 START_TIMEOUT = timedelta(seconds=10)
 INHERITED_ENV_VARS = ("PATH", "HOME", "LANG", "LC_ALL", "TMPDIR", "LD_LIBRARY_PATH")
 
+_connections: weakref.WeakSet[PrivateConnection] = weakref.WeakSet()
+
 
 class PrivateConnection(UnixDomainSocketConnection):
     """A connection that restarts the server if it is not listening."""
@@ -41,6 +44,7 @@ class PrivateConnection(UnixDomainSocketConnection):
         base: Any = super()
         base.__init__(**settings)
         self._revive = revive
+        _connections.add(self)
 
     def _connect(self) -> Any:
         base: Any = super()
@@ -148,6 +152,13 @@ def start_private(data_dir: Path, *, binary: str | None = None, idle: timedelta 
     server = PrivateServer(directory, binary=binary or find_binary(), idle=idle)
     server.ensure_running()
     return server
+
+
+def leave(data_dir: Path) -> None:
+    """Close the remaining connections of a process that is about to exit, and stop the server if it was the last."""
+    for connection in list(_connections):
+        connection.disconnect()  # type: ignore[no-untyped-call]
+    stop_if_unused(data_dir)
 
 
 def stop_if_unused(data_dir: Path, *, within: timedelta = timedelta(seconds=1)) -> bool:

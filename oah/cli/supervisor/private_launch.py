@@ -14,19 +14,17 @@ import socket
 import subprocess
 import sys
 import threading
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Self
 
 import oah
-from oah.cli.supervisor.control import SupervisorLink, listen
+from oah.cli.supervisor.control import SupervisorLink
 from oah.cli.supervisor.stack import EMBEDDED_URL, StackPlan, describe_exit
-from oah.cli.supervisor.worker_process import lock_free_name
 from oah.core.dialogue.profiles import PROFILES_DIR
 from oah.errors import Unavailable
 from oah.runtime.credentials import credentials_path
 from oah.runtime.project_data import INSIDE, find_project
-from oah.runtime.running_stack import read_published_settings
 
 if TYPE_CHECKING:
     from oah.settings import Settings
@@ -41,7 +39,6 @@ _SETTINGS = re.compile(
     r"|SSL_CERT_(FILE|DIR)|GIT_SSL_CA(INFO|PATH)|\w+_CA_(CERTS|CERTIFICATE|BUNDLE)"
 )
 """The variables that configure the server, including its own connections to providers and git servers."""
-_LAST_LINES = 5
 
 
 def compute_fingerprint(data_dir: Path) -> str:
@@ -61,64 +58,57 @@ def compute_fingerprint(data_dir: Path) -> str:
     return hashlib.sha256(ascii(facts).encode()).hexdigest()
 
 
-class StartingServer:
-    """A new server, with a connection that keeps it running. It is stopped if the `with` block fails.
+class ServerProcess:
+    """The process for a new server. It loads its libraries at once, while the command still prepares the data.
 
-    With `with_worker`, the worker starts at once instead of for the first session. Raises OSError.
+    At the end of the `with` block, it is stopped unless it has become ready.
     """
 
-    def __init__(self, settings: Settings, *, port: int, with_worker: bool) -> None:
-        data_dir = settings.data_dir
-        self._connection, first_command = socket.socketpair()
-        with ExitStack() as files:
-            name, log_lock = lock_free_name(data_dir, "exec-{}.log")
-            self._log = data_dir / f"{name}.log"
-            descriptors = [files.enter_context(log_lock).fileno(), files.enter_context(first_command).fileno()]
-            token = None
-            with suppress(OSError):  # Some file systems have no sockets.
-                if not read_published_settings(data_dir):  # The workers of `oah up` need its socket.
-                    listener, token = listen(data_dir)
-                    descriptors.append(files.enter_context(listener).fileno())
-            config = {
-                "descriptors": descriptors,
-                "token": token,
-                "fingerprint": compute_fingerprint(data_dir),
-                "variables": _list_settings(settings, port),
-                "with_worker": with_worker,
-            }
+    def __init__(self) -> None:
+        self._connection, theirs = socket.socketpair()
+        self._is_ready = False
+        with theirs:
             self._process = subprocess.Popen(
-                [sys.executable, "-P", "-m", "oah.cli.supervisor.private_main", str(data_dir)],
-                stdin=subprocess.PIPE,
-                stdout=files.enter_context(self._log.open("wb")),
-                stderr=subprocess.STDOUT,
+                [sys.executable, "-P", "-m", "oah.cli.supervisor.private_main", os.getcwd()],  # The last is for `ps`.
+                stdin=theirs,
+                stdout=subprocess.DEVNULL,
+                stderr=subprocess.DEVNULL,
                 env={name: value for name, value in os.environ.items() if _SYSTEM.fullmatch(name)},
-                pass_fds=descriptors,
                 start_new_session=True,
             )
-        assert self._process.stdin is not None
-        with suppress(BrokenPipeError), self._process.stdin as pipe:  # Unlike the environment, `ps` cannot show it.
-            pipe.write(json.dumps(config).encode())
 
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(self, error_type: object, *_: object) -> None:
-        if error_type is None:
+    def __exit__(self, *_: object) -> None:
+        if self._is_ready:
             threading.Thread(target=self._process.wait, name="reaper", daemon=True).start()
             return
         self._connection.close()
         self._process.terminate()
         self._process.wait()
 
+    def start(self, settings: Settings, *, port: int, with_worker: bool) -> None:
+        """Send the configuration. With `with_worker`, the worker starts at once instead of for the first session."""
+        config = {
+            "variables": _list_settings(settings, port),  # Unlike a process's environment, `ps` cannot show them.
+            "fingerprint": compute_fingerprint(settings.data_dir),
+            "with_worker": with_worker,
+        }
+        with suppress(OSError):
+            self._connection.sendall(json.dumps(config).encode() + b"\n")
+
     def wait_ready(self) -> SupervisorLink:
         """Return the link to the server once its API is ready. Raises Unavailable."""
-        if (link := SupervisorLink.greet(self._connection)) is not None:
-            return link
-        with suppress(subprocess.TimeoutExpired):
-            self._process.wait(5)
-        lines = self._log.read_text(encoding="utf-8", errors="replace").splitlines()[-_LAST_LINES:]
-        ending = f"{describe_exit(self._process.returncode)}: {' / '.join(lines)}"
-        raise Unavailable(f"the private server ended before it was ready, with {ending}", hint=f"see {self._log}")
+        if (link := SupervisorLink.greet(self._connection)) is None:
+            with suppress(subprocess.TimeoutExpired):
+                self._process.wait(5)
+            raise Unavailable(
+                f"the private server did not become ready ({describe_exit(self._process.returncode)})",
+                hint="see exec-1.log in the directory that `oah data path` prints",
+            )
+        self._is_ready = True
+        return link
 
 
 def _list_settings(settings: Settings, port: int) -> dict[str, str]:

@@ -1,4 +1,8 @@
-"""The process of a private server. See `oah.cli.supervisor.private_launch`."""
+"""The process of a private server. See `oah.cli.supervisor.private_launch`.
+
+Standard input is the connection to the command that has started it. A first prompt waits for every import, so they are
+made in the order that lets the most work overlap.
+"""
 
 from __future__ import annotations
 
@@ -6,36 +10,79 @@ import json
 import os
 import socket
 import sys
-from collections.abc import Mapping
-from contextlib import ExitStack, suppress
-from typing import Any
+import traceback
+from collections.abc import Callable, Mapping
+from contextlib import ExitStack, closing, suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
 
-import click
-
-from oah.cli.errors import OneLineErrors
 from oah.errors import OahError
 from oah.runtime.gc_tuning import pause_gc
 
+if TYPE_CHECKING:
+    from oah.ports.store.protocol import Store
+    from oah.settings import Settings
 
-@click.command(cls=OneLineErrors)
-@click.argument("data_dir", expose_value=False)  # It identifies the process for `ps`.
+
 def main() -> None:
-    """Read the configuration from standard input, and run the server."""
-    config = json.load(sys.stdin)
-    os.environ.update(config["variables"])
-    for descriptor in config["descriptors"]:
-        os.set_inheritable(descriptor, False)  # noqa: FBT003 - positional-only argument
-    with pause_gc():
-        _run(config)
-    sys.stderr.flush()
-    os._exit(0)  # A command waits for the exit, and freeing all modules takes long.
+    """Run the server. A failure to start is sent to the command."""
+    connection = socket.socket(fileno=os.dup(0))
+    os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
+    code = 0
+    try:
+        with pause_gc():
+            _load_and_run(connection)
+    except Exception as error:  # noqa: BLE001 - the command has to report any failure
+        traceback.print_exc()
+        message, hint = (error.message, error.hint) if isinstance(error, OahError) else (repr(error), None)
+        reply = {"error": f"the private server cannot run: {message}", "hint": hint}
+        with suppress(OSError):
+            connection.sendall(json.dumps(reply).encode() + b"\n")
+        code = 1
+    os._exit(code)  # A command waits for the exit, and freeing all modules takes long.
 
 
-def _run(config: Mapping[str, Any]) -> None:
-    from oah.adapters.embedded.private import stop_if_unused
+def _load_and_run(connection: socket.socket) -> None:
+    from oah.adapters.sql.store import open_store
     from oah.bootstrap.hardening import hide_process
+    from oah.cli.supervisor.worker_process import lock_free_name
+    from oah.settings.loading import load
+
+    hide_process()
+    with connection.makefile("rb") as lines:  # The command sends nothing else until it has been greeted.
+        config = json.loads(lines.readline())
+    os.environ.update(config["variables"])
+    data_dir = Path(os.environ["OAH_DATA_DIR"])
+    name, log_lock = lock_free_name(data_dir, "exec-{}.log")
+    os.dup(log_lock.fileno())  # The lock lasts until the exit, which `oah data` waits for.
+    log_lock.close()
+    with (data_dir / f"{name}.log").open("wb") as log:
+        for descriptor in (sys.stdout.fileno(), sys.stderr.fileno()):
+            os.dup2(log.fileno(), descriptor)
+    settings = load({})
+    creator = _create_database(settings, open_store)
+    _run(settings, config, connection, creator)
+
+
+def _create_database(settings: Settings, open_store: Callable[[str], Store]) -> int | None:
+    """Create a new project's schema in a child process while this one loads the API, and return the child's ID."""
+    from oah.bootstrap.hardening import secure_data_dir
+
+    if settings.database_url is not None or (settings.data_dir / "oah.db").exists():
+        return None
+    secure_data_dir(settings)
+    if child := os.fork():  # There is no other thread yet.
+        return child
+    try:
+        with closing(open_store(settings.database)) as store:
+            store.migrate()
+    finally:
+        os._exit(0)  # The server migrates too, and reports any error.
+
+
+def _run(settings: Settings, config: Mapping[str, Any], connection: socket.socket, creator: int | None) -> None:
+    from oah.adapters.embedded.private import leave
     from oah.bootstrap.private_server import EmbeddedServer
-    from oah.cli.connection import load_settings
     from oah.cli.supervisor.control_server import ControlServer
     from oah.cli.supervisor.grants import GrantReader, Grants
     from oah.cli.supervisor.local_api import LocalApi
@@ -43,33 +90,46 @@ def _run(config: Mapping[str, Any]) -> None:
     from oah.cli.supervisor.stack import StackPlan
     from oah.cli.supervisor.supervisor import Supervisor
     from oah.cli.supervisor.worker_process import WORKER_NAMES, lock_free_name
+    from oah.core.policy.providers.grant import Grant
     from oah.core.policy.sessions.supervision import WithCommand
 
-    hide_process()
+    def find_grant(session_id: str) -> Grant | None:
+        return supervisor.find_grant(session_id)
+
+    if creator is not None:
+        os.waitpid(creator, 0)
     interrupts = InterruptCounter()
     interrupts.install()
-    settings = load_settings()
     data_dir = settings.data_dir
-    _, first_command, *listener = config["descriptors"]
     name, name_lock = lock_free_name(data_dir, WORKER_NAMES)
     with name_lock, ExitStack() as cleanup:
-        cleanup.callback(stop_if_unused, data_dir)
-        server = EmbeddedServer(settings, name, find_grant=lambda each: supervisor.find_grant(each))  # noqa: PLW0108
+        cleanup.callback(leave, data_dir)
+        server = EmbeddedServer(settings, name, find_grant=find_grant)
         cleanup.callback(server.stop)
+        server.start()
+        listener, token = _listen(data_dir)
         api = LocalApi(StackPlan(data_dir, port=settings.api_port))
         grants = Grants(GrantReader(data_dir, dict(os.environ), api.get_session))
-        supervisor: Supervisor = Supervisor(
-            WithCommand(), data_dir=data_dir, token=config["token"], api=api, grants=grants, worker=server
-        )
-        server.start()
+        supervisor = Supervisor(WithCommand(), data_dir=data_dir, token=token, api=api, grants=grants, worker=server)
         control = ControlServer(supervisor, lambda: {"url": settings.api_url, "fingerprint": config["fingerprint"]})
-        control.adopt(socket.socket(fileno=first_command))
-        for descriptor in listener:
-            control.accept(socket.socket(fileno=descriptor), config["token"])
+        control.adopt(connection)
+        if listener is not None and token is not None:
+            control.accept(listener, token)
         if config["with_worker"]:
             with suppress(OahError):  # The command gets the error when it asks for the worker.
                 server.start_worker()
         supervisor.run(lambda: not interrupts.count and server.is_alive())
+
+
+def _listen(data_dir: Path) -> tuple[socket.socket, str] | tuple[None, None]:
+    """Take over the socket, unless the workers of `oah up` need it or the file system has no sockets."""
+    from oah.cli.supervisor.control import listen
+    from oah.runtime.running_stack import read_published_settings
+
+    with suppress(OSError):
+        if not read_published_settings(data_dir):
+            return listen(data_dir)
+    return None, None
 
 
 if __name__ == "__main__":

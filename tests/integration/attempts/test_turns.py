@@ -8,9 +8,10 @@ import pytest
 from oah.core.dialogue.terminal.live_output import LIMIT_NOTICE
 from oah.core.model.step import StepKind, StepReport
 from oah.core.model.usage import Usage
-from oah.core.model.user_configuration import CONFIGURATION_SECRET, OwnPermissions, UserConfiguration
-from oah.core.model.user_environment import USER_SECRET, UserEnvironment
-from oah.core.policy.providers.caller import CALLER_SECRET, Caller
+from oah.core.model.user_configuration import OwnPermissions, UserConfiguration
+from oah.core.model.user_environment import UserEnvironment
+from oah.core.policy.providers.caller import Caller
+from oah.core.policy.providers.grant import Grant
 from oah.errors import AgentError, InvalidRequest
 from oah.ports.agent import RESUME_REFUSED, ResumeInfo
 from oah.runtime.exec_records import ExecRecords
@@ -190,7 +191,7 @@ def test_agent_that_ignores_a_reached_limit_is_interrupted(site):
 def test_callers_settings_reach_the_agent_and_keep_its_conversation_off_the_proxy(site, fields, code):
     site.open_session("codex-acp", env={"OPENAI_API_KEY": "dummy-key", "OPENAI_BASE_URL": "http://127.0.0.1:9"})
     caller = Caller(session_id=site.session, env={"LANG": "C"}, **fields)
-    worker = site.start_worker(caller_secrets=lambda _: {CALLER_SECRET: caller.encode()})
+    worker = site.start_worker(find_grant=lambda _: Grant(caller=caller))
     ExecRecords(worker.disk).add(site.session, "default")
     site.agent.will(reply(usage=Usage(input_tokens=1)))
     site.run()
@@ -205,8 +206,8 @@ def test_only_the_commands_own_unrestricted_session_runs_as_its_user(site, case)
     fields = {"bound": {"env": {"KEY": {"secret": "KEY"}}}, "hosts": {"allowed_hosts": []}}
     site.open_session(**fields.get("hosts" if case == "explicit" else case, {}))
     user = UserEnvironment(is_explicit=case == "explicit", variables={"TOKEN": "passed-value"}, credentials=["TOKEN"])
-    secrets = {CALLER_SECRET: Caller(session_id=site.session).encode(), USER_SECRET: user.encode()}
-    ExecRecords(site.start_worker(caller_secrets=lambda _: secrets).disk).add(site.session, "default")
+    grant = Grant(caller=Caller(session_id=site.session), user=user)
+    ExecRecords(site.start_worker(find_grant=lambda _: grant).disk).add(site.session, "default")
     if case == "fork":
         site.session = site.client.fork_session(site.session)["id"]
     site.agent.will(reply("passed-value"))
@@ -220,12 +221,9 @@ def test_only_the_commands_own_unrestricted_session_runs_as_its_user(site, case)
 def test_own_permissions_apply_only_to_the_users_prompts_without_deny_rules(site, case):
     site.open_session(permissions="edit" if case == "other level" else "ask")
     own = OwnPermissions(actor="schedule:nightly" if case == "other actor" else site.client.identity()["actor"])
-    secrets = {
-        CALLER_SECRET: Caller(session_id=site.session).encode(),
-        USER_SECRET: UserEnvironment().encode(),
-        CONFIGURATION_SECRET: UserConfiguration(own=own).encode(),
-    }
-    ExecRecords(site.start_worker(caller_secrets=lambda _: secrets).disk).add(site.session, "default")
+    caller = Caller(session_id=site.session)
+    grant = Grant(caller=caller, user=UserEnvironment(), configuration=UserConfiguration(own=own))
+    ExecRecords(site.start_worker(find_grant=lambda _: grant).disk).add(site.session, "default")
     if case == "fork":
         site.session = site.client.fork_session(site.session)["id"]
     elif case == "deny rule":
@@ -241,8 +239,8 @@ def test_own_permissions_apply_only_to_the_users_prompts_without_deny_rules(site
 @pytest.mark.parametrize(("key", "shown"), [("placeholder", True), ("dummy-Zq81mVx07LbT", False)])
 def test_callers_key_is_masked_unless_it_is_a_plain_word(site, key, shown):
     site.open_session(env={"ANTHROPIC_API_KEY": {"secret": "mine"}})
-    secrets = {CALLER_SECRET: Caller(session_id=site.session).encode(), "mine": key}
-    ExecRecords(site.start_worker(caller_secrets=lambda _: secrets).disk).add(site.session, "default")
+    grant = Grant(caller=Caller(session_id=site.session), keys={"mine": key})
+    ExecRecords(site.start_worker(find_grant=lambda _: grant).disk).add(site.session, "default")
     site.agent.will(reply(key))
     assert (site.run()["output"] == key) == shown
 

@@ -184,7 +184,7 @@ def test_conversation_moves_between_the_terminal_and_the_console(laptop, model, 
 
         up = Up(data_dir, "--workers", "0", "--no-gateway", env=laptop.env)
         up.wait_for("ready: ", within=200)
-        eventually(lambda: "idle_server" not in str(laptop.processes()), within=200, every=0.5)
+        eventually(lambda: "private_main" not in str(laptop.processes()), within=200, every=0.5)
         with up.client as client:
             [session] = client.sessions(state="closed")
             client.update_session(client.reopen_session(session["id"])["id"], model="other-model")

@@ -15,7 +15,7 @@ from oah.cli.commands.start.user_settings import describe_unapplied_rules
 from oah.core.dialogue.config.profile import build_provider_rules
 from oah.core.dialogue.launch import Launch
 from oah.core.model.provider_rules import ProviderRules
-from oah.core.policy.providers.caller import CALLER_SECRET, Caller, apply_login, combine_environment
+from oah.core.policy.providers.caller import apply_login, combine_environment
 from oah.errors import AgentError, InvalidRequest
 
 KEY, TOKEN, URL = "ANTHROPIC_API_KEY", "ANTHROPIC_AUTH_TOKEN", "ANTHROPIC_BASE_URL"
@@ -53,8 +53,8 @@ class User:
 
     def serve(self, session, exported):
         shown = {**session, "env": dict.fromkeys(session["env"])}
-        secrets = self.export(exported, session["agent"]).worker_secrets(shown, self.home)
-        return Caller.decode(secrets[CALLER_SECRET]), secrets
+        grant = self.export(exported, session["agent"]).build_grant(shown, self.home)
+        return grant.caller, grant.keys
 
     def launch(self, session, exported):
         """Update the agent's home as a worker does, and return it."""

@@ -6,12 +6,12 @@ import signal
 from types import SimpleNamespace
 
 import pytest
-
-from oah.cli.supervisor import control, exec_sessions, local_api, session_workers
 from oah.cli.supervisor.caller_cache import CallerCache
 from oah.cli.supervisor.session_workers import IDLE_SECONDS, SessionWorkers, WorkerRequest
-from oah.cli.supervisor.stack import StackPlan
 from oah.cli.supervisor.unattended_work import UnattendedWork
+
+from oah.cli.supervisor import control, exec_sessions, local_api, session_workers
+from oah.cli.supervisor.stack import StackPlan
 from oah.errors import AgentError, Unavailable
 from oah.runtime.exec_records import ExecRecords
 from tests.support import eventually

@@ -14,11 +14,10 @@ from oah.adapters.agents.profiles import load_profiles
 from oah.cli import session_worker
 from oah.cli.commands.start.exec_options import ExecOptions
 from oah.cli.commands.start.user_environment import UserEnvironmentReader, choose_environment, is_own_command
-from oah.cli.supervisor.session_workers import WorkerRequest
 from oah.cli.supervisor.stack import REPOSITORIES_VARIABLE
 from oah.core.dialogue.launch import plan_launch
 from oah.core.model.user_configuration import UserConfiguration
-from oah.core.model.user_environment import USER_SECRET, EnvironmentChoice, UserEnvironment
+from oah.core.model.user_environment import EnvironmentChoice, UserEnvironment
 from oah.core.policy.sessions.user_environment import select_variables
 from oah.errors import InvalidRequest
 from oah.runtime.exec_records import ExecRecords
@@ -171,14 +170,6 @@ def test_links_follow_the_users_files_and_leave_with_the_mode(home):
     user, notices = read()
     assert (start(user), "not using the subagent" in notices) == ({"CLAUDE.md", "written.md"}, True)
     assert (start(None), (home / ".claude/CLAUDE.md").exists()) == ({"written.md"}, True)
-
-
-def test_another_shell_changes_a_workers_access_only_with_its_credentials():
-    def access(**variables):
-        user = UserEnvironment(variables=variables, credentials=["TOKEN"])
-        return WorkerRequest(session={}, secrets={USER_SECRET: user.encode()}).access
-
-    assert access(TOKEN="a") == access(TOKEN="a", DISPLAY=":1") != access(TOKEN="b")
 
 
 def test_worktree_gets_the_checkouts_ignored_instructions(home):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import secrets
 import socket
 from abc import ABC, abstractmethod
@@ -34,11 +35,13 @@ from oah.cli.connection import Connection, is_inside_run, is_local
 from oah.cli.errors import print_warning
 from oah.cli.notices import print_once
 from oah.cli.supervisor.control import SupervisorLink
+from oah.cli.supervisor.private_launch import ServerProcess
 from oah.core.policy.sessions.exec_pools import RANDOM_BYTES, is_exec_pool, name_exec_pool
 from oah.errors import Conflict, InvalidRequest, OahError, Unavailable
+from oah.runtime.credentials import credentials_path
 from oah.runtime.exec_records import ExecRecords
 from oah.runtime.project_data import find_shared_git_dir
-from oah.runtime.running_stack import read_published_settings
+from oah.runtime.running_stack import find_data_dir, read_published_settings
 
 if TYPE_CHECKING:
     from oah.cli.commands.start.exec_options import ExecOptions
@@ -62,14 +65,26 @@ def choose_server(connection: Connection, cleanup: ExitStack, *, continues: bool
     Raises NotFound if the command `continues` a conversation in a project without data.
     """
     host = None if connection.url_is_given or is_inside_run() else PrivateHost.find_running(cleanup)
-    if host is None and finds_server(connection):
-        return _connect(connection, cleanup)
-    if host is None and continues and not has_private_data():
-        raise describe_missing_conversation(None)
-    host = host or PrivateHost.open(cleanup)
-    agents = InstalledAgents(host.data_dir)
-    client = host.start(with_worker=True, stay=stay or leads_terminal(), meanwhile=partial(_preload, agents))
+    with ExitStack() as launch:
+        process = launch.enter_context(ServerProcess()) if host is None and _may_need_server(connection) else None
+        if host is None and finds_server(connection):
+            return _connect(connection, cleanup)
+        if host is None and continues and not has_private_data():
+            raise describe_missing_conversation(None)
+        host = host or PrivateHost.open(cleanup)
+        agents = InstalledAgents(host.data_dir)
+        stay = stay or leads_terminal()
+        client = host.start(with_worker=True, stay=stay, process=process, meanwhile=partial(_preload, agents))
     return PrivateServer(client, agents, host)
+
+
+def _may_need_server(connection: Connection) -> bool:
+    """Guess whether a private server will start, without the half second that loading the settings takes."""
+    if connection.url_is_given or is_inside_run() or os.path.lexists("oah.toml"):
+        return False
+    is_named = any(os.environ.get(f"OAH_{name}") for name in ("API_URL", "API_KEY", "CONFIG"))
+    data_dir = Path(os.environ.get("OAH_DATA_DIR") or find_data_dir())
+    return not (is_named or read_published_settings(data_dir) or credentials_path().exists())
 
 
 def _preload(agents: InstalledAgents) -> object:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import threading
 from collections.abc import Callable
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, nullcontext, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
@@ -21,7 +21,7 @@ from oah.cli.data.placement import find_private_data_dir, open_private_data
 from oah.cli.errors import print_warning
 from oah.cli.notices import print_once
 from oah.cli.supervisor.control import Handover, SupervisorLink
-from oah.cli.supervisor.private_launch import StartingServer, compute_fingerprint
+from oah.cli.supervisor.private_launch import ServerProcess, compute_fingerprint
 from oah.cli.supervisor.stack import EMBEDDED_URL, EXEC_LOCK_FILE, free_port, is_port_in_use
 from oah.core.policy.sessions.exec_pools import is_exec_pool
 from oah.errors import OahError
@@ -169,14 +169,21 @@ class PrivateHost:
         assert self._link is not None
         return self._link
 
-    def start(self, *, with_worker: bool, stay: bool = False, meanwhile: Callable[[], object] = tuple) -> Client:
+    def start(
+        self,
+        *,
+        with_worker: bool,
+        stay: bool = False,
+        process: ServerProcess | None = None,
+        meanwhile: Callable[[], object] = tuple,
+    ) -> Client:
         """Join the running server or start one, and return a client for it. Raises Unavailable.
 
-        `meanwhile` is called while a new server loads.
+        A new server uses `process`, if one is already loading. `meanwhile` is called while it starts.
         """
         if self._link is None:
             with locks.locked(self.data_dir / EXEC_LOCK_FILE):  # Only one command creates the database and keys.
-                self._use(self._join() or self._launch(meanwhile, with_worker=with_worker, stay=stay))
+                self._use(self._join() or self._launch(process, meanwhile, with_worker=with_worker, stay=stay))
         self._placement.close()
         if stay:
             self._request(SupervisorLink.stay)
@@ -212,15 +219,18 @@ class PrivateHost:
             link.stop(wait=False)
         return None
 
-    def _launch(self, meanwhile: Callable[[], object], *, with_worker: bool, stay: bool) -> SupervisorLink:
+    def _launch(
+        self, loading: ServerProcess | None, meanwhile: Callable[[], object], *, with_worker: bool, stay: bool
+    ) -> SupervisorLink:
         if stay:
             lifetime = "it stops when it has been idle, or with `oah down`"
             click.echo(f"starting a private server with its data in {self.data_dir}; {lifetime}", err=True)
         else:
             click.echo(f"starting a private server for this command, with its data in {self.data_dir}", err=True)
-        settings = self._load_settings()
-        _validate_secrets_key(settings)
-        with StartingServer(settings, port=free_port(), with_worker=with_worker) as server:
+        with nullcontext(loading) if loading else ServerProcess() as server:
+            settings = self._load_settings()
+            _validate_secrets_key(settings)
+            server.start(settings, port=free_port(), with_worker=with_worker)
             meanwhile()
             if with_worker or stay:
                 from oah.bootstrap.sandbox import describe_isolation_limits
@@ -265,8 +275,8 @@ class PrivateHost:
                 link.close()
                 link = None
             if link is None:
-                port = urlsplit(lost.url).port or 0
-                with StartingServer(self._load_settings(), port=port, with_worker=False) as server:
+                with ServerProcess() as server:
+                    server.start(self._load_settings(), port=urlsplit(lost.url).port or 0, with_worker=False)
                     link = server.wait_ready()
         self._link = link
         if lost.stays:
