@@ -5,11 +5,12 @@ from __future__ import annotations
 import base64
 import hashlib
 import json
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 from oah.cli.arguments import Parsed
-from oah.core.options import Attachment
+from oah.core.options import MAX_ATTACHMENT_BYTES, Attachment
 from oah.core.parsing.text import decode_text
 
 MAX_INLINE_BYTES = 700_000
@@ -34,10 +35,38 @@ def parse_attachment(text: str) -> Attachment:
     if len(data) <= MAX_INLINE_BYTES:
         return {"name": path.name, "data": base64.b64encode(data).decode()}
     if not path.resolve().is_relative_to(Path.cwd()):
-        raise ValueError(f"{path} exceeds {MAX_INLINE_BYTES} bytes; copy it into the agent's working directory")
-    with path.open("rb") as file:  # The agent may work on another copy of this directory.
-        digest = hashlib.file_digest(file, "sha256").hexdigest()
-    return {"name": path.resolve().relative_to(Path.cwd()).as_posix(), "sha256": digest}
+        raise ValueError(describe_large_file(path))
+    # The agent may work on another copy of this directory.
+    return {"name": path.resolve().relative_to(Path.cwd()).as_posix(), "sha256": _digest(path)}
+
+
+@dataclass(frozen=True, slots=True)
+class LocalFile:
+    """A large file outside the current directory, which only a worker on this machine can attach."""
+
+    path: Path
+    sha256: str
+
+
+def parse_local_attachment(text: str) -> Attachment | LocalFile:
+    """Like `parse_attachment`, but also accept a large file anywhere on this machine."""
+    path = Path(text).expanduser()
+    is_large = path.is_file() and len(_read_start(path)) > MAX_INLINE_BYTES
+    if not is_large or path.resolve().is_relative_to(Path.cwd()):
+        return parse_attachment(text)
+    if path.stat().st_size > MAX_ATTACHMENT_BYTES:
+        raise ValueError(f"{path} exceeds {MAX_ATTACHMENT_BYTES} bytes; name it in the prompt instead")
+    return LocalFile(path.resolve(), _digest(path))
+
+
+def describe_large_file(path: Path) -> str:
+    """Say why a file outside the current directory cannot be sent."""
+    return f"{path} exceeds {MAX_INLINE_BYTES} bytes; copy it into the agent's working directory"
+
+
+def _digest(path: Path) -> str:
+    with path.open("rb") as file:
+        return hashlib.file_digest(file, "sha256").hexdigest()
 
 
 def _parse_document(text: str) -> dict[str, Any]:
@@ -63,4 +92,5 @@ def unwrap_mcp_servers(document: dict[str, Any]) -> Any:
 
 
 ATTACHMENT = Parsed("file", parse_attachment)
+LOCAL_ATTACHMENT = Parsed("file", parse_local_attachment)
 JSON_DOCUMENT = Parsed("json|file", _parse_document)

@@ -72,6 +72,13 @@ class LocalWorktree:
             versions.append((tip, tip))
         return sorted({*changed_submodules, *(path for each in versions for path in self._compare(*each))})
 
+    def list_own_commits(self) -> list[str]:
+        """Return the commits that only the session's branch has, newest first. Raises Conflict."""
+        if not self._has_branch:
+            return []
+        others = ("--not", f"--exclude={self.branch}", "--branches", "--remotes", "--tags", "HEAD")
+        return _read(self.repository, "rev-list", f"refs/heads/{self.branch}", *others).split()
+
     def explain_saving(self, unapplied: Sequence[str]) -> str:
         """Say how to keep the changes that `list_unapplied` returned. A patch cannot carry a nested repository."""
         paths = [self.directory / path for path in unapplied] if self.directory else []

@@ -242,9 +242,12 @@ def session_options(
     return _option_group("session_spec", list(options.values()))
 
 
-def run_options(*, without: Collection[str] = ()) -> Callable[[_Callback], _Callback]:
-    """Add the run options, except for the fields in `without`. The command receives them as `run_spec`."""
-    return _option_group("run_spec", [option for option in RUN_OPTIONS if option.path[0] not in without])
+def run_options(
+    *, without: Collection[str] = (), variants: Collection[SpecOption] = ()
+) -> Callable[[_Callback], _Callback]:
+    """Add the run options, as `session_options` adds those of a session. The command receives them as `run_spec`."""
+    options = {option.flag: option for option in (*RUN_OPTIONS, *variants) if option.path[0] not in without}
+    return _option_group("run_spec", list(options.values()))
 
 
 def _option_group(argument: str, options: Sequence[SpecOption]) -> Callable[[_Callback], _Callback]:

@@ -11,6 +11,8 @@ Permissions = Literal["read_only", "plan", "ask", "edit", "all"]
 AGENT_SESSION_OPTIONS = ("model", "effort", "instructions", "permissions", "mcp_servers")
 """The session options that a profile must support. A default for one agent does not apply to another."""
 AGENT_RUN_OPTIONS = ("attachments", "output_schema")
+MAX_ATTACHMENT_BYTES = 20 * 1024 * 1024
+"""The limit for all attachments of a run together."""
 """The run options that a profile must support."""
 CHANGEABLE_OPTIONS = ("model", "effort", "permissions", "allowed_hosts")
 """The session options that can change between runs."""

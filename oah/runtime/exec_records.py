@@ -40,6 +40,16 @@ class ExecRecords:
             return EnvironmentChoice()
         return EnvironmentChoice(mode=stored["mode"], passed=tuple(stored["passed"]), owner=stored.get("owner", ""))
 
+    def add_file(self, session_id: str, digest: str, path: Path) -> None:
+        """Let a session's runs attach the file with this digest from where it is. Raises OSError."""
+        link = self.locate_file(session_id, digest)
+        link.unlink(missing_ok=True)
+        link.symlink_to(path)
+
+    def locate_file(self, session_id: str, digest: str) -> Path:
+        """Return the link that `add_file` creates."""
+        return self._directory / f"{session_id}.{digest}"
+
     def exist(self) -> bool:
         """Return whether any session was recorded."""
         return self._directory.is_dir()

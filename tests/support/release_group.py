@@ -104,6 +104,7 @@ MOVED = (
     "system/agents/test_quick_start.py::test_codex_rules_*",
     "system/agents/test_quick_start.py::test_own_configuration_*",
     "system/test_private_server.py::test_commands_run_side_*",
+    "system/test_private_server.py::test_killed_command_*",
     "system/test_private_server.py::test_later_commands_*",
     "system/test_private_server.py::test_failed_run_*",
     "system/test_private_server.py::test_answer_rules_*",

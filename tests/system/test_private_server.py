@@ -1,13 +1,99 @@
 """`oah exec` without a server, and beside `oah up`."""
 
+import json
 import re
 import signal
 import subprocess
+from contextlib import ExitStack
 from importlib import resources
 
+import psutil
+
 from oah.core.dialogue import profiles
+from tests.support import eventually
 from tests.support.laptop import laptop as open_laptop
 from tests.support.up import Up
+
+
+def add_keyed_agent(laptop):
+    """Define a shell whose provider key is MY_KEY, and return the data directory."""
+    directory = laptop.repository / ".oah" / profiles.PROFILES_DIR
+    directory.mkdir(parents=True)
+    shell = (resources.files(profiles) / "shell.toml").read_text()
+    (directory / "keyed.toml").write_text(shell.replace('"shell"', '"keyed"\nprovider_env = ["MY_KEY"]', 1))
+    return directory.parent
+
+
+def become(laptop, name):
+    """Export a key and a PATH, and return a prompt that prints both once the file `go` exists."""
+    laptop.write(f"{name}/whose", f"#!/bin/sh\necho {name}").chmod(0o755)
+    laptop.env |= {"MY_KEY": f"dummy-{name}", "PATH": f"{laptop.home}/{name}:/usr/bin:/bin"}
+    wait = f"echo x >> ~/starts; echo x >> {name}.starts; until [ -e go ]; do sleep 0.1; done"
+    return f"{wait}; echo ${{MY_KEY#dummy-}} $(whose) $(wc -l < ~/starts)"
+
+
+def await_start(laptop, name, count):
+    file = laptop.repository / f"{name}.starts"
+    eventually(lambda: file.exists() and len(file.read_text().split()) >= count, within=200, every=0.2)
+
+
+def find_servers(laptop):
+    found = psutil.process_iter(["cmdline"])
+    command = ["oah.cli.supervisor.private_main", str(laptop.repository)]
+    return [each for each in found if (each.info["cmdline"] or [])[-2:] == command]
+
+
+def test_two_scripts_share_one_server_and_keep_their_own_keys_through_its_kill():
+    with open_laptop() as laptop, ExitStack() as cleanup:
+        add_keyed_agent(laptop)
+        commands = {}
+        for name in ("ann", "bob"):
+            commands[name] = cleanup.enter_context(
+                laptop.start("--agent", "keyed", "--stdin=ignore", "--json", become(laptop, name))
+            )
+            cleanup.callback(commands[name].terminate)
+            await_start(laptop, name, 1)
+        [server] = find_servers(laptop)
+        assert "dummy-" not in str(server.environ())
+        assert [each["pid"] for each in json.loads(laptop.oah("worker", "list", "--json"))["items"]] == [server.pid]
+
+        server.kill()
+        for name in commands:
+            await_start(laptop, name, 2)
+        (laptop.repository / "go").touch()
+        for name, command in commands.items():
+            output, errors = command.communicate(timeout=200)
+            assert (command.returncode, json.loads(output)["output"].split()) == (0, [name, name, "2"]), errors
+            assert "the private server has ended" in errors
+        eventually(lambda: not laptop.processes(), within=200, every=0.2)
+
+
+def test_killed_command_leaves_its_run_queued_and_a_detached_run_outlasts_a_takeover():
+    with open_laptop() as laptop, ExitStack() as cleanup:
+        data_dir = add_keyed_agent(laptop)
+        cleanup.callback(laptop.oah, "down")
+        laptop.env["OAH_LEASE_SECONDS"] = "120"
+        detached = laptop.exec("--agent", "keyed", "--detach", become(laptop, "ann")).stdout.strip()
+        with laptop.start("--agent", "keyed", "--stdin=ignore", become(laptop, "bob")) as command:
+            cleanup.callback(command.kill)
+            for name in ("ann", "bob"):
+                await_start(laptop, name, 1)
+            command.kill()
+
+        def list_queued():
+            return json.loads(laptop.oah("run", "list", "--status", "queued", "--json"))["items"]
+
+        [left] = eventually(list_queued, within=200)
+        become(laptop, "eve")
+        up = Up(data_dir, "--workers", "0", "--no-gateway", env=laptop.env)
+        cleanup.callback(up.process.wait, 200)
+        cleanup.callback(up.process.terminate)
+        await_start(laptop, "bob", 2)
+        (laptop.repository / "go").touch()
+        with up.client as client:
+            outputs = [client.result(client.wait(run, timeout=200))["output"].split() for run in (detached, left["id"])]
+        assert outputs == [["ann", "ann", "1"], ["eve", "eve", "2"]]
+        eventually(lambda: not find_servers(laptop), within=200, every=0.2)
 
 
 def test_commands_run_side_by_side_keep_sessions_and_leave_nothing_running():
@@ -79,11 +165,8 @@ def test_answer_rules_can_be_set_before_the_first_run():
 
 def test_pause_of_the_default_pool_holds_a_run_that_has_the_users_key():
     with open_laptop() as laptop:
-        directory = laptop.repository / ".oah" / profiles.PROFILES_DIR
-        directory.mkdir(parents=True)
-        shell = (resources.files(profiles) / "shell.toml").read_text()
-        (directory / "keyed.toml").write_text(shell.replace('"shell"', '"keyed"\nprovider_env = ["MY_KEY"]', 1))
-        up = Up(directory.parent, "--workers", "1", "--no-gateway", env={**laptop.env, "OAH_LEASE_SECONDS": "120"})
+        data_dir = add_keyed_agent(laptop)
+        up = Up(data_dir, "--workers", "1", "--no-gateway", env={**laptop.env, "OAH_LEASE_SECONDS": "120"})
         try:
             up.wait_for("ready: ", within=200)
             laptop.env["MY_KEY"] = "dummy-exported"

@@ -44,7 +44,7 @@ def data() -> None:
 @data.command()
 def path() -> None:
     """Print this project's data directory, creating it if necessary."""
-    with open_private_data() as data_dir:
+    with open_private_data(is_query=True) as data_dir:
         click.echo(data_dir)
 
 

@@ -42,6 +42,7 @@ if TYPE_CHECKING:
 
 _RECREATED = (".gitignore", "exec.lock", "exec.notices", "location.json", "location.lock", "up.lock")
 """Files that a command may leave in a directory without storing any data there."""
+_UNUSED = f"# OAH may remove this directory while it has no other file.\n/*\n!/{PROFILES_DIR}/\n".encode()
 
 
 def find_private_data_dir() -> Path:
@@ -51,8 +52,11 @@ def find_private_data_dir() -> Path:
 
 
 @contextmanager
-def open_private_data() -> Iterator[Path]:
-    """Yield the data directory for a private server. It is not moved during the block. Raises Conflict."""
+def open_private_data(*, is_query: bool = False) -> Iterator[Path]:
+    """Yield the data directory for a private server. It is not moved during the block. Raises Conflict.
+
+    A query does not decide where the data will be. In CI, it creates an `.oah` that counts only once it is used.
+    """
     settings = _load_configured()
     if "data_dir" in settings.model_fields_set:
         settings.data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -60,15 +64,33 @@ def open_private_data() -> Iterator[Path]:
         yield settings.data_dir
         return
     project = find_project()
+    inside = project / INSIDE
     # An agent that runs as another user could not enter the state directory.
-    may_leave = not (os.environ.get("CI") or os.path.lexists(project / INSIDE) or settings.worker.agent_uid is not None)
-    may_leave = may_leave and _create_projects_directory()
+    may_leave = not (os.environ.get("CI") or settings.worker.agent_uid is not None)
+    may_leave = may_leave and _is_vacant(inside) and _create_projects_directory()
     with lock_project(project):
-        if may_leave and not os.path.lexists(project / INSIDE):
+        if is_query and os.environ.get("CI") and _is_vacant(inside) and find_outside(project) is None:
+            inside.mkdir(mode=0o700, exist_ok=True)
+            (inside / ".gitignore").write_bytes(_UNUSED)
+            yield inside
+            return
+        if may_leave and _is_vacant(inside):
+            if inside.exists():
+                shutil.rmtree(inside)
             register(project).data_dir.mkdir(mode=0o700, exist_ok=True)
         data_dir = _prepare(project)
         _warn_if_in_checkout(data_dir, configured=False)
         yield data_dir
+
+
+def _is_vacant(inside: Path) -> bool:
+    """Return whether a project has no `.oah`, or only the unused one that a query has created."""
+    if not os.path.lexists(inside):
+        return True
+    with suppress(OSError):
+        has_one_file = not inside.is_symlink() and os.listdir(inside) == [".gitignore"]
+        return has_one_file and (inside / ".gitignore").read_bytes() == _UNUSED
+    return False
 
 
 def load_server_settings(**overrides: Any) -> Settings:

@@ -70,7 +70,7 @@ class ServerProcess:
         with theirs:
             self._process = subprocess.Popen(
                 [sys.executable, "-P", "-m", "oah.cli.supervisor.private_main", os.getcwd()],  # The last is for `ps`.
-                stdin=theirs,
+                stdin=theirs.fileno(),
                 stdout=subprocess.DEVNULL,
                 stderr=subprocess.DEVNULL,
                 env={name: value for name, value in os.environ.items() if _SYSTEM.fullmatch(name)},

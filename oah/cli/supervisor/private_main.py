@@ -91,7 +91,7 @@ def _run(settings: Settings, config: Mapping[str, Any], connection: socket.socke
     from oah.cli.supervisor.supervisor import Supervisor
     from oah.cli.supervisor.worker_process import WORKER_NAMES, lock_free_name
     from oah.core.policy.providers.grant import Grant
-    from oah.core.policy.sessions.supervision import WithCommand
+    from oah.core.policy.sessions.supervision import Ending, WithCommand
 
     def find_grant(session_id: str) -> Grant | None:
         return supervisor.find_grant(session_id)
@@ -118,7 +118,21 @@ def _run(settings: Settings, config: Mapping[str, Any], connection: socket.socke
         if config["with_worker"]:
             with suppress(OahError):  # The command gets the error when it asks for the worker.
                 server.start_worker()
-        supervisor.run(lambda: not interrupts.count and server.is_alive())
+
+        def is_healthy() -> bool:
+            if not _has_directory():
+                supervisor.end(Ending.STOPPED)
+            return not interrupts.count and server.is_alive()
+
+        supervisor.run(is_healthy)
+
+
+def _has_directory() -> bool:
+    """Return whether the working directory still exists. No grant could be read without it."""
+    try:
+        return bool(os.getcwd())
+    except FileNotFoundError:
+        return False
 
 
 def _listen(data_dir: Path) -> tuple[socket.socket, str] | tuple[None, None]:

@@ -58,6 +58,7 @@ class AttemptExecutor:
         self._refresh_deadlines = refresh_deadlines
         store = context.store
         rules = context.rules
+        records = ExecRecords(context.data_dir)
         launcher = AgentLauncher(
             agents=context.agents,
             warm_agents=warm_agents,
@@ -73,7 +74,7 @@ class AttemptExecutor:
         self._services = AttemptServices(
             hooks=hooks,
             access=SessionAccess(
-                callers=Callers(store, ExecRecords(context.data_dir), context.find_grant),
+                callers=Callers(store, records, context.find_grant),
                 secrets=context.secrets,
                 providers=providers,
                 networks=NetworkAccess(context, providers.start_proxy),
@@ -97,6 +98,7 @@ class AttemptExecutor:
             messages=MessageDeliverer(store.agent_messages, context.telemetry, context.message_attempts, on_events),
             turns=TurnRunner(
                 answer_rules=context.answer_rules,
+                records=records,
                 ladder=rules.ladder,
                 api_url=context.api_url,
                 nats_url=context.nats_url,

@@ -21,8 +21,10 @@ from oah.errors import InvalidRequest, LeaseError
 from oah.ports.agent import Agent, KillEscalation, TurnRequest, TurnResult, TurnStatus
 from oah.ports.resources import AttemptMeter
 from oah.ports.store.protocol import RunFence
+from oah.runtime.exec_records import ExecRecords
 from oah.services.access.run_keys import run_key
 from oah.worker.execution.endings import Ended
+from oah.worker.execution.local_files import include_local_files
 from oah.worker.execution.secrets import mask_result
 from oah.worker.execution.turn_control import AgentControl, AttemptControl
 from oah.worker.state.assignments import OrphanedAttempt, SuspendedTurn
@@ -36,6 +38,7 @@ class TurnRunner:
     """Builds and sends the requests of turns."""
 
     answer_rules: Callable[[Session], auto_answer.Rules]
+    records: ExecRecords
     ladder: KillEscalation
     api_url: Callable[[], str | None]
     nats_url: str | None
@@ -54,6 +57,7 @@ class TurnRunner:
     ) -> TurnRequest:
         """Build a turn's request, with the time that the run has left."""
         run = control.assignment.started.run
+        options = include_local_files(run.options, run.session_id, self.records)
         request = partial(
             TurnRequest,
             run_id=run.id,
@@ -70,14 +74,14 @@ class TurnRunner:
         )
         match turn:
             case Prompt():
-                return request(turn=turn_key(run), options=run.options, command=run.allows_command)
+                return request(turn=turn_key(run), options=options, command=run.allows_command)
             case Continue():
-                return request(turn=turn_key(run), options=run.options, continues=True, approval=turn.approval)
+                return request(turn=turn_key(run), options=options, continues=True, approval=turn.approval)
             case Message(message=message):
                 one_line = b"\n" not in message.payload.rstrip(b"\n")
                 return request(one_line=one_line, goes_on=True, delivered=partial(delivered, message))
             case Fix():
-                return request(follows_up=True, options=run.options)
+                return request(follows_up=True, options=options)
             case Describe():
                 return request(follows_up=True, timeout=turn.timeout)
             case _:

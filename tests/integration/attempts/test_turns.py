@@ -245,6 +245,18 @@ def test_callers_key_is_masked_unless_it_is_a_plain_word(site, key, shown):
     assert (site.run()["output"] == key) == shown
 
 
+def test_agent_gets_its_callers_path(site):
+    site.open_session()
+    grants = {site.session: Grant(caller=Caller(session_id=site.session), path="/first")}
+    ExecRecords(site.start_worker(find_grant=grants.get).disk).add(site.session, "default")
+    site.run()
+    grants[site.session] = Grant(caller=Caller(session_id=site.session), path="/second")
+    site.run()
+    site.open_session()
+    site.run()
+    assert [turn.spec.path for turn in site.agent.turns] == ["/first", "/second", ""]
+
+
 def test_rules_answer_a_question_within_the_turn(site):
     answers = []
     for permissions in ("ask", "all"):

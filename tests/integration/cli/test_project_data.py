@@ -108,9 +108,21 @@ def test_data_stays_inside_with_one_warning(project, monkeypatch, reason):
         (project / ".oah").mkdir()
     else:
         monkeypatch.setenv(reason, {"CI": "true", "OAH_DATA_DIR": ".oah", "XDG_STATE_HOME": os.devnull}[reason])
+    if reason == "CI":
+        (data_dir() / "admin.key").write_text("key")
     assert "inside a git checkout" in data("path").stderr
     assert (data_dir(), data("path").stderr) == (project / ".oah", "")
     assert not (project.parent / "state").exists()
+
+
+@pytest.mark.parametrize("is_used", [False, True])
+def test_query_in_ci_does_not_decide_where_the_data_will_be(project, monkeypatch, is_used):
+    monkeypatch.setenv("CI", "true")
+    assert (data_dir(), data("path").stderr, (project / ".oah").is_dir()) == (project / ".oah", "", True)
+    if is_used:
+        (project / ".oah/agents.d").mkdir()
+    monkeypatch.delenv("CI")
+    assert (data_dir() == project / ".oah", (project / ".oah").exists()) == (is_used, is_used)
 
 
 def test_copy_gets_no_data_even_if_the_original_was_renamed(project):

@@ -1,9 +1,12 @@
 """Applying a session's change never loses the user's own edits."""
 
+from unittest.mock import Mock
+
 import pytest
 from click.testing import CliRunner
 
 from oah.cli.commands.work import changes
+from oah.cli.connection import Connection
 from oah.cli.local_checkout import apply_patch
 from oah.cli.local_worktree import LocalWorktree
 from oah.errors import Conflict
@@ -194,3 +197,18 @@ def test_submodule_counts_only_with_commits_that_its_remote_lacks(worktree):
         git(repo, "merge", "-q", worktree.branch)
         assert worktree.list_unapplied() == unapplied
         git(directory / "lib", "commit", "-q", "--allow-empty", "-m", "Only here")
+
+
+def test_apply_and_discard_say_how_to_keep_the_agents_commits(change, worktree, monkeypatch):
+    repo, patch = change
+    git(worktree.directory, "add", "-A")
+    git(worktree.directory, "commit", "-qm", "Explain the work")
+    monkeypatch.chdir(repo)
+    session = {"id": "ses_1", "worktree": {"repo": str(repo)}, "directory": str(worktree.directory), "metadata": {}}
+    connection = Connection(open_client=lambda *_: client, url="http://127.0.0.1:1")
+    client = Mock(session_diff=lambda _: patch, runs=lambda **_: [])
+    client.session.return_value = session | {"active_run_id": None, "queued_count": 0}
+    assert "without the agent's 1 commit;" in CliRunner().invoke(changes.apply, ["ses_1"], obj=connection).stderr
+    restore = CliRunner().invoke(changes.discard, ["ses_1"], obj=connection).stderr.partition("run: git ")[2]
+    git(repo, *restore.split())
+    assert git(repo, "log", "-1", "--format=%s", "oah/ses_1").strip() == "Explain the work"

@@ -11,10 +11,8 @@ import pytest
 
 from oah.adapters.agents.drivers.user_home import build_variables, update_links
 from oah.adapters.agents.profiles import load_profiles
-from oah.cli import session_worker
 from oah.cli.commands.start.exec_options import ExecOptions
 from oah.cli.commands.start.user_environment import UserEnvironmentReader, choose_environment, is_own_command
-from oah.cli.supervisor.stack import REPOSITORIES_VARIABLE
 from oah.core.dialogue.launch import plan_launch
 from oah.core.model.user_configuration import UserConfiguration
 from oah.core.model.user_environment import EnvironmentChoice, UserEnvironment
@@ -257,9 +255,10 @@ def test_users_own_worktree_gets_the_servers_of_the_main_checkout(home, linked_w
     assert list(read(cwd=str(linked_worktree / "src"))[0].mcp_servers) == ["db"]
 
 
-def test_worker_may_create_a_worktree_of_the_users_own_worktree(home, linked_worktree):
-    session_worker._apply(WorkerRequest(session={"worktree": {"repo": str(linked_worktree)}}))
-    assert {str(linked_worktree), str(home / "project/.git")} <= set(json.loads(os.environ[REPOSITORIES_VARIABLE]))
+def test_model_is_told_the_real_path_of_the_global_instructions(home):
+    for name in ("CLAUDE.md", "commands/fix.md"):
+        write(home / ".claude" / name, "Be brief.")
+    assert re.findall(r"/\S+\.md", read()[0].instructions) == [f"{home}/.claude/CLAUDE.md"]
 
 
 def test_variable_that_is_not_utf8_is_left_out(home):

@@ -8,11 +8,9 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from oah.adapters.agents.confined_files import ConfinedFile
-from oah.core.options import Attachment
+from oah.core.options import MAX_ATTACHMENT_BYTES, Attachment
 from oah.errors import AgentError
 from oah.ports.agent import AgentSpec, TurnRequest
-
-MAX_TOTAL_BYTES = 20 * 1024 * 1024
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,8 +30,8 @@ def load_attachments(spec: AgentSpec, request: TurnRequest) -> list[AttachedFile
         except OSError as error:
             name = attachment["name"] + ("" if "data" in attachment else f" from the working directory {spec.cwd}")
             raise AgentError(f"cannot attach {name}: {error.strerror}", code="input_rejected") from None
-        if sum(len(file.data) for file in files) > MAX_TOTAL_BYTES:
-            raise AgentError(f"the attachments exceed {MAX_TOTAL_BYTES} bytes", code="input_rejected")
+        if sum(len(file.data) for file in files) > MAX_ATTACHMENT_BYTES:
+            raise AgentError(f"the attachments exceed {MAX_ATTACHMENT_BYTES} bytes", code="input_rejected")
         if (expected := attachment.get("sha256")) and expected != hashlib.sha256(files[-1].data).hexdigest():
             reason = f"cannot attach {files[-1].path}: its content differs from the file that was given"
             raise AgentError(f"{reason}; upload that file to the session first", code="input_rejected")
@@ -48,4 +46,4 @@ def _load(spec: AgentSpec, attachment: Attachment, directory: str) -> AttachedFi
         return AttachedFile(file.path, data)
     file = ConfinedFile(Path(spec.cwd), attachment["name"], spec.uid)
     with file.open() as opened:
-        return AttachedFile(file.path, opened.read(MAX_TOTAL_BYTES + 1))
+        return AttachedFile(file.path, opened.read(MAX_ATTACHMENT_BYTES + 1))

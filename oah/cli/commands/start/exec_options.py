@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 
 import click
 
+from oah.cli.agent_arguments import LOCAL_ATTACHMENT
 from oah.cli.spec_options import Spec, SpecOption, reject_session_options
 from oah.core.model.user_environment import EnvironmentMode
 from oah.core.options import CHANGEABLE_OPTIONS
@@ -17,6 +18,9 @@ PERMISSIONS_OPTION = SpecOption(
     "permissions",
     "What the agent may do without asking. With own, your settings for the program decide. Default in a terminal: own.",
     type=click.Choice(["read_only", "plan", "ask", "edit", "all", OWN]),
+)
+ATTACH_OPTION = SpecOption(
+    "--attach", "attachments", "File or image to send. Repeatable.", list, type=LOCAL_ATTACHMENT, multiple=True
 )
 
 

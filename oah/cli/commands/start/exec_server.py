@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, ClassVar
 
 import click
 
+from oah.cli.agent_arguments import LocalFile, describe_large_file
 from oah.cli.commands.start.caller_environment import CallerEnvironment
 from oah.cli.commands.start.continuation import Conversations, describe_missing_conversation
 from oah.cli.commands.start.handover import build_handover
@@ -48,6 +49,7 @@ if TYPE_CHECKING:
     from oah.cli.spec_options import Spec
     from oah.client import Client
     from oah.core import documents
+    from oah.core.options import Attachment
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -82,7 +84,7 @@ def _may_need_server(connection: Connection) -> bool:
     """Guess whether a private server will start, without the half second that loading the settings takes."""
     if connection.url_is_given or is_inside_run() or os.path.lexists("oah.toml"):
         return False
-    is_named = any(os.environ.get(f"OAH_{name}") for name in ("API_URL", "API_KEY", "CONFIG"))
+    is_named = any(os.environ.get(f"OAH_{name}") for name in ("API_URL", "API_KEY", "CONFIG", "REDIS_URL"))
     data_dir = Path(os.environ.get("OAH_DATA_DIR") or find_data_dir())
     return not (is_named or read_published_settings(data_dir) or credentials_path().exists())
 
@@ -157,6 +159,15 @@ class ExecServer(ABC):
     def use_own_permissions(self, session: documents.Session) -> str | None:
         """Record that the user's settings decide about the session's permissions, or return why they cannot."""
         return "the worker of this session cannot get your settings"
+
+    def attach(self, file: Attachment | LocalFile, session: documents.Session, service: Service) -> Attachment:
+        """Return a run's attachment. The user's own worker reads a local file where it is. Raises InvalidRequest."""
+        if not isinstance(file, LocalFile):
+            return file
+        if not service.has_keys:
+            raise InvalidRequest(describe_large_file(file.path))
+        ExecRecords(self._data_dir).add_file(session["id"], file.sha256, file.path)
+        return {"name": file.path.name, "sha256": file.sha256}
 
     def is_own_command(self, prompt: str, session: documents.Session) -> bool:
         """Return whether a prompt starts with one of the user's slash commands."""

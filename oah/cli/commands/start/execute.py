@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from oah.cli.arguments import file_option, read_input, workspace_option
-from oah.cli.commands.start.exec_options import PERMISSIONS_OPTION, ExecOptions
+from oah.cli.commands.start.exec_options import ATTACH_OPTION, PERMISSIONS_OPTION, ExecOptions
 from oah.cli.commands.start.exec_server import ExecServer, Service, choose_server
 from oah.cli.commands.start.exec_session import find_session, open_session
 from oah.cli.commands.start.private_server import leads_terminal
@@ -105,7 +105,7 @@ class _Outcome:
 )
 @click.option("--quiet", "-q", is_flag=True, help="Show no live output, diff or token count.")
 @session_options(variants=[PERMISSIONS_OPTION])
-@run_options()
+@run_options(variants=[ATTACH_OPTION])
 @workspace_option
 @json_option
 @pass_connection
@@ -151,6 +151,8 @@ def _send_prompt(connection: Connection, options: ExecOptions) -> None:
         prompt += f"\n\n{context}" if context.strip() else ""
         is_command = options.is_typed and options.file is None and server.is_own_command(prompt, session)
         spec = options.run_spec | ({"command": True} if is_command else {})
+        if "attachments" in spec:
+            spec["attachments"] = [server.attach(each, session, service) for each in spec["attachments"]]
         run = server.client.submit(session["id"], prompt, **to_submit_arguments(spec))
         if options.detach:
             _detach(server, session, run, as_json=options.as_json)

@@ -147,7 +147,7 @@ class UserEnvironmentReader:
         passed = {*choice.passed, *self._read_passed_names()}
         shell = self._drop_undecodable({**os.environ, **own.variables, "HOME": str(Path.home())})
         variables, withheld = select_variables(shell, excluded=set(self._list_excluded()), passed=passed)
-        facts = [own.instructions, self._report_shared_tools(variables)]
+        facts = [own.instructions, _describe_linked_instructions(own.links), self._report_shared_tools(variables)]
         if withheld:
             facts.append(self._report_withheld(withheld, variables))
         for server, fields in own.mcp_servers.items():
@@ -325,6 +325,12 @@ class UserEnvironmentReader:
         except (OSError, InvalidRequest) as error:
             self.notices.append(f"warning: not using {path}, which cannot be read: {error}")
             return ""
+
+
+def _describe_linked_instructions(links: Mapping[str, str]) -> str:
+    """Give the model the real paths. The program shows it the links in the session's home, which it cannot edit."""
+    paths = ", ".join(target for name, target in links.items() if name.endswith(".md") and "/" not in name)
+    return paths and f"The user's global instructions are in {paths}. Read and edit them there, not through a link."
 
 
 def _find_names_file() -> Path:

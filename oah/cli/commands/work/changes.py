@@ -79,12 +79,20 @@ def apply(connection: Connection, /, session_id: str | None) -> None:
     worktree of this checkout.
     """
     from oah.cli.local_checkout import apply_patch
+    from oah.cli.local_worktree import LocalWorktree
 
     session_id = _choose_session(connection, session_id)
     patch = _fetch_change(connection, session_id)
     conflicts = apply_patch(patch, Path.cwd(), session_id)
     files = split_patch(patch)
     _list_files(files, err=False)
+    worktree = LocalWorktree(session_id, Path.cwd(), None)
+    if commits := worktree.list_own_commits():
+        click.echo(
+            f"applied the changes without the agent's {_count_commits(commits)}; "
+            f"to keep its messages, undo the changes and run: git merge {worktree.branch}",
+            err=True,
+        )
     if conflicts:
         note = " (a binary file keeps your version)" if any(each.binary for each in files) else ""
         print_error(format_cell(f"resolve the conflicts in {', '.join(conflicts)}{note}"))
@@ -124,9 +132,17 @@ def discard(connection: Connection, /, session_id: str | None, *, force: bool) -
             hint=format_cell(f"{worktree.explain_saving(unapplied)}, or pass --force to lose the changes"),
         )
     client.close_session(session["id"])
+    commits = worktree.list_own_commits()
     worktree.remove()
     client.update_session(session["id"], metadata={**session["metadata"], DISCARDED: _get_last_run_id(session)})
     click.echo(f"deleted the worktree and the branch {worktree.branch}")
+    if commits:
+        restore = f"git branch {worktree.branch} {commits[0][:12]}"
+        click.echo(f"the branch had {_count_commits(commits)} of its own; to restore it, run: {restore}", err=True)
+
+
+def _count_commits(commits: list[str]) -> str:
+    return f"{len(commits)} commit{'s' * (len(commits) != 1)}"
 
 
 def _find_last_run(connection: Connection) -> str:

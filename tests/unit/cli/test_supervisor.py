@@ -1,0 +1,329 @@
+"""How commands and workers reach a local supervisor, and whose keys a session gets."""
+
+import json
+import os
+import signal
+import socket
+from contextlib import ExitStack
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+
+from oah.cli.supervisor import control, local_api
+from oah.cli.supervisor.control import Handover, SupervisorLink, request_grant
+from oah.cli.supervisor.control_server import ControlServer
+from oah.cli.supervisor.grants import FRESH_SECONDS, Grants
+from oah.cli.supervisor.private_launch import compute_fingerprint
+from oah.cli.supervisor.stack import StackPlan
+from oah.cli.supervisor.supervisor import Supervisor
+from oah.cli.supervisor.worker_process import WorkerProcess
+from oah.core.model.duty import Duty
+from oah.core.model.user_environment import UserEnvironment
+from oah.core.policy.providers.caller import Caller
+from oah.core.policy.providers.grant import Grant
+from oah.core.policy.sessions.supervision import IDLE, Ending, Forever, WhileUsed, WithCommand
+from oah.errors import AgentError, InvalidRequest, Unavailable
+from oah.runtime.exec_records import ExecRecords
+from tests.support import eventually
+
+POOLS = {"ses_a": "private-aaaaaaaaaaaa", "ses_b": "private-bbbbbbbbbbbb"}
+A, B = POOLS.values()
+
+
+def grant(session_id, key):
+    return Grant(caller=Caller(session_id=session_id), keys={"CALLER_KEY": key}, path=f"/bin/{key}")
+
+
+def read_grant(session_id, variables):
+    if variables["KEY"] == "broken":
+        raise AgentError("cannot read the rules", code="secret_missing")
+    return grant(session_id, variables["KEY"])
+
+
+class Worker:
+    duty, failure = Duty(), None
+
+    def assign(self, duty):
+        if self.failure and duty.pools:
+            raise self.failure
+        self.duty = duty
+
+    def wait_ready(self):
+        pass
+
+
+class Machine:
+    """A data directory whose API has two recorded sessions, and the supervisors that are started on it."""
+
+    def __init__(self, data_dir, cleanup):
+        self.data_dir, self.cleanup, self.now, self.busy = data_dir, cleanup, 0.0, {}
+        idle = {"active_run_id": None, "queued_count": 0, "worktree": None}
+        self.sessions = {name: {"id": name, "pool": pool, **idle} for name, pool in POOLS.items()}
+        for name, pool in POOLS.items():
+            ExecRecords(data_dir).add(name, pool)
+
+    def fetch_page(self, _plan, path, key):
+        if path == "/v1/pools":
+            items = [{"pool": pool, "sure": True, "ready": 1, "workers": count} for pool, count in self.busy.items()]
+            return json.dumps({"items": items})
+        if path.startswith("/v1/runs"):
+            return json.dumps({"items": [each for each in self.sessions.values() if each["queued_count"]]})
+        return json.dumps(self.sessions[path.rpartition("/")[2]])
+
+    def start(self, lifetime, *, shell=None, listens=True):
+        listener, token = control.listen(self.data_dir) if listens else (None, None)
+        grants, worker = Grants(read_grant, clock=lambda: self.now), Worker()
+        if shell:
+            grants.offer(shell)
+        api = local_api.LocalApi(StackPlan(self.data_dir))
+        supervisor = Supervisor(
+            lifetime, data_dir=self.data_dir, token=token, api=api, grants=grants, worker=worker, clock=lambda: self.now
+        )
+        server = ControlServer(supervisor, lambda: {"url": "http://127.0.0.1:1"})
+        self.cleanup.callback(lambda: [each.close() for each in server._watchers])
+        if listener is not None:
+            server.accept(listener, token)
+            self.cleanup.callback(listener.shutdown, socket.SHUT_RDWR)
+        return supervisor, worker
+
+    def handover(self, session_id, key):
+        variables = {"KEY": key, "PATH": f"/bin/{key}"}
+        return Handover(session=self.sessions[session_id], grant=grant(session_id, key), variables=variables)
+
+    def serve(self, supervisor, session_id, key):
+        visit = supervisor.admit()
+        supervisor.serve(visit, self.handover(session_id, key))
+        return visit
+
+
+@pytest.fixture
+def machine(tmp_path, monkeypatch):
+    data_dir = tmp_path / ("long" * 40)
+    data_dir.mkdir()
+    with ExitStack() as cleanup:
+        made = Machine(data_dir, cleanup)
+        monkeypatch.setattr(local_api, "fetch_page", made.fetch_page)
+        yield made
+
+
+def test_two_scripts_share_a_server_until_the_last_one_leaves_and_keep_their_own_keys(machine):
+    supervisor, worker = machine.start(WithCommand())
+    first, second = machine.serve(supervisor, "ses_a", "one"), machine.serve(supervisor, "ses_b", "two")
+    assert worker.duty == Duty(pools=(A, B), paths=("/bin/one", "/bin/two"))
+    assert list(map(supervisor.find_grant, POOLS)) == [grant("ses_a", "one"), grant("ses_b", "two")]
+    assert (supervisor.leave(first, finished=True), worker.duty) == (False, Duty(pools=(B,), paths=("/bin/two",)))
+    assert (supervisor.leave(second, finished=True), supervisor.admit()) == (True, None)
+
+
+def test_session_without_a_caller_gets_no_other_callers_keys(machine):
+    supervisor, _ = machine.start(WhileUsed())
+    machine.serve(supervisor, "ses_a", "one")
+    assert (supervisor.find_grant("ses_b"), request_grant(machine.data_dir, "ses_a")) == (None, None)
+    supervisor.open({"KEY": "console"}, None)
+    assert list(map(supervisor.find_grant, POOLS)) == [grant("ses_a", "one"), grant("ses_b", "console")]
+    assert supervisor.find_grant("ses_unrecorded") is None
+
+
+def test_each_submitting_shell_gives_its_keys_to_the_session_that_it_names(machine):
+    supervisor, _ = machine.start(WithCommand())
+    supervisor.open({"KEY": "one"}, "ses_a")
+    supervisor.open({"KEY": "two"}, "ses_b")
+    assert list(map(supervisor.find_grant, POOLS)) == [grant("ses_a", "one"), grant("ses_b", "two")]
+
+
+@pytest.mark.parametrize(
+    ("lifetime", "finished", "pools"),
+    [(WhileUsed(), True, (A,)), (WhileUsed(), False, ()), (Forever(), False, (A,))],
+    ids=["finished", "killed", "killed beside up"],
+)
+def test_killed_command_leaves_no_agent_working_on_a_private_server(machine, lifetime, finished, pools):
+    supervisor, worker = machine.start(lifetime)
+    supervisor.leave(machine.serve(supervisor, "ses_a", "one"), finished=finished)
+    assert worker.duty.pools == pools
+
+
+def test_idle_time_counts_from_the_last_use(machine):
+    supervisor, _ = machine.start(WhileUsed())
+    visit = machine.serve(supervisor, "ses_a", "one")
+    machine.now += 2 * IDLE.total_seconds()
+    supervisor.leave(visit, finished=True)
+    assert not supervisor.is_over
+    machine.now += IDLE.total_seconds() + 1
+    supervisor.poll()
+    assert supervisor.is_over
+
+
+def detach(machine, supervisor):
+    visit = machine.serve(supervisor, "ses_a", "one")
+    machine.sessions["ses_a"]["queued_count"] = 1
+    supervisor.detach("ses_a")
+    supervisor.leave(visit, finished=True)
+
+
+def test_detached_run_ends_with_its_callers_keys_although_up_has_taken_over(machine):
+    private, private_worker = machine.start(WhileUsed())
+    detach(machine, private)
+    machine.busy, machine.now = {A: 1}, 2 * FRESH_SECONDS
+    up, up_worker = machine.start(Forever(), shell={"KEY": "up"})
+    for supervisor in (private, up):
+        supervisor.poll()
+    assert (private_worker.duty.pools, up_worker.duty.pools, private.admit()) == ((A,), (), None)
+    machine.serve(up, "ses_b", "two")
+    assert list(map(private.find_grant, POOLS)) == [grant("ses_a", "one"), grant("ses_b", "two")]
+
+    machine.sessions["ses_a"]["queued_count"] = 0
+    private.poll()
+    machine.busy = {A: 0}
+    up.poll()
+    assert (private.is_over, up_worker.duty.pools, up.find_grant("ses_a")) == (True, (A, B), grant("ses_a", "up"))
+
+
+@pytest.mark.parametrize("has_runs", [True, False])
+def test_stop_reports_whether_it_has_interrupted_a_run(machine, has_runs):
+    supervisor, worker = machine.start(WhileUsed())
+    detach(machine, supervisor)
+    machine.sessions["ses_a"]["queued_count"] = int(has_runs)
+    supervisor.admit()
+    assert (supervisor.end(Ending.STOPPED), worker.duty) == (has_runs, Duty())
+
+
+def test_worker_may_create_a_worktree_only_for_an_adopted_session_that_exec_has_recorded(machine, tmp_path):
+    (tmp_path / "main/.git/worktrees/second").mkdir(parents=True)
+    (tmp_path / "main/.git/worktrees/second/commondir").write_text("../..\n")
+    (tmp_path / ".git").write_text(f"gitdir: {tmp_path}/main/.git/worktrees/second\n")
+    machine.sessions["ses_a"]["worktree"] = {"repo": str(tmp_path)}
+    supervisor, worker = machine.start(Forever(), shell={"PATH": "/up"})
+    machine.busy = {A: 0, "private-cccccccccccc": 0, "private-gpu": 0}
+    supervisor.poll()
+    assert worker.duty == Duty(pools=(A,), paths=("/up",), repositories=(str(tmp_path), f"{tmp_path}/main/.git"))
+
+
+def test_server_without_a_socket_cannot_stay(machine):
+    supervisor, _ = machine.start(WithCommand(), listens=False)
+    visit = machine.serve(supervisor, "ses_a", "one")
+    supervisor.stay()
+    with pytest.raises(Unavailable, match="cannot outlast"):
+        supervisor.detach("ses_a")
+    assert supervisor.leave(visit, finished=True)
+
+
+def test_old_grant_is_read_again_with_the_last_commands_variables_and_keeps_its_environment(machine):
+    grants, user = Grants(read_grant, clock=lambda: machine.now), UserEnvironment(variables={"EDITOR": "vi"})
+    grants.offer({"KEY": "up"})
+    given = replace(grant("ses_a", "command"), user=user)
+    grants.remember(replace(machine.handover("ses_a", "shell"), grant=given))
+    assert grants.find("ses_a", may_reload=True) == given
+    machine.now += FRESH_SECONDS + 1
+    assert grants.find("ses_a", may_reload=False) == given
+    assert grants.find("ses_a", may_reload=True) == replace(grant("ses_a", "shell"), user=user)
+
+
+def test_command_is_served_until_its_connection_ends(machine):
+    supervisor, worker = machine.start(WithCommand())
+    supervisor.admit()
+    link = SupervisorLink.connect(machine.data_dir)
+    link.serve(machine.handover("ses_a", "one"))
+    other = SupervisorLink.connect(machine.data_dir)
+    assert (worker.duty.pools, other.sessions, other.stays) == ((A,), {"ses_a"}, False)
+    other.stay()
+    assert (other.stays, other.is_lost(within=0)) == (True, False)
+    other.close()
+    link._channel.close()
+    eventually(lambda: worker.duty == Duty())
+
+
+def test_command_gets_the_error_of_a_worker_that_cannot_start_and_no_other_command_joins(machine):
+    supervisor, worker = machine.start(WhileUsed())
+    supervisor.admit()
+    worker.failure = InvalidRequest("no isolation", hint="allow it")
+    link = SupervisorLink.connect(machine.data_dir)
+    with pytest.raises(Unavailable, match="no isolation"):
+        link.serve(machine.handover("ses_a", "one"))
+    link.close()
+    assert SupervisorLink.connect(machine.data_dir) is None
+
+
+def test_worker_gets_grants_until_the_supervisor_exits(machine, monkeypatch):
+    supervisor, _ = machine.start(Forever(), shell={"KEY": "broken"})
+    machine.serve(supervisor, "ses_a", "one")
+    supervisor.end(Ending.STOPPED)
+    assert SupervisorLink.connect(machine.data_dir) is None
+    assert request_grant(machine.data_dir, "ses_a") == grant("ses_a", "one")
+    with pytest.raises(AgentError, match="cannot read the rules"):
+        request_grant(machine.data_dir, "ses_b")
+    monkeypatch.setattr(control, "read_token", lambda _: "guessed")
+    with pytest.raises(Unavailable):
+        request_grant(machine.data_dir, "ses_a")
+    assert request_grant(machine.data_dir.parent, "ses_a") is None
+
+
+def test_no_link_without_the_token_or_to_another_user(machine, monkeypatch):
+    machine.start(Forever())
+    with monkeypatch.context() as patch:
+        patch.setattr(control, "read_token", lambda _: "guessed")
+        assert SupervisorLink.connect(machine.data_dir) is None
+    monkeypatch.setattr(os, "geteuid", lambda: os.getuid() + 1)
+    assert SupervisorLink.connect(machine.data_dir) is None
+
+
+def test_handover_of_an_earlier_release_is_understood():
+    secrets = {"CALLER_ENVIRONMENT": '{"session_id": "ses_a"}', "CALLER_KEY": "one"}
+    handover = Handover.decode({"session": {}, "variables": {"PATH": "/bin/one"}, "secrets": secrets})
+    assert handover.grant == grant("ses_a", "one")
+    assert handover.encode().keys() == {"session", "variables", "secrets"}
+
+
+@pytest.mark.parametrize(
+    ("name", "is_shared"),
+    [("ANTHROPIC_API_KEY", True), ("PATH", True), ("https_proxy", False), ("OAH_SECRET_KEY", False), ("HOME", False)],
+)
+def test_commands_share_a_server_unless_they_differ_in_a_variable_that_it_keeps(tmp_path, monkeypatch, name, is_shared):
+    monkeypatch.setenv("OAH_DATA_DIR", str(tmp_path))
+    before = compute_fingerprint(tmp_path)
+    monkeypatch.setenv(name, "/dummy")
+    assert (compute_fingerprint(tmp_path) == before) == is_shared
+
+
+class Child:
+    """A process that exits at the first signal."""
+
+    pid = 1
+
+    def __init__(self, lifeline):
+        self.code = None
+        self.lifeline, self.stdout = open(os.dup(lifeline), "rb"), open(os.devnull, "rb")  # noqa: SIM115
+
+    def poll(self):
+        return self.code
+
+    def wait(self, timeout=None):
+        return self.code
+
+    def send_signal(self, number):
+        self.code = -number
+
+
+def test_worker_process_of_up_runs_while_it_has_pools_and_gets_them_again_after_a_kill(tmp_path):
+    state = SimpleNamespace(now=0.0, children=[])
+
+    def start(words, *, lifeline, env, cwd):
+        state.children.append(Child(lifeline))
+        return state.children[-1]
+
+    worker = WorkerProcess(StackPlan(tmp_path), sink=print, clock=lambda: state.now, starter=start)
+    for pools in ((), (A,), (A, B)):
+        worker.assign(Duty(pools=pools))
+    state.children[0].send_signal(signal.SIGKILL)
+    worker.maintain()
+    assert len(state.children) == 1
+    state.now += 10
+    worker.maintain()
+    worker.assign(Duty())
+    assert state.children[1].code == -signal.SIGTERM
+    worker.stop(grace=1)
+    received = []
+    for child in state.children:
+        with child.lifeline as pipe:
+            received.append([json.loads(line)["pools"] for line in pipe])
+    assert received == [[[A], [A, B]], [[A, B]]]
