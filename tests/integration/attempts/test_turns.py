@@ -257,6 +257,15 @@ def test_agent_gets_its_callers_path(site):
     assert [turn.spec.path for turn in site.agent.turns] == ["/first", "/second", ""]
 
 
+def test_repositorys_setup_keeps_the_workers_path_beside_a_caller(site):
+    site.open_session(repository=site.repository(setup="true"))
+    grant = Grant(caller=Caller(session_id=site.session), path="/callers")
+    ExecRecords(site.start_worker(find_grant=lambda _: grant).disk).add(site.session, "default")
+    site.run()
+    specs = [each.turns[0].spec for each in (site.commands, site.agent)]
+    assert [(spec.path, spec.env.get("PATH")) for spec in specs] == [("", None), ("/callers", None)]
+
+
 def test_rules_answer_a_question_within_the_turn(site):
     answers = []
     for permissions in ("ask", "all"):
