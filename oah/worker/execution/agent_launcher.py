@@ -273,6 +273,7 @@ class AttemptAgent:
             own_cwd=home is not None and home.own_cwd,
             subdirectory=project.find_subdirectory(),
             env={**access.env, **project.env} if project.env else access.env,
+            path=access.path,  # A repository's commands keep the worker's, on which its cached setup depends.
             proxy_url=access.proxy_url,
             network=access.network,
             options=options,
@@ -359,7 +360,7 @@ class AttemptAgent:
 def _launch_settings(access: Access) -> tuple[object, ...]:
     """Return the settings whose change needs a new process. A repository's definition is read for each run."""
     options = {**access.session.options, "repository": None}
-    return options, access.caller, access.user, access.configuration, access.network
+    return options, access.caller, access.path, access.user, access.configuration, access.network
 
 
 def _find_changed_variables(before: Access, now: Access) -> dict[str, str]:

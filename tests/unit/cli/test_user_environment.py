@@ -11,14 +11,11 @@ import pytest
 
 from oah.adapters.agents.drivers.user_home import build_variables, update_links
 from oah.adapters.agents.profiles import load_profiles
-from oah.cli import session_worker
 from oah.cli.commands.start.exec_options import ExecOptions
 from oah.cli.commands.start.user_environment import UserEnvironmentReader, choose_environment, is_own_command
-from oah.cli.supervisor.session_workers import WorkerRequest
-from oah.cli.supervisor.stack import REPOSITORIES_VARIABLE
 from oah.core.dialogue.launch import plan_launch
 from oah.core.model.user_configuration import UserConfiguration
-from oah.core.model.user_environment import USER_SECRET, EnvironmentChoice, UserEnvironment
+from oah.core.model.user_environment import EnvironmentChoice, UserEnvironment
 from oah.core.policy.sessions.user_environment import select_variables
 from oah.errors import InvalidRequest
 from oah.runtime.exec_records import ExecRecords
@@ -173,14 +170,6 @@ def test_links_follow_the_users_files_and_leave_with_the_mode(home):
     assert (start(None), (home / ".claude/CLAUDE.md").exists()) == ({"written.md"}, True)
 
 
-def test_another_shell_changes_a_workers_access_only_with_its_credentials():
-    def access(**variables):
-        user = UserEnvironment(variables=variables, credentials=["TOKEN"])
-        return WorkerRequest(session={}, secrets={USER_SECRET: user.encode()}).access
-
-    assert access(TOKEN="a") == access(TOKEN="a", DISPLAY=":1") != access(TOKEN="b")
-
-
 def test_worktree_gets_the_checkouts_ignored_instructions(home):
     write(home / "project/CLAUDE.local.md", "Use port 81.")
     assert read(cwd=None, worktree={"repo": str(home / "project")})[0].instructions == "Use port 81."
@@ -266,9 +255,10 @@ def test_users_own_worktree_gets_the_servers_of_the_main_checkout(home, linked_w
     assert list(read(cwd=str(linked_worktree / "src"))[0].mcp_servers) == ["db"]
 
 
-def test_worker_may_create_a_worktree_of_the_users_own_worktree(home, linked_worktree):
-    session_worker._apply(WorkerRequest(session={"worktree": {"repo": str(linked_worktree)}}))
-    assert {str(linked_worktree), str(home / "project/.git")} <= set(json.loads(os.environ[REPOSITORIES_VARIABLE]))
+def test_model_is_told_the_real_path_of_the_global_instructions(home):
+    for name in ("CLAUDE.md", "commands/fix.md"):
+        write(home / ".claude" / name, "Be brief.")
+    assert re.findall(r"/\S+\.md", read()[0].instructions) == [f"{home}/.claude/CLAUDE.md"]
 
 
 def test_variable_that_is_not_utf8_is_left_out(home):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import secrets
 import socket
 from abc import ABC, abstractmethod
@@ -13,12 +14,13 @@ from typing import TYPE_CHECKING, ClassVar
 
 import click
 
+from oah.cli.agent_arguments import LocalFile, describe_large_file
 from oah.cli.commands.start.caller_environment import CallerEnvironment
 from oah.cli.commands.start.continuation import Conversations, describe_missing_conversation
+from oah.cli.commands.start.handover import build_handover
 from oah.cli.commands.start.local_profiles import InstalledAgents, find_profile, get_arguments, list_served
 from oah.cli.commands.start.private_server import (
     PrivateHost,
-    build_request,
     finds_server,
     has_private_data,
     leads_terminal,
@@ -34,17 +36,20 @@ from oah.cli.connection import Connection, is_inside_run, is_local
 from oah.cli.errors import print_warning
 from oah.cli.notices import print_once
 from oah.cli.supervisor.control import SupervisorLink
+from oah.cli.supervisor.private_launch import ServerProcess
 from oah.core.policy.sessions.exec_pools import RANDOM_BYTES, is_exec_pool, name_exec_pool
 from oah.errors import Conflict, InvalidRequest, OahError, Unavailable
+from oah.runtime.credentials import credentials_path
 from oah.runtime.exec_records import ExecRecords
 from oah.runtime.project_data import find_shared_git_dir
-from oah.runtime.running_stack import read_published_settings
+from oah.runtime.running_stack import find_data_dir, read_published_settings
 
 if TYPE_CHECKING:
     from oah.cli.commands.start.exec_options import ExecOptions
     from oah.cli.spec_options import Spec
     from oah.client import Client
     from oah.core import documents
+    from oah.core.options import Attachment
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -61,15 +66,27 @@ def choose_server(connection: Connection, cleanup: ExitStack, *, continues: bool
     With `stay`, a private server outlasts the command even in a script.
     Raises NotFound if the command `continues` a conversation in a project without data.
     """
-    host = None if connection.url_is_given or is_inside_run() else PrivateHost.find_idle(cleanup)
-    if host is None and finds_server(connection):
-        return _connect(connection, cleanup)
-    if host is None and continues and not has_private_data():
-        raise describe_missing_conversation(None)
-    host = host or PrivateHost.open(cleanup)
-    agents = InstalledAgents(host.data_dir)
-    client = host.start(with_worker=True, stay=stay or leads_terminal(), meanwhile=partial(_preload, agents))
+    host = None if connection.url_is_given or is_inside_run() else PrivateHost.find_running(cleanup)
+    with ExitStack() as launch:
+        process = launch.enter_context(ServerProcess()) if host is None and _may_need_server(connection) else None
+        if host is None and finds_server(connection):
+            return _connect(connection, cleanup)
+        if host is None and continues and not has_private_data():
+            raise describe_missing_conversation(None)
+        host = host or PrivateHost.open(cleanup)
+        agents = InstalledAgents(host.data_dir)
+        stay = stay or leads_terminal()
+        client = host.start(with_worker=True, stay=stay, process=process, meanwhile=partial(_preload, agents))
     return PrivateServer(client, agents, host)
+
+
+def _may_need_server(connection: Connection) -> bool:
+    """Guess whether a private server will start, without the half second that loading the settings takes."""
+    if connection.url_is_given or is_inside_run() or os.path.lexists("oah.toml"):
+        return False
+    is_named = any(os.environ.get(f"OAH_{name}") for name in ("API_URL", "API_KEY", "CONFIG", "REDIS_URL"))
+    data_dir = Path(os.environ.get("OAH_DATA_DIR") or find_data_dir())
+    return not (is_named or read_published_settings(data_dir) or credentials_path().exists())
 
 
 def _preload(agents: InstalledAgents) -> object:
@@ -142,6 +159,15 @@ class ExecServer(ABC):
     def use_own_permissions(self, session: documents.Session) -> str | None:
         """Record that the user's settings decide about the session's permissions, or return why they cannot."""
         return "the worker of this session cannot get your settings"
+
+    def attach(self, file: Attachment | LocalFile, session: documents.Session, service: Service) -> Attachment:
+        """Return a run's attachment. The user's own worker reads a local file where it is. Raises InvalidRequest."""
+        if not isinstance(file, LocalFile):
+            return file
+        if not service.has_keys:
+            raise InvalidRequest(describe_large_file(file.path))
+        ExecRecords(self._data_dir).add_file(session["id"], file.sha256, file.path)
+        return {"name": file.path.name, "sha256": file.sha256}
 
     def is_own_command(self, prompt: str, session: documents.Session) -> bool:
         """Return whether a prompt starts with one of the user's slash commands."""
@@ -259,7 +285,7 @@ class _UsersServer(ExecServer):
 
 
 class PrivateServer(_UsersServer):
-    """The server that `oah exec` has started. Each session gets a pool and a worker of its own."""
+    """The server that `oah exec` has started. Each session gets a pool of its own."""
 
     shared = False
 
@@ -280,18 +306,18 @@ class PrivateServer(_UsersServer):
 
     def serve(self, session: documents.Session) -> Service:
         """See `ExecServer`."""
-        self._host.serve(build_request(session, self._data_dir))
+        self._host.serve(build_handover(session, self._data_dir))
         if not self._records.has(session["id"]):
             return self._serve_without_keys(session)
-        return Service(has_keys=True, keeps_agent=self._host.stays and _has_own_pool(session))
+        return Service(has_keys=True, keeps_agent=self._host.link.stays and _has_own_pool(session))
 
     def detach(self, session: documents.Session) -> None:
         """See `ExecServer`."""
-        self._host.attend(session["id"])
+        self._host.detach(session["id"])
 
     def resume(self, session: documents.Session) -> None:
-        """See `ExecServer`. A running worker keeps its keys, which this shell may not have."""
-        if not any(each["pool"] == session["pool"] and _is_working(each) for each in self.client.workers()):
+        """See `ExecServer`. A session that is being served keeps its keys, which this shell may not have."""
+        if session["id"] not in self._host.link.sessions:
             self.serve(session)
         self.detach(session)
 
@@ -336,18 +362,13 @@ class OwnServer(_UsersServer):
         if self._link is None:
             host = PrivateHost(self._data_dir, self._cleanup)
             return PrivateServer(host.start(with_worker=True), self._agents, host).serve(session)
-        self._link.serve(build_request(session, self._data_dir))
+        self._link.serve(build_handover(session, self._data_dir))
         return Service(has_keys=True, keeps_agent=True)
 
     def detach(self, session: documents.Session) -> None:
         """See `ExecServer`."""
         if self._link is None and _has_own_pool(session):
             raise Unavailable("this `oah up` cannot take over the session's worker", hint="restart `oah up`")
-
-
-def _is_working(worker: documents.Worker) -> bool:
-    """Return whether a local worker can take runs. A killed one is listed until its heartbeat expires."""
-    return not worker["draining"] and Path(f"/proc/{worker['pid']}").exists()
 
 
 def _add_own_pool(spec: Spec) -> Spec:
