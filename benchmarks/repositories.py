@@ -135,7 +135,7 @@ class Trial:
 
 
 @contextmanager
-def deploy(repository: Repository, source: Path) -> Iterator[Trial]:
+def deploy(repository: Repository, source: Path, agent: str = AGENT) -> Iterator[Trial]:
     """Start the release whose package is in `source`."""
     repository.move_main(repository.first)
     with ExitStack() as stack:
@@ -153,7 +153,7 @@ def deploy(repository: Repository, source: Path) -> Iterator[Trial]:
             "OAH_BLOBS_DIR": str(root / "blobs"),
             "OAH_HOMES_MODE": "archived",
             "OAH_SECRETS_KEY": "dummy-" * 8,
-            "OAH_WORKER__PROFILES": json.dumps([AGENT]),
+            "OAH_WORKER__PROFILES": json.dumps([agent]),
             "OAH_WORKER__REPOSITORIES": "ssh://",
         }
         own = {"worker-1": {"OAH_DATA_DIR": str(root / "worker")}}

@@ -17,6 +17,7 @@ from oah.core.model.home import HomeRules
 from oah.core.policy.maintenance.retention import get_home_retention
 from oah.core.policy.storage.snapshots import needs_disk_space
 from oah.ports.homes import Homes
+from oah.ports.spares import Spares
 from oah.services.maintenance.home_cleanup import HomeCleanup
 from oah.settings import Settings
 from oah.worker.capacity.disk_eviction import DiskEviction
@@ -50,7 +51,7 @@ def build_home_directories(settings: Settings) -> HomeDirectories:
 
 
 def build_disk_eviction(
-    resources: ProcessResources, homes: Homes, rules: Callable[[str], HomeRules | None]
+    resources: ProcessResources, homes: Homes, spares: Spares, rules: Callable[[str], HomeRules | None]
 ) -> DiskEviction:
     """Build the eviction of directories from this host's disks."""
     settings = resources.settings
@@ -60,6 +61,7 @@ def build_disk_eviction(
         homes=homes,
         rules=rules,
         needs_space=lambda: any(needs_disk_space(read_disk_usage(each), pressure=pressure) for each in disks),
+        spares=spares,
         clock=resources.clock,
         telemetry=resources.telemetry,
     )

@@ -48,6 +48,7 @@ from oah.bootstrap.resources import (
     run_process,
 )
 from oah.bootstrap.sandbox import build_sandbox, prepare_isolation
+from oah.bootstrap.spares import build_spares, may_keep_spares
 from oah.bootstrap.startup import build_startup_gate, list_store_failures
 from oah.bootstrap.webhooks import create_http_sender
 from oah.bootstrap.workdir import build_change_tracker, build_checkouts, build_host_directories, build_setup_caches
@@ -177,6 +178,7 @@ def build_worker_context(
     gauge = ProcessStatsSampler()
     profile_rules = build_profile_rules(settings, catalogue)
     homes = DirectoryHomes(build_home_directories(settings), blobs, telemetry=resources.telemetry)
+    spares = build_spares(resources, worker_id)
     slots = 1 if section.single_use else section.slots
     return WorkerContext(
         worker_id=worker_id,
@@ -237,10 +239,12 @@ def build_worker_context(
             forge=HttpForge(sign=sign_rs256),
             commands=programs.commands,
         ),
+        spares=spares,
+        keeps_spares=may_keep_spares(settings),
         changes=build_change_tracker(settings, blobs),
         place=homes.mark(),
         cleanup=build_local_home_cleanup(resources),
-        free_disk_space=build_disk_eviction(resources, homes, lambda name: profile_rules(name).home),
+        free_disk_space=build_disk_eviction(resources, homes, spares, lambda name: profile_rules(name).home),
         secrets=resources.secrets,
         key_ids=resources.secrets.key_ids,
         start_proxy=partial(start_proxy, profiles=catalogue.values(), prices=read_model_prices(settings)),

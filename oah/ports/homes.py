@@ -13,9 +13,12 @@ from oah.core.model.checkpoint import TurnPosition
 from oah.core.model.home import FileWarning, HomeRules, SessionHome
 from oah.core.model.ids import SessionId
 from oah.core.model.session import Session
+from oah.core.policy.storage.checkout_changes import CheckoutChanges
 
 FILES_MISSING = "files_missing"
 """Error code for a session that must be held, because its last run's files are unavailable."""
+CompareCommits = Callable[[str, str], CheckoutChanges | None]
+"""Returns how the checkouts of two commits differ, or None if that is unknown."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -117,11 +120,14 @@ class Homes(Protocol):
         """
         ...
 
-    def share_checkout(self, session: Session, rules: HomeRules, url: str) -> bool:
+    def share_checkout(
+        self, session: Session, rules: HomeRules, url: str, compare: CompareCommits | None = None
+    ) -> int | None:
         """Store a new clone where the workspace's other sessions can refer to it. Nothing may have run in it yet.
 
-        Returns False if snapshots do not cover the clone. Otherwise, its files get new timestamps. Raises AgentError
-        `home_unavailable`, and the session's snapshots then have their own copy.
+        With `compare`, only the files that a stored checkout lacks are read. All files get one timestamp, which is
+        returned in nanoseconds. Returns None if snapshots do not cover the clone. Raises AgentError `home_unavailable`,
+        and the session's snapshots then have their own copy.
         """
         ...
 

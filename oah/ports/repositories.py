@@ -17,8 +17,10 @@ from oah.core.model.repository import GitRepository
 from oah.core.model.session import Session
 from oah.core.parsing.git_url import GitUrl
 from oah.core.policy.repositories.change_texts import ChangeSummary, Text
+from oah.core.policy.storage.checkout_changes import CheckoutChanges
 from oah.errors import AgentError
 from oah.ports.homes import CheckoutSource, PreparedHome
+from oah.ports.spares import HeadStart
 
 SecretScanner = Callable[[Iterable[bytes]], str | None]
 """Returns the name of a known secret that a stream contains."""
@@ -159,6 +161,9 @@ class Clone(Protocol):
     def refresh_index(self) -> None:
         """Update the index's file metadata after a restore. Otherwise, each staging reads every file again."""
 
+    def finish_sharing(self, checkout_ns: int | None) -> None:
+        """Update the index of a new clone that was offered to its base. `checkout_ns` is its files' one timestamp."""
+
     def finish_command(self) -> None:
         """Complete `ignoring_generated` for a block during which the worker was lost."""
 
@@ -254,6 +259,14 @@ class ServerFile:
     content: bytes = b""
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NewClone:
+    """How a new session's clone is created. With `is_shared`, the caller must call `Clone.finish_sharing` next."""
+
+    head_start: HeadStart | None = None
+    is_shared: bool = False
+
+
 class Remote(Protocol):
     """Moves commits between the server and a session's clone, through repositories that the agent cannot reach."""
 
@@ -299,11 +312,14 @@ class Remote(Protocol):
     def accept_move(self) -> None:
         """Record the current URL in the clone."""
 
-    def check_out(self, base: str | None, *, continues: bool) -> str:
+    def check_out(self, base: str | None, *, continues: bool, new: NewClone | None = None) -> str:
         """Create the clone at `base` if the server has it, or else at the repository's ref. Return its base commit.
 
         With `continues`, it starts at the session's branch instead, if the server has that.
         """
+
+    def compare_commits(self, old: str, new: str) -> CheckoutChanges | None:
+        """Return how the checkouts of two fetched commits differ, or None if that is unknown."""
 
     def salvage(self, base: str | None) -> Salvaged:
         """Give a clone with an incomplete history the server's objects, and keep its own work where possible."""
@@ -406,11 +422,13 @@ class SetupCaches(Protocol):
         proxy_url: str | None,
         *,
         shares: bool = False,
+        head_start: HeadStart | None = None,
     ) -> SetupCache | None:
         """Return the cache for a session in whose directories no agent has run, if its setup may be cached.
 
         `hosts` is the list that the setup runs under, or None for any host. `proxy_url` is the worker's proxy, if the
         setup's variables name it. With `shares`, snapshots refer to the cached files instead of copying them.
+        `head_start` may have the result unpacked, and is closed before the setup runs.
         """
 
 

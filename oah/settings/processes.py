@@ -126,6 +126,8 @@ class WorkerSettings(Section):
     """
     git_seconds: float = Field(default=120, gt=0)
     """Timeout for each git command."""
+    spare_directories: bool = True
+    """Prepare a working directory for each repository in recent use, so that its next session starts sooner."""
     agent_uid: int | None = None
     """User ID that agents run as. Defaults to the worker's own."""
     agent_gid: int | None = None

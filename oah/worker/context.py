@@ -35,6 +35,7 @@ from oah.ports.proxy import Proxy, TicketOffice
 from oah.ports.repositories import Checkouts, Forge, SetupCaches
 from oah.ports.resources import Container, ResourceMonitor
 from oah.ports.secrets import Secrets
+from oah.ports.spares import Spares
 from oah.ports.store.protocol import Store
 from oah.ports.telemetry import Telemetry
 from oah.ports.terminal import AgentHost
@@ -201,6 +202,9 @@ class WorkerContext:
     directories: LocalDirectories
     changes: ChangeTracker
     repositories: RepositoryAdapters | None = None
+    spares: Spares | None = None
+    keeps_spares: bool = False
+    """Whether the worker builds spare directories. It may do so only if no session can see them."""
     cleanup: Callable[[], object]
     """Deletes one batch of closed sessions' directories on this host."""
     free_disk_space: Callable[[], bool]

@@ -26,6 +26,7 @@ from oah.worker.capacity.lane_shares import LaneShares
 from oah.worker.capacity.memory_forecast import MemoryForecast
 from oah.worker.capacity.room_meter import RoomMeter
 from oah.worker.capacity.slot_scaler import SLOT_SCALE_INTERVAL, SlotScaler
+from oah.worker.capacity.spare_keeper import SpareKeeper
 from oah.worker.context import WorkerContext
 from oah.worker.control.child_waits import ChildWaitHandler
 from oah.worker.control.commands import CommandHandler
@@ -84,6 +85,7 @@ class Worker(ThreadComponent):
         self._health = HealthMonitor(context)
         self._build_state()
         self._build_dispatch()
+        self._build_spares()
         self._build_execution()
         self._build_control()
         self._build_retirement()
@@ -178,6 +180,21 @@ class Worker(ThreadComponent):
             cordon=self._cordon_self,
         )
 
+    def _build_spares(self) -> None:
+        self._spare_keeper: SpareKeeper | None = None
+        self._spare_loops: list[Loop] = []
+        if self._context.spares is None:
+            return
+        self._spare_keeper = SpareKeeper(
+            self._context,
+            self._context.spares,
+            working=lambda: self._slots.working,
+            is_under_pressure=lambda: bool(self.slot_scaler.pressure),
+            is_leaving=lambda: self._draining,
+            wake=self._wake_spare_keeper,
+        )
+        self._spare_loops = [self._build_loop("spares", self._spare_keeper, timedelta(minutes=1))]
+
     def _build_execution(self) -> None:
         context = self._context
         self._unsaved = UnsavedFiles(
@@ -200,6 +217,7 @@ class Worker(ThreadComponent):
             refresh_deadlines=self._refresh_deadlines,
             hooks=self._hooks,
             guard=self._guard,
+            spares=self._spare_keeper,
             providers=self._providers,
             on_unsaved=self._unsaved.add,
             on_events=self._notifier.notify_events,
@@ -299,6 +317,7 @@ class Worker(ThreadComponent):
             *self._build_check_loops(),
             *self._build_guard_loops(),
             *self._retirement_loops,
+            *self._spare_loops,
         ]
 
     def _build_guard_loops(self) -> list[Loop]:
@@ -410,6 +429,8 @@ class Worker(ThreadComponent):
         self._heartbeat_loop.wake()
         self._shutdown((self._listener, *self._loops, *reversed(self._dispatch_loops), self._notifier))
         self._providers.stop()
+        if self._context.spares is not None:
+            self._context.spares.close()
 
     def _prepare(self) -> None:
         prepare_worker(
@@ -452,6 +473,9 @@ class Worker(ThreadComponent):
             self._waiting_loop.wake()
         with contextlib.suppress(Unavailable):
             self._commands()
+
+    def _wake_spare_keeper(self) -> None:
+        self._spare_loops[0].wake()
 
     def _clean_homes(self) -> None:
         self._context.cleanup()

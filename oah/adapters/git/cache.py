@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import hashlib
 import os
 import re
 import shutil
@@ -19,6 +20,11 @@ from oah.ports.repositories import StoredHistory
 
 _UNUSED_SECONDS = 7 * 24 * 3600
 _ABANDONED_SECONDS = 24 * 3600
+
+
+def locate_cache(caches: Path, workspace_id: str, url: str) -> Path:
+    """Return the resolved path of a repository's cache."""
+    return caches.resolve() / workspace_id / f"{hashlib.sha256(url.encode()).hexdigest()[:32]}.git"
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import hashlib
 import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from pathlib import Path
 
-from oah.adapters.git.cache import RepositoryCache, prune_caches
+from oah.adapters.git.cache import RepositoryCache, locate_cache, prune_caches
 from oah.adapters.git.checkout_source import GitCheckoutSource
 from oah.adapters.git.clone import GitClone
 from oah.adapters.git.mirrors import GitMirrors, format_url_rules
@@ -113,18 +112,17 @@ class GitCheckouts:
         progress: Progress,
         history: StoredHistory | None = None,
     ) -> RepositoryCache:
-        private = self.caches.resolve() / session.workspace_id
-        private.mkdir(mode=0o700, parents=True, exist_ok=True)
+        path = locate_cache(self.caches, session.workspace_id, repository.url)
+        path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         git = GitTransport(
             repository=repository,
             credential=credential,
             progress=progress,
-            private=private,
+            private=path.parent,
             search_path=self.search_path,
             stall=self.timeout,
         )
-        name = hashlib.sha256(repository.url.encode()).hexdigest()[:32]
-        return RepositoryCache(private / f"{name}.git", git, history)
+        return RepositoryCache(path, git, history)
 
 
 def _find_tmp(place: PreparedHome) -> str:

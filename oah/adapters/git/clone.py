@@ -8,6 +8,7 @@ import json
 import os
 import re
 import shlex
+import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import timedelta
@@ -27,6 +28,7 @@ from oah.errors import AgentError
 from oah.ports.repositories import CloneState
 
 _MAX_TRACKED_FILES = 200
+_LARGE_INDEX_BYTES = 200_000
 _TURN_NOTE = ".git/oah-turn"
 _DESCRIPTION_NOTE = ".git/oah-describing"
 _COMMAND_NOTE = ".git/oah-command"
@@ -36,6 +38,18 @@ _EXPORTS = ".git/info/oah-exports"
 """The setup cache saves this directory of `.git`."""
 _MESSAGE = ".git/oah-message"
 _READ_HISTORY = "g for-each-ref; g rev-parse HEAD --symbolic-full-name HEAD; g ls-files -sv; ls .git/modules 2>&1 || :"
+
+
+def outdate_files(index: Path, checkout_ns: int | None = None) -> None:
+    """Make a large, new checkout older than its index, which takes up to a second unless `checkout_ns` is older.
+
+    Git distrusts the metadata of a file from the same second as the index. Each staging would read all those files.
+    """
+    status = index.stat()
+    if status.st_size >= _LARGE_INDEX_BYTES:
+        second = (checkout_ns or status.st_mtime_ns) // 10**9
+        time.sleep(min(max(second + 1.02 - time.time(), 0), 1.02))
+        index.touch()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -153,6 +167,12 @@ class GitClone:
     def refresh_index(self) -> None:
         """Update the index's file metadata after a restore. Otherwise, each staging reads every file again."""
         self.call("refresh_index")
+
+    def finish_sharing(self, checkout_ns: int | None) -> None:
+        """Update the index of a new clone that was offered to its base. `checkout_ns` is its files' one timestamp."""
+        self.refresh_index()
+        with contextlib.suppress(OSError):  # Git is then only slower.
+            outdate_files(self.top / ".git/index", checkout_ns)
 
     def finish_command(self) -> None:
         """Record the files of a setup or check during which the worker was lost."""

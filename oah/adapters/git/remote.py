@@ -11,13 +11,12 @@ import os
 import re
 import shutil
 import tempfile
-import time
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
 from oah.adapters.git.cache import RepositoryCache
-from oah.adapters.git.clone import GitClone
+from oah.adapters.git.clone import GitClone, outdate_files
 from oah.adapters.git.command import BASE_REF, OBJECT_ID, UPSTREAM_REF
 from oah.adapters.git.history import read_branches
 from oah.adapters.git.salvage import Salvage
@@ -28,16 +27,18 @@ from oah.adapters.homes.layout import staging
 from oah.core.model.branches import EMPTY_TREE, PLACEHOLDER_COMMIT, PLACEHOLDER_TEXT, Branches
 from oah.core.model.environment import MAX_FILE_BYTES
 from oah.core.parsing.git_url import parse_git_url
+from oah.core.policy.storage.checkout_changes import CheckoutChanges, summarize_changes
 from oah.errors import AgentError
-from oah.ports.repositories import Salvaged, SecretScanner, ServerFile
+from oah.ports.repositories import NewClone, Salvaged, SecretScanner, ServerFile
+from oah.ports.spares import HeadStart
 
 _LFS_POINTER = re.compile(r"\nversion https://git-lfs\S+\noid sha256:([0-9a-f]{64})\nsize \d+\n")
 _SUBMODULE_ENTRY = re.compile(r"(?:^|\0)160000 commit (\w+)\t([^\0]+)")
+_CHANGE = re.compile(r":(\d+) (\d+) [^\0]+\0([^\0]+)\0")
 _BARE_USER = re.compile(r"(?:(?<=^http://)|(?<=^https://))[^/:@]+@")
 _TRACKING = "refs/remotes/origin"
 _MAX_POINTER_BYTES = 200
 _MAX_SUBMODULE_DEPTH = 8
-_LARGE_INDEX_BYTES = 200_000
 
 
 def require_allowed(url: str, prefixes: tuple[str, ...]) -> None:
@@ -52,15 +53,8 @@ def require_allowed(url: str, prefixes: tuple[str, ...]) -> None:
     )
 
 
-def _outdate_files(index: Path) -> None:
-    """Make a large, private checkout older than its index, which takes up to a second.
-
-    Git distrusts the metadata of a file from the same second as the index. Each staging would read all those files.
-    """
-    status = index.stat()
-    if status.st_size >= _LARGE_INDEX_BYTES:
-        time.sleep(min(max(int(status.st_mtime) + 1.02 - time.time(), 0), 1.02))
-        index.touch()
+class _SpareFailed(Exception):
+    """A spare's files could not be moved to the session's commit."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -189,32 +183,31 @@ class GitRemote:
         """Record the current URL in the clone."""
         self.clone.shell('g config --replace-all remote.origin.url "$1"', self.git.repository.url)
 
-    def check_out(self, base: str | None, *, continues: bool) -> str:
+    def check_out(self, base: str | None, *, continues: bool, new: NewClone | None = None) -> str:
         """Create the clone, at the session's branch if it `continues` one, and return its base commit."""
-        git, top = self.git, self.clone.top
+        new = new or NewClone()
         self.cache.update()
         self._read_heads()
-        self.clone.user.make_directory(top)
-        with staging(top) as directory:
-            with self.cache.locked():
-                start = base = self._choose_start(None if base == PLACEHOLDER_COMMIT else base)
-                if continues and self.has_branch():
-                    start = self._heads[self.clone.branch]
-                    base = self._find_fork_point(start, self.base_head() or base)
-                git.local(directory, "clone", "-qn", "--no-hardlinks", "--template=", str(self.cache.path), "tree")
-            tree = directory / "tree"
-            if base == PLACEHOLDER_COMMIT:
-                git.local(tree, "hash-object", "-w", "--stdin", "-t", "tree")
-                git.local(tree, "hash-object", "-w", "--stdin", "-t", "commit", stdin=PLACEHOLDER_TEXT)
-            git.local(tree, "remote", "set-url", "origin", git.repository.url)
-            git.local(tree, "config", "oah.branch", self.clone.branch)
-            git.local(tree, "update-ref", BASE_REF, base)
-            git.local(tree, "update-ref", UPSTREAM_REF, self.base_head() or base)
-            git.local(tree, "checkout", "-q", "-B", self.clone.branch, start)
-            self._populate(tree, git.repository.url, _MAX_SUBMODULE_DEPTH)
-            _outdate_files(tree / ".git/index")
-            self._hand_over(tree)
+        self.clone.user.make_directory(self.clone.top)
+        try:
+            base = self._create_clone(base, new.head_start, continues=continues, is_shared=new.is_shared)
+        except _SpareFailed:
+            base = self._create_clone(base, None, continues=continues, is_shared=new.is_shared)
+        # The index also records each file's owner. Before a clone is shared, only a merge needs a current index.
+        if self.clone.user.uid is not None and (self.has_branch() or not new.is_shared):
+            self.clone.refresh_index()
         return base
+
+    def compare_commits(self, old: str, new: str) -> CheckoutChanges | None:
+        """Return how the checkouts of two fetched commits differ, or None if that is unknown."""
+        if not (OBJECT_ID.fullmatch(old) and OBJECT_ID.fullmatch(new)):
+            return None
+        options = ("-r", "-z", "--no-renames", "--ignore-submodules=none")
+        try:
+            listing = self.git.local(self.cache.path, "diff-tree", *options, old, new)
+        except AgentError:
+            return None
+        return summarize_changes({path: (before, after) for before, after, path in _CHANGE.findall(listing)})
 
     def copy_checkout(self, commit: str | None) -> None:
         """Create a clone that only the worker can read, at a commit or else at the repository's ref."""
@@ -271,6 +264,49 @@ class GitRemote:
         self._refuse_shared_branch()
         self._push(commit, self.clone.branch, base=base, replaces=replaces, find_secret=find_secret)
         self.clone.mark_synced(commit)
+
+    def _create_clone(self, base: str | None, head_start: HeadStart | None, *, continues: bool, is_shared: bool) -> str:
+        git = self.git
+        with staging(self.clone.top) as directory:
+            with self.cache.locked():
+                start = base = self._choose_start(None if base == PLACEHOLDER_COMMIT else base)
+                if continues and self.has_branch():
+                    start = self._heads[self.clone.branch]
+                    base = self._find_fork_point(start, self.base_head() or base)
+                git.local(directory, "clone", "-qn", "--no-hardlinks", "--template=", str(self.cache.path), "tree")
+            tree = directory / "tree"
+            if base == PLACEHOLDER_COMMIT:
+                git.local(tree, "hash-object", "-w", "--stdin", "-t", "tree")
+                git.local(tree, "hash-object", "-w", "--stdin", "-t", "commit", stdin=PLACEHOLDER_TEXT)
+            git.local(tree, "remote", "set-url", "origin", git.repository.url)
+            git.local(tree, "config", "oah.branch", self.clone.branch)
+            git.local(tree, "update-ref", BASE_REF, base)
+            git.local(tree, "update-ref", UPSTREAM_REF, self.base_head() or base)
+            if head_start is None or not self._move_spare(head_start, tree, start):
+                git.local(tree, "checkout", "-q", "-B", self.clone.branch, start)
+            self._populate(tree, git.repository.url, _MAX_SUBMODULE_DEPTH)
+            if not is_shared:
+                outdate_files(tree / ".git/index")
+            self._hand_over(tree)
+        return base
+
+    def _move_spare(self, head_start: HeadStart, tree: Path, start: str) -> bool:
+        """Give a clone without files those of a spare, and move them to a commit. Return False if there is no spare.
+
+        Only git's index comes with the files, so the refs, objects and settings are those of any new clone.
+        """
+        files = tree.with_name("spare")
+        if not head_start.take_checkout(files, can_move=lambda commit: bool(self.compare_commits(commit, start))):
+            return False
+        try:
+            (files / ".git/index").rename(tree / ".git/index")
+            (tree / ".git").rename(files / ".git")
+            files.rename(tree)
+            self.git.local(tree, "checkout", "-q", "--force", "-B", self.clone.branch, start)
+        except (AgentError, OSError) as error:
+            head_start.report_failure(str(error))
+            raise _SpareFailed from error
+        return True
 
     def _default_branch(self) -> str:
         if "HEAD" not in self._symbolic_refs:
@@ -424,10 +460,7 @@ class GitRemote:
     def _hand_over(self, tree: Path) -> None:
         """Move a finished clone into place. Files that are already there are kept."""
         user, top = self.clone.user, self.clone.top
-        if user.uid is not None:
-            for directory, subdirectories, files in os.walk(tree, topdown=False):
-                for name in (*subdirectories, *files):
-                    user.give_link(os.path.join(directory, name))
+        user.give_tree(tree)
         if any(top.iterdir()):
             (tree / ".git").rename(top / ".git")
             self.clone.shell("g ls-files -dz | g checkout-index -z --stdin")
@@ -435,8 +468,6 @@ class GitRemote:
             tree.chmod(0o700)
             user.give(tree)
             tree.rename(top)
-        if user.uid is not None:  # The index also records each file's owner.
-            self.clone.refresh_index()
 
     @contextlib.contextmanager
     def _exchange(self) -> Iterator[Path]:

@@ -45,7 +45,7 @@ from oah.errors import AgentError, OahError, Unavailable
 from oah.files import locks
 from oah.files.atomic import write_atomic
 from oah.ports.blobs import Blobs
-from oah.ports.homes import FILES_MISSING, CheckoutSource, PreparedHome
+from oah.ports.homes import FILES_MISSING, CheckoutSource, CompareCommits, PreparedHome
 from oah.ports.telemetry import NullTelemetry, Telemetry
 
 log = logging.getLogger(__name__)
@@ -186,14 +186,16 @@ class DirectoryHomes:
             remove_git_locks(trees.paths[WORK])
         return recovered
 
-    def share_checkout(self, session: Session, rules: HomeRules, url: str) -> bool:
+    def share_checkout(
+        self, session: Session, rules: HomeRules, url: str, compare: CompareCommits | None = None
+    ) -> int | None:
         """See ports.homes.Homes."""
         trees = SessionTrees(self._directories, self._blobs, session, rules)
         if WORK not in trees.paths or trees.worktree is not None:
-            return False
-        top = trees.paths[WORK]
+            return None
+        top, tree_rules = trees.paths[WORK], trees.tree_rules(WORK)
         try:
-            return self._checkouts.share(top, trees.tree_rules(WORK), workspace_id=session.workspace_id, url=url)
+            return self._checkouts.share(top, tree_rules, workspace_id=session.workspace_id, url=url, compare=compare)
         except (*_FAILURES, TreeTooLarge) as error:
             self._telemetry.count("oah_checkout_share_failures_total")
             raise AgentError(str(error), code="home_unavailable") from error

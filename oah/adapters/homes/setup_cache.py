@@ -20,14 +20,15 @@ from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
-from oah.adapters.homes.layout import resolve_path, staging
+from oah.adapters.homes.layout import discard, resolve_path, staging
+from oah.adapters.homes.setup_entries import SetupEntry, list_entries
 from oah.adapters.homes.snapshots import overlay
-from oah.adapters.homes.snapshots.bases import BaseStore, offer_base
+from oah.adapters.homes.snapshots.bases import BaseStore, list_offers, offer_base
 from oah.adapters.homes.snapshots.format import HOME, WORK, Snapshot, SnapshotDamaged
 from oah.adapters.homes.snapshots.scan import TreeRules, TreeTooLarge
 from oah.adapters.homes.snapshots.store import PackStore, SnapshotStore
+from oah.adapters.homes.snapshots.stored_index import merge_index
 from oah.adapters.homes.workdir.agent_user import AgentUser
-from oah.core.model.artifact import home_archive_prefix
 from oah.core.model.repository import GitRepository
 from oah.core.model.session import Session, secret_names
 from oah.core.policy.repositories.environment import describe_setup_context
@@ -37,6 +38,7 @@ from oah.errors import AgentError, Unavailable
 from oah.ports.blobs import Blobs
 from oah.ports.homes import PreparedHome
 from oah.ports.repositories import Clone, CloneState, SetupTools
+from oah.ports.spares import HeadStart
 
 _FORMAT = 1
 _SHARED_FORMAT = 2
@@ -79,6 +81,7 @@ class BlobSetupCaches:
         proxy_url: str | None,
         *,
         shares: bool = False,
+        head_start: HeadStart | None = None,
     ) -> BlobSetupCache | None:
         """Return the cache if the repository names the setup's inputs."""
         if not (self.limit and repository.setup_inputs):
@@ -93,6 +96,7 @@ class BlobSetupCaches:
             hosts=hosts,
             proxy_url=proxy_url,
             shares=shares,
+            head_start=head_start,
         )
 
 
@@ -109,6 +113,7 @@ class BlobSetupCache:
     hosts: Sequence[str] | None
     proxy_url: str | None
     shares: bool
+    head_start: HeadStart | None
 
     def run(self, setup: Callable[[], tuple[bool, str]], *, base: str, may_save: bool) -> tuple[bool, str]:
         """Restore a setup's result, or else run the setup and save its result. A fault of the cache is a warning."""
@@ -118,9 +123,13 @@ class BlobSetupCache:
             if not (inputs := self.clone.list_tracked(patterns)):
                 raise FileNotFoundError(f"no file matches {', '.join(patterns)} from the top of the repository")
             key = self._build_key(base)
-            before = self._read_state() if may_save else None
             if self._restore(key):
                 return True, "restored from the cache"
+        if self.head_start is not None:
+            self.head_start.close()  # The setup must not find another setup's result.
+        if key and may_save:
+            with self._warning("the setup's result was not cached"):
+                before = self._read_state()
         passed, output = setup()
         if passed and before is not None:
             with self._warning("the setup's result was not cached"):
@@ -174,33 +183,46 @@ class BlobSetupCache:
 
     def _restore(self, key: str) -> bool:
         """Restore the key's cache entry, and return whether it has one. A failure leaves all files as they were."""
-        entry = policy.choose_entry(
-            (entry for entry, name in self._list_blobs(key) if name == policy.RECORD), now=time.time()
-        )
-        if entry is None:
+        name = policy.choose_entry(list_entries(self.host.blobs, key), now=time.time())
+        if name is None:
             return False
-        store, user = SnapshotStore(self.host.blobs, entry), self.host.user
-        try:
-            record = json.loads(store.read_pack(policy.RECORD))
-            moves = dict(zip(record["paths"], self._paths, strict=True))
-        except (ValueError, KeyError, TypeError) as error:
-            raise SnapshotDamaged(f"the record of {entry} is not valid") from error
-        encoded = {os.fsencode(old): os.fsencode(new) for old, new in moves.items()}
-        snapshot = Snapshot.decode(record["snapshot"].encode())
+        entry = SetupEntry.read(self.host.blobs, name)
+        if len(entry.paths) != len(self._paths):
+            raise SnapshotDamaged(f"the record of {name} is not valid")
+        moves = dict(zip(entry.paths, self._paths, strict=True))
         with contextlib.ExitStack() as stack:
-            renames: list[tuple[Path, Path]] = []
-            for name, tree in snapshot.trees.items():
-                scratch = stack.enter_context(staging(self._roots[name]))
-                root = overlay.unpack(store, tree, scratch, user)
-                overlay.relocate(root, record["mentions"][name], encoded, user)
-                for source, target in overlay.plan_moves(root, self._roots[name], record["replaced"][name]):
-                    if os.path.lexists(target):
-                        renames.append((target, scratch / f"replaced-{len(renames)}"))
-                    renames.append((source, target))
+            scratch = {tree: stack.enter_context(staging(self._roots[tree])) / "setup" for tree in entry.snapshot.trees}
+            self._unpack(name, entry, scratch)
+            renames = [each for tree in scratch for each in self._plan_renames(entry, tree, scratch[tree], moves)]
             self.tools.raise_if_stopped()
-            self._apply(renames, {name: _relocate(values, moves) for name, values in record["config"].items()})
-        self._offer(snapshot)
+            self._apply(renames, {setting: _relocate(values, moves) for setting, values in entry.config.items()})
+            self._offer(entry.snapshot)
+            for tree, directory in scratch.items():
+                if entry.snapshot.trees[tree].has_base and (offers := list_offers(self._roots[tree])):
+                    merge_index(overlay.locate_root(directory), self._roots[tree], offers[0].checkout_ns)
         return True
+
+    def _unpack(self, name: str, entry: SetupEntry, scratch: Mapping[str, Path]) -> None:
+        """Take the entry's trees if they were unpacked in advance, or else unpack them now."""
+        if self.head_start is not None and self.head_start.take_setup(name, scratch, self.tools.raise_if_stopped):
+            return
+        for directory in scratch.values():
+            discard(directory)
+        entry.unpack(scratch, self.host.user, self.tools.raise_if_stopped)
+
+    def _plan_renames(
+        self, entry: SetupEntry, tree: str, scratch: Path, moves: Mapping[str, str]
+    ) -> list[tuple[Path, Path]]:
+        """Give an unpacked tree this session's paths, and return the renames that put it into place."""
+        root = overlay.locate_root(scratch)
+        encoded = {os.fsencode(old): os.fsencode(new) for old, new in moves.items()}
+        overlay.relocate(root, entry.mentions[tree], encoded, self.host.user)
+        renames: list[tuple[Path, Path]] = []
+        for source, target in overlay.plan_moves(root, self._roots[tree], entry.replaced[tree]):
+            if os.path.lexists(target):
+                renames.append((target, scratch / f"replaced-{len(renames)}"))
+            renames.append((source, target))
+        return renames
 
     def _offer(self, snapshot: Snapshot) -> None:
         for name, tree in snapshot.trees.items():
@@ -267,12 +289,6 @@ class BlobSetupCache:
             raise
         store.write(policy.RECORD, json.dumps({**record, "snapshot": snapshot.encode().decode()}).encode())
         self._offer(snapshot)
-
-    def _list_blobs(self, directory: str) -> list[tuple[str, str]]:
-        """List the blobs below a directory, each as the path of its cache entry and its name within that entry."""
-        prefix = home_archive_prefix(directory)
-        paths = (f"{directory}/{key.removeprefix(prefix)}".rpartition("/") for key in self.host.blobs.keys(prefix))
-        return [(entry, name) for entry, _, name in paths]
 
 
 def _relocate(values: Sequence[str], moves: Mapping[str, str]) -> Sequence[str]:

@@ -1,4 +1,7 @@
-"""Store a new clone in its repository's base, before any setup or agent has run in it."""
+"""Store a new clone in its repository's base, before any setup or agent has run in it.
+
+Git says which files differ from those of a stored checkout, so only these are read.
+"""
 
 from __future__ import annotations
 
@@ -8,20 +11,50 @@ import re
 import stat
 import threading
 from collections.abc import Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from oah.adapters.homes.snapshots.bases import BaseStore, offer_base
-from oah.adapters.homes.snapshots.format import Chunk, Node, Tree
-from oah.adapters.homes.snapshots.index import IndexWriter, index_path
-from oah.adapters.homes.snapshots.scan import TreeRules, walk
-from oah.adapters.homes.snapshots.writer import measure_tree, save_tree
+from oah.adapters.homes.snapshots.format import BaseDamaged, Chunk, Node, Tree
+from oah.adapters.homes.snapshots.index import NO_SIGNATURE, IndexPart, IndexWriter, index_path, read_parts
+from oah.adapters.homes.snapshots.scan import Entry, TreeRules, walk
+from oah.adapters.homes.snapshots.stored_index import Signer, read_unsigned_parts, write_index
+from oah.adapters.homes.snapshots.writer import save_tree, weigh
 from oah.core.policy.storage import bases as policy
+from oah.core.policy.storage.checkout_changes import is_in_git
 from oah.ports.blobs import Blobs
+from oah.ports.homes import CompareCommits
+from oah.ports.spares import Proceed
 
 _SHARED_IN_GIT = ("objects", "lfs", "modules", "packed-refs")
 _GIT_PACK = re.compile(r"\.git/objects/pack/(pack-\w+\.(?:pack|idx))")
 _PRIVATE_IN_SUBMODULES = ("~/.git/modules/*/index", "~/.git/modules/*/logs")
+_MAX_UNMATCHED_BYTES = 512 * 1024
+"""With more new content than this, it is worth searching the base's other checkouts for it."""
+
+
+@dataclass(frozen=True, slots=True)
+class StoredCheckout:
+    """A checkout of a known commit. Methods raise SnapshotDamaged, OSError or Unavailable."""
+
+    base: BaseStore
+    tree: Tree
+    commit: str
+
+    def copy_history(self, into: Path) -> str:
+        """Write the checkout's git packs to a directory, and return its packed refs."""
+        return _copy_history(self.base, self.tree, into)
+
+    def index_copy(self, top: Path, proceed: Proceed) -> None:
+        """Index git's new checkout of the same commit, so that `SharedCheckouts.share` has little left to do."""
+        signer = Signer(
+            directory=top, has_stored_content=lambda _: True, checkout_ns=_unify_timestamps(top, list(walk(top)))
+        )
+        parts = []
+        for part in read_unsigned_parts(self.base, list(self.tree.manifest)):
+            proceed()
+            parts.append(signer.sign(part))
+        write_index(top, parts)
 
 
 class SharedCheckouts:
@@ -34,26 +67,33 @@ class SharedCheckouts:
         self._blobs = blobs
         self._locks: dict[str, threading.Lock] = {}
 
-    def share(self, top: Path, rules: TreeRules, *, workspace_id: str, url: str) -> bool:
-        """Upload the content that the base lacks. Return False if the clone is too large for a snapshot.
+    def share(
+        self, top: Path, rules: TreeRules, *, workspace_id: str, url: str, compare: CompareCommits | None
+    ) -> int | None:
+        """Upload the content that the base lacks, and return the one timestamp that the files now have.
 
-        This changes the files' timestamps. Raises the errors of `save_tree`.
+        Returns None if the clone is too large for a snapshot. Raises the errors of `save_tree`.
         """
         rules = select_shared_files(top, rules)
-        if measure_tree(top, rules) > rules.limit:
-            return False
-        checkout_ns = _unify_timestamps(top, rules)
+        entries = [entry for entry in walk(top, names=rules.exclude, paths=set(rules.ignore)) if not entry.skipped]
+        if sum(map(weigh, entries)) > rules.limit:
+            return None
+        checkout = Tree(str(top), {}, [], [], [], _unify_timestamps(top, entries), _read_head(top))
         subject = policy.name_subject(workspace_id, url)
-        index_path(top).unlink(missing_ok=True)
-        with self._locks.setdefault(subject, threading.Lock()), contextlib.closing(IndexWriter(top)) as index:
+        with self._locks.setdefault(subject, threading.Lock()):
             base, earlier = self._open_base(subject)
-            previous = replace(_merge(earlier), checkout_ns=checkout_ns, commit=_read_head(top))
-            tree = save_tree(base, top, rules, previous=previous, generation=1, index=index)
-            if all(tree.manifest != each.manifest for each in earlier):
-                base.add_checkout(tree)
-            index.commit()
+            parts = _match_stored(base, earlier, checkout, entries, compare)
+            index_path(top).unlink(missing_ok=True)
+            if parts:
+                write_index(top, parts)
+            previous = replace(_merge(earlier), checkout_ns=checkout.checkout_ns, commit=checkout.commit)
+            with contextlib.closing(IndexWriter(top)) as index:
+                tree = save_tree(base, top, rules, previous=previous, generation=1, index=index)
+                if all((tree.manifest, tree.commit) != (each.manifest, each.commit) for each in earlier):
+                    base.add_checkout(tree)
+                index.commit()
         offer_base(top, tree)
-        return True
+        return checkout.checkout_ns
 
     def _open_base(self, subject: str) -> tuple[BaseStore, list[Tree]]:
         """Return the base to add to, with its checkouts. Listing those may retire a base."""
@@ -63,22 +103,59 @@ class SharedCheckouts:
                 return base, checkouts
         return BaseStore.create(self._blobs, subject, policy.CHECKOUT_LIFETIME), []
 
+    def list_stored(self, *, workspace_id: str, url: str) -> list[StoredCheckout]:
+        """Return a repository's recent checkouts, newest first. Those of release 0.5.0 name no commit."""
+        base = BaseStore.find(self._blobs, policy.name_subject(workspace_id, url))
+        if base is None:
+            return []
+        return [StoredCheckout(base, tree, tree.commit) for tree in base.list_checkouts() if tree.commit]
+
     def copy_history(self, into: Path, *, workspace_id: str, url: str) -> str:
         """Write the git packs of the newest checkout to a directory, and return its packed refs."""
         base = BaseStore.find(self._blobs, policy.name_subject(workspace_id, url))
         if base is None or not (checkouts := base.list_checkouts()):
             return ""
-        refs = b""
-        for node in map(Node.decode, base.read_manifest(checkouts[0])):
-            if node.path == ".git/packed-refs":
-                refs = b"".join(base.read_chunks(node.chunks))
-            elif pack := _GIT_PACK.fullmatch(node.path):
-                draft = into / "tmp_seed"
-                with draft.open("wb") as file:
-                    file.writelines(base.read_chunks(node.chunks))
-                draft.chmod(stat.S_IMODE(node.mode))
-                draft.rename(into / pack[1])
-        return os.fsdecode(refs)
+        return _copy_history(base, checkouts[0], into)
+
+
+def _copy_history(base: BaseStore, checkout: Tree, into: Path) -> str:
+    refs = b""
+    for node in map(Node.decode, base.read_manifest(checkout)):
+        if node.path == ".git/packed-refs":
+            refs = b"".join(base.read_chunks(node.chunks))
+        elif pack := _GIT_PACK.fullmatch(node.path):
+            draft = into / "tmp_seed"
+            with draft.open("wb") as file:
+                file.writelines(base.read_chunks(node.chunks))
+            draft.chmod(stat.S_IMODE(node.mode))
+            draft.rename(into / pack[1])
+    return os.fsdecode(refs)
+
+
+def _match_stored(
+    base: BaseStore, earlier: Sequence[Tree], checkout: Tree, entries: Sequence[Entry], compare: CompareCommits | None
+) -> list[IndexPart]:
+    """Return an index from the stored checkout of the same commit, or else the newest. Without one, all is read."""
+    candidates = [tree for tree in earlier if tree.commit]
+    if compare is None or checkout.commit is None or not candidates:
+        return []
+    nearest = next((tree for tree in candidates if tree.commit == checkout.commit), candidates[0])
+    if (changes := compare(nearest.commit or "", checkout.commit)) is None:
+        return []
+    top = Path(checkout.path)
+    signer = Signer(directory=top, has_stored_content=changes.keeps, checkout_ns=checkout.checkout_ns)
+    of_spare = (part for part in read_parts(index_path(top)).values() if part.signature != NO_SIGNATURE)
+    parts = {part.reference: part for part in of_spare if part.reference in nearest.manifest}
+    try:
+        missing = [reference for reference in _merge([nearest]).manifest if reference not in parts]
+        parts |= {part.reference: signer.sign(part) for part in read_unsigned_parts(base, missing)}
+        changed = (entry for entry in entries if is_in_git(entry.path) or not changes.keeps(entry.path))
+        if sum(weigh(entry) for entry in changed if entry.path not in signer.signed) > _MAX_UNMATCHED_BYTES:
+            others = [reference for reference in _merge(earlier).manifest if reference not in parts]
+            parts |= {part.reference: part for part in read_unsigned_parts(base, others)}
+    except BaseDamaged:
+        return []
+    return list(parts.values())
 
 
 def select_shared_files(top: Path, rules: TreeRules) -> TreeRules:
@@ -96,12 +173,16 @@ def _read_head(top: Path) -> str | None:
         return None
 
 
-def _unify_timestamps(top: Path, rules: TreeRules) -> int:
-    """Give all files the time at which the checkout ended, and return it. Equal clones then have equal manifests."""
-    checkout_ns = (top / ".git/HEAD").stat().st_mtime_ns
-    for entry in walk(top, names=rules.exclude, paths=rules.ignore):
-        if stat.S_ISREG(entry.status.st_mode) and not entry.skipped:
-            os.utime(entry.name, ns=(checkout_ns, checkout_ns), dir_fd=entry.parent, follow_symlinks=False)
+def _unify_timestamps(top: Path, entries: Sequence[Entry]) -> int:
+    """Give all files the time at which the checkout began, and return it. Equal clones then have equal manifests.
+
+    Most files of a spare already have that time, so git's index stays valid for them.
+    """
+    times = {entry.path: entry.status.st_mtime_ns for entry in entries if stat.S_ISREG(entry.status.st_mode)}
+    checkout_ns = min((at for path, at in times.items() if not is_in_git(path)), default=top.stat().st_mtime_ns)
+    for path, at in times.items():
+        if at != checkout_ns:
+            os.utime(f"{top}/{path}", ns=(checkout_ns, checkout_ns), follow_symlinks=False)
     return checkout_ns
 
 

@@ -333,6 +333,12 @@ _WORKERS = (
     counter("oah_repository_mirror_failures_total", "Granted or team repositories that a run could not update"),
     counter("oah_checkout_share_failures_total", "New clones that could not be stored in a shared base"),
     counter(
+        "oah_spare_claims_total",
+        "New sessions with a repository, by their use of a spare directory",
+        outcome=of("used", "checkout_only", "missing", "outdated", "failed"),
+    ),
+    counter("oah_spare_builds_total", "Builds of spare directories", outcome=of("built", "no_space", "failed")),
+    counter(
         "oah_damaged_base_restores_total",
         "Restores that found a shared base damaged",
         outcome=of("rebuilt", "waiting"),
@@ -563,6 +569,18 @@ _AGENT_WORK = (
         "Time that an attempt spends in each phase, without waits for an answer",
         (0.1, 0.5, 1, 2.5, 5, 15, 60, 300, 1800),
         phase=of("access", "files", "checkout", "setup", "agent", "turn", "check", "describe", "publish", "save"),
+    ),
+    histogram(
+        "oah_run_startup_seconds",
+        "Time from a run's submit, or from its due time, until its started agent gets the first prompt or command",
+        (0.05, 0.1, 0.25, 0.5, 1, 2, 3, 5, 7.5, 10, 15, 20, 30, 60, 120, 300, 1800),
+        session=of("new", "continued"),
+    ),
+    counter(
+        "oah_run_startup_phase_seconds_total",
+        "The time in oah_run_startup_seconds, by phase",
+        session=of("new", "continued"),
+        phase=of("queue", "access", "files", "checkout", "setup", "agent"),
     ),
     gauge("oah_sleeping_runs", "Runs that wait for an answer without an agent process (leader)"),
     gauge(

@@ -17,10 +17,14 @@ from oah.core.model.ids import SessionId, WorkspaceId
 from oah.core.model.report import DiffSummary, report_from_dict
 from oah.core.model.repository import Checkout, FileCopy, decode_repository, encode_repository, from_stored
 from oah.core.policy.repositories.definitions import follow
+from oah.core.policy.storage.spares import SpareKey
 from oah.errors import NotFound
 from oah.ports.store.types import RunFence
 
 _SESSIONS_PER_TRANSACTION = 100
+_SEARCHED_SESSIONS = 5_000
+"""Bounds the search for a pool's sessions, because no index has the pool."""
+_SERVED_SESSIONS = 100
 
 
 class GitDefinitionRepository(Repository):
@@ -105,6 +109,24 @@ class GitDefinitionRepository(Repository):
                 query.order_by(sessions.c.created_at.desc(), sessions.c.id.desc()).limit(1)
             ).first()
         return None if row is None else (SessionId(row.id), from_stored(FileCopy, row.checkout["environment"]))
+
+    def list_served(self, pool: str) -> list[SpareKey]:
+        """Return the repository of each of a pool's recent sessions that has checked one out, newest first."""
+        recent = select(sessions.c.id).order_by(sessions.c.id.desc()).limit(_SEARCHED_SESSIONS)
+        query = select(sessions.c.workspace_id, sessions.c.options).where(
+            sessions.c.id.in_(recent),
+            sessions.c.pool == pool,
+            sessions.c.checkout["base_commit"].as_string().is_not(None),
+        )
+        with self._database.read() as connection:
+            rows = connection.execute(query.order_by(sessions.c.id.desc()).limit(_SERVED_SESSIONS)).all()
+        served = []
+        for workspace_id, options in rows:
+            stored = options.get("repository") if isinstance(options, dict) else None
+            if isinstance(stored, dict) and "url" in stored:
+                fields = decode_repository(stored)
+                served.append(SpareKey(workspace_id, fields["url"], fields.get("name")))
+        return served
 
     def last_session_diff(self, session_id: SessionId) -> DiffSummary | None:
         """Return the whole change as the latest run captured it."""

@@ -8,6 +8,7 @@ from typing import Any, Protocol
 from oah.core.model.ids import SessionId, WorkspaceId
 from oah.core.model.report import DiffSummary
 from oah.core.model.repository import Checkout, FileCopy
+from oah.core.policy.storage.spares import SpareKey
 from oah.ports.store.types import RunFence
 
 
@@ -28,6 +29,9 @@ class RepositoryStore(Protocol):
 
     def find_environment_file(self, workspace_id: WorkspaceId, name: str) -> tuple[SessionId, FileCopy] | None:
         """Return a stored repository's newest session that has looked for its file, with the result."""
+
+    def list_served(self, pool: str) -> list[SpareKey]:
+        """Return the repository of each of a pool's recent sessions that has checked one out, newest first."""
 
     def last_session_diff(self, session_id: SessionId) -> DiffSummary | None:
         """Return the whole change as the latest run captured it."""

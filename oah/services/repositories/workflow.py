@@ -25,7 +25,7 @@ from oah.core.policy.repositories.branches import Proceed, find_rejected, list_n
 from oah.core.policy.repositories.change_texts import Text, enclose
 from oah.core.policy.repositories.environment import describe_setup_context
 from oah.errors import AgentError
-from oah.ports.repositories import Clone, Forge, PullRequest, Remote, SessionShell, SetupCache
+from oah.ports.repositories import Clone, Forge, NewClone, PullRequest, Remote, SessionShell, SetupCache
 from oah.services.repositories.attempt import AttemptTools, CheckoutRecord, read_token, retry
 from oah.services.repositories.branch_sync import BranchSync
 from oah.services.repositories.descriptions import Descriptions, PublishRequest
@@ -110,6 +110,7 @@ class RepositoryWorkflow:
         may_resume: bool,
         mid_turn: bool,
         complete_files: Callable[[], None],
+        new: NewClone | None = None,
     ) -> tuple[FinishedTurn, str] | None:
         """Create the clone if it is missing, or else follow the server.
 
@@ -126,7 +127,7 @@ class RepositoryWorkflow:
         self._has_begun_turn = mid_turn or finished is not None
         self._follow_check()
         if not self._clone.exists():
-            self._create_clone()
+            self._create_clone(new)
             self._read_environment()
             complete_files()
         else:
@@ -353,10 +354,10 @@ class RepositoryWorkflow:
                 self._record.warn(f"the run started without the current environment file: {error.message}")
         self._apply_environment()
 
-    def _create_clone(self) -> None:
+    def _create_clone(self, new: NewClone | None) -> None:
         base, is_new = self._state.base_commit or None, not self._state.pushes
         with self._tools.step("checkout", self.repository.url) as data:
-            data["output"] = self._retry(lambda: self._remote.check_out(base, continues=is_new))
+            data["output"] = self._retry(lambda: self._remote.check_out(base, continues=is_new, new=new))
             self._update(base_commit=data["output"])
             if base and base not in (data["output"], PLACEHOLDER_COMMIT) and not self._clone.contains(base, base):
                 self._record.warn(policy.describe_new_base(base, data["output"]))

@@ -139,6 +139,8 @@ class DiskGuard:
             self._first_sizes = {}
             self._measure_below = math.inf
             return _IDLE_INTERVAL if supply is None or supply.free > 8 * supply.reserve else None
+        if self._context.spares is not None and self._context.spares.release_space(force=True):
+            return None
         if supply.free < _FULL_DISK_BYTES:
             warn_active_runs(self._context, container_limits.DISK_FULL_WARNING)
         if supply.free < self._measure_below:  # Measuring reads every directory, so it waits for further growth.

@@ -16,6 +16,7 @@ from oah.core.policy.fleet.pressure import Resource
 from oah.errors import NotFound, Unavailable
 from oah.ports.clock import Clock
 from oah.ports.homes import Homes
+from oah.ports.spares import Spares
 from oah.ports.store.protocol import Store
 from oah.ports.telemetry import Telemetry
 from oah.worker.context import WorkerContext
@@ -38,13 +39,15 @@ class DiskEviction:
     homes: Homes
     rules: Callable[[str], HomeRules | None]
     needs_space: Callable[[], bool]
+    spares: Spares
     clock: Clock
     telemetry: Telemetry
     _lock: threading.Lock = field(default_factory=threading.Lock)
     _retry_at: dict[SessionId, float] = field(default_factory=dict)
 
     def __call__(self) -> bool:
-        """Evict until the disk has enough space, and return whether it has."""
+        """Evict until the disk has enough space, and return whether it has. Spare directories go first."""
+        self.spares.release_space()
         if not self.needs_space():
             return True
         with self._lock:

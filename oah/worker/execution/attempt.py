@@ -118,7 +118,7 @@ class Attempt:
         self._report = AttemptReport(services.reporter, control.assignment)
         self._inbox = Inbox(services.messages, control.assignment, takes_messages=profile.takes_messages)
         self._agent = AttemptAgent(services.launcher, control.assignment, profile, warn=self._report.warn)
-        self._timer = PhaseTimer(services.clock, services.telemetry)
+        self._timer = PhaseTimer(control.assignment, services.clock, services.telemetry)
         # The exit needs the results of the phases that were reached.
         self._files: AttemptFiles | None = None
         self._repository: AttemptRepository | None = None
@@ -172,6 +172,7 @@ class Attempt:
 
     def _admit(self) -> None:
         """Run the `before_run` hooks, and take the session's warm agent. End an attempt that should not start."""
+        self._services.repositories.admit(self._assignment.started.session)
         passed_limit = find_passed_limit(self._assignment.started.run)
         if passed_limit is None and self._profile.hooks and self._has_lease():
             self._services.hooks.before_run(self._assignment, stop=self._control.is_interrupted)
@@ -349,6 +350,8 @@ class Attempt:
     def _take_turn(self, turn: Turn) -> MayWait[TurnResult]:
         """Run one turn to its end, through all of its questions. Checkpoints are taken meanwhile."""
         self._timer.enter("describe" if isinstance(turn, Describe) else "turn")
+        if self._profile.home is not None:
+            self._timer.export_startup()
         self._assignment.turn = turn
         checkpoints = self._start_checkpoints()
         try:

@@ -10,6 +10,7 @@ from oah.core.model.ids import SessionId
 from oah.runtime.exec_records import ExecRecords
 from oah.worker.capacity.container_guard import ContainerGuard
 from oah.worker.capacity.disk_eviction import must_free_directories
+from oah.worker.capacity.spare_keeper import SpareKeeper
 from oah.worker.context import WorkerContext
 from oah.worker.dispatch.settler import Settler
 from oah.worker.execution.access import SessionAccess
@@ -46,6 +47,7 @@ class AttemptExecutor:
         providers: ProviderAccess,
         hooks: HookRunner,
         guard: ContainerGuard | None,
+        spares: SpareKeeper | None,
         on_unsaved: Callable[[SessionId], None],
         cordon: Callable[[str], None],
         draining: Callable[[], bool],
@@ -89,6 +91,7 @@ class AttemptExecutor:
             ),
             repositories=Repositories(
                 adapters=context.repositories,
+                spares=spares,
                 launcher=launcher,
                 telemetry=context.telemetry,
             ),

@@ -11,6 +11,7 @@ from functools import cached_property, partial
 
 from oah.core.model.repository import FinishedTurn, GitRepository
 from oah.core.model.result_source import ResultSource
+from oah.core.model.session import Session
 from oah.core.model.turn import Continue, Describe, Prompt
 from oah.core.model.watch import RUN_METADATA_KEY, read_issue_number
 from oah.core.options import PublishOptions
@@ -21,13 +22,14 @@ from oah.core.policy.runs.continuation import has_begun_turn
 from oah.core.policy.runs.sleep import find_answer
 from oah.errors import AgentError, LeaseError, OahError
 from oah.ports.agent import TurnResult, TurnStatus
-from oah.ports.homes import CheckoutSource
-from oah.ports.repositories import Clone, SetupCache
+from oah.ports.homes import CheckoutSource, CompareCommits
+from oah.ports.repositories import Clone, NewClone, Remote, SetupCache
 from oah.ports.telemetry import Telemetry
 from oah.services.repositories.continuation import resolve_pull_request
 from oah.services.repositories.definitions import read_grants, read_repository
 from oah.services.repositories.descriptions import PublishRequest
 from oah.services.repositories.workflow import RepositoryWorkflow
+from oah.worker.capacity.spare_keeper import SpareKeeper
 from oah.worker.context import ProfileRules, RepositoryAdapters
 from oah.worker.execution.agent_launcher import AgentLauncher, AttemptAgent, ProjectLaunch
 from oah.worker.execution.checkout_source import AttemptCheckoutSource
@@ -45,16 +47,31 @@ _MIN_TIME_TO_DESCRIBE = timedelta(seconds=30)
 _MAX_TIME_TO_DESCRIBE = timedelta(minutes=3)
 
 
+@dataclass(frozen=True, slots=True)
+class FirstStart:
+    """The stored results that a new session can use, because no program has run in its directories."""
+
+    clone: NewClone
+    open_cache: Callable[[GitRepository], SetupCache | None]
+    compare_commits: CompareCommits
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Repositories:
     """Connects attempts to the repository workflow."""
 
     adapters: RepositoryAdapters | None
+    spares: SpareKeeper | None
     launcher: AgentLauncher
     telemetry: Telemetry
 
     def __post_init__(self) -> None:
         self.telemetry.count(MIRROR_FAILURES, 0)  # lets increase() see the first failure
+
+    def admit(self, session: Session) -> None:
+        """Delete the files that a single-use worker has prepared for other sessions. Raises AgentError."""
+        if self.spares is not None:
+            self.spares.admit(session)
 
     def open_source(self, control: AttemptControl) -> CheckoutSource | None:
         """Return the source that replaces a damaged base of the session's repository. Nothing is contacted yet."""
@@ -105,23 +122,11 @@ class Repositories:
         shell, mirrors = adapters.checkouts.open_support(session, files.home, tools)
         if (files.home.restored or files.home.cwd_is_older) and clone.exists():
             clone.refresh_index()
-        open_cache = None
-        shares = False
+        start = None
         if is_new and not clone.exists():
-            shares = clone.is_vacant() and control.store.retention.shares_bases()
-            networks = access.networks
-            hosts = None if networks is None else networks.setup_hosts
-            proxy_url = access.env.get(PROXY_URL_VARIABLE) if networks is None else networks.setup.proxy.url
-            open_cache = partial(
-                adapters.setups.open,
-                session,
-                files.home,
-                clone=clone,
-                tools=tools,
-                hosts=hosts,
-                proxy_url=proxy_url,
-                shares=shares,
-            )
+            start = self._plan_start(session, repository, tools, clone=clone, remote=remote)
+        if self.spares is not None and (start is None or start.clone.head_start is None):
+            self.spares.require_gone()
         workflow = RepositoryWorkflow(
             session,
             run.id,
@@ -138,7 +143,30 @@ class Repositories:
         project = AttemptProject(
             grants, mirrors=mirrors, shell=shell, tools=tools, profile=profile, telemetry=self.telemetry
         )
-        return AttemptRepository(workflow, clone, open_cache, project, tools, profile, shares_checkout=shares)
+        return AttemptRepository(workflow, clone, start, project, tools, profile)
+
+    def _plan_start(
+        self, session: Session, repository: GitRepository, tools: RepositoryTools, *, clone: Clone, remote: Remote
+    ) -> FirstStart:
+        access, home = tools.access, tools.files.home
+        is_vacant = clone.is_vacant()
+        shares = is_vacant and tools.control.store.retention.shares_bases()
+        head_start = None
+        if self.spares is not None and is_vacant:
+            head_start = self.spares.open(session, repository, home, shares=shares)
+        networks = access.networks
+        open_cache = partial(
+            tools.adapters.setups.open,
+            session,
+            home,
+            clone=clone,
+            tools=tools,
+            hosts=None if networks is None else networks.setup_hosts,
+            proxy_url=access.env.get(PROXY_URL_VARIABLE) if networks is None else networks.setup.proxy.url,
+            shares=shares,
+            head_start=head_start,
+        )
+        return FirstStart(NewClone(head_start=head_start, is_shared=shares), open_cache, remote.compare_commits)
 
 
 class AttemptRepository:
@@ -151,17 +179,14 @@ class AttemptRepository:
         self,
         workflow: RepositoryWorkflow,
         clone: Clone,
-        open_cache: Callable[[GitRepository], SetupCache | None] | None,
+        start: FirstStart | None,
         project: AttemptProject,
         tools: RepositoryTools,
         profile: ProfileRules,
-        *,
-        shares_checkout: bool,
     ) -> None:
-        self._shares_checkout = shares_checkout
         self.workflow = workflow
         self._clone = clone
-        self._open_cache = open_cache
+        self._start = start
         self._project = project
         self._tools = tools
         self._files = tools.files
@@ -193,16 +218,23 @@ class AttemptRepository:
 
     def check_out(self) -> TurnResult | None:
         """Clone or update the repository. Return the result of the turn if an earlier attempt has finished it."""
-        finished = self.workflow.check_out(
-            omitted=self._files.home.omitted,
-            requeues=self._requeues,
-            # Writing an upload again would undo the finished turn's edits of that file.
-            may_resume=not self._lacks_uploads(),
-            mid_turn=self._is_mid_turn(),
-            complete_files=self._complete_files,
-        )
-        if self._shares_checkout and self._files.share_checkout(self.workflow.repository.url):
-            self._clone.refresh_index()
+        start = self._start
+        try:
+            finished = self.workflow.check_out(
+                omitted=self._files.home.omitted,
+                requeues=self._requeues,
+                # Writing an upload again would undo the finished turn's edits of that file.
+                may_resume=not self._lacks_uploads(),
+                mid_turn=self._is_mid_turn(),
+                complete_files=self._complete_files,
+                new=None if start is None else start.clone,
+            )
+            if start is not None and start.clone.is_shared:
+                checkout_ns = self._files.share_checkout(self.workflow.repository.url, start.compare_commits)
+                self._clone.finish_sharing(checkout_ns)
+        except BaseException:
+            self._end_head_start()
+            raise
         if finished is None:
             return None
         turn, reply = finished
@@ -219,12 +251,21 @@ class AttemptRepository:
 
     def set_up(self) -> None:
         """Run the setup if it is needed, or restore its result from the cache."""
-        cache = None if self._open_cache is None else self._open_cache(self.workflow.repository)
-        self.workflow.set_up(cache, lost_directories=self._lacks_directories)
+        try:
+            cache = None if self._start is None else self._start.open_cache(self.workflow.repository)
+            if cache is None:
+                self._end_head_start()
+            self.workflow.set_up(cache, lost_directories=self._lacks_directories)
+        finally:
+            self._end_head_start()
 
     def plan_launch(self) -> ProjectLaunch:
         """Return the instructions and variables for the agent's next start."""
         return self._project.plan_launch(self.workflow)
+
+    def _end_head_start(self) -> None:
+        if self._start is not None and self._start.clone.head_start is not None:
+            self._start.clone.head_start.close()
 
     def _complete_files(self) -> None:
         """Copy the other repositories, and run the setup that replaces a damaged base if the files await one."""

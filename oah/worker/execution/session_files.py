@@ -19,7 +19,7 @@ from oah.core.policy.runs.continuation import TRANSCRIPT_LAG, turn_key
 from oah.errors import AgentError, OahError
 from oah.ports.agent import AgentKind
 from oah.ports.clock import Clock
-from oah.ports.homes import FILES_MISSING, CheckoutSource, Homes, PreparedHome
+from oah.ports.homes import FILES_MISSING, CheckoutSource, CompareCommits, Homes, PreparedHome
 from oah.ports.store.protocol import RunFence
 from oah.ports.store.resume_state import ConversationStore
 from oah.ports.telemetry import Telemetry
@@ -141,13 +141,13 @@ class AttemptFiles:
             waiting_store.record_files(self._fence, home.state, home.warnings)
         self.home = home
 
-    def share_checkout(self, url: str) -> bool:
-        """Store a new clone once for the workspace. Return whether its files' timestamps may have changed."""
+    def share_checkout(self, url: str, compare: CompareCommits) -> int | None:
+        """Store a new clone once for the workspace. Return its files' timestamp, or None if it was not stored."""
         try:
-            return self._homes.share_checkout(self.session, self._rules, url)
+            return self._homes.share_checkout(self.session, self._rules, url, compare)
         except AgentError as error:
             self._report.warn(f"the session stores its own copy of the repository: {error.message}")
-            return True
+            return None
 
     def copy_history(self, url: str, into: Path) -> str:
         """Write the git packs that the workspace has stored of a repository, and return their refs."""

@@ -82,6 +82,8 @@ class Assignment:
     """The agent, from its start on, except while it waits for an answer."""
     turn: Turn | None = None
     """The latest turn."""
+    phase: str = ""
+    """The name under which `PhaseTimer` counts the attempt's current work."""
     suspended: SuspendedTurn | None = None
     meter: AttemptMeter | None = None
     saved_at: float | None = None

@@ -78,11 +78,15 @@ def offer_base(directory: Path, tree: Tree) -> None:
         file.write(f"{json.dumps(asdict(tree))}\n")
 
 
-def claim_bases(store: SnapshotStore, directory: Path) -> list[Tree]:
-    """Pin the trees that were offered for a directory, and return those that are safe to use. Raises Unavailable."""
+def list_offers(directory: Path) -> list[Tree]:
+    """Return the trees that were offered for a directory. Its checkout is the first."""
     try:
         lines = sidecar(directory, "bases").read_text(encoding="ascii").splitlines()
-        trees = [Tree.decode(json.loads(line)) for line in lines]
+        return [Tree.decode(json.loads(line)) for line in lines]
     except (OSError, ValueError):
         return []
-    return [tree for tree in trees if store.claim(tree.packs)]
+
+
+def claim_bases(store: SnapshotStore, directory: Path) -> list[Tree]:
+    """Pin the trees that were offered for a directory, and return those that are safe to use. Raises Unavailable."""
+    return [tree for tree in list_offers(directory) if store.claim(tree.packs)]

@@ -13,14 +13,17 @@ import marshal
 import os
 import stat
 import time
+import zlib
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import IO, NamedTuple
 
 from oah.adapters.homes.layout import sidecar
-from oah.adapters.homes.snapshots.scan import Entry
+from oah.adapters.homes.snapshots.scan import GIT_OBJECTS, Entry
 
 NO_SIGNATURE = "-"
+LAST_PART = "last"
+_ENTRIES_PER_PART = 256
 _SECOND_NS = 10**9
 _CLOCK_TICK_NS = 20 * 10**6
 
@@ -33,21 +36,47 @@ def signature(path: str, status: os.stat_result) -> str:
     return hashlib.blake2s(os.fsencode(f"{status.st_mode} {content} {path}"), digest_size=12).hexdigest()
 
 
-def sign_part(entries: Iterable[Entry]) -> str:
-    """Return a value that changes whenever one of the entries does."""
+def name_part(last_path: str) -> str:
+    """Name the part that ends at a path, or return `LAST_PART` if only the end of the tree can end a part there.
+
+    The path's hash decides, so adding or changing a file affects only its own part. A part also ends before git's
+    objects are listed, because the refs must have been read by then.
+    """
+    checksum = zlib.crc32(last_path.encode("utf-8", "surrogateescape"))
+    if checksum % _ENTRIES_PER_PART == 0:
+        return str(checksum)
+    is_objects = last_path.endswith(GIT_OBJECTS) and last_path.rpartition("/")[2] == GIT_OBJECTS
+    return str(checksum) if is_objects else LAST_PART
+
+
+def sign_part(entries: Iterable[Entry], checkout_ns: int | None) -> str:
+    """Return a value that changes whenever one of the entries does, or the timestamp of their tree's checkout."""
     facts = [
         (path, status.st_mode, denied)
         if stat.S_ISDIR(status.st_mode)
         else (path, status.st_mode, status.st_size, status.st_ino, status.st_ctime_ns, status.st_mtime_ns)
         for path, _, _, status, _, denied in entries
     ]
-    return hashlib.sha256(marshal.dumps(facts, 2)).hexdigest()[:32]  # Later formats depend on reference counts.
+    digest = hashlib.sha256(marshal.dumps(facts, 2)).hexdigest()[:32]  # Later formats depend on reference counts.
+    return f"{digest}-{checkout_ns}"
+
+
+def set_checkout_time(part: IndexPart, checkout_ns: int | None) -> IndexPart:
+    """Return a part without checked-out files as it is signed in a tree that has a checkout."""
+    if part.signature == NO_SIGNATURE:
+        return part
+    return part._replace(signature=f"{part.signature.partition('-')[0]}-{checkout_ns}")
 
 
 def is_recent(status: os.stat_result) -> bool:
     """Return whether a file could change again without getting a new timestamp."""
     resolution = _CLOCK_TICK_NS if status.st_ctime_ns % _SECOND_NS else 2 * _SECOND_NS
     return time.time_ns() - status.st_ctime_ns < resolution
+
+
+def could_hide_write(status: os.stat_result) -> bool:
+    """Return whether a program that starts later could write a file without changing its coarse timestamps."""
+    return not status.st_ctime_ns % _SECOND_NS and time.time_ns() - status.st_mtime_ns < 2 * _SECOND_NS
 
 
 def index_path(directory: Path) -> Path:

@@ -22,9 +22,11 @@ from oah.adapters.homes.snapshots.index import IndexWriter, signature
 from oah.adapters.homes.snapshots.reader import TreeReader
 from oah.adapters.homes.snapshots.scan import Entry, TreeRules, TreeTooLarge, read_chunks, walk
 from oah.adapters.homes.snapshots.store import PackStore, SnapshotStore
+from oah.adapters.homes.snapshots.stored_index import Signer, read_unsigned_parts, write_index
 from oah.adapters.homes.snapshots.writer import save_tree
 from oah.adapters.homes.workdir.agent_user import AgentUser
 from oah.core.policy.storage.setup_cache import list_untouched
+from oah.ports.spares import Proceed
 
 
 def list_signatures(root: Path, skipped: Collection[str]) -> dict[str, str]:
@@ -81,13 +83,29 @@ def _read_content(entry: Entry) -> Iterator[bytes]:
         yield from read_chunks(entry)
 
 
-def unpack(store: SnapshotStore, tree: Tree, scratch: Path, user: AgentUser) -> Path:
-    """Restore a tree below a private directory, and return its root. Raises the errors of `TreeReader`."""
-    root = scratch / "tree"
+def locate_root(scratch: Path) -> Path:
+    """Return the root of the tree that `unpack` writes below a directory."""
+    return scratch / "tree"
+
+
+def unpack(
+    store: SnapshotStore, tree: Tree, scratch: Path, user: AgentUser, *, mentions: Collection[str], proceed: Proceed
+) -> None:
+    """Restore a tree below a private directory. Raises the errors of `TreeReader`.
+
+    A shared tree also gets an index, without the `mentions`, which `relocate` is going to change.
+    """
+    root = locate_root(scratch)
     root.mkdir()
-    with contextlib.closing(IndexWriter(root)) as index:
-        TreeReader(store, root, user, index).restore(tree)
-    return root
+    TreeReader(store, root, user, None).restore(tree, proceed)
+    if not tree.has_base:
+        return
+    signer = Signer(directory=root, has_stored_content=lambda path: path not in mentions)
+    parts = []
+    for part in read_unsigned_parts(store, list(tree.manifest)):
+        proceed()
+        parts.append(signer.sign(part))
+    write_index(root, parts)
 
 
 def relocate(root: Path, paths: Collection[str], moves: Mapping[bytes, bytes], user: AgentUser) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import stat
 from collections import defaultdict, deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 from typing import Protocol
@@ -32,9 +32,9 @@ class TreeSource(Protocol):
 
 
 class TreeReader:
-    """Writes one tree below `root`, makes `user` the owner of its entries and adds them to `index`."""
+    """Writes one tree below `root`, makes `user` the owner of its entries and adds them to any `index`."""
 
-    def __init__(self, store: TreeSource, root: Path, user: AgentUser, index: IndexWriter) -> None:
+    def __init__(self, store: TreeSource, root: Path, user: AgentUser, index: IndexWriter | None) -> None:
         self._store, self._root, self._user, self._index = store, f"{root}/", user, index
         self._files: dict[str, list[str]] = defaultdict(list)
         """For each pack, the manifest lines of the files that have a chunk in it."""
@@ -42,11 +42,12 @@ class TreeReader:
         """Lines to finish last: directories, links, and files that are not in exactly one pack."""
         self._checkout_ns = 0
 
-    def restore(self, tree: Tree) -> None:
+    def restore(self, tree: Tree, before_pack: Callable[[], None] = lambda: None) -> None:
         """Write the tree. Raises SnapshotDamaged, OSError or Unavailable."""
         self._checkout_ns = tree.checkout_ns or 0
         self._create_directories(tree)
         for name, pack in self._download(list(self._files)):
+            before_pack()
             for line in self._files.pop(name):
                 self._write_file(line, name, pack)
         # Reverse order sets a directory's mode after its entries are finished, because it may be read-only.
@@ -100,7 +101,8 @@ class TreeReader:
         if stat.S_ISLNK(node.mode):
             os.symlink(node.target, path)
             self._user.give_link(path)
-            self._index.add(NO_SIGNATURE, line)
+            if self._index is not None:
+                self._index.add(NO_SIGNATURE, line)
             return
         file = os.open(path, os.O_RDONLY | os.O_NOFOLLOW if stat.S_ISDIR(node.mode) else _CREATE, 0o600)
         try:
@@ -114,4 +116,5 @@ class TreeReader:
             mtime_ns = self._checkout_ns if node.mtime_ns == CHECKOUT_TIME else node.mtime_ns
             os.utime(file, ns=(mtime_ns, mtime_ns))
         self._user.give(file)
-        self._index.add(signature(node.path, os.fstat(file)), line)
+        if self._index is not None:
+            self._index.add(signature(node.path, os.fstat(file)), line)

@@ -5,22 +5,23 @@ from __future__ import annotations
 import contextlib
 import os
 import stat
-import zlib
 from collections import Counter, deque
 from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass, field
-from functools import partial
+from functools import cached_property, partial
 from itertools import zip_longest
 from pathlib import Path
 
 from oah.adapters.homes.snapshots.format import CHECKOUT_TIME, BaseDamaged, Chunk, Node, Tree, hash_chunk, outline_part
 from oah.adapters.homes.snapshots.index import (
+    LAST_PART,
     NO_SIGNATURE,
     IndexPart,
     IndexWriter,
     index_path,
     is_recent,
+    name_part,
     parse_rows,
     read_index,
     read_parts,
@@ -28,7 +29,6 @@ from oah.adapters.homes.snapshots.index import (
     signature,
 )
 from oah.adapters.homes.snapshots.scan import (
-    GIT_OBJECTS,
     LOCK_SUFFIX,
     Entry,
     ParentOpener,
@@ -38,6 +38,7 @@ from oah.adapters.homes.snapshots.scan import (
     is_git_lock,
     read_chunks,
     walk,
+    walk_position,
 )
 from oah.adapters.homes.snapshots.store import PackStore
 from oah.core.policy.storage.bases import is_from_checkout, is_shared
@@ -49,11 +50,11 @@ _GIT_INDEX = ".git/index"
 """Every commit rewrites this file, which can fill a pack. It is never dropped, so it is no reason to measure."""
 _ENTRY_BYTES = 2048
 """Counted against the limit for each entry, which bounds their number."""
-_ENTRIES_PER_PART = 256
 _MAX_UNMATCHED_BYTES = 128 * 1024
 _MAX_LISTED_PATHS = 100
 _MAX_MTIME_NS = 2**33 * 10**9
 """Some file systems store timestamps that others cannot restore."""
+_Position = list[tuple[bool, str]]
 
 
 def save_tree(
@@ -172,7 +173,7 @@ class _SizeLimit:
 
 def _fit_to_limit(directory: Path, rules: TreeRules) -> list[str]:
     """Return the rebuildable directories to leave out. Raises TreeTooLarge if that is not enough."""
-    excess = measure_tree(directory, rules) - rules.limit
+    excess = sum(map(weigh, _walk_saved(directory, rules))) - rules.limit
     if excess <= 0:
         return []
     sizes: Counter[str] = Counter()
@@ -181,23 +182,19 @@ def _fit_to_limit(directory: Path, rules: TreeRules) -> list[str]:
         rebuildable.add(rebuildable_directory(entry.path, is_directory=stat.S_ISDIR(entry.status.st_mode)))
         parent = entry.path
         while parent := parent.rpartition("/")[0]:
-            sizes[parent] += _weight(entry)
+            sizes[parent] += weigh(entry)
     chosen = choose_omissions({path: sizes[path] for path in rebuildable if path}, excess=excess)
     if chosen is None:
         raise TreeTooLarge(f"it is larger than {rules.setting} ({rules.limit})")
     return chosen
 
 
-def measure_tree(directory: Path, rules: TreeRules) -> int:
-    """Return the bytes that count against a directory's limit. Raises TreeTooLarge or OSError."""
-    return sum(map(_weight, _walk_saved(directory, rules)))
-
-
 def _walk_saved(directory: Path, rules: TreeRules) -> Iterator[Entry]:
     return (entry for entry in walk(directory, names=rules.exclude, paths=set(rules.ignore)) if not entry.skipped)
 
 
-def _weight(entry: Entry) -> int:
+def weigh(entry: Entry) -> int:
+    """Return the bytes that an entry counts against its directory's limit."""
     return _ENTRY_BYTES + (entry.status.st_size if stat.S_ISREG(entry.status.st_mode) else 0)
 
 
@@ -258,6 +255,7 @@ class _KnownFiles:
         self._packs = {pack for tree in trees for pack in tree.packs if not is_shared(pack) or store.is_usable(pack)}
         self._parts = read_parts(self._path) if trees else {}
         self._lines: dict[str, tuple[str, int]] = {}
+        self._paths: set[str] = set()
         self._new_bytes = 0
         self._is_loaded = not trees
         parts = (part for tree in trees for part in tree.manifest.items())
@@ -273,13 +271,16 @@ class _KnownFiles:
         part = self._parts.get(name)
         return part if part and part.signature == part_signature and part.reference in self.manifest else None
 
-    def load_part(self, name: str, entries: Sequence[Entry]) -> None:
-        """Load the rows that a changed part may need."""
-        if self._is_loaded:
+    def load_rows(self, entries: Sequence[Entry]) -> None:
+        """Load the rows that a changed part may need. The parts of a checkout and of its setup can overlap."""
+        if self._is_loaded or not entries:
             return
-        rows = self._parts[name].rows.splitlines(keepends=True) if name in self._parts else []
-        paths = self._load(parse_rows(rows))
-        self._new_bytes += sum(_weight(entry) for entry in entries if entry.path not in paths)
+        start, end = walk_position(entries[0].path), walk_position(entries[-1].path)
+        for name in [name for name, (first, last) in self._unloaded.items() if first <= end and start <= last]:
+            del self._unloaded[name]
+            self._load(parse_rows(self._parts[name].rows.splitlines(keepends=True)))
+        new = (entry for entry in entries if entry.path not in self._paths and entry.path != _GIT_INDEX)
+        self._new_bytes += sum(map(weigh, new))
         if self._new_bytes > _MAX_UNMATCHED_BYTES:
             self._load_all()
 
@@ -292,6 +293,11 @@ class _KnownFiles:
         """Return a file's timestamp as its manifest line has it."""
         return CHECKOUT_TIME if mtime_ns == self.checkout_ns else min(max(mtime_ns, 0), _MAX_MTIME_NS)
 
+    @cached_property
+    def _unloaded(self) -> dict[str, tuple[_Position, _Position]]:
+        """The first and the last path of each part whose rows are not loaded."""
+        return {name: _find_range(part) for name, part in self._parts.items() if part.rows}
+
     def _load_all(self) -> None:
         if self._is_loaded:
             return
@@ -302,15 +308,13 @@ class _KnownFiles:
             with contextlib.suppress(BaseDamaged):  # The files that remain unknown are stored again.
                 self._load((NO_SIGNATURE, line) for line in self._store.read_manifest(tree))
 
-    def _load(self, rows: Iterable[tuple[str, str]]) -> set[str]:
-        paths = set()
+    def _load(self, rows: Iterable[tuple[str, str]]) -> None:
         for entry_signature, line in rows:
             node = Node.decode(line)
             if node.packs <= self._packs:
-                paths.add(node.path)
+                self._paths.add(node.path)
                 self._lines[entry_signature] = (line, node.mtime_ns)
                 self._content.reuse(node.chunks)
-        return paths
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -333,7 +337,7 @@ class _Scanner:
         """Yield the reference of each part of the manifest, with the packs that it needs."""
         for name, entries in self._split():
             is_cut = bool(self.rules.sizes) and any(map(self._is_cut, entries))
-            part_signature = f"{sign_part(entries)}-{self.known.checkout_ns}"
+            part_signature = sign_part(entries, self.known.checkout_ns)
             part = None if is_cut else self.known.find_part(name, part_signature)
             if part is not None:
                 self.limit.count(part.weight, changed=False)
@@ -345,10 +349,7 @@ class _Scanner:
             yield part.reference, self.known.manifest.get(part.reference) or _list_packs(part)
 
     def _split(self) -> Iterator[tuple[str, list[Entry]]]:
-        """End a part where the path's hash says so. Adding or changing a file then affects only its own part.
-
-        A part also ends before git's objects are listed, because the refs must have been read by then.
-        """
+        """Yield the name and the entries of each part."""
         rules = self.rules
         skipped = {*rules.ignore, *self.limit.dropped}
         is_growing = compile_globs(rules.growing).match
@@ -366,14 +367,13 @@ class _Scanner:
             if has_growing and path not in rules.sizes and stat.S_ISREG(entry.status.st_mode) and is_growing(path):
                 continue
             part.append(entry)
-            checksum = zlib.crc32(path.encode("utf-8", "surrogateescape"))
-            if checksum % _ENTRIES_PER_PART == 0 or name == GIT_OBJECTS:
-                yield str(checksum), part
+            if (part_name := name_part(path)) != LAST_PART:
+                yield part_name, part
                 part = []
-        yield "last", part
+        yield LAST_PART, part
 
     def _write_part(self, name: str, part_signature: str, entries: Sequence[Entry]) -> IndexPart | None:
-        self.known.load_part(name, entries)
+        self.known.load_rows(entries)
         rows = [row for row in map(self._build_row, entries) if row is not None]
         if not rows:
             return None
@@ -382,11 +382,11 @@ class _Scanner:
             part_signature = NO_SIGNATURE
         reference = self.manifest.add("\n".join(lines).encode())
         text = "".join(f"{each} {line}\n" for each, line in rows)
-        return IndexPart(name, part_signature, sum(map(_weight, entries)), reference, text)
+        return IndexPart(name, part_signature, sum(map(weigh, entries)), reference, text)
 
     def _build_row(self, entry: Entry) -> tuple[str, str] | None:
         entry_signature, line = self._find_line(entry)
-        self.limit.count(_weight(entry), changed=line is None and entry.path != _GIT_INDEX)
+        self.limit.count(weigh(entry), changed=line is None and entry.path != _GIT_INDEX)
         try:
             return entry_signature, line or self._read(entry).encode()
         except PermissionError:
@@ -421,6 +421,15 @@ class _Scanner:
             raise TreeTooLarge(f"{entry.path!r} grew beyond {self.rules.setting} ({self.rules.limit})")
         chunks = [self.content.add(data) for data in read_chunks(entry, self.rules.sizes.get(entry.path))]
         return Node(entry.path, status.st_mode, self.known.encode_time(status.st_mtime_ns), chunks, "")
+
+
+def _find_range(part: IndexPart) -> tuple[_Position, _Position]:
+    first, last = part.rows.partition("\n")[0], part.rows[:-1].rpartition("\n")[2]
+    return _locate_row(first), _locate_row(last)
+
+
+def _locate_row(row: str) -> _Position:
+    return walk_position(Node.decode(row.partition(" ")[2]).path)
 
 
 def _decode(part: IndexPart) -> Iterator[Node]:

@@ -76,6 +76,17 @@ class AgentUser:
         if self.uid is not None:
             os.chown(target, self.uid, -1 if self.gid is None else self.gid)
 
+    def give_tree(self, top: Path) -> None:
+        """Make this user the owner of everything below a directory. Raises OSError.
+
+        An entry that the user already owns is left alone, because git and snapshots would take it for changed.
+        """
+        for directory, subdirectories, files in os.walk(top, topdown=False) if self.uid is not None else ():
+            for path in (f"{directory}/{name}" for name in (*subdirectories, *files)):
+                status = os.lstat(path)
+                if status.st_uid != self.uid or self.gid not in (None, status.st_gid):
+                    self.give_link(path)
+
     def give_link(self, path: str) -> None:
         """Make this user the owner of a path, without following a link. Raises OSError."""
         if self.uid is not None:

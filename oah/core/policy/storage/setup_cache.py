@@ -20,13 +20,17 @@ _MAX_AGE_SECONDS = MAX_AGE.total_seconds()
 _ENTRIES_PER_REPOSITORY = 10
 
 
+def name_repository(workspace_id: str, url: str) -> str:
+    """Return the directory of all entries of a workspace's repository."""
+    return f"{ROOT}/{_digest([workspace_id, url])}"
+
+
 def name_key(workspace_id: str, url: str, conditions: object) -> str:
     """Return the cache key, which is also the directory of its entries.
 
     `conditions` is JSON data that describes everything on which the setup's result depends.
     """
-    parts = (json.dumps(each, sort_keys=True).encode() for each in ([workspace_id, url], conditions))
-    return "/".join((ROOT, *(hashlib.sha256(part).hexdigest()[:32] for part in parts)))
+    return f"{name_repository(workspace_id, url)}/{_digest(conditions)}"
 
 
 def name_entry(key: str, *, now: float, nonce: str) -> str:
@@ -63,6 +67,10 @@ def list_untouched(paths: Iterable[str], written: Collection[str]) -> tuple[str,
             kept.add(ancestor)
             ancestor = ancestor.rpartition("/")[0]
     return tuple(path for path in paths if path not in kept and path.rpartition("/")[0] in kept)
+
+
+def _digest(data: object) -> str:
+    return hashlib.sha256(json.dumps(data, sort_keys=True).encode()).hexdigest()[:32]
 
 
 def _saved_at(entry: str) -> float:

@@ -1,0 +1,60 @@
+"""List the entries of the setup cache, and unpack them. `oah.core.policy.storage.setup_cache` names them."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from oah.adapters.homes.snapshots import overlay
+from oah.adapters.homes.snapshots.format import Snapshot, SnapshotDamaged
+from oah.adapters.homes.snapshots.store import SnapshotStore
+from oah.adapters.homes.workdir.agent_user import AgentUser
+from oah.core.model.artifact import home_archive_prefix
+from oah.core.policy.storage import setup_cache as policy
+from oah.ports.blobs import Blobs
+from oah.ports.spares import Proceed
+
+
+def list_entries(blobs: Blobs, directory: str) -> list[str]:
+    """Return the complete entries below a cache key, or below a repository's directory. Raises Unavailable."""
+    prefix = home_archive_prefix(directory)
+    paths = (f"{directory}/{key.removeprefix(prefix)}".rpartition("/") for key in blobs.keys(prefix))
+    return [entry for entry, _, name in paths if name == policy.RECORD]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SetupEntry:
+    """The record of one entry. Methods raise SnapshotDamaged, OSError or Unavailable.
+
+    Attributes:
+        paths: The saving session's own strings, which a restore replaces.
+        mentions: For each tree, the files and links that contain one of them.
+        replaced: For each tree, the files that existed before the setup changed them.
+        config: The git settings that the setup changed.
+    """
+
+    store: SnapshotStore
+    snapshot: Snapshot
+    paths: Sequence[str]
+    mentions: Mapping[str, Sequence[str]]
+    replaced: Mapping[str, Sequence[str]]
+    config: Mapping[str, Sequence[str]]
+
+    @classmethod
+    def read(cls, blobs: Blobs, entry: str) -> SetupEntry:
+        """Read an entry's record."""
+        store = SnapshotStore(blobs, entry)
+        try:
+            record = json.loads(store.read_pack(policy.RECORD))
+            fields = {name: record[name] for name in ("paths", "mentions", "replaced", "config")}
+            return cls(store=store, snapshot=Snapshot.decode(record["snapshot"].encode()), **fields)
+        except (ValueError, KeyError, TypeError) as error:
+            raise SnapshotDamaged(f"the record of {entry} is not valid") from error
+
+    def unpack(self, into: Mapping[str, Path], user: AgentUser, proceed: Proceed) -> None:
+        """Create a private directory for each tree, and restore the tree to its `overlay.locate_root`."""
+        for name, tree in self.snapshot.trees.items():
+            into[name].mkdir(mode=0o700)
+            overlay.unpack(self.store, tree, into[name], user, mentions=set(self.mentions[name]), proceed=proceed)

@@ -1,0 +1,81 @@
+"""Decide which spare directories a worker keeps, and which cached setup each of them holds.
+
+A *spare* is a checkout and an unpacked setup that no session has touched. A new session takes both by renaming them.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, replace
+from datetime import timedelta
+
+from oah.core.policy.fleet.pressure import Usage
+from oah.core.policy.storage.setup_cache import choose_entry
+from oah.core.policy.storage.snapshots import needs_disk_space
+
+MAX_SPARES = 4
+MAX_IDLE = timedelta(hours=24)
+"""A repository without a new session for this long loses its spare."""
+_DISK_MARGIN = 0.05
+"""Spares go this much earlier than the directories of idle sessions, so that they never cause an eviction."""
+
+
+@dataclass(frozen=True, slots=True)
+class SpareKey:
+    """The sessions that may claim a spare. `name` is that of their stored repository, if they have one."""
+
+    workspace_id: str
+    url: str
+    name: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class SetupChoice:
+    """A cache entry, or None for no cached setup, with all entries that its repository had when it was chosen."""
+
+    entry: str | None = None
+    known: frozenset[str] = frozenset()
+
+
+def guess_entry(entries: Collection[str], last: SetupChoice, *, now: float) -> str | None:
+    """Return the entry that a repository's next session probably needs: a new one, or else that of its last session."""
+    if newest := choose_entry(set(entries) - last.known, now=now):
+        return newest
+    if last.entry is None:
+        return None
+    return choose_entry({last.entry}.intersection(entries), now=now) or choose_entry(entries, now=now)
+
+
+def is_outdated(held: SetupChoice, entries: Collection[str]) -> bool:
+    """Return whether a setup was saved after a spare was built.
+
+    Its output would be newer than the spare's sources, so build tools would take it for the result of those.
+    """
+    return not held.known.issuperset(entries)
+
+
+def choose_recent(used_at: Mapping[SpareKey, float], *, now: float) -> list[SpareKey]:
+    """Return the repositories that get a spare on a shared worker, the most recently used first."""
+    recent = (key for key, at in used_at.items() if now - at < MAX_IDLE.total_seconds())
+    return sorted(recent, key=used_at.__getitem__, reverse=True)[:MAX_SPARES]
+
+
+def choose_most_served(newest_first: Sequence[SpareKey]) -> list[SpareKey]:
+    """Return the repository that a fresh pod prepares, if its pool has served any. The more recent one wins a tie."""
+    return [key for key, _ in Counter(newest_first).most_common(1)]
+
+
+def find_size_limit(disk_bytes: int, *, single_use: bool) -> int:
+    """Return the bytes that all spares of a worker may take. A pod's only session would need that space anyway."""
+    return disk_bytes // (2 if single_use else 4)
+
+
+def has_room(usage: Usage, *, pressure: float, adding: int = 0) -> bool:
+    """Return whether a disk may keep its spares and `adding` more bytes. See `needs_disk_space` for `pressure`."""
+    if adding and usage.disk is not None and usage.disk_free is not None:
+        if adding >= usage.disk_free:
+            return False
+        used = usage.disk + (1 - usage.disk) * adding / usage.disk_free
+        usage = replace(usage, disk=used, disk_free=usage.disk_free - adding)
+    return not needs_disk_space(usage, pressure=(pressure or 1) * (1 - _DISK_MARGIN))

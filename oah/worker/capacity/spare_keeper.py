@@ -1,0 +1,144 @@
+"""Decide when a worker builds and deletes its spare directories. `oah.core.policy.storage.spares` has the rules."""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections.abc import Callable, Sequence
+from functools import partial
+from pathlib import Path
+
+from oah.core.model.home import HomeMode
+from oah.core.model.repository import GitRepository
+from oah.core.model.session import Session
+from oah.core.policy.storage import spares as policy
+from oah.core.policy.storage.spares import SpareKey
+from oah.errors import AgentError, Unavailable
+from oah.ports.homes import PreparedHome
+from oah.ports.spares import Abandoned, HeadStart, Spares
+from oah.worker.context import WorkerContext
+from oah.worker.state.assignments import Assignment
+
+log = logging.getLogger(__name__)
+_QUIET_PHASES = ("turn", "check", "describe")
+"""In these phases, an attempt only waits for its programs. A build pauses during all others."""
+_PAUSE_SECONDS = 0.05
+_POD_RETRY_SECONDS = 600
+
+
+class SpareKeeper:
+    """One loop calls it, and `wake` wakes that loop. Slot threads call `admit`, `open` and `require_gone`."""
+
+    def __init__(
+        self,
+        context: WorkerContext,
+        spares: Spares,
+        *,
+        working: Callable[[], Sequence[Assignment]],
+        is_under_pressure: Callable[[], bool],
+        is_leaving: Callable[[], bool],
+        wake: Callable[[], None],
+    ) -> None:
+        self._context = context
+        self._spares = spares
+        self._working = working
+        self._is_under_pressure = is_under_pressure
+        self._is_leaving = is_leaving
+        self._wake = wake
+        self._is_single_use = context.sole_session is not None
+        self._pass_lock = threading.Lock()
+        self._lock = threading.Lock()
+        self._used_at: dict[SpareKey, float] = {}
+        self._retry_at = 0.0
+
+    def __call__(self) -> None:
+        """Delete the spares that are no longer wanted, and build the missing ones."""
+        with self._pass_lock:
+            try:
+                if self._context.takes_new_sessions:  # A pod's session decides about the rest.
+                    self._run_pass()
+            except Abandoned:
+                pass
+            except Unavailable as error:  # The worker stays ready, because sessions do not need spares.
+                log.debug("cannot choose a spare directory: %s", error)
+            except Exception:
+                log.exception("cannot maintain the spare directories")
+                self._context.telemetry.count("oah_spare_builds_total", outcome="failed")
+
+    def admit(self, session: Session) -> None:
+        """Delete a pod's spare unless its session may claim it. Raises AgentError `home_unavailable`."""
+        if not self._is_single_use:
+            return
+        repository = session.repository
+        is_new = session.checkout is None and session.home is None
+        self._clear_pod([_build_key(session, repository)] if repository is not None and is_new else [])
+
+    def require_gone(self) -> None:
+        """Delete whatever a pod has left of its spare. Raises AgentError `home_unavailable`."""
+        if self._is_single_use:
+            self._clear_pod([])
+
+    def open(
+        self, session: Session, repository: GitRepository, place: PreparedHome, *, shares: bool
+    ) -> HeadStart | None:
+        """Return a new session's claim. There is none on a shared volume, to which no spare can be renamed."""
+        if place.state.mode is HomeMode.SHARED:
+            return None
+        key = _build_key(session, repository)
+        may_cache = bool(repository.setup_inputs or repository.name or repository.environment_file)
+        on_close = partial(self._end_claim, key, shares=shares)
+        return self._spares.open(key, Path(place.cwd), may_cache=may_cache, on_close=on_close)
+
+    def _end_claim(self, key: SpareKey, *, shares: bool) -> None:
+        self.require_gone()
+        if shares:
+            with self._lock:
+                self._used_at[key] = self._context.clock.monotonic()
+        self._wake()
+
+    def _clear_pod(self, kept: Sequence[SpareKey]) -> None:
+        """Wait for a build to notice the pod's session, and delete the files. The pod may have no sandbox."""
+        with self._pass_lock:
+            if not self._spares.keep_only(kept):
+                message = "cannot delete the directory that this worker had prepared for another session"
+                raise AgentError(message, code="home_unavailable", hint="the worker's log has the cause")
+
+    def _run_pass(self) -> None:
+        started_at = self._context.clock.monotonic()
+        wanted = self._choose() if self._context.keeps_spares and not self._is_leaving() else []
+        self._spares.keep_only(wanted)
+        for key in wanted:
+            self._proceed()
+            if self._spares.build(key, self._proceed) not in ("built", "current"):
+                self._give_up(key, since=started_at)
+
+    def _choose(self) -> list[SpareKey]:
+        context = self._context
+        now = context.clock.monotonic()
+        if self._is_single_use:
+            served = context.store.repositories.list_served(context.pool) if now >= self._retry_at else []
+            return policy.choose_most_served(served)
+        with self._lock:
+            recent = policy.choose_recent(self._used_at, now=now)
+            self._used_at = {key: self._used_at[key] for key in recent}
+        return recent
+
+    def _give_up(self, key: SpareKey, *, since: float) -> None:
+        """Wait for the repository's next session before another try. A pod has none, so it waits for some time."""
+        self._retry_at = self._context.clock.monotonic() + _POD_RETRY_SECONDS
+        with self._lock:
+            if self._used_at.get(key, since) < since:
+                del self._used_at[key]
+
+    def _proceed(self) -> None:
+        """Wait while a session needs the worker's time. Raises Abandoned."""
+        while True:
+            if self._is_leaving() or not self._context.takes_new_sessions:
+                raise Abandoned
+            if not self._is_under_pressure() and all(each.phase in _QUIET_PHASES for each in self._working()):
+                return
+            threading.Event().wait(_PAUSE_SECONDS)
+
+
+def _build_key(session: Session, repository: GitRepository) -> SpareKey:
+    return SpareKey(session.workspace_id, repository.url, repository.name)
