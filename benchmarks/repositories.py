@@ -135,8 +135,8 @@ class Trial:
 
 
 @contextmanager
-def deploy(repository: Repository, source: Path, agent: str = AGENT) -> Iterator[Trial]:
-    """Start the release whose package is in `source`."""
+def deploy(repository: Repository, source: Path, **settings: str) -> Iterator[Trial]:
+    """Start the release whose package is in `source`. `settings` are further variables of its processes."""
     repository.move_main(repository.first)
     with ExitStack() as stack:
         root = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="oah-", dir="/var/tmp")))
@@ -153,8 +153,9 @@ def deploy(repository: Repository, source: Path, agent: str = AGENT) -> Iterator
             "OAH_BLOBS_DIR": str(root / "blobs"),
             "OAH_HOMES_MODE": "archived",
             "OAH_SECRETS_KEY": "dummy-" * 8,
-            "OAH_WORKER__PROFILES": json.dumps([agent]),
+            "OAH_WORKER__PROFILES": json.dumps([AGENT]),
             "OAH_WORKER__REPOSITORIES": "ssh://",
+            **settings,
         }
         own = {"worker-1": {"OAH_DATA_DIR": str(root / "worker")}}
         fleet = Fleet(root / "api", workers=1, redis_url=redis.url, lease_seconds=30, env=env, own=own)

@@ -181,6 +181,13 @@ def test_each_phase_reports_its_time(site):
     hundreds = {phase: float(seconds) // 100 for phase, seconds in found}
     assert [hundreds[phase] for phase in ("checkout", "setup", "turn", "check", "save")] == [0, 1, 0, 2, 0]
 
+    site.run()
+    read = site.resources.telemetry.value
+    assert [read("oah_run_startup_seconds_count", session=each) for each in ("new", "continued")] == [1, 1]
+    assert read("oah_run_startup_seconds_sum", session="new") // 100 == 1
+    phases = [read("oah_run_startup_phase_seconds_total", session="new", phase=each) for each in ("queue", "setup")]
+    assert [seconds // 100 for seconds in phases] == [0, 1]
+
 
 def test_start_timeout_does_not_apply_to_a_later_attempt(site):
     def pass_start_timeout(_):
