@@ -136,6 +136,15 @@ def measure(trial: Trial, *, port: int, rounds: int, packages: int) -> dict[str,
     return {row: statistics.median(values) for row, values in samples.items()}
 
 
+def tabulate(seconds: dict[str, float]) -> str:
+    """Return the table of the times and their ratios."""
+    divisors = {WITH_SPARE: COPY, WITHOUT_SPARE: COPY, FIRST: LATER, FIRST_WITHOUT_SPARE: LATER}
+    names = {COPY: "`cp -a`", LATER: "a later turn"}
+    ratios = {row: f"{seconds[row] / seconds[other]:.2f} × {names[other]}" for row, other in divisors.items()}
+    order = (COPY, COPY_CHECKOUT, WITH_SPARE, WITHOUT_SPARE, LATER, FIRST, FIRST_WITHOUT_SPARE)
+    return table(["Measure", "Seconds", "Ratio"], [[row, seconds[row], ratios.get(row)] for row in order])
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--files", type=int, default=50_000, help="files of 3 kB in the repository")
@@ -148,12 +157,8 @@ def main() -> None:
         port = free_port()
         with deploy(repository, PROJECT, OAH_WORKER__PROFILES='["shell"]', OAH_WORKER__PORT=str(port)) as trial:
             seconds = measure(trial, port=port, rounds=options.rounds, packages=options.megabytes * 100)
-    divisors = {WITH_SPARE: COPY, WITHOUT_SPARE: COPY, FIRST: LATER, FIRST_WITHOUT_SPARE: LATER}
-    names = {COPY: "`cp -a`", LATER: "a later turn"}
-    ratios = {row: f"{seconds[row] / seconds[other]:.2f} × {names[other]}" for row, other in divisors.items()}
-    order = (COPY, COPY_CHECKOUT, WITH_SPARE, WITHOUT_SPARE, LATER, FIRST, FIRST_WITHOUT_SPARE)
-    print(table(["Measure", "Seconds", "Ratio"], [[row, seconds[row], ratios.get(row)] for row in order]))
-    print(f"\n{options.files:,} files and a cached setup of {options.megabytes} MB. {machine}")
+            print(tabulate(seconds))
+            print(f"\n{options.files:,} files and a cached setup of {options.megabytes} MB. {machine}", flush=True)
 
 
 if __name__ == "__main__":

@@ -155,8 +155,11 @@ class Clone(Protocol):
     def read_exports(self) -> str:
         """Return that text, or an empty string."""
 
-    def ignoring_generated(self, *, setup: bool) -> AbstractContextManager[None]:
-        """Leave the files that the block creates out of diffs and commits. `setup` includes files that it changes."""
+    def ignoring_generated(self, *, setup: bool, is_untouched: bool = False) -> AbstractContextManager[None]:
+        """Leave the files that the block creates out of diffs and commits. `setup` includes files that it changes.
+
+        `is_untouched` saves an inspection if the clone has only the files that git has just checked out.
+        """
 
     def refresh_index(self) -> None:
         """Update the index's file metadata after a restore. Otherwise, each staging reads every file again."""

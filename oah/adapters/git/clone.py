@@ -152,11 +152,14 @@ class GitClone:
         return self._read(_EXPORTS)
 
     @contextlib.contextmanager
-    def ignoring_generated(self, *, setup: bool) -> Iterator[None]:
+    def ignoring_generated(self, *, setup: bool, is_untouched: bool = False) -> Iterator[None]:
         """Leave the block's new files out of commits for as long as they are unchanged and not staged."""
-        before = self._inspect()
-        changed = {*before.added, *before.modified}
-        untracked = self._untracked()
+        changed: set[str] = set()
+        untracked: set[str] = set()
+        if not is_untouched:
+            before = self._inspect()
+            changed = {*before.added, *before.modified}
+            untracked = self._untracked()
         self._write(_COMMAND_NOTE, json.dumps([sorted(untracked), sorted(changed), setup]))
         self._inspections.clear()
         try:

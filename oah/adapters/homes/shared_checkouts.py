@@ -75,8 +75,8 @@ class SharedCheckouts:
         Returns None if the clone is too large for a snapshot. Raises the errors of `save_tree`.
         """
         rules = select_shared_files(top, rules)
-        entries = [entry for entry in walk(top, names=rules.exclude, paths=set(rules.ignore)) if not entry.skipped]
-        if sum(map(weigh, entries)) > rules.limit:
+        entries = list(walk(top, names=rules.exclude, paths=set(rules.ignore)))
+        if sum(weigh(entry) for entry in entries if not entry.skipped) > rules.limit:
             return None
         checkout = Tree(str(top), {}, [], [], [], _unify_timestamps(top, entries), _read_head(top))
         subject = policy.name_subject(workspace_id, url)
@@ -88,7 +88,7 @@ class SharedCheckouts:
                 write_index(top, parts)
             previous = replace(_merge(earlier), checkout_ns=checkout.checkout_ns, commit=checkout.commit)
             with contextlib.closing(IndexWriter(top)) as index:
-                tree = save_tree(base, top, rules, previous=previous, generation=1, index=index)
+                tree = save_tree(base, top, rules, previous=previous, generation=1, index=index, listing=entries)
                 if all((tree.manifest, tree.commit) != (each.manifest, each.commit) for each in earlier):
                     base.add_checkout(tree)
                 index.commit()
@@ -150,7 +150,10 @@ def _match_stored(
         missing = [reference for reference in _merge([nearest]).manifest if reference not in parts]
         parts |= {part.reference: signer.sign(part) for part in read_unsigned_parts(base, missing)}
         changed = (entry for entry in entries if is_in_git(entry.path) or not changes.keeps(entry.path))
-        if sum(weigh(entry) for entry in changed if entry.path not in signer.signed) > _MAX_UNMATCHED_BYTES:
+        if (
+            sum(weigh(entry) for entry in changed if not (entry.skipped or entry.path in signer.signed))
+            > _MAX_UNMATCHED_BYTES
+        ):
             others = [reference for reference in _merge(earlier).manifest if reference not in parts]
             parts |= {part.reference: part for part in read_unsigned_parts(base, others)}
     except BaseDamaged:
@@ -173,16 +176,21 @@ def _read_head(top: Path) -> str | None:
         return None
 
 
-def _unify_timestamps(top: Path, entries: Sequence[Entry]) -> int:
+def _unify_timestamps(top: Path, entries: list[Entry]) -> int:
     """Give all files the time at which the checkout began, and return it. Equal clones then have equal manifests.
 
-    Most files of a spare already have that time, so git's index stays valid for them.
+    The entries are updated. Most files of a spare already have that time, so git's index stays valid for them.
     """
-    times = {entry.path: entry.status.st_mtime_ns for entry in entries if stat.S_ISREG(entry.status.st_mode)}
-    checkout_ns = min((at for path, at in times.items() if not is_in_git(path)), default=top.stat().st_mtime_ns)
-    for path, at in times.items():
-        if at != checkout_ns:
-            os.utime(f"{top}/{path}", ns=(checkout_ns, checkout_ns), follow_symlinks=False)
+    files = {
+        number: each for number, each in enumerate(entries) if stat.S_ISREG(each.status.st_mode) and not each.skipped
+    }
+    times = (each.status.st_mtime_ns for each in files.values() if not is_in_git(each.path))
+    checkout_ns = min(times, default=top.stat().st_mtime_ns)
+    for number, entry in files.items():
+        if entry.status.st_mtime_ns != checkout_ns:
+            path = f"{top}/{entry.path}"
+            os.utime(path, ns=(checkout_ns, checkout_ns), follow_symlinks=False)
+            entries[number] = entry._replace(status=os.lstat(path))
     return checkout_ns
 
 

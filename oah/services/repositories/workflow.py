@@ -89,6 +89,7 @@ class RepositoryWorkflow:
         self._saved_head: str | None = None
         self._had_check_result = self._state.check != "not_run"
         self._has_begun_turn = False
+        self._is_new_clone = False
         self._fix_turns = 0
         self._own_commit: str | None = None
 
@@ -128,6 +129,7 @@ class RepositoryWorkflow:
         self._follow_check()
         if not self._clone.exists():
             self._create_clone(new)
+            self._is_new_clone = new is not None and new.is_shared  # Only a clone without other files is shared.
             self._read_environment()
             complete_files()
         else:
@@ -504,7 +506,9 @@ class RepositoryWorkflow:
         if cache is not None:  # Other commits, such as those of a pull request, may run code that nobody has reviewed.
             is_reviewed = self._clone.head() == self._remote.base_head()
             run = functools.partial(cache.run, run, base=self._remote.base_branch(), may_save=is_reviewed)
-        with self._tools.step(name, command) as data, self._clone.ignoring_generated(setup=name == "setup"):
+        is_untouched = cache is not None and self._is_new_clone
+        generated = self._clone.ignoring_generated(setup=name == "setup", is_untouched=is_untouched)
+        with self._tools.step(name, command) as data, generated:
             passed, output = run()
             data["output" if passed else "error"] = output[-_MAX_ERROR_CHARACTERS:]
         return passed, (output if name == "setup" else output[-_MAX_OUTPUT_CHARACTERS:]).strip()

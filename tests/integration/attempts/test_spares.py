@@ -27,7 +27,7 @@ OUTCOMES = ("used", "checkout_only", "missing", "outdated", "failed")
 
 
 class Shop:
-    """A stored repository with a cached setup. Scripted agents have no sandbox, so its workers are told to keep spares."""
+    """A stored repository with a cached setup. Its workers keep spares, although scripted agents have no sandbox."""
 
     def __init__(self, site, monkeypatch):
         self.site = site
@@ -78,7 +78,7 @@ class Shop:
         return sorted((disk or self.site.worker.disk).glob("*/.spares/*/*"))
 
     def wrap_git(self, pattern, script):
-        """Run a script before each git command that matches. The wrapper is part of the setup's key, so call it first."""
+        """Run a script before each git command that matches. This changes the key of cached setups."""
         wrapper = self.site.root / "bin/git"
         wrapper.write_text(f'#!/bin/sh\ncase "$*" in {pattern}) {script};; esac\nexec {shutil.which("git")} "$@"\n')
         wrapper.chmod(0o755)
@@ -209,7 +209,12 @@ def test_two_sessions_at_once_never_get_the_same_files(shop):
 
 @pytest.mark.parametrize(
     ("lost", "outcome"),
-    [("work/.spares", "failed"), ("homes/.spares", "failed"), ("**/checkout/.git", "failed"), ("**/checkout/lib", "used")],
+    [
+        ("work/.spares", "failed"),
+        ("homes/.spares", "failed"),
+        ("**/checkout/.git", "failed"),
+        ("**/checkout/lib", "used"),
+    ],
 )
 def test_session_does_without_the_lost_part_of_a_spare(shop, lost, outcome):
     shop.prepare()

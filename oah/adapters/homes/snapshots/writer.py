@@ -48,6 +48,8 @@ PACK_BYTES = 4 * 1024 * 1024
 _UPLOAD_THREADS = 3
 _GIT_INDEX = ".git/index"
 """Every commit rewrites this file, which can fill a pack. It is never dropped, so it is no reason to measure."""
+_NEVER_COPIED = (_GIT_INDEX, ".git/objects/")
+"""Git writes these paths itself, so searching the other files for their content would be in vain."""
 _ENTRY_BYTES = 2048
 """Counted against the limit for each entry, which bounds their number."""
 _MAX_UNMATCHED_BYTES = 128 * 1024
@@ -66,10 +68,12 @@ def save_tree(
     generation: int,
     index: IndexWriter,
     bases: Sequence[Tree] = (),
+    listing: Sequence[Entry] | None = None,
 ) -> Tree:
     """Upload a directory's changes since `previous`, or else the content that its pinned `bases` lack.
 
-    Raises TreeTooLarge, SnapshotDamaged, OSError or Unavailable.
+    `listing` saves a walk if the caller has just made one with these rules, and has found the directory within the
+    limit. Raises TreeTooLarge, SnapshotDamaged, OSError or Unavailable.
     """
     limit = _SizeLimit(directory, rules)
     if previous is not None and previous.dropped:
@@ -77,10 +81,10 @@ def save_tree(
     trees = bases if previous is None else [previous]
     save = partial(_save_once, store, directory, rules, limit=limit, trees=trees, generation=generation)
     try:
-        return save(index=index)
+        return save(index=index, listing=listing)
     except _OverLimit:
         index.clear()
-        return save(index=index)
+        return save(index=index, listing=None)
 
 
 def matches_index(directory: Path, rules: TreeRules, tree: Tree) -> bool:
@@ -105,6 +109,7 @@ def _save_once(
     trees: Sequence[Tree],
     generation: int,
     index: IndexWriter,
+    listing: Sequence[Entry] | None,
 ) -> Tree:
     with (
         ThreadPoolExecutor(_UPLOAD_THREADS, "snapshot") as pool,
@@ -124,6 +129,7 @@ def _save_once(
                 manifest=manifest,
                 index=index,
                 parents=parents,
+                listing=listing,
             )
             parts = dict(scanner.scan())
             content.finish()
@@ -279,8 +285,8 @@ class _KnownFiles:
         for name in [name for name, (first, last) in self._unloaded.items() if first <= end and start <= last]:
             del self._unloaded[name]
             self._load(parse_rows(self._parts[name].rows.splitlines(keepends=True)))
-        new = (entry for entry in entries if entry.path not in self._paths and entry.path != _GIT_INDEX)
-        self._new_bytes += sum(map(weigh, new))
+        new = (entry for entry in entries if entry.path not in self._paths)
+        self._new_bytes += sum(weigh(entry) for entry in new if not entry.path.startswith(_NEVER_COPIED))
         if self._new_bytes > _MAX_UNMATCHED_BYTES:
             self._load_all()
 
@@ -329,6 +335,7 @@ class _Scanner:
     manifest: _PackWriter
     index: IndexWriter
     parents: ParentOpener
+    listing: Sequence[Entry] | None
     excluded: list[str] = field(default_factory=list)
     unreadable: list[str] = field(default_factory=list)
     outlines: dict[str, list[str]] = field(default_factory=dict)
@@ -356,7 +363,7 @@ class _Scanner:
         is_unlisted = compile_globs(rules.unlisted).match
         has_growing = bool(rules.growing)
         part: list[Entry] = []
-        for entry in walk(self.directory, names=rules.exclude, paths=skipped):
+        for entry in self.listing or walk(self.directory, names=rules.exclude, paths=skipped):
             path, name = entry.path, entry.name
             if entry.skipped:
                 if path not in skipped and not is_unlisted(f"~/{path}"):
