@@ -16,7 +16,6 @@ from types import SimpleNamespace
 import pytest
 
 from oah.adapters.blobs.directory import DirectoryBlobs
-from oah.adapters.homes.snapshots import writer
 from oah.adapters.homes.snapshots.access import BlobSnapshots
 from oah.adapters.homes.snapshots.format import Snapshot
 from oah.adapters.homes.snapshots.store import zstd
@@ -222,7 +221,7 @@ class World:
 
 @pytest.fixture(autouse=True)
 def small_parts(monkeypatch):
-    monkeypatch.setattr(writer, "_ENTRIES_PER_PART", 4)
+    monkeypatch.setattr("oah.adapters.homes.snapshots.index._ENTRIES_PER_PART", 4)
 
 
 @pytest.mark.parametrize("damaged", [None, "bases/", ""], ids=["intact", "damaged-bases", "damaged-anywhere"])

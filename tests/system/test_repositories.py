@@ -330,7 +330,16 @@ def test_credentials_stay_away_from_the_agent_and_secrets_from_the_server(fleet,
     turn(
         fleet, session, f"{hook}; git config url.{CLOSED_PORT}.insteadOf {gitea.url}; env > ~/env; date > a", publish={}
     )
-    assert subprocess.run(["grep", "-rlF", gitea.token, fleet.data_dir.parent]).returncode == 1
+
+    def search():
+        """Return whether the search was complete. A file can vanish while the worker builds a spare directory."""
+        done = subprocess.run(["grep", "-rlF", gitea.token, fleet.data_dir.parent], stdout=subprocess.PIPE, text=True)
+        found.extend(done.stdout.split())
+        return done.returncode != 2
+
+    found = []
+    eventually(search, within=60)
+    assert found == []
     assert gitea.token not in fleet.report(last=10_000)
     turn(fleet, session, "echo $KEY > leak", "publish_contains_secret", publish={})
     turn(fleet, session, "rm leak; date > b", publish={})

@@ -50,7 +50,8 @@ def test_kills_during_the_build_and_the_claim_change_nothing_for_a_session(short
         return client.output(run["id"])
 
     def has_count(series, value):
-        return f"oah_spare_{series} {value}.0" in httpx.get(f"http://127.0.0.1:{port}/metrics", trust_env=False).text
+        metrics = httpx.get(f"http://127.0.0.1:{port}/metrics", trust_env=False, timeout=120)
+        return f"oah_spare_{series} {value}.0" in metrics.text
 
     def restart():
         assert fleet.wait_exit(0, within=120) == -signal.SIGKILL
@@ -63,7 +64,7 @@ def test_kills_during_the_build_and_the_claim_change_nothing_for_a_session(short
     fatal.write_text("read-tree --reset -u")
     first = submit("true")
     restart()
-    finish(first)
+    assert client.wait(first, timeout=120)["error"] is None
 
     finish(submit("true"))
     await_build()

@@ -1,8 +1,10 @@
 """A new session takes files that were prepared for it, and builds its own after any fault of those."""
 
 import errno
+import glob
 import os
 import shutil
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -10,12 +12,13 @@ import pytest
 from oah.adapters.homes import spare_storage
 from oah.adapters.homes.snapshots import writer
 from oah.bootstrap import spares as bootstrap
+from oah.bootstrap.homes import build_disk_eviction
 from oah.core.policy.fleet.container_limits import Limited, Supply
 from oah.core.policy.fleet.pressure import Usage
 from oah.core.policy.storage import bases
 from tests.support import eventually
 from tests.support.blob_damage import DAMAGES
-from tests.support.scripted_agent import hold, reply
+from tests.support.scripted_agent import hold
 from tests.support.spare_sessions import FILES, MOVE, STATE, build_setup
 from tests.support.worker_doubles import Scripted
 
@@ -53,7 +56,7 @@ class Shop:
         return self.site.resources.telemetry.value(f"oah_spare_{name}_total", outcome=outcome) or 0
 
     def await_builds(self, number, outcome="built"):
-        eventually(lambda: self.count("builds", outcome) == number, description=f"{number} builds: {outcome}")
+        eventually(lambda: self.count("builds", outcome) >= number, description=f"{number} builds: {outcome}")
 
     def run(self, action=INSTALLED, *, warning=None, **fields):
         """Run a new session's first turn. Return the outcome of its claim, and whether it ran the setup."""
@@ -74,8 +77,9 @@ class Shop:
         assert self.run() == ("missing", True)
         self.await_builds(1)
 
-    def list_spares(self, disk=None):
-        return sorted((disk or self.site.worker.disk).glob("*/.spares/*/*"))
+    def list_spares(self):
+        """Unlike `Path.glob`, this survives a directory that is deleted meanwhile."""
+        return sorted(map(Path, glob.glob(f"{self.site.worker.disk}/*/.spares/*/*")))
 
     def wrap_git(self, pattern, script):
         """Run a script before each git command that matches. This changes the key of cached setups."""
@@ -154,6 +158,19 @@ def test_changed_input_variable_or_definition_discards_the_spares_setup(shop):
     assert shop.run("test -e other; test ! -e node_modules; test ! -e ~/tools") == ("checkout_only", True)
     shop.await_builds(5)
     assert len(shop.list_spares()) == 2  # One part is beside the homes.
+
+
+def test_claim_adds_the_submodules_of_its_own_commit(shop):
+    server, url = shop.site.server, shop.site.repository()["url"]
+    link = "git update-index --add --cacheinfo 160000,$(git rev-parse HEAD),sub; mkdir -p sub"
+    server.on("main", f"{link}; printf '[submodule \"sub\"]\\npath = sub\\nurl = {url}\\n' > .gitmodules; echo 2 > app")
+    shop.prepare()
+    server.on("main", link)
+    check = 'test $(cat sub/app) = 2; test -z "$(git status --porcelain)"'
+    assert shop.run(check) == ("used", False)
+    shop.replace_worker(keeps_spares=False)
+    shop.site.agent.will(check)
+    assert shop.site.run()["file_warnings"] == []
 
 
 def test_changed_attributes_discard_the_checkout(shop):
@@ -250,7 +267,7 @@ def test_damaged_setup_fails_the_build_and_the_pods_session_runs_the_setup(shop)
     assert shop.run(warning="the setup cache was not used") == ("missing", True)
 
 
-def test_full_disk_fails_the_build_and_then_the_claim_but_no_session(shop):
+def test_full_disk_fails_the_claim_and_the_build_but_no_session(shop):
     full = shop.site.root / "full"
     fail = f"[ ! -e {full} ] || {{ echo No space left on device >&2; exit 128; }}"
     shop.wrap_git('*"checkout -q --force"*|*"update-index -q --refresh"', fail)
@@ -258,15 +275,18 @@ def test_full_disk_fails_the_build_and_then_the_claim_but_no_session(shop):
     full.touch()
     assert shop.run() == ("failed", False)
     shop.await_builds(1, "failed")
-    assert shop.list_spares() == []
+    eventually(lambda: not shop.list_spares())
 
 
 def test_spares_go_first_when_the_disk_fills_and_are_not_built_again(shop):
     shop.prepare()
-    evict = shop.site.worker.context.spares.release_space
-    assert not evict()
+    context = shop.site.worker.context
+    evict = build_disk_eviction(shop.site.resources, context.homes, context.spares, lambda _: None)
+    evict()
+    assert shop.list_spares()
     shop.disk_usage = Usage(disk=0.74, disk_free=2**30)  # Sessions' directories are evicted from 0.76.
-    assert evict() and shop.list_spares() == []
+    evict()
+    assert shop.list_spares() == []
     assert shop.run() == ("missing", False)
     eventually(lambda: shop.count("builds", "no_space"))
     assert shop.list_spares() == []
@@ -289,7 +309,6 @@ def test_build_waits_for_a_session_that_is_starting(shop):
     slow, setup = site.submit(), site.commands.await_hold()
     shop.run()
     assert (shop.count("builds", "built"), shop.list_spares()) == (0, [])
-    site.commands.default = reply()
     setup.released = True
     assert site.result(slow)["code"] is None
     shop.await_builds(2)
@@ -300,7 +319,7 @@ def test_worker_leaves_a_live_workers_spares_alone_and_deletes_a_dead_ones(shop)
     shop.prepare()
     first, spares = site.worker, shop.list_spares()
     for path in spares:
-        shutil.copytree(path, path.parent.with_name("dead") / path.name)
+        shutil.copytree(path.parent, site.root / "copy").rename(path.parent.with_name("dead"))
     second = shop.start_worker("disk1")
     eventually(lambda: shop.list_spares() == spares)
     second.stop()

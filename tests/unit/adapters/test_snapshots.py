@@ -364,7 +364,7 @@ def test_tar_archive_cannot_write_outside_the_home(moving, tmp_path):
 
 
 def test_save_parses_only_the_part_that_changed(moving, monkeypatch):
-    monkeypatch.setattr(writer, "_ENTRIES_PER_PART", 8)
+    monkeypatch.setattr("oah.adapters.homes.snapshots.index._ENTRIES_PER_PART", 8)
     monkeypatch.setattr(writer, "is_recent", lambda status: False)
     moving.run("a", "seq 400 | split -l 1")
     moving.start("a", "echo edited >> xaa")
@@ -376,7 +376,7 @@ def test_save_parses_only_the_part_that_changed(moving, monkeypatch):
 
 
 def test_moved_directory_is_not_stored_again(moving, monkeypatch):
-    monkeypatch.setattr(writer, "_ENTRIES_PER_PART", 8)
+    monkeypatch.setattr("oah.adapters.homes.snapshots.index._ENTRIES_PER_PART", 8)
     moving.run("a", "mkdir z; head -c 2000000 /dev/urandom | split -b 20000 - z/")
     moving.run("a", "mv z a")
     assert moving.stored_bytes < 2_200_000
@@ -384,7 +384,7 @@ def test_moved_directory_is_not_stored_again(moving, monkeypatch):
 
 @pytest.mark.parametrize("damage", [lambda data: data[:2000], lambda data: data[:2000] + bytes(900) + data[2900:]])
 def test_damaged_index_loses_no_file(moving, monkeypatch, damage):
-    monkeypatch.setattr(writer, "_ENTRIES_PER_PART", 8)
+    monkeypatch.setattr("oah.adapters.homes.snapshots.index._ENTRIES_PER_PART", 8)
     moving.run("a", "seq 100 | split -l 1")
     index = moving.root / "a/work/.ses_1.index"
     index.write_bytes(damage(index.read_bytes()))

@@ -80,6 +80,11 @@ class Node(NamedTuple):
         """Parse a manifest line."""
         return cls(*_DECODER.raw_decode(line)[0])
 
+    @staticmethod
+    def decode_path(line: str) -> str:
+        """Parse only the path of a manifest line."""
+        return str(_DECODER.raw_decode(line, 1)[0])
+
     @property
     def size(self) -> int:
         """A file's size in bytes."""

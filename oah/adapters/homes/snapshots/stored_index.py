@@ -37,7 +37,7 @@ def read_unsigned_parts(store: PackStore, references: Sequence[str]) -> Iterator
     for reference, data in zip(references, store.read_chunks(references), strict=True):
         lines = data.decode().splitlines()
         rows = "".join(f"{NO_SIGNATURE} {line}\n" for line in lines)
-        yield IndexPart(name_part(Node.decode(lines[-1]).path), NO_SIGNATURE, 0, reference, rows)
+        yield IndexPart(name_part(Node.decode_path(lines[-1])), NO_SIGNATURE, 0, reference, rows)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -436,7 +436,7 @@ def _find_range(part: IndexPart) -> tuple[_Position, _Position]:
 
 
 def _locate_row(row: str) -> _Position:
-    return walk_position(Node.decode(row.partition(" ")[2]).path)
+    return walk_position(Node.decode_path(row.partition(" ")[2]))
 
 
 def _decode(part: IndexPart) -> Iterator[Node]:
