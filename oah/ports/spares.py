@@ -59,8 +59,11 @@ class Spares(Protocol):
     def release_space(self, *, force: bool = False) -> bool:
         """Delete all spares if a disk is filling up, or with `force`. Return whether there were any."""
 
-    def close(self) -> None:
-        """Give up all spares when the worker stops."""
+    def close(self, *, may_linger: bool) -> None:
+        """Give up all spares when the worker stops.
+
+        With `may_linger`, the usual cleanup deletes them in steps. Otherwise, the next worker's `keep_only` does.
+        """
 
 
 class SpareCheckouts(Protocol):

@@ -430,7 +430,7 @@ class Worker(ThreadComponent):
         self._shutdown((self._listener, *self._loops, *reversed(self._dispatch_loops), self._notifier))
         self._providers.stop()
         if self._context.spares is not None:
-            self._context.spares.close()
+            self._context.spares.close(may_linger=self._context.sole_session is None)
 
     def _prepare(self) -> None:
         prepare_worker(

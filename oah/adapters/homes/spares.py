@@ -140,15 +140,15 @@ class SpareDirectories:
         self.keep_only(())
         return True
 
-    def close(self) -> None:
-        """See ports.spares.Spares. Any later cleanup deletes the large part, so that the worker's exit stays quick."""
+    def close(self, *, may_linger: bool) -> None:
+        """See ports.spares.Spares. The large part is not deleted here, so that the worker's exit stays quick."""
         with self._lock:
             self._ready.clear()
+        work, home = self._storage[WORK].close(), self._storage[HOME].close()
         with contextlib.suppress(OSError):
-            if (work := self._storage[WORK].close()) is not None:
+            if work is not None and may_linger:
                 work.rename(trash_path(work.parent))
-        with contextlib.suppress(OSError):
-            if (home := self._storage[HOME].close()) is not None:
+            if home is not None:
                 discard(home)
 
     # For claims

@@ -374,6 +374,18 @@ def test_pods_spare_is_gone_before_another_sessions_programs_start(served, sessi
     assert seen == [[]] * (2 if "setup" in session else 1)
 
 
+def test_spare_from_before_a_pods_restart_is_gone_too(served):
+    site, seen = served.site, []
+    pod = served.start_pod()
+    served.await_builds(1)
+    pod.stop()
+    settings = {"worker": {"single_use": True, "spare_directories": False}}
+    site.start_worker(pod.disk.name, settings=settings, cleanup=lambda: None)
+    site.open_session()
+    site.agent.will(lambda _: seen.extend(pod.disk.glob("work/**/app")))
+    assert (site.run()["code"], seen) == (None, [])
+
+
 def test_pod_ends_its_build_for_another_session(served):
     site, seen = served.site, []
     began = site.root / "began"
