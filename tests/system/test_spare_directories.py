@@ -1,4 +1,4 @@
-"""A real worker with the chart's privileges keeps spares out of its agents' sight, and survives kills while it does."""
+"""A real worker keeps spares out of its agents' sight, and survives kills while it builds and claims them."""
 
 import os
 import shutil
