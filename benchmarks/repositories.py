@@ -135,8 +135,8 @@ class Trial:
 
 
 @contextmanager
-def deploy(repository: Repository, source: Path) -> Iterator[Trial]:
-    """Start the release whose package is in `source`."""
+def deploy(repository: Repository, source: Path, **settings: str) -> Iterator[Trial]:
+    """Start the release whose package is in `source`. `settings` are further variables of its processes."""
     repository.move_main(repository.first)
     with ExitStack() as stack:
         root = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="oah-", dir="/var/tmp")))
@@ -155,6 +155,7 @@ def deploy(repository: Repository, source: Path) -> Iterator[Trial]:
             "OAH_SECRETS_KEY": "dummy-" * 8,
             "OAH_WORKER__PROFILES": json.dumps([AGENT]),
             "OAH_WORKER__REPOSITORIES": "ssh://",
+            **settings,
         }
         own = {"worker-1": {"OAH_DATA_DIR": str(root / "worker")}}
         fleet = Fleet(root / "api", workers=1, redis_url=redis.url, lease_seconds=30, env=env, own=own)

@@ -25,7 +25,7 @@ from oah.core.policy.repositories.branches import Proceed, find_rejected, list_n
 from oah.core.policy.repositories.change_texts import Text, enclose
 from oah.core.policy.repositories.environment import describe_setup_context
 from oah.errors import AgentError
-from oah.ports.repositories import Clone, Forge, PullRequest, Remote, SessionShell, SetupCache
+from oah.ports.repositories import Clone, Forge, NewClone, PullRequest, Remote, SessionShell, SetupCache
 from oah.services.repositories.attempt import AttemptTools, CheckoutRecord, read_token, retry
 from oah.services.repositories.branch_sync import BranchSync
 from oah.services.repositories.descriptions import Descriptions, PublishRequest
@@ -89,6 +89,7 @@ class RepositoryWorkflow:
         self._saved_head: str | None = None
         self._had_check_result = self._state.check != "not_run"
         self._has_begun_turn = False
+        self._is_new_clone = False
         self._fix_turns = 0
         self._own_commit: str | None = None
 
@@ -110,6 +111,7 @@ class RepositoryWorkflow:
         may_resume: bool,
         mid_turn: bool,
         complete_files: Callable[[], None],
+        new: NewClone | None = None,
     ) -> tuple[FinishedTurn, str] | None:
         """Create the clone if it is missing, or else follow the server.
 
@@ -126,7 +128,8 @@ class RepositoryWorkflow:
         self._has_begun_turn = mid_turn or finished is not None
         self._follow_check()
         if not self._clone.exists():
-            self._create_clone()
+            self._create_clone(new)
+            self._is_new_clone = new is not None and new.is_shared  # Only a clone without other files is shared.
             self._read_environment()
             complete_files()
         else:
@@ -353,10 +356,10 @@ class RepositoryWorkflow:
                 self._record.warn(f"the run started without the current environment file: {error.message}")
         self._apply_environment()
 
-    def _create_clone(self) -> None:
+    def _create_clone(self, new: NewClone | None) -> None:
         base, is_new = self._state.base_commit or None, not self._state.pushes
         with self._tools.step("checkout", self.repository.url) as data:
-            data["output"] = self._retry(lambda: self._remote.check_out(base, continues=is_new))
+            data["output"] = self._retry(lambda: self._remote.check_out(base, continues=is_new, new=new))
             self._update(base_commit=data["output"])
             if base and base not in (data["output"], PLACEHOLDER_COMMIT) and not self._clone.contains(base, base):
                 self._record.warn(policy.describe_new_base(base, data["output"]))
@@ -503,7 +506,9 @@ class RepositoryWorkflow:
         if cache is not None:  # Other commits, such as those of a pull request, may run code that nobody has reviewed.
             is_reviewed = self._clone.head() == self._remote.base_head()
             run = functools.partial(cache.run, run, base=self._remote.base_branch(), may_save=is_reviewed)
-        with self._tools.step(name, command) as data, self._clone.ignoring_generated(setup=name == "setup"):
+        is_untouched = cache is not None and self._is_new_clone
+        generated = self._clone.ignoring_generated(setup=name == "setup", is_untouched=is_untouched)
+        with self._tools.step(name, command) as data, generated:
             passed, output = run()
             data["output" if passed else "error"] = output[-_MAX_ERROR_CHARACTERS:]
         return passed, (output if name == "setup" else output[-_MAX_OUTPUT_CHARACTERS:]).strip()
