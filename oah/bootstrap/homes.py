@@ -27,7 +27,7 @@ from oah.worker.capacity.disk_eviction import DiskEviction
 def build_home_directories(settings: Settings, granted: Callable[[], Sequence[Path]] = tuple) -> HomeDirectories:
     """Build this host's directory configuration. `granted` returns further repositories for worktrees."""
     section = settings.worker
-    sandbox = build_sandbox(settings)
+    sandbox = build_sandbox(settings, granted)
     return HomeDirectories(
         own=settings.data_dir / "homes",
         work=settings.work_dir or settings.data_dir / "work",

@@ -7,7 +7,7 @@ import logging
 import os
 import sys
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from urllib.parse import unquote, urlsplit
 
@@ -28,8 +28,8 @@ from oah.worker.identity import has_older_worker
 _log = logging.getLogger(__name__)
 
 
-def build_sandbox(settings: Settings) -> KernelSandbox | None:
-    """Build the sandbox, or return None if isolation is turned off."""
+def build_sandbox(settings: Settings, granted: Callable[[], Sequence[Path]] = tuple) -> KernelSandbox | None:
+    """Build the sandbox, or return None if isolation is turned off. `granted` returns further repositories."""
     section, data, shared = settings.worker, settings.data_dir, settings.homes_dir
     if section.isolation == "off":
         return None
@@ -53,6 +53,7 @@ def build_sandbox(settings: Settings) -> KernelSandbox | None:
         gid=section.agent_gid,
         data=os.path.realpath(data),
         may_move=lambda: section.cross_mount_links and not has_older_worker(data),
+        granted=granted,
     )
 
 

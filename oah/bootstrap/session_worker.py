@@ -23,7 +23,7 @@ from oah.settings import Settings
 from oah.worker.served_pools import ServedPools
 
 _SLOTS = 64
-"""Each command expects to start at once, so the usual number of slots is only the minimum."""
+"""Each command expects to start at once, so the configured number of slots is only the minimum."""
 
 
 class SessionWorker:
@@ -61,7 +61,7 @@ def _configure(settings: Settings, name: str) -> Settings:
     """Name the pool after the worker, so that it shares no runs with the session workers of other supervisors."""
     section = settings.worker
     urls = () if section.repository_urls else URL_SCHEMES
-    slots = {} if "slots" in section.model_fields_set else {"slots": _SLOTS, "slots_min": section.slots}
+    slots = {"slots": max(section.slots, _SLOTS), "slots_min": section.slots_min or section.slots}
     repositories = (*section.repositories, *urls)
     return _change_worker(settings, name=name, pool=name, check_profiles="program", repositories=repositories, **slots)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
 from datetime import timedelta
 from pathlib import Path
 
@@ -29,9 +30,9 @@ def build_host_directories(settings: Settings) -> HostDirectories:
     )
 
 
-def build_change_tracker(settings: Settings, blobs: Blobs) -> GitChanges:
-    """Build the tracker that captures the diffs of runs."""
-    roots = build_home_directories(settings)
+def build_change_tracker(settings: Settings, blobs: Blobs, granted: Callable[[], Sequence[Path]] = tuple) -> GitChanges:
+    """Build the tracker that captures the diffs of runs. `granted` returns further repositories for worktrees."""
+    roots = build_home_directories(settings, granted)
     return GitChanges(
         blobs=blobs,
         work=roots.work,

@@ -137,7 +137,9 @@ def build_worker(
     loaded = read_catalogue(settings.data_dir / PROFILES_DIR)
     blobs = retry_uploads(settings, resources.blobs, resources.clock, stopping=lambda: worker.stopping.is_set())
     live_views = endpoint.terminals if endpoint is not None else LiveViewRegistry()
-    agents, commands = _build_agent_factories(resources, blobs, identity, host, loaded.profiles, live_views)
+    agents, commands = _build_agent_factories(
+        resources, blobs, identity, host, loaded.profiles, live_views, served_pools
+    )
     programs = Programs(catalogue=loaded, host=host, monitor=host.resources, agents=agents, commands=commands)
     callbacks = ProcessCallbacks(
         find_grant=partial(_find_grant_with_path, settings, find_grant),
@@ -258,7 +260,7 @@ def build_worker_context(
         ),
         spares=spares,
         keeps_spares=may_keep_spares(settings),
-        changes=build_change_tracker(settings, blobs),
+        changes=build_change_tracker(settings, blobs, granted),
         place=homes.mark(),
         cleanup=build_local_home_cleanup(resources),
         free_disk_space=build_disk_eviction(resources, homes, spares, lambda name: profile_rules(name).home),
@@ -408,6 +410,7 @@ def _build_agent_factories(
     host: PtyHostClient,
     catalogue: Mapping[str, Profile],
     live_views: LiveViewRegistry,
+    served_pools: ServedPools | None,
 ) -> tuple[AgentsByProfile, PtyAgentFactory]:
     """Build the factories for agents and for repository commands. A command must not replace the agent's live view."""
     writer = RecordingWriter()
@@ -422,14 +425,15 @@ def _build_agent_factories(
         head_bytes=limits.recording_head_bytes,
         tail_bytes=limits.recording_tail_bytes,
         live_views=live_views,
-        sandbox=build_sandbox(resources.settings),
+        sandbox=build_sandbox(resources.settings, tuple if served_pools is None else served_pools.list_repositories),
         pricer=build_turn_pricer(resources.settings),
         telemetry=resources.telemetry,
     )
     pty = PtyAgentFactory(catalogue, driver_context)
     pty.prepare()
-    served = resources.settings.worker.profiles or catalogue
-    preload_drivers((profile for name, profile in catalogue.items() if name in served), driver_context.path)
+    if served_pools is None:  # A user's first prompt waits for this worker, and rarely needs the library.
+        served = resources.settings.worker.profiles or catalogue
+        preload_drivers((profile for name, profile in catalogue.items() if name in served), driver_context.path)
     commands = PtyAgentFactory(catalogue, replace(driver_context, live_views=LiveViewRegistry()))
     return AgentsByProfile(pty, NoopAgentFactory()), commands
 

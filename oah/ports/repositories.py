@@ -51,6 +51,10 @@ class Progress(Protocol):
 class SetupTools(Progress, Protocol):
     """The services of a run that the setup cache needs."""
 
+    @property
+    def caller_path(self) -> str:
+        """The `PATH` of the session's caller, or an empty text if the setup gets the worker's."""
+
     def warn(self, text: str) -> None:
         """Add a warning to the run."""
 

@@ -13,10 +13,12 @@ from tests.support.git_server import SSH, Server
 from tests.support.privileges import AGENT_USER
 from tests.support.spare_sessions import FILES, MOVE, STATE, build_setup
 
-# Kills the worker in the middle of the git command that the file `fatal` names, once.
+# Kills the worker in the middle of the git command that the file `fatal` names, once. The file `hold` delays that.
 GIT = """#!/bin/sh
 {git} "$@"; status=$?
-if [ -s {fatal} ] && case "$*" in *"$(cat {fatal})"*) ;; *) false;; esac; then rm {fatal}; kill -9 $PPID; fi
+if [ -s {fatal} ] && case "$*" in *"$(cat {fatal})"*) ;; *) false;; esac; then
+  while [ -e {fatal}.hold ]; do sleep 0.05; done; rm {fatal}; kill -9 $PPID
+fi
 exit $status
 """
 
@@ -62,9 +64,10 @@ def test_kills_during_the_build_and_the_claim_change_nothing_for_a_session(short
 
     await_build = partial(eventually, partial(has_count, 'builds_total{outcome="built"}', 1), within=120)
     fatal.write_text("read-tree --reset -u")
-    first = submit("true")
+    (hold := fatal.with_suffix(".hold")).touch()
+    finish(submit("true"))
+    hold.unlink()
     restart()
-    assert client.wait(first, timeout=120)["error"] is None
 
     finish(submit("true"))
     await_build()

@@ -34,6 +34,7 @@ from oah.core.model.session import Session
 from oah.errors import OahError
 from oah.ports.blobs import Blobs
 from oah.ports.homes import PreparedHome
+from oah.runtime.project_data import is_checkout
 
 MAX_UNTRACKED_BYTES = 256 * 1024 * 1024
 """Untracked files are copied for each baseline. Beyond this size, that would noticeably delay every run."""
@@ -68,7 +69,7 @@ class GitChanges:
         """Record a baseline, and give the agent the user's git configuration."""
         cwd = Path(place.cwd) if session.cwd is None else resolve_path(place.cwd)
         candidates = (cwd, *_only_subdirectory(cwd)) if session.cwd is None else (cwd, *cwd.parents)
-        top = next((each for each in candidates if _is_repository(each)), None)
+        top = next((each for each in candidates if is_checkout(each)), None)
         if top is None:
             return None
         user_config = read_user_config(self.search_path, top)
@@ -321,14 +322,6 @@ def _stamp(path: Path) -> tuple[int, int] | None:
     except OSError:
         return None
     return status.st_ino, status.st_ctime_ns
-
-
-def _is_repository(directory: Path) -> bool:
-    """Like git, skip an empty `.git`, which a program's sandbox may have left as a mount point."""
-    try:
-        return bool(os.listdir(directory / ".git"))
-    except OSError:
-        return os.path.exists(directory / ".git")
 
 
 def _only_subdirectory(cwd: Path) -> list[Path]:

@@ -160,7 +160,7 @@ class BlobSetupCache:
     @property
     def _search_path(self) -> str:
         path = self.session.env.get("PATH")
-        return path if isinstance(path, str) else self.host.search_path
+        return path if isinstance(path, str) else self.tools.caller_path or self.host.search_path
 
     def _build_key(self, base: str) -> str:
         repository = self.repository

@@ -35,7 +35,7 @@ class Access:
         env: The values of its variables. A key that stays in the worker's proxy appears as a placeholder.
         mask: Hides the secrets. It also covers their earlier values, which a warm agent may still print.
         caller: The environment of the user whose `oah exec` started the session.
-        path: That user's `PATH` for the agent, or an empty text for the worker's.
+        path: That user's `PATH` for the session's programs, or an empty text for the worker's.
         user: That user's home and variables, if the agent runs as its user.
         configuration: The settings of that user's program, as far as they apply to this run.
         warning: Says why the user's own permissions do not apply.

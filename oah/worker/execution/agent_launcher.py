@@ -108,6 +108,7 @@ class AgentLauncher:
             tmp=None if home is None else home.tmp,
             deadline_boottime=deadline,
             env=access.env,
+            path=access.path,
             mask=access.mask,
             uid=self.uid,
             gid=self.gid,
@@ -273,7 +274,6 @@ class AttemptAgent:
             own_cwd=home is not None and home.own_cwd,
             subdirectory=project.find_subdirectory(),
             env={**access.env, **project.env} if project.env else access.env,
-            path=access.path,  # A repository's commands keep the worker's, on which its cached setup depends.
             proxy_url=access.proxy_url,
             network=access.network,
             options=options,

@@ -61,6 +61,10 @@ class RepositoryTools:
     def session_variables(self) -> Mapping[str, str]:
         return self.access.env
 
+    @property
+    def caller_path(self) -> str:
+        return self.access.path
+
     def list_changing_variables(self) -> dict[str, str]:
         declared = self.access.session.env
         return {

@@ -257,13 +257,18 @@ def test_agent_gets_its_callers_path(site):
     assert [turn.spec.path for turn in site.agent.turns] == ["/first", "/second", ""]
 
 
-def test_repositorys_setup_keeps_the_workers_path_beside_a_caller(site):
-    site.open_session(repository=site.repository(setup="true"))
-    grant = Grant(caller=Caller(session_id=site.session), path="/callers")
-    ExecRecords(site.start_worker(find_grant=lambda _: grant).disk).add(site.session, "default")
-    site.run()
-    specs = [each.turns[0].spec for each in (site.commands, site.agent)]
-    assert [(spec.path, spec.env.get("PATH")) for spec in specs] == [("", None), ("/callers", None)]
+def test_repositorys_setup_gets_its_callers_path_and_is_cached_by_the_programs_there(site, tmp_path):
+    grants = {}
+    worker = site.start_worker(find_grant=grants.get)
+    for name in ("first", "first", "second"):
+        (tmp_path / name).mkdir(exist_ok=True)
+        if not (tool := tmp_path / name / "tool").exists():
+            tool.touch()
+        site.open_session(repository=site.repository(setup="true", setup_inputs=["app"]))
+        grants[site.session] = Grant(caller=Caller(session_id=site.session), path=str(tool.parent))
+        ExecRecords(worker.disk).add(site.session, "default")
+        assert site.run()["warnings"] == []
+    assert [turn.spec.path for turn in site.commands.turns] == [str(tmp_path / "first"), str(tmp_path / "second")]
 
 
 def test_rules_answer_a_question_within_the_turn(site):

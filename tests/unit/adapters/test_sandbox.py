@@ -1,5 +1,7 @@
 """Sandbox rules, the working directory check, and hosts that cannot isolate."""
 
+from dataclasses import replace
+
 import pytest
 
 from oah.bootstrap import sandbox
@@ -66,3 +68,13 @@ def test_missing_isolation_warns_by_default_and_is_fatal_when_required(monkeypat
     assert "agents are not isolated" in caplog.text
     assert (sandbox.build_sandbox(default).confinement(()) is None) == (mechanism is None)
     assert [next(examine_isolation(each)).level for each in (default, required)] == [Level.WARNING, Level.ERROR]
+
+
+def test_callers_repository_inside_a_hidden_path_is_accessible_while_it_is_granted(tmp_path):
+    repository, granted = tmp_path / "private/shop", []
+    settings = Settings(data_dir=tmp_path / "d", worker={"hidden_paths": [repository.parent]})
+    built = replace(sandbox.build_sandbox(settings, lambda: granted), mechanism="user namespaces")
+    assert str(repository) not in built.confinement([]).rules
+    granted.append(repository)
+    rules = built.confinement([]).rules
+    assert (rules[str(repository.parent)], rules[str(repository)]) == ("hidden", "write")

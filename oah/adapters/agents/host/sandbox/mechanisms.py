@@ -35,6 +35,7 @@ class KernelSandbox:
 
     `project` is a directory whose hidden paths the mechanism cannot hide from sessions that work in it. `data` is the
     resolved data directory, and `may_move` returns whether sessions' directories may now be moved within it.
+    `granted` returns the repositories that the worker's current callers have named, which sessions may write to.
     """
 
     mechanism: Mechanism | None
@@ -46,6 +47,7 @@ class KernelSandbox:
     gid: int | None = None
     data: str = ""
     may_move: Callable[[], bool] = lambda: False
+    granted: Callable[[], Sequence[Path]] = tuple
 
     @property
     def has_namespaces(self) -> bool:
@@ -62,7 +64,7 @@ class KernelSandbox:
                 # Only a worker can create a home, so its location proves which workspace a session belongs to.
                 if owner == session_id or any(os.path.isdir(each / owner) for each in homes):
                     return root / owner
-        if self.policy.hides(str(path)):
+        if self._read_policy().hides(str(path)):
             raise AgentError(
                 f"the working directory {cwd} belongs to OAH or to another workspace",
                 code="cwd_forbidden",
@@ -74,7 +76,9 @@ class KernelSandbox:
 
     def confinement(self, own: Sequence[Path]) -> Confinement | None:
         """See ports.sandbox.Sandbox."""
-        policy = self.policy.exposing(str(self.project)) if self.project in own else self.policy
+        policy = self._read_policy()
+        if self.project in own:
+            policy = policy.exposing(str(self.project))
         if self.mechanism is None:
             return None
         return Confinement(self.mechanism, policy.rules(session_roots.usual_path(str(path)) for path in own))
@@ -114,6 +118,9 @@ class KernelSandbox:
             return None
         launcher = _launcher(confinement, self.uid, self.gid, offline=offline and self.has_namespaces)
         return (*launcher, session_roots.usual_path(str(cwd)), *argv)
+
+    def _read_policy(self) -> PathPolicy:
+        return replace(self.policy, writable=(*self.policy.writable, *map(os.path.realpath, self.granted())))
 
 
 def find_mechanism(uid: int | None, gid: int | None) -> Mechanism | None:
