@@ -15,6 +15,7 @@ from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
 from oah.files.atomic import write_atomic
+from oah.files.checkouts import is_checkout
 
 INSIDE = ".oah"
 """The name of a data directory inside its project."""
@@ -143,14 +144,6 @@ def find_checkout(path: Path) -> Path | None:
     """Return the root of this user's git checkout that contains a path."""
     roots = (each for each in (path, *path.parents) if is_checkout(each))
     return next((each for each in roots if each.stat().st_uid == os.geteuid()), None)
-
-
-def is_checkout(directory: Path) -> bool:
-    """An empty `.git` does not count. An agent's own sandbox can leave one in a writable directory such as `/tmp`."""
-    try:
-        return bool(os.listdir(directory / ".git"))
-    except OSError:  # A worktree's `.git` is a file.
-        return os.path.exists(directory / ".git")
 
 
 def find_shared_git_dir(checkout: Path) -> Path:

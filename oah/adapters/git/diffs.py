@@ -32,9 +32,9 @@ from oah.core.model.report import DiffSummary
 from oah.core.model.run import Run
 from oah.core.model.session import Session
 from oah.errors import OahError
+from oah.files.checkouts import is_checkout
 from oah.ports.blobs import Blobs
 from oah.ports.homes import PreparedHome
-from oah.runtime.project_data import is_checkout
 
 MAX_UNTRACKED_BYTES = 256 * 1024 * 1024
 """Untracked files are copied for each baseline. Beyond this size, that would noticeably delay every run."""

@@ -32,8 +32,9 @@ from oah.core.model.user_environment import EnvironmentChoice, EnvironmentMode, 
 from oah.core.parsing.text import decode_text
 from oah.core.policy.sessions.user_environment import is_credential, parse_names, select_variables
 from oah.errors import InvalidRequest
+from oah.files.checkouts import is_checkout
 from oah.runtime.credentials import credentials_path
-from oah.runtime.project_data import find_shared_git_dir, is_checkout, projects_directory
+from oah.runtime.project_data import find_shared_git_dir, projects_directory
 
 if TYPE_CHECKING:
     from oah.cli.commands.start.exec_options import ExecOptions
