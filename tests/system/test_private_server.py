@@ -38,9 +38,11 @@ def await_start(laptop, name, count):
 
 
 def find_servers(laptop):
-    found = psutil.process_iter(["cmdline"])
+    """A server's new child has the same command line until it executes its program, so it is left out."""
+    found = psutil.process_iter(["cmdline", "ppid"])
     command = ["oah.cli.supervisor.private_main", str(laptop.repository)]
-    return [each for each in found if (each.info["cmdline"] or [])[-2:] == command]
+    matching = {each.pid: each for each in found if (each.info["cmdline"] or [])[-2:] == command}
+    return [each for each in matching.values() if each.info["ppid"] not in matching]
 
 
 def test_two_scripts_share_one_server_and_keep_their_own_keys_through_its_kill():

@@ -288,8 +288,8 @@ def test_spares_go_first_when_the_disk_fills_and_are_not_built_again(shop):
     evict()
     assert shop.list_spares() == []
     assert shop.run() == ("missing", False)
-    eventually(lambda: shop.count("builds", "no_space"))
-    assert shop.list_spares() == []
+    eventually(lambda: shop.count("builds", "no_space") and not shop.list_spares())
+    assert shop.count("builds", "built") == 1
 
 
 def test_guard_of_a_pods_disk_limit_deletes_the_spares(shop):
