@@ -59,7 +59,11 @@ class EmbeddedServer:
             from oah.bootstrap.session_worker import SessionWorker
 
             worker = SessionWorker(
-                self._resources, self._name, find_grant=self._find_grant, on_drain=self._api.request_stop
+                self._resources,
+                self._name,
+                find_grant=self._find_grant,
+                on_drain=self._api.request_stop,
+                lends_path=False,  # It is the PATH of the first caller.
             )
             freeze_gc()
         self._assign = worker.assign

@@ -36,6 +36,7 @@ class SessionWorker:
         *,
         find_grant: Callable[[str], Grant | None],
         on_drain: Callable[[], None],
+        lends_path: bool,
     ) -> None:
         self._settings = _configure(resources.settings, name)
         self._catalogue = load_profiles(self._settings.data_dir / PROFILES_DIR)
@@ -43,7 +44,12 @@ class SessionWorker:
         resources = replace(resources, settings=self._settings)
         endpoint = PrivateEndpoint(resources, host=self._settings.worker.host, port=0, reasons=list)
         self._worker = build_worker(
-            resources, endpoint=endpoint, on_drain=on_drain, find_grant=find_grant, served_pools=self._pools
+            resources,
+            endpoint=endpoint,
+            on_drain=on_drain,
+            find_grant=find_grant,
+            served_pools=self._pools,
+            lends_path=lends_path,
         )
         collector = Loop("gc", collect_garbage, interval=timedelta(minutes=1), clock=resources.clock)
         self.components: tuple[Component, ...] = (collector, endpoint.component, self._worker)

@@ -114,11 +114,12 @@ def build_worker(
     on_drain: Callable[[], None] | None = None,
     find_grant: Callable[[str], Grant | None] = lambda _: None,
     served_pools: ServedPools | None = None,
+    lends_path: bool = True,
 ) -> Worker:
     """Build a worker under the configured name or the next free one.
 
     Omit `on_drain` for an embedded worker, whose process keeps running after a drain. Raises Conflict if the configured
-    name is taken.
+    name is taken. With `lends_path`, this process's `PATH` follows that of each caller.
     """
     settings = resources.settings
     section = settings.worker
@@ -142,7 +143,7 @@ def build_worker(
     )
     programs = Programs(catalogue=loaded, host=host, monitor=host.resources, agents=agents, commands=commands)
     callbacks = ProcessCallbacks(
-        find_grant=partial(_find_grant_with_path, settings, find_grant),
+        find_grant=partial(_find_grant_with_path, settings, find_grant, inherit=lends_path),
         address=(lambda: None) if endpoint is None else endpoint.address,
         api_url=api_url or (lambda: settings.api_url),
         has_viewer=lambda session: endpoint is not None and endpoint.component.has_viewer(session),
@@ -170,10 +171,12 @@ def build_worker(
     return worker
 
 
-def _find_grant_with_path(settings: Settings, find: Callable[[str], Grant | None], session_id: str) -> Grant | None:
-    """Complete the caller's `PATH` with the worker's own."""
+def _find_grant_with_path(
+    settings: Settings, find: Callable[[str], Grant | None], session_id: str, *, inherit: bool
+) -> Grant | None:
+    """Complete the caller's `PATH`. A grant without one gets the worker's."""
     grant = find(session_id)
-    return grant and replace(grant, path=agent_path(settings, grant.path))
+    return grant and replace(grant, path=agent_path(settings, grant.path, inherit=inherit or not grant.path))
 
 
 def build_worker_context(

@@ -34,7 +34,9 @@ def session_worker_run(ctx: click.Context, /, name: str, lifeline: int) -> None:
 
         settings = load_settings()
         resources = open_resources(settings, process="worker")
-        worker = SessionWorker(resources, name, find_grant=partial(request_grant, settings.data_dir), on_drain=_stop)
+        worker = SessionWorker(
+            resources, name, find_grant=partial(request_grant, settings.data_dir), on_drain=_stop, lends_path=True
+        )
         threading.Thread(target=_follow, args=(lifeline, worker.assign), name="parent-watch", daemon=True).start()
         gate = build_startup_gate(resources, "worker-prelude", resources.store.migrate, lambda: worker.components)
         grace = timedelta(seconds=settings.worker.drain_grace_seconds)

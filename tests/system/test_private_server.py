@@ -29,7 +29,8 @@ def become(laptop, name):
     laptop.write(f"{name}/whose", f"#!/bin/sh\necho {name}").chmod(0o755)
     laptop.env |= {"MY_KEY": f"dummy-{name}", "PATH": f"{laptop.home}/{name}:/usr/bin:/bin"}
     wait = f"echo x >> ~/starts; echo x >> {name}.starts; until [ -e go ]; do sleep 0.1; done"
-    return f"{wait}; echo ${{MY_KEY#dummy-}} $(whose) $(wc -l < ~/starts)"
+    whose = 'for each in $(echo "$PATH" | tr : " "); do "$each/whose" 2>/dev/null; done'
+    return f"{wait}; echo ${{MY_KEY#dummy-}} $({whose}) $(wc -l < ~/starts)"
 
 
 def await_start(laptop, name, count):
