@@ -37,6 +37,9 @@ class HeadStart(Protocol):
     def take_setup(self, entry: str, into: Mapping[str, Path], proceed: Proceed) -> bool:
         """Rename the unpacked trees of this cache entry to the named paths, and return whether that was done."""
 
+    def reject_setup(self) -> None:
+        """Record that the session runs its setup, whatever it has taken."""
+
     def close(self) -> None:
         """Give up the files that were not taken. This can be repeated.
 

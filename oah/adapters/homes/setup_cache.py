@@ -126,6 +126,7 @@ class BlobSetupCache:
             if self._restore(key):
                 return True, "restored from the cache"
         if self.head_start is not None:
+            self.head_start.reject_setup()
             self.head_start.close()  # The setup must not find another setup's result.
         if key and may_save:
             with self._warning("the setup's result was not cached"):

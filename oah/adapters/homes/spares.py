@@ -378,6 +378,11 @@ class SpareClaim:
             return False
         return True
 
+    def reject_setup(self) -> None:
+        """See ports.spares.HeadStart."""
+        if self._outcome == "used" and self._needed is not None:
+            self._outcome = "checkout_only"
+
     def close(self) -> None:
         """See ports.spares.HeadStart."""
         if self._is_closed:

@@ -160,6 +160,12 @@ def test_changed_input_variable_or_definition_discards_the_spares_setup(shop):
     assert len(shop.list_spares()) == 2  # One part is beside the homes.
 
 
+def test_setup_that_collides_with_a_new_file_does_not_count_as_used(shop):
+    shop.prepare()
+    shop.site.server.on("main", "mkdir node_modules; echo 1 > node_modules/a")
+    assert shop.run(warning="the setup cache was not used") == ("checkout_only", True)
+
+
 def test_claim_adds_the_submodules_of_its_own_commit(shop):
     server, url = shop.site.server, shop.site.repository()["url"]
     link = "git update-index --add --cacheinfo 160000,$(git rev-parse HEAD),sub; mkdir -p sub"
