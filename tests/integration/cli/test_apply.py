@@ -126,6 +126,13 @@ def test_set_changes_only_the_named_options_and_add_prints_what_it_removes(api, 
     assert "need --watch" in command("repo set shop --max-cost 5", status=2).stderr
 
 
+def test_set_prints_the_address_of_a_new_webhook(api, forge, command):
+    command("apply -", DEFAULTS + entry(forge, "shop"))
+    printed = command("repo set shop --webhook-secret DB").stdout
+    [watch] = api.client().watches()
+    assert f"{api.url}{watch['webhook_path']}" in printed
+
+
 def test_show_names_each_values_source_and_a_session_gets_those_values(api, forge, command):
     client = api.client()
     client.update_workspace("default", defaults={"env": {"MODE": "default", "TEAM": "a"}})

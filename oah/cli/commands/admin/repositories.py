@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, TextIO
 import click
 
 from oah.cli.arguments import DURATION, PAIR, SECRET, omit_unset, workspace_option
-from oah.cli.commands.admin.repository_changes import build_set_command, collect_variables
+from oah.cli.commands.admin.repository_changes import build_set_command, collect_variables, print_webhook_url
 from oah.cli.commands.admin.repository_environments import export, show, try_
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.output import emit_json, field, json_option, print_list
@@ -197,8 +197,7 @@ def _print_watch(watch: documents.Watch, api_url: str) -> None:
     click.echo(f"{watch['repository']} is watched; add the label `oah` to an issue, or comment `/oah ...`")
     if watch.get("has_label") is False:
         click.echo("the forge has no label `oah` yet; repeat this command with --create-label to create it")
-    if watch["webhook_path"]:
-        click.echo(f"the forge can send its webhook to {api_url}{watch['webhook_path']}")
+    print_webhook_url(watch, api_url)
     for warning in watch["warnings"]:
         click.echo(f"warning: {warning}", err=True)
 

@@ -16,6 +16,7 @@ from oah.cli.output import emit_json, write_text
 from oah.cli.spec_options import SESSION_OPTIONS, Spec, merge_specs
 
 if TYPE_CHECKING:
+    from oah.core import documents
     from oah.core.policy.repositories.manifest import Entry
 
 _RUN_LIMITS = {"max_cost": "max_cost_usd", "max_tokens": "max_tokens", "run_timeout": "timeout_seconds"}
@@ -37,6 +38,12 @@ def collect_variables(fields: dict[str, Any]) -> dict[str, Any] | None:
     return {**dict(fields.pop("env")), **secrets} or None
 
 
+def print_webhook_url(watch: documents.Watch, api_url: str) -> None:
+    """Print the address for the forge's webhook, if the watch has a secret for it."""
+    if watch["webhook_path"]:
+        click.echo(f"the forge can send its webhook to {api_url}{watch['webhook_path']}")
+
+
 @pass_connection
 def _set(
     connection: Connection, /, name: str, *, unset: tuple[str, ...], workspace: str | None, as_json: bool, **values: Any
@@ -51,6 +58,7 @@ def _set(
 
     entries = RepositoryEntries(connection.client, workspace)
     before = remaining = entries.read(name)
+    has_new_webhook = bool(values["webhook_secret"])
     given = _collect_changes(values, before)
     if not (given or unset):
         raise click.UsageError("nothing to change: pass at least one option")
@@ -68,6 +76,10 @@ def _set(
         return
     lines = [f"  {line}\n" for change in changes for line in change.format()]
     write_text(f"{name}: {'updated' if changes else 'unchanged'}\n{''.join(lines)}")
+    if has_new_webhook:
+        for watch in connection.client.watches(workspace=workspace):
+            if watch["repository"] == name:
+                print_webhook_url(watch, connection.url)
     for warning in warnings:
         print_warning(warning)
 
