@@ -77,9 +77,8 @@ def _set(
     lines = [f"  {line}\n" for change in changes for line in change.format()]
     write_text(f"{name}: {'updated' if changes else 'unchanged'}\n{''.join(lines)}")
     if has_new_webhook:
-        for watch in connection.client.watches(workspace=workspace):
-            if watch["repository"] == name:
-                print_webhook_url(watch, connection.url)
+        watches = {each["repository"]: each for each in connection.client.watches(workspace=workspace)}
+        print_webhook_url(watches[name], connection.url)
     for warning in warnings:
         print_warning(warning)
 
