@@ -97,7 +97,7 @@ class Sessions:
         return float(found[1]) if found else 0
 
     def _read_phases(self) -> dict[str, float]:
-        pattern = r'oah_run_startup_phase_seconds_total\{phase="(\w+)",session="new"\} (\S+)'
+        pattern = r'oah_run_startup_phase_seconds_total\{kind="new",phase="(\w+)"\} (\S+)'
         return {phase: float(seconds) for phase, seconds in re.findall(pattern, self._read_metrics())}
 
     def _read_metrics(self) -> str:

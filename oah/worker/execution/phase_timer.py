@@ -43,10 +43,10 @@ class PhaseTimer:
         queued = max((run.started_at - due_at).total_seconds(), 0.0)
         total = queued + self._clock.monotonic() - self._created_at
         kind = "new" if session.home is None else "continued"
-        self._telemetry.observe("oah_run_startup_seconds", total, session=kind)
+        self._telemetry.observe("oah_run_startup_seconds", total, kind=kind)
         for phase in _STARTUP_PHASES:
             seconds = queued if phase == "queue" else self._seconds.get(phase, 0.0)
-            self._telemetry.count("oah_run_startup_phase_seconds_total", seconds, session=kind, phase=phase)
+            self._telemetry.count("oah_run_startup_phase_seconds_total", seconds, kind=kind, phase=phase)
 
     def export(self) -> None:
         """End the last phase, and record one observation for each."""

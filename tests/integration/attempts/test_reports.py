@@ -184,9 +184,9 @@ def test_each_phase_reports_its_time(site):
 
     site.run()
     read = site.resources.telemetry.value
-    assert [read("oah_run_startup_seconds_count", session=each) for each in ("new", "continued")] == [1, 1]
-    assert read("oah_run_startup_seconds_sum", session="new") // 100 == 1
-    phases = [read("oah_run_startup_phase_seconds_total", session="new", phase=each) for each in ("queue", "setup")]
+    assert [read("oah_run_startup_seconds_count", kind=each) for each in ("new", "continued")] == [1, 1]
+    assert read("oah_run_startup_seconds_sum", kind="new") // 100 == 1
+    phases = [read("oah_run_startup_phase_seconds_total", kind="new", phase=each) for each in ("queue", "setup")]
     assert [seconds // 100 for seconds in phases] == [0, 1]
 
 
