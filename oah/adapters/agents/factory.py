@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import importlib
 import shutil
 from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, TypeAlias
@@ -27,7 +26,7 @@ def preload_drivers(profiles: Iterable[Profile], search_path: str | None = None)
     """Import the ACP driver now if an ACP program is on the PATH, so that the first run does not wait for it."""
     installed = [each for each in profiles if each.kind is Kind.ACP and shutil.which(each.argv[0], path=search_path)]
     if any(each.tables.get("acp", {}).get("protocol", "acp") == "acp" for each in installed):
-        importlib.import_module("oah.adapters.agents.acp.client")
+        import oah.adapters.agents.acp.client  # noqa: F401, PLC0415 - the schema takes a second to import
 
 
 def _create_protocol_agent(spec: AgentSpec, profile: Profile, context: DriverContext) -> ProtocolAgent:
