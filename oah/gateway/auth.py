@@ -47,7 +47,7 @@ class Identity:
         return self.sessions or not address.startswith(SESSION_PREFIX)
 
     def can_read(self, address: str) -> bool:
-        """Return whether the client may do more than send. Agents cannot read other sessions' mailboxes."""
+        """Return whether the client may read a mailbox. An agent can only send to another session's mailbox."""
         return self.run is None or not address.startswith(SESSION_PREFIX) or address == self.run.session_id
 
     def can_subscribe(self, pattern: str) -> bool:

@@ -242,7 +242,7 @@ def _create_client(tls: ssl.SSLContext) -> httpx.AsyncClient:
 
 
 def _create_tls_context(ca_variables: Iterable[str]) -> ssl.SSLContext:
-    """Trust the certificates that an agent program would trust with the worker's settings."""
+    """Create a TLS context that trusts the default CAs, and the CA files that these variables name."""
     context = httpx.create_ssl_context()
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # Python 3.13 refuses many company CAs that the programs accept.
     context.load_default_certs()

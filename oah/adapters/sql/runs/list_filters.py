@@ -66,7 +66,7 @@ def _match_search(
 
 
 def _read_rare_matches(connection: Connection, *queries: Select[Any]) -> list[Sequence[str] | None]:
-    """Return the keys that each query selects, or None if there are many or the database is SQLite.
+    """Return each search query's matching keys, or None for one with over `RARE_MATCHES`. On SQLite, all are None.
 
     Finding rare text reads every row, which these unordered queries do in parallel. Frequent text ends them early.
     """

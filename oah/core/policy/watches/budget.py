@@ -43,7 +43,10 @@ def find_shortage(quotas: Iterable[Quota], priority: Priority) -> Quota | None:
 
 
 def compute_quiet_interval(interval: timedelta, list_durations: Sequence[timedelta], watches: int) -> timedelta:
-    """Return the time between polls of a quiet repository, so that those polls take at most half of the time."""
+    """Return the time between polls of a quiet repository.
+
+    The interval grows with the number of watches, so that the leader spends at most half of its time on these polls.
+    """
     return max(interval, 2 * watches * median_low(list_durations)) if list_durations else interval
 
 
