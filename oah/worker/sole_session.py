@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import json
 import threading
 from collections.abc import Callable
 from pathlib import Path
 
+from oah.core.model.home import session_home_from_dict
 from oah.core.model.ids import SessionId
 from oah.core.model.worker import WorkerUse
 from oah.core.policy.scaling import pod_life
+from oah.files.atomic import write_atomic
 from oah.ports.store.protocol import RunFence
 
 
@@ -18,12 +21,15 @@ class SoleSession:
     Attributes:
         id: The session, or None while the worker is fresh.
         attempt: The last attempt that this process has started.
+        arrival: How the session came to this disk, once a turn has begun here.
     """
 
     def __init__(self, directory: Path) -> None:
         self._record = directory / "sole-session"
         self._spent_record = directory / "sole-session.spent"
+        self._arrival_record = directory / "sole-session.arrival"
         self._lock = threading.Lock()
+        self.arrival = _read_arrival(self._arrival_record)
         self.id: SessionId | None = None
         self.attempt: RunFence | None = None
         self.use = WorkerUse.FRESH
@@ -47,6 +53,13 @@ class SoleSession:
             self.attempt = attempt
             self.use = pod_life.decide(self.use, pod_life.Leased()).use
 
+    def record_arrival(self, arrival: pod_life.Arrival) -> None:
+        """Record that a turn begins on a disk of which SQL does not know yet. Raises OSError."""
+        homes = {"previous": arrival.previous, "here": arrival.here}
+        document = {name: home and home.to_dict() for name, home in homes.items()}
+        write_atomic(self._arrival_record, json.dumps(document))
+        self.arrival = arrival
+
     def advance(self, use: WorkerUse, *, is_current: Callable[[], bool] = lambda: True) -> bool:
         """Enter a stage, or return False if the session was claimed since that was chosen. Raises OSError."""
         with self._lock:
@@ -56,3 +69,12 @@ class SoleSession:
                 self._record.rename(self._spent_record)  # This needs no space on a full disk.
             self.use = use
             return True
+
+
+def _read_arrival(path: Path) -> pod_life.Arrival | None:
+    try:
+        document = json.loads(path.read_text(encoding="utf-8"))
+    except FileNotFoundError:
+        return None
+    here = session_home_from_dict(document["here"])
+    return here and pod_life.Arrival(previous=session_home_from_dict(document["previous"]), here=here)

@@ -65,7 +65,12 @@ class ConversationStore(Protocol):
         ...
 
     def replace_idle_home(
-        self, session_id: SessionId, expected: SessionHome, home: SessionHome, *, parked: ClaimToken | None = None
+        self,
+        session_id: SessionId,
+        expected: SessionHome | None,
+        home: SessionHome,
+        *,
+        parked: ClaimToken | None = None,
     ) -> bool:
         """Store a home without a fence. Return False if the session has an owner, or another home than expected.
 

@@ -171,7 +171,8 @@ class Retirement:
         is_interrupted = (
             attempt not in self._recorded and rules is not None and context.homes.has_directories(session, rules)
         )
-        disk = pod_life.classify_disk(session.home, context.place, is_interrupted=is_interrupted)
+        home = pod_life.locate(session.home, self._sole.arrival) if is_interrupted else session.home
+        disk = pod_life.classify_disk(home, context.place, is_interrupted=is_interrupted)
         if disk is pod_life.Disk.UNSAVED:
             self._recorded.add(attempt)
         return session, disk
@@ -201,10 +202,10 @@ class Retirement:
             session, disk = self._read_disk(session_id, attempt)
         except NotFound:
             return
-        home = session.home
+        home = pod_life.locate(session.home, self._sole.arrival)
         if home is None or disk is not pod_life.Disk.AHEAD:
             return
-        if self._context.store.conversations.replace_idle_home(session_id, home, pod_life.mark_unsaved(home)):
+        if self._context.store.conversations.replace_idle_home(session_id, session.home, pod_life.mark_unsaved(home)):
             self._recorded.add(attempt)
 
     def _take(self, session_id: SessionId) -> None:

@@ -352,6 +352,8 @@ class Attempt:
         self._timer.enter("describe" if isinstance(turn, Describe) else "turn")
         if self._profile.home is not None:
             self._timer.export_startup()
+        if self._files is not None:
+            self._files.record_arrival()
         self._assignment.turn = turn
         checkpoints = self._start_checkpoints()
         try:

@@ -89,6 +89,7 @@ class AttemptExecutor:
                 telemetry=context.telemetry,
                 free_disk_space=context.free_disk_space,
                 on_unsaved=on_unsaved,
+                sole_session=context.sole_session,
             ),
             repositories=Repositories(
                 adapters=context.repositories,

@@ -16,6 +16,7 @@ from oah.core.model.ids import SessionId
 from oah.core.model.run import Outcome
 from oah.core.model.session import Session
 from oah.core.policy.runs.continuation import TRANSCRIPT_LAG, turn_key
+from oah.core.policy.scaling.pod_life import Arrival
 from oah.errors import AgentError, OahError
 from oah.ports.agent import AgentKind
 from oah.ports.clock import Clock
@@ -24,6 +25,7 @@ from oah.ports.store.protocol import RunFence
 from oah.ports.store.resume_state import ConversationStore
 from oah.ports.telemetry import Telemetry
 from oah.worker.execution.reporter import AttemptReport
+from oah.worker.sole_session import SoleSession
 from oah.worker.state.assignments import Assignment
 
 log = logging.getLogger(__name__)
@@ -39,6 +41,7 @@ class SessionHomes:
     telemetry: Telemetry
     free_disk_space: Callable[[], object]
     on_unsaved: Callable[[SessionId], None]
+    sole_session: SoleSession | None
 
     def pin(self, session_id: SessionId, rules: HomeRules | None) -> AbstractContextManager[None]:
         """Keep the session's directories, if it has any, in place during the block."""
@@ -103,6 +106,7 @@ class AttemptFiles:
         self._conversations = shared.conversations
         self._clock = shared.clock
         self._on_unsaved = shared.on_unsaved
+        self._sole_session = shared.sole_session
         self._telemetry = shared.telemetry
         self._is_reported_unsaved = False
         self._assignment = assignment
@@ -119,6 +123,16 @@ class AttemptFiles:
     def are_portable(self) -> bool:
         """Whether another host can restore the session."""
         return self.session.cwd is None and not self.home.state.pinned_location
+
+    def record_arrival(self) -> None:
+        """Let a single-use worker find the files of the coming turn after a restart. Raises AgentError."""
+        previous, here = self.session.home, self.home.state
+        if self._sole_session is None or (previous is not None and previous.place == here.place):
+            return
+        try:
+            self._sole_session.record_arrival(Arrival(previous=previous, here=here))
+        except OSError as error:
+            raise AgentError(f"cannot record the session's disk: {error}", code="home_unavailable") from error
 
     def keep_restored(self) -> None:
         """Mark restored directories as in use once a turn starts, so that a later attempt on this disk keeps them.

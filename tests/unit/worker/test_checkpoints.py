@@ -44,6 +44,7 @@ def build(*, recorded=(True,), failures=(), restored=None):
         telemetry=NullTelemetry(),
         free_disk_space=bool,
         on_unsaved=bool,
+        sole_session=None,
     )
     assignment = Assignment(started("ses_1", "a"), fence(), ReadyClass.INTERACTIVE)
     report = AttemptReport(None, assignment)

@@ -133,7 +133,12 @@ class ConversationRepository(Repository):
         return True
 
     def replace_idle_home(
-        self, session_id: SessionId, expected: SessionHome, home: SessionHome, *, parked: ClaimToken | None = None
+        self,
+        session_id: SessionId,
+        expected: SessionHome | None,
+        home: SessionHome,
+        *,
+        parked: ClaimToken | None = None,
     ) -> bool:
         """See ports.store.resume_state.ConversationStore."""
         owner = select(session_owners.c.session_id).where(session_owners.c.session_id == session_id)

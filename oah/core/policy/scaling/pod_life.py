@@ -89,6 +89,19 @@ class Deleted:
     """The session no longer exists."""
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Arrival:
+    """A turn began on this disk while the session's record named another one, or none.
+
+    Attributes:
+        previous: The record at that time.
+        here: The same files as a record of this disk.
+    """
+
+    previous: SessionHome | None
+    here: SessionHome
+
+
 @dataclass(frozen=True, slots=True)
 class Step:
     """A worker's next stage, and its work in that stage."""
@@ -110,6 +123,20 @@ def decide(use: WorkerUse, session: Leased | Idle | Deleted) -> Step:
             return Step(WorkerUse.SPENT)
         case _:
             assert_never(session)
+
+
+def locate(home: SessionHome | None, arrival: Arrival | None) -> SessionHome | None:
+    """Return the record that describes a lost attempt's files.
+
+    SQL learns of a new disk only with its first save. Until any worker has saved, the disk of the arrival is current.
+    """
+    if arrival is not None and _identify_save(home) == _identify_save(arrival.previous):
+        return arrival.here
+    return home
+
+
+def _identify_save(home: SessionHome | None) -> tuple[str, int] | None:
+    return None if home is None else (home.place, home.generation)
 
 
 def classify_disk(home: SessionHome | None, place: str | None, *, is_interrupted: bool) -> Disk:

@@ -12,6 +12,7 @@ from oah.core.policy.scaling.pod_life import (
     RELEASE_DELAY,
     START_PATIENCE,
     Action,
+    Arrival,
     Deleted,
     Disk,
     Idle,
@@ -20,6 +21,7 @@ from oah.core.policy.scaling.pod_life import (
     classify_disk,
     decide,
     is_released,
+    locate,
     mark_unsaved,
 )
 
@@ -83,6 +85,25 @@ def test_only_a_release_spends_a_worker_with_the_only_copy():
 )
 def test_disk_is_compared_with_the_record(home, is_interrupted, disk):
     assert classify_disk(home, "here", is_interrupted=is_interrupted) is disk
+
+
+THERE = replace(HOME, place="there", generation=3)
+
+
+@pytest.mark.parametrize(
+    ("previous", "now", "is_here"),
+    [
+        (None, None, True),
+        (THERE, THERE, True),
+        (THERE, replace(THERE, preferred=False, bound=False), True),
+        (None, THERE, False),
+        (THERE, replace(THERE, place="elsewhere"), False),
+        (THERE, replace(THERE, generation=4), False),
+    ],
+)
+def test_lost_attempt_has_the_current_files_until_another_save_is_recorded(previous, now, is_here):
+    assert locate(now, Arrival(previous=previous, here=HOME)) == (HOME if is_here else now)
+    assert locate(now, None) == now
 
 
 def test_marked_session_waits_for_its_disk_with_a_warning():
