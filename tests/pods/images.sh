@@ -39,3 +39,8 @@ build oah-agents --file deploy/docker/Dockerfile --target agents .
 for target in pause stores oah-java; do
   build "$target" --target "$target" tests/pods/images
 done
+
+previous=$("$python" -c 'from tests.compatibility.versions import *; print(COMMITS[PREVIOUS])')
+mkdir -p "$work/$previous"
+git archive "$previous" | tar --extract --directory "$work/$previous"
+build oah-previous --file "$work/$previous/deploy/docker/Dockerfile" --target base "$work/$previous"

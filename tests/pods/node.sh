@@ -94,7 +94,7 @@ start_cluster() {
     --service-cluster-ip-range 10.96.0.0/24 --kubelet-preferred-address-types InternalIP
   retry kubectl get --raw /readyz
   local controllers=deployment,replicaset,statefulset,daemonset,job,serviceaccount,garbagecollector,namespace,disruption
-  controllers+=,pvc-protection,root-ca-cert-publisher,persistentvolume-binder,endpoint,nodelifecycle
+  controllers+=,pvc-protection,root-ca-cert-publisher,persistentvolume-binder,endpoint,nodelifecycle,resourcequota
   start kube-controller-manager --kubeconfig admin.conf --secure-port 0 --leader-elect=false --root-ca-file tls.crt \
     --flex-volume-plugin-dir /var/lib/volume-plugins --controllers $controllers
   start kube-scheduler --kubeconfig admin.conf --secure-port 0 --leader-elect=false
@@ -119,7 +119,9 @@ create_network
 write_configuration
 start_runtime
 start_cluster
-create_volume database 8192
+for number in 1 2 3; do # Each test file installs its own release.
+  create_volume database-$number 8192
+done
 create_volume worker 600
 cd "$OLDPWD"
 OAH_TEST_KUBECONFIG=$KUBECONFIG OAH_TEST_REGISTRY=images.example.com OAH_TEST_ADDRESS=$address \

@@ -13,15 +13,14 @@ from oah.adapters.mock_model import Response
 from oah.worker.profile_checks import PENDING
 from tests.support import eventually
 from tests.support.cluster import guide
-from tests.support.cluster.real_pods import KEY, WAIT, Release, until
+from tests.support.cluster.real_pods import KEY, ON_DEMAND, WAIT, Release, until
 from tests.support.source import ROOT
 
 pytestmark = pytest.mark.timeout(1500)
 
-CLAUDE = "claude-code-acp"
-CODEX = "codex-acp"
-SAMPLES = 5
-ON_DEMAND = {"minimum": 0, "spares": 0}
+CLAUDE = "claude-code-direct"
+CODEX = "codex-direct"
+SAMPLES = 3
 DEFAULT_SECCOMP = {"seccompProfile": {"type": "RuntimeDefault"}}
 POOLS = {
     "shared": {
@@ -48,6 +47,14 @@ PROJECT = {
     "pom.xml": b"""<project><modelVersion>4.0.0</modelVersion>
         <groupId>test</groupId><artifactId>shop</artifactId><version>1</version></project>""",
 }
+REPOSITORY_FILES = 10_000
+INSTALL = b"""
+import pathlib
+for number in range(6000):
+    path = pathlib.Path(f"node_modules/{number // 50}/{number}.js")
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(f"{number:10000}")
+"""
 MAVEN = (
     "mvn -q org.apache.maven.plugins:maven-compiler-plugin:3.10.1:compile >/tmp/maven.log 2>&1 || tail /tmp/maven.log; "
     "ls target/classes ~/.m2"
@@ -66,7 +73,8 @@ def oah(guided):
     release, _ = guided
     page = (ROOT / "docs/how-to/single-use-pools.md").read_text()
     example = release.adapt(re.search(r"```yaml\n(.*?)```", page, re.DOTALL)[1])
-    release.set_pools(POOLS | yaml.safe_load(example)["pools"])
+    release.pools = POOLS | yaml.safe_load(example)["pools"]
+    release.set_pools(release.pools)
     release.teams = {name: release.add_team(name) for name in ("red", "blue")}
     return release
 
@@ -110,6 +118,16 @@ class Conversation:
     def execute(self, command):
         self.start(command)
         return self.finish()
+
+    def time_first_request(self):
+        """Complete a run, and return the seconds from its submit to the model's first request."""
+        word = uuid.uuid4().hex
+        started = time.monotonic()
+        self.run = self.client.submit(self.id, word)["id"]
+        eventually(lambda: self._model.requests_containing(word), within=WAIT, every=0.02)
+        seconds = time.monotonic() - started
+        assert self.result()["status"] == "completed"
+        return round(seconds, 2)
 
     @property
     def pod(self):
@@ -174,21 +192,49 @@ def test_time_to_the_first_model_request_is_reported(oah, capsys):
     def measure(pool):
         until(lambda: all(map(is_ready, ("shared", "spare", "default", "java"))) and not oah.pods("cold"))
         session = Conversation(oah, pool=pool)
-        word = uuid.uuid4().hex
-        started = time.monotonic()
-        session.run = session.client.submit(session.id, word)["id"]
-        eventually(lambda: oah.model.requests_containing(word), within=WAIT, every=0.02)
-        seconds = time.monotonic() - started
-        assert session.result()["status"] == "completed"
+        seconds = session.time_first_request()
         session.close()
         oah.shell(f"kubectl -n oah delete pod {session.pod} --ignore-not-found")
-        return round(seconds, 2)
+        return seconds
 
     rounds = [{pool: measure(pool) for pool in ("shared", "spare", "default", "cold")} for _ in range(SAMPLES)]
     medians = {pool: statistics.median(each[pool] for each in rounds) for pool in rounds[0]}
     with capsys.disabled():
         print(f"\nseconds to the first model request: {rounds}; medians: {medians}")
         print(f"spare / shared: {medians['spare'] / medians['shared']:.2f}; load average: {os.getloadavg()}")
+
+
+def test_time_to_the_first_model_request_with_a_prepared_directory_is_reported(oah, capsys):
+    """Both pools have one fresh pod and cannot grow. The first session fills the setup cache."""
+    source = {f"src/{number // 100}/{number}.txt": b"%3000d" % number for number in range(REPOSITORY_FILES)}
+    repository = oah.forge.create(source | {"install.py": INSTALL, ".gitignore": b"node_modules"})
+    setup = "--setup 'python install.py' --setup-input install.py"
+    oah.shell(
+        f"oah repo add large {oah.forge_url}/bot/{repository.name}.git --secret GIT_TOKEN {setup} --workspace red"
+    )
+
+    def is_ready(pool):
+        [(name, worker)] = oah.workers(pool).items() or [(None, None)]
+        assert worker and worker["use"] == "fresh" and PENDING not in worker["withdrawn"].values()
+        return pool == "unprepared" or oah.metric("oah_spare_builds_total", pod=name, outcome="built")
+
+    def measure(pool):
+        session = Conversation(oah, pool=pool, repository="large")
+        seconds = session.time_first_request()
+        used = oah.metric("oah_spare_claims_total", pod=session.pod, outcome="used")
+        session.close()
+        until(lambda: session.pod not in oah.pods(pool))
+        until(lambda: all(map(is_ready, ("spare", "unprepared"))))
+        return seconds, used
+
+    oah.set_pools(oah.pools | {"unprepared": POOLS["spare"] | {"env": {"OAH_WORKER__SPARE_DIRECTORIES": "false"}}})
+    measure("spare")
+    rounds = [{pool: measure(pool) for pool in ("spare", "unprepared")} for _ in range(SAMPLES)]
+    assert {(each["spare"][1], each["unprepared"][1]) for each in rounds} == {(1, 0)}
+    medians = {pool: statistics.median(each[pool][0] for each in rounds) for pool in rounds[0]}
+    with capsys.disabled():
+        print(f"\nseconds to the first model request in a repository: {rounds}; medians: {medians}")
+    oah.set_pools(oah.pools)
 
 
 def test_codex_sandbox_and_host_lists_work_with_the_profile_and_a_run_without_it_says_why(oah):

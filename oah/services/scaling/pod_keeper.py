@@ -73,6 +73,9 @@ class PodKeeper:
             worker.id, CommandKind.WARN, by=f"controller:{self.holder}", data={"text": text}
         )
         notify_workers(self.broker, [worker.id])
+        log.warning(
+            "pool %s: %s of the pod %s restarted: %s", self.pool, restart.container, worker.name, restart.reason
+        )
         self.telemetry.count("oah_pod_restarts_total", pool=self.pool)
 
     def _clear_away(self, pod: DeadPod) -> None:

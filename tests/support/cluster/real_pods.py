@@ -14,6 +14,7 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 import yaml
+from prometheus_client.parser import text_string_to_metric_families
 
 from oah.cli.supervisor.stack import free_port
 from oah.client import Client
@@ -22,13 +23,16 @@ from tests.support.cluster import guide
 from tests.support.gitea import gitea_server
 from tests.support.mock_llm import mock_model
 from tests.support.source import ROOT
+from tests.support.waiting import PATIENCE
 
 KEY = "sk-dummy-4f9a1c07e2b85d36"
 WAIT = 300
+INSTALL, CREATE_KEY, FORWARD, *FIRST_STEPS = guide.commands("Get a first pull request")
+ON_DEMAND = {"minimum": 0, "spares": 0}
 
 
 def until(probe):
-    return eventually(probe, within=WAIT, every=1)
+    return eventually(probe, within=WAIT / PATIENCE, every=1)
 
 
 def _copy(source, target):
@@ -72,6 +76,7 @@ class Release(contextlib.ExitStack):
             "KUBECONFIG": os.path.abspath(os.environ["OAH_TEST_KUBECONFIG"]),
             "OAH_API_URL": f"http://127.0.0.1:{self._port}",
         }
+        self.model_url = self.forge_url = "http://127.0.0.1:1"  # Only `follow_guide` starts these servers.
         (directory / "deploy").symlink_to(ROOT / "deploy")
 
     def shell(self, command, text=""):
@@ -81,25 +86,32 @@ class Release(contextlib.ExitStack):
         assert done.returncode == 0, f"{command}\n{done.stdout}{done.stderr}"
         return done.stdout
 
+    def install(self, pools, **options):
+        """Install the release as the guide does, and connect to it. The options are those of `set_pools`."""
+        assert not self.shell("kubectl get namespace oah --ignore-not-found"), "the cluster is already in use"
+        self.callback(self._remove)
+        self.set_pools(pools, **options)
+        self._env["OAH_API_KEY"] = self.shell(f"{CREATE_KEY}; printenv OAH_API_KEY").strip()
+        self._forwarding = self.enter_context(contextlib.ExitStack())
+        self.forward()
+        self.admin = self.connect(self._env["OAH_API_KEY"])
+
+    def _remove(self):
+        """A busy pod would use its whole grace period."""
+        self.shell("kubectl delete namespace oah --ignore-not-found --wait=false")
+        remaining = "kubectl -n oah delete pods --all --now >&2; kubectl get namespace oah --ignore-not-found"
+        until(lambda: not self.shell(remaining))
+
     def follow_guide(self):
         """Run the guide's commands, and return the repository that should now have a pull request."""
-        assert not self.shell("kubectl get namespace oah --ignore-not-found"), "the cluster is already in use"
-        self.callback(self.shell, "kubectl delete namespace oah --ignore-not-found --wait=false")
         self.model = self.enter_context(mock_model())
         self.model_url = self.enter_context(exposed(self.model.url))
         self.forge = self.enter_context(gitea_server())
         self.forge_url = self.enter_context(exposed(self.forge.url))
         repository = self.forge.create({"README.md": b"A shop\n"})
-        (self._directory / "oah-values.yaml").write_text(self.adapt(guide.EVALUATION_VALUES))
-
-        install, create_key, forward, *others = guide.commands("Get a first pull request")
-        self._install = install
-        self.set_pools({})
-        self._env["OAH_API_KEY"] = self.shell(f"{create_key}; printenv OAH_API_KEY").strip()
-        self._forward(forward)
-        self.admin = self.connect(self._env["OAH_API_KEY"])
+        self.install({})
         prompt = shlex.quote('[[use:Write {"file_path": "hello.txt", "content": "hi"}]]')
-        for command in map(self.adapt, others):
+        for command in map(self.adapt, FIRST_STEPS):
             typed = {"ANTHROPIC_API_KEY": KEY, "GIT_TOKEN": self.forge.token}.get(command.split()[3], "")
             ours = command.replace("team/shop", f"bot/{repository.name}").replace('"Create hello.txt"', prompt)
             self.shell(ours, typed)
@@ -115,8 +127,9 @@ class Release(contextlib.ExitStack):
         }
         return re.sub("|".join(map(re.escape, replacements)), lambda found: replacements[found[0]], text)
 
-    def set_pools(self, pools):
-        """Install or upgrade the release, with these pools besides the guide's."""
+    def set_pools(self, pools, *, wait=True, chart="deploy/helm/oah", image=None):
+        """Install or upgrade the release, with these pools besides the guide's. `image` replaces both of its images."""
+        (self._directory / "oah-values.yaml").write_text(self.adapt(guide.EVALUATION_VALUES))
         stores = f"{self._registry}/stores:test"
         values = {
             "image": {"tag": "test"},
@@ -127,14 +140,22 @@ class Release(contextlib.ExitStack):
             "worker": {"resources": {"requests": {"cpu": "100m"}}},
             "pools": pools,
         }
+        if image is not None:
+            values["image"]["repository"] = f"{self._registry}/{image}"
+            values["worker"]["image"] = {"repository": f"{self._registry}/{image}"}
         extra = shlex.quote(os.path.abspath(os.environ.get("OAH_TEST_VALUES", os.devnull)))
-        self.shell(f"{self._install} -f - -f {extra}", yaml.safe_dump(values))
+        command = INSTALL.replace("deploy/helm/oah", str(chart)).removesuffix("" if wait else " --wait")
+        self.shell(f"{command} -f - -f {extra}", self.adapt(yaml.safe_dump(values)))
 
-    def _forward(self, command):
-        argv = command.replace("8787 &", f"{self._port}:8787").split()
+    def forward(self):
+        """Forward the API's port. An upgrade that replaces the API's pod ends that, so call it again afterwards."""
+        stack = self._forwarding
+        stack.close()
+        until(lambda: len(self._list_pods("app.kubernetes.io/component=api")) == 1)
+        argv = FORWARD.replace("8787 &", f"{self._port}:8787").split()
         log = self._directory / "port-forward.log"
-        process = self.enter_context(subprocess.Popen(argv, env=self._env, stdout=self.enter_context(log.open("w"))))
-        self.callback(process.terminate)
+        process = stack.enter_context(subprocess.Popen(argv, env=self._env, stdout=stack.enter_context(log.open("w"))))
+        stack.callback(process.terminate)
         until(lambda: "Forwarding" in log.read_text())
 
     def connect(self, key):
@@ -149,8 +170,75 @@ class Release(contextlib.ExitStack):
         return self.connect(self.shell(f"oah key create --name {name} --workspace {name}").strip())
 
     def pods(self, pool):
-        listed = json.loads(self.shell(f"kubectl -n oah get pods -l pool={pool} -o json"))["items"]
+        return self._list_pods(f"pool={pool}")
+
+    def _list_pods(self, selector):
+        listed = json.loads(self.shell(f"kubectl -n oah get pods -l {selector} -o json"))["items"]
         return {each["metadata"]["name"]: each for each in listed}
+
+    def metric(self, name, *, pod=None, **labels):
+        """Return the sum of a metric's series with these labels, from a worker's pod or from the controllers."""
+        pods = [pod] if pod else self._list_pods("app.kubernetes.io/component=controller")
+        paths = (f"/api/v1/namespaces/oah/pods/{each}:{8789 if pod else 8788}/proxy/metrics" for each in pods)
+        texts = (self.shell(f"kubectl get --raw {path}") for path in paths)
+        samples = (each for text in texts for family in text_string_to_metric_families(text) for each in family.samples)
+        return sum(each.value for each in samples if each.name == name and labels.items() <= each.labels.items())
+
+    def doctor(self):
+        """Return the report of `oah doctor`, without its line breaks."""
+        return " ".join(self.shell("oah doctor || true").split())
 
     def workers(self, pool):
         return {each["name"]: each for each in self.admin.workers() if each["pool"] == pool}
+
+
+class Script:
+    """A session of the agent `shell`. `run` is its latest run."""
+
+    def __init__(self, release, pool):
+        self._release = release
+        self.client = release.admin
+        self.id = self.client.create_session("shell", pool=pool)["id"]
+
+    def submit(self, command, **options):
+        self.run = self.client.submit(self.id, command, **options)["id"]
+        return self
+
+    def hold(self, command, **options):
+        """Start a run that executes the command, and then waits in this pod until `release` is called."""
+        wait = "touch /tmp/held; until [ -e /tmp/released ]; do sleep 0.5; done"
+        self.submit(f"[ -e first ] || {{ {command}; hostname > first; {wait}; }}; cat *.txt", **options)
+        until(lambda: self.inside("ls /tmp/held"))
+        return self
+
+    def release(self):
+        self.inside("touch /tmp/released")
+        return self
+
+    def inside(self, command, container="worker"):
+        return self._release.shell(f"kubectl -n oah exec {self.pod} -c {container} -- sh -c {shlex.quote(command)}")
+
+    def result(self):
+        self.client.wait(self.run, timeout=WAIT)
+        return self.client.result(self.run)
+
+    def output(self):
+        """Return the output of a run that must complete without a warning."""
+        result = self.result()
+        assert (result["status"], result["warnings"]) == ("completed", []), result
+        return result["output"].strip()
+
+    @property
+    def attempts(self):
+        return self.client.attempts(self.run)
+
+    @property
+    def pod(self):
+        return until(lambda: self.attempts)[-1]["worker_id"].partition(".")[0]
+
+    @property
+    def wait_reason(self):
+        return self.client.run(self.run)["wait_reason"]
+
+    def close(self):
+        self.client.close_session(self.id)
