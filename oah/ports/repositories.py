@@ -65,13 +65,19 @@ class SetupTools(Progress, Protocol):
         """Return the name of a secret of the session or the repository that the content has."""
 
 
+ReportAdditions = Callable[[Collection[str]], None]
+"""Declares that no existing file has changed, and that all new ones are at or below these top-level names."""
+
+
 class SetupCache(Protocol):
     """Shares the result of a setup between new sessions."""
 
-    def run(self, setup: Callable[[], tuple[bool, str]], *, base: str, may_save: bool) -> tuple[bool, str]:
+    def run(
+        self, setup: Callable[[], tuple[bool, str]], *, base: str, may_save: bool, report_additions: ReportAdditions
+    ) -> tuple[bool, str]:
         """Restore a result into a new clone, or else call `setup`. Return whether that succeeded, and its output.
 
-        Only sessions with the same base branch share results.
+        Only sessions with the same base branch share results. A restore that replaces no file reports its additions.
         """
 
 
@@ -159,10 +165,11 @@ class Clone(Protocol):
     def read_exports(self) -> str:
         """Return that text, or an empty string."""
 
-    def ignoring_generated(self, *, setup: bool, is_untouched: bool = False) -> AbstractContextManager[None]:
+    def ignoring_generated(self, *, setup: bool, is_untouched: bool = False) -> AbstractContextManager[ReportAdditions]:
         """Leave the files that the block creates out of diffs and commits. `setup` includes files that it changes.
 
-        `is_untouched` saves an inspection if the clone has only the files that git has just checked out.
+        `is_untouched` saves an inspection if the clone has only the files that git has just checked out. The block
+        can then save the other one by reporting its additions.
         """
 
     def refresh_index(self) -> None:

@@ -25,9 +25,10 @@ from oah.core.policy.repositories.publishing import REVIEW_FILE
 from oah.core.policy.storage.bases import LOSS_NOTE
 from oah.core.policy.storage.snapshots import REBUILDABLE_NAMES
 from oah.errors import AgentError
-from oah.ports.repositories import CloneState
+from oah.ports.repositories import CloneState, ReportAdditions
 
 _MAX_TRACKED_FILES = 200
+_MAX_PATHSPECS = 100
 _LARGE_INDEX_BYTES = 200_000
 _TURN_NOTE = ".git/oah-turn"
 _DESCRIPTION_NOTE = ".git/oah-describing"
@@ -138,10 +139,10 @@ class GitClone:
 
     def mark_set_up(self, key: str | None) -> None:
         """Record the key of a setup that has succeeded, or None before it runs."""
-        if key is None:
-            self.shell('[ ! -e "$1" ] || mv -f "$1" "$2"', _SETUP_DONE, _SETUP_ONCE)
-        else:
+        if key is not None:
             self._write(_SETUP_DONE, key)
+        elif os.path.lexists(self.top / _SETUP_DONE):
+            self.shell('[ ! -e "$1" ] || mv -f "$1" "$2"', _SETUP_DONE, _SETUP_ONCE)
 
     def write_exports(self, text: str) -> None:
         """Store the variables of the setup with its files."""
@@ -152,7 +153,7 @@ class GitClone:
         return self._read(_EXPORTS)
 
     @contextlib.contextmanager
-    def ignoring_generated(self, *, setup: bool, is_untouched: bool = False) -> Iterator[None]:
+    def ignoring_generated(self, *, setup: bool, is_untouched: bool = False) -> Iterator[ReportAdditions]:
         """Leave the block's new files out of commits for as long as they are unchanged and not staged."""
         changed: set[str] = set()
         untracked: set[str] = set()
@@ -162,10 +163,14 @@ class GitClone:
             untracked = self._untracked()
         self._write(_COMMAND_NOTE, json.dumps([sorted(untracked), sorted(changed), setup]))
         self._inspections.clear()
+        reports: list[Collection[str]] = []
         try:
-            yield
+            yield reports.append
         finally:
-            self._record_generated(untracked, changed, setup=setup)
+            if is_untouched and reports and self._ignore_additions(set().union(*reports) - {".git"}):
+                self.shell('rm -f "$1"', _COMMAND_NOTE)
+            else:
+                self._record_generated(untracked, changed, setup=setup)
 
     def refresh_index(self) -> None:
         """Update the index's file metadata after a restore. Otherwise, each staging reads every file again."""
@@ -382,6 +387,17 @@ class GitClone:
         self._inspections.clear()
         self.shell(f'prepare_move "$1"; {function} "$@"; update_submodules "$before"', target, *arguments)
 
+    def _ignore_additions(self, names: Collection[str]) -> bool:
+        """Exclude the dependencies below these top-level names, and return whether git ignores all new files now."""
+        if not names or len(names) > _MAX_PATHSPECS:
+            return not names
+        if not (untracked := self._untracked(*names)):
+            return True
+        if not all(map(self._holds_dependencies, untracked)):
+            return False
+        self._exclude(sorted(untracked))
+        return not self._untracked(*names)  # The repository's own rules can override an exclusion.
+
     def _record_generated(self, untracked: set[str], changed: set[str], *, setup: bool) -> None:
         self._exclude(sorted(filter(self._holds_dependencies, self._untracked() - untracked)))
         inspection = self._inspect()
@@ -404,8 +420,9 @@ class GitClone:
         if names := added & set(self.shell('g ls-tree -rz --name-only "$1"', commit).split("\0")):
             raise AgentError(f"they would overwrite {', '.join(sorted(names))}", code="repository_failed")
 
-    def _untracked(self) -> set[str]:
-        return set(self.shell("g ls-files -oz --exclude-standard --directory --no-empty-directory").split("\0"))
+    def _untracked(self, *names: str) -> set[str]:
+        script = 'g --literal-pathspecs ls-files -oz --exclude-standard --directory --no-empty-directory -- "$@"'
+        return set(self.shell(script, *names).split("\0")) - {""}
 
     def _holds_dependencies(self, path: str) -> bool:
         """Return whether to ignore a new directory as a whole. A small one may also receive the agent's own files."""

@@ -16,6 +16,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from oah.adapters.git.cache import RepositoryCache
+from oah.adapters.git.checkout_times import stamp_checkout
 from oah.adapters.git.clone import GitClone, outdate_files
 from oah.adapters.git.command import BASE_REF, OBJECT_ID, UPSTREAM_REF
 from oah.adapters.git.history import read_branches
@@ -284,6 +285,8 @@ class GitRemote:
             git.local(tree, "update-ref", UPSTREAM_REF, self.base_head() or base)
             if head_start is None or not self._move_spare(head_start, tree, start):
                 git.local(tree, "checkout", "-q", "-B", self.clone.branch, start)
+                if is_shared:
+                    stamp_checkout(git, tree, self.clone.user, git_dir=tree / ".git")
             self._populate(tree, git.repository.url, _MAX_SUBMODULE_DEPTH)
             if not is_shared:
                 outdate_files(tree / ".git/index")

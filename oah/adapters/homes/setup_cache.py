@@ -37,7 +37,7 @@ from oah.core.policy.storage import setup_cache as policy
 from oah.errors import AgentError, Unavailable
 from oah.ports.blobs import Blobs
 from oah.ports.homes import PreparedHome
-from oah.ports.repositories import Clone, CloneState, SetupTools
+from oah.ports.repositories import Clone, CloneState, ReportAdditions, SetupTools
 from oah.ports.spares import HeadStart
 
 _FORMAT = 1
@@ -115,7 +115,9 @@ class BlobSetupCache:
     shares: bool
     head_start: HeadStart | None
 
-    def run(self, setup: Callable[[], tuple[bool, str]], *, base: str, may_save: bool) -> tuple[bool, str]:
+    def run(
+        self, setup: Callable[[], tuple[bool, str]], *, base: str, may_save: bool, report_additions: ReportAdditions
+    ) -> tuple[bool, str]:
         """Restore a setup's result, or else run the setup and save its result. A fault of the cache is a warning."""
         before, key, inputs = None, "", frozenset[str]()
         with self._warning("the setup cache was not used"):
@@ -123,7 +125,7 @@ class BlobSetupCache:
             if not (inputs := self.clone.list_tracked(patterns)):
                 raise FileNotFoundError(f"no file matches {', '.join(patterns)} from the top of the repository")
             key = self._build_key(base)
-            if self._restore(key):
+            if self._restore(key, report_additions):
                 return True, "restored from the cache"
         if self.head_start is not None:
             self.head_start.reject_setup()
@@ -182,7 +184,7 @@ class BlobSetupCache:
 
     # Restoring
 
-    def _restore(self, key: str) -> bool:
+    def _restore(self, key: str, report_additions: ReportAdditions) -> bool:
         """Restore the key's cache entry, and return whether it has one. A failure leaves all files as they were."""
         name = policy.choose_entry(list_entries(self.host.blobs, key), now=time.time())
         if name is None:
@@ -195,12 +197,15 @@ class BlobSetupCache:
             scratch = {tree: stack.enter_context(staging(self._roots[tree])) / "setup" for tree in entry.snapshot.trees}
             self._unpack(name, entry, scratch)
             renames = [each for tree in scratch for each in self._plan_renames(entry, tree, scratch[tree], moves)]
+            added = os.listdir(overlay.locate_root(scratch[WORK]))
             self.tools.raise_if_stopped()
             self._apply(renames, {setting: _relocate(values, moves) for setting, values in entry.config.items()})
             self._offer(entry.snapshot)
             for tree, directory in scratch.items():
                 if entry.snapshot.trees[tree].has_base and (offers := list_offers(self._roots[tree])):
                     merge_index(overlay.locate_root(directory), self._roots[tree], offers[0].checkout_ns)
+        if not entry.replaced[WORK]:
+            report_additions(added)
         return True
 
     def _unpack(self, name: str, entry: SetupEntry, scratch: Mapping[str, Path]) -> None:

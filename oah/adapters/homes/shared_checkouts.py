@@ -47,9 +47,10 @@ class StoredCheckout:
 
     def index_copy(self, top: Path, proceed: Proceed) -> None:
         """Index git's new checkout of the same commit, so that `SharedCheckouts.share` has little left to do."""
-        signer = Signer(
-            directory=top, has_stored_content=lambda _: True, checkout_ns=_unify_timestamps(top, list(walk(top)))
-        )
+        entries = list(walk(top))
+        checkout_ns = _unify_timestamps(top, entries)
+        listing = {entry.path: entry for entry in entries}
+        signer = Signer(directory=top, has_stored_content=lambda _: True, checkout_ns=checkout_ns, listing=listing)
         parts = []
         for part in read_unsigned_parts(self.base, list(self.tree.manifest)):
             proceed()
@@ -143,7 +144,8 @@ def _match_stored(
     if (changes := compare(nearest.commit or "", checkout.commit)) is None:
         return []
     top = Path(checkout.path)
-    signer = Signer(directory=top, has_stored_content=changes.keeps, checkout_ns=checkout.checkout_ns)
+    listing = {entry.path: entry for entry in entries}
+    signer = Signer(directory=top, has_stored_content=changes.keeps, checkout_ns=checkout.checkout_ns, listing=listing)
     of_spare = (part for part in read_parts(index_path(top)).values() if part.signature != NO_SIGNATURE)
     parts = {part.reference: part for part in of_spare if part.reference in nearest.manifest}
     try:

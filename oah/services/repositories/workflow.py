@@ -363,7 +363,8 @@ class RepositoryWorkflow:
             self._update(base_commit=data["output"])
             if base and base not in (data["output"], PLACEHOLDER_COMMIT) and not self._clone.contains(base, base):
                 self._record.warn(policy.describe_new_base(base, data["output"]))
-            self._clone.set_author(self.repository.author)
+            if self.repository.author:
+                self._clone.set_author(self.repository.author)
             if not is_new or self._remote.has_branch():
                 self._retry(lambda: self._sync.run(pushing=False))
 
@@ -503,13 +504,14 @@ class RepositoryWorkflow:
         run = functools.partial(self._tools.run_command, script, timeout, setup=name == "setup")
         if name == "setup":
             run = functools.partial(self.environment.run_setup, run)
+        restore = None
         if cache is not None:  # Other commits, such as those of a pull request, may run code that nobody has reviewed.
             is_reviewed = self._clone.head() == self._remote.base_head()
-            run = functools.partial(cache.run, run, base=self._remote.base_branch(), may_save=is_reviewed)
+            restore = functools.partial(cache.run, run, base=self._remote.base_branch(), may_save=is_reviewed)
         is_untouched = cache is not None and self._is_new_clone
         generated = self._clone.ignoring_generated(setup=name == "setup", is_untouched=is_untouched)
-        with self._tools.step(name, command) as data, generated:
-            passed, output = run()
+        with self._tools.step(name, command) as data, generated as report_additions:
+            passed, output = run() if restore is None else restore(report_additions=report_additions)
             data["output" if passed else "error"] = output[-_MAX_ERROR_CHARACTERS:]
         return passed, (output if name == "setup" else output[-_MAX_OUTPUT_CHARACTERS:]).strip()
 

@@ -88,7 +88,7 @@ class Node(NamedTuple):
     @property
     def size(self) -> int:
         """A file's size in bytes."""
-        return sum(Chunk.decode(each).size for each in self.chunks)
+        return sum(int(each.rpartition(" ")[2]) for each in self.chunks)
 
     @property
     def packs(self) -> set[str]:

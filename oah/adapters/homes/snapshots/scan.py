@@ -73,11 +73,13 @@ def walk(root: Path, *, names: Collection[str] = (), paths: Collection[str] = ()
     A pattern that starts with `~/` matches the whole path from `root`. A missing root is empty.
     Raises TreeTooLarge or OSError.
     """
-    by_name = compile_globs(names).match
-    by_path = compile_globs([each[2:] for each in names if each.startswith("~/")]).match
+    of_names = [each for each in names if not each.startswith("~/")]
+    of_paths = [each[2:] for each in names if each.startswith("~/")]
+    by_name = compile_globs(of_names).match
+    by_path = compile_globs(of_paths).match
 
     def skip(path: str, name: str) -> bool:
-        return path in paths or bool(by_name(name) or by_path(path))
+        return path in paths or bool((of_names and by_name(name)) or (of_paths and by_path(path)))
 
     try:
         directory = _open_root(root)

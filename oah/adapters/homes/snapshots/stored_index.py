@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 import os
 import stat
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -46,12 +46,14 @@ class Signer:
 
     Attributes:
         has_stored_content: Returns whether the file at a path is known to have the bytes that its line names.
+        listing: Entries of the directory by path, if the caller has just walked it.
         signed: The paths that `sign` has matched.
     """
 
     directory: Path
     has_stored_content: Callable[[str], bool]
     checkout_ns: int | None = None
+    listing: Mapping[str, Entry] = field(default_factory=dict)
     signed: set[str] = field(default_factory=set)
 
     def sign(self, part: IndexPart) -> IndexPart:
@@ -68,7 +70,8 @@ class Signer:
     def _find(self, node: Node) -> Entry | None:
         path = f"{self.directory}/{node.path}"
         try:
-            status = os.lstat(path)
+            entry = self.listing.get(node.path) or Entry(node.path, "", -1, os.lstat(path))
+            status = entry.status
             if status.st_mode != node.mode or (stat.S_ISLNK(node.mode) and os.readlink(path) != node.target):
                 return None
         except OSError:
@@ -79,7 +82,7 @@ class Signer:
             mtime_ns = self.checkout_ns if node.mtime_ns == CHECKOUT_TIME else node.mtime_ns
             if (status.st_size, status.st_mtime_ns) != (node.size, mtime_ns) or could_hide_write(status):
                 return None
-        return Entry(node.path, "", -1, status)
+        return entry
 
 
 def write_index(directory: Path, parts: Iterable[IndexPart]) -> None:

@@ -351,9 +351,20 @@ class _Scanner:
             elif (part := self._write_part(name, part_signature, entries)) is None:
                 continue
             self.index.add_part(part)
-            if is_from_checkout(Chunk.decode(part.reference).pack):
-                self.outlines[part.reference] = self.known.outlines.get(part.reference) or outline_part(_decode(part))
-            yield part.reference, self.known.manifest.get(part.reference) or _list_packs(part)
+            yield part.reference, self._summarize(part)
+
+    def _summarize(self, part: IndexPart) -> list[str]:
+        """Record the outline of a checkout's part, and return the part's packs. Its rows are parsed at most once."""
+        own_pack = Chunk.decode(part.reference).pack
+        nodes = None
+        if is_from_checkout(own_pack):
+            if not (outline := self.known.outlines.get(part.reference)):
+                nodes = _decode(part)
+                outline = outline_part(nodes)
+            self.outlines[part.reference] = outline
+        if packs := self.known.manifest.get(part.reference):
+            return packs
+        return sorted({own_pack}.union(*(node.packs for node in nodes or _decode(part))))
 
     def _split(self) -> Iterator[tuple[str, list[Entry]]]:
         """Yield the name and the entries of each part."""
@@ -439,9 +450,5 @@ def _locate_row(row: str) -> _Position:
     return walk_position(Node.decode_path(row.partition(" ")[2]))
 
 
-def _decode(part: IndexPart) -> Iterator[Node]:
-    return (Node.decode(line) for _, line in parse_rows(part.rows.splitlines(keepends=True)))
-
-
-def _list_packs(part: IndexPart) -> list[str]:
-    return sorted({Chunk.decode(part.reference).pack}.union(*(node.packs for node in _decode(part))))
+def _decode(part: IndexPart) -> list[Node]:
+    return [Node.decode(line) for _, line in parse_rows(part.rows.splitlines(keepends=True))]
