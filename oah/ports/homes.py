@@ -121,13 +121,19 @@ class Homes(Protocol):
         ...
 
     def share_checkout(
-        self, session: Session, rules: HomeRules, url: str, compare: CompareCommits | None = None
-    ) -> int | None:
+        self,
+        session: Session,
+        rules: HomeRules,
+        url: str,
+        compare: CompareCommits | None = None,
+        on_stamped: Callable[[int], None] = lambda _: None,
+    ) -> None:
         """Store a new clone where the workspace's other sessions can refer to it. Nothing may have run in it yet.
 
-        With `compare`, only the files that a stored checkout lacks are read. All files get one timestamp, which is
-        returned in nanoseconds. Returns None if snapshots do not cover the clone. Raises AgentError `home_unavailable`,
-        and the session's snapshots then have their own copy.
+        With `compare`, only the files that a stored checkout lacks are read. All files first get one timestamp.
+        `on_stamped` is then called with it in nanoseconds, and git may update its index from then on. Nothing happens
+        if snapshots do not cover the clone. Raises AgentError `home_unavailable`, and the session's snapshots then have
+        their own copy.
         """
         ...
 

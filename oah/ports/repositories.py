@@ -73,11 +73,17 @@ class SetupCache(Protocol):
     """Shares the result of a setup between new sessions."""
 
     def run(
-        self, setup: Callable[[], tuple[bool, str]], *, base: str, may_save: bool, report_additions: ReportAdditions
+        self,
+        setup: Callable[[], tuple[bool, str]],
+        *,
+        base: str,
+        may_save: Callable[[], bool],
+        report_additions: ReportAdditions,
     ) -> tuple[bool, str]:
         """Restore a result into a new clone, or else call `setup`. Return whether that succeeded, and its output.
 
         Only sessions with the same base branch share results. A restore that replaces no file reports its additions.
+        `may_save` is asked before `setup` is called.
         """
 
 

@@ -187,15 +187,22 @@ class DirectoryHomes:
         return recovered
 
     def share_checkout(
-        self, session: Session, rules: HomeRules, url: str, compare: CompareCommits | None = None
-    ) -> int | None:
+        self,
+        session: Session,
+        rules: HomeRules,
+        url: str,
+        compare: CompareCommits | None = None,
+        on_stamped: Callable[[int], None] = lambda _: None,
+    ) -> None:
         """See ports.homes.Homes."""
         trees = SessionTrees(self._directories, self._blobs, session, rules)
         if WORK not in trees.paths or trees.worktree is not None:
-            return None
+            return
         top, tree_rules = trees.paths[WORK], trees.tree_rules(WORK)
         try:
-            return self._checkouts.share(top, tree_rules, workspace_id=session.workspace_id, url=url, compare=compare)
+            self._checkouts.share(
+                top, tree_rules, workspace_id=session.workspace_id, url=url, compare=compare, on_stamped=on_stamped
+            )
         except (*_FAILURES, TreeTooLarge) as error:
             self._telemetry.count("oah_checkout_share_failures_total")
             raise AgentError(str(error), code="home_unavailable") from error

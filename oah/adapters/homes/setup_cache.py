@@ -116,7 +116,12 @@ class BlobSetupCache:
     head_start: HeadStart | None
 
     def run(
-        self, setup: Callable[[], tuple[bool, str]], *, base: str, may_save: bool, report_additions: ReportAdditions
+        self,
+        setup: Callable[[], tuple[bool, str]],
+        *,
+        base: str,
+        may_save: Callable[[], bool],
+        report_additions: ReportAdditions,
     ) -> tuple[bool, str]:
         """Restore a setup's result, or else run the setup and save its result. A fault of the cache is a warning."""
         before, key, inputs = None, "", frozenset[str]()
@@ -130,7 +135,7 @@ class BlobSetupCache:
         if self.head_start is not None:
             self.head_start.reject_setup()
             self.head_start.close()  # The setup must not find another setup's result.
-        if key and may_save:
+        if key and may_save():
             with self._warning("the setup's result was not cached"):
                 before = self._read_state()
         passed, output = setup()

@@ -10,7 +10,7 @@ import os
 import re
 import stat
 import threading
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -69,17 +69,26 @@ class SharedCheckouts:
         self._locks: dict[str, threading.Lock] = {}
 
     def share(
-        self, top: Path, rules: TreeRules, *, workspace_id: str, url: str, compare: CompareCommits | None
-    ) -> int | None:
-        """Upload the content that the base lacks, and return the one timestamp that the files now have.
+        self,
+        top: Path,
+        rules: TreeRules,
+        *,
+        workspace_id: str,
+        url: str,
+        compare: CompareCommits | None,
+        on_stamped: Callable[[int], None],
+    ) -> None:
+        """Give the files one timestamp, report it to `on_stamped`, and upload the content that the base lacks.
 
-        Returns None if the clone is too large for a snapshot. Raises the errors of `save_tree`.
+        Does nothing if the clone is too large for a snapshot. Raises the errors of `save_tree`.
         """
         rules = select_shared_files(top, rules)
         entries = list(walk(top, names=rules.exclude, paths=set(rules.ignore)))
         if sum(weigh(entry) for entry in entries if not entry.skipped) > rules.limit:
-            return None
-        checkout = Tree(str(top), {}, [], [], [], _unify_timestamps(top, entries), _read_head(top))
+            return
+        checkout_ns = _unify_timestamps(top, entries)
+        on_stamped(checkout_ns)
+        checkout = Tree(str(top), {}, [], [], [], checkout_ns, _read_head(top))
         subject = policy.name_subject(workspace_id, url)
         with self._locks.setdefault(subject, threading.Lock()):
             base, earlier = self._open_base(subject)
@@ -94,7 +103,6 @@ class SharedCheckouts:
                     base.add_checkout(tree)
                 index.commit()
         offer_base(top, tree)
-        return checkout.checkout_ns
 
     def _open_base(self, subject: str) -> tuple[BaseStore, list[Tree]]:
         """Return the base to add to, with its checkouts. Listing those may retire a base."""
@@ -151,11 +159,8 @@ def _match_stored(
     try:
         missing = [reference for reference in _merge([nearest]).manifest if reference not in parts]
         parts |= {part.reference: signer.sign(part) for part in read_unsigned_parts(base, missing)}
-        changed = (entry for entry in entries if is_in_git(entry.path) or not changes.keeps(entry.path))
-        if (
-            sum(weigh(entry) for entry in changed if not (entry.skipped or entry.path in signer.signed))
-            > _MAX_UNMATCHED_BYTES
-        ):
+        unmatched = (listing[path] for path in changes.select_uncertain(listing) if path not in signer.signed)
+        if sum(weigh(entry) for entry in unmatched if not entry.skipped) > _MAX_UNMATCHED_BYTES:
             others = [reference for reference in _merge(earlier).manifest if reference not in parts]
             parts |= {part.reference: part for part in read_unsigned_parts(base, others)}
     except BaseDamaged:
@@ -183,17 +188,18 @@ def _unify_timestamps(top: Path, entries: list[Entry]) -> int:
 
     The entries are updated. Most files of a spare already have that time, so git's index stays valid for them.
     """
-    files = {
-        number: each for number, each in enumerate(entries) if stat.S_ISREG(each.status.st_mode) and not each.skipped
-    }
-    times = (each.status.st_mtime_ns for each in files.values() if not is_in_git(each.path))
-    checkout_ns = min(times, default=top.stat().st_mtime_ns)
-    for number, entry in files.items():
-        if entry.status.st_mtime_ns != checkout_ns:
+    files = (each for each in entries if _is_shared_file(each) and not is_in_git(each.path))
+    checkout_ns = min((each.status.st_mtime_ns for each in files), default=top.stat().st_mtime_ns)
+    for number, entry in enumerate(entries):
+        if entry.status.st_mtime_ns != checkout_ns and _is_shared_file(entry):
             path = f"{top}/{entry.path}"
             os.utime(path, ns=(checkout_ns, checkout_ns), follow_symlinks=False)
             entries[number] = entry._replace(status=os.lstat(path))
     return checkout_ns
+
+
+def _is_shared_file(entry: Entry) -> bool:
+    return stat.S_ISREG(entry.status.st_mode) and not entry.skipped
 
 
 def _merge(trees: Sequence[Tree]) -> Tree:

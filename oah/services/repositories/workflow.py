@@ -505,15 +505,18 @@ class RepositoryWorkflow:
         if name == "setup":
             run = functools.partial(self.environment.run_setup, run)
         restore = None
-        if cache is not None:  # Other commits, such as those of a pull request, may run code that nobody has reviewed.
-            is_reviewed = self._clone.head() == self._remote.base_head()
-            restore = functools.partial(cache.run, run, base=self._remote.base_branch(), may_save=is_reviewed)
+        if cache is not None:
+            restore = functools.partial(cache.run, run, base=self._remote.base_branch(), may_save=self._is_reviewed)
         is_untouched = cache is not None and self._is_new_clone
         generated = self._clone.ignoring_generated(setup=name == "setup", is_untouched=is_untouched)
         with self._tools.step(name, command) as data, generated as report_additions:
             passed, output = run() if restore is None else restore(report_additions=report_additions)
             data["output" if passed else "error"] = output[-_MAX_ERROR_CHARACTERS:]
         return passed, (output if name == "setup" else output[-_MAX_OUTPUT_CHARACTERS:]).strip()
+
+    def _is_reviewed(self) -> bool:
+        """Return whether the clone is at the base's head. Other commits may run code that nobody has reviewed."""
+        return self._clone.head() == self._remote.base_head()
 
     def _check_failure(self) -> AgentError:
         output = self.check.output[-_MAX_ERROR_CHARACTERS:] if self.check else ""

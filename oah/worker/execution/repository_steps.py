@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import logging
 from collections.abc import Callable, Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from functools import cached_property, partial
@@ -230,8 +231,7 @@ class AttemptRepository:
                 new=None if start is None else start.clone,
             )
             if start is not None and start.clone.is_shared:
-                checkout_ns = self._files.share_checkout(self.workflow.repository.url, start.compare_commits)
-                self._clone.finish_sharing(checkout_ns)
+                self._share_checkout(start)
         except BaseException:
             self._end_head_start()
             raise
@@ -262,6 +262,19 @@ class AttemptRepository:
     def plan_launch(self) -> ProjectLaunch:
         """Return the instructions and variables for the agent's next start."""
         return self._project.plan_launch(self.workflow)
+
+    def _share_checkout(self, start: FirstStart) -> None:
+        """Store the new clone in its base, while git updates its index."""
+        updates: list[Future[None]] = []
+        with ThreadPoolExecutor(1, "git-index") as pool:
+
+            def update_index(checkout_ns: int | None) -> None:
+                updates.append(pool.submit(self._clone.finish_sharing, checkout_ns))
+
+            self._files.share_checkout(self.workflow.repository.url, start.compare_commits, update_index)
+            if not updates:
+                update_index(None)
+        updates[0].result()
 
     def _end_head_start(self) -> None:
         if self._start is not None and self._start.clone.head_start is not None:

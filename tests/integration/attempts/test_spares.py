@@ -18,6 +18,7 @@ from oah.core.policy.fleet.pressure import Usage
 from oah.core.policy.storage import bases
 from tests.support import eventually
 from tests.support.blob_damage import DAMAGES
+from tests.support.lfs_server import format_pointer, lfs_server
 from tests.support.scripted_agent import hold
 from tests.support.spare_sessions import FILES, MOVE, STATE, build_setup
 from tests.support.worker_doubles import Scripted
@@ -177,6 +178,44 @@ def test_claim_adds_the_submodules_of_its_own_commit(shop):
     shop.replace_worker(keeps_spares=False)
     shop.site.agent.will(check)
     assert shop.site.run()["file_warnings"] == []
+
+
+@pytest.mark.system
+def test_claim_adds_the_lfs_files_of_its_own_commit(shop):
+    server = shop.site.server
+    with lfs_server(b"kept\n", b"old\n", b"new\n") as url:
+        for name, content in (("kept.bin", b"kept\n"), ("moved.bin", b"old\n")):
+            (server.clone / name).write_text(format_pointer(content))
+        server.on("main", f"echo '*.bin filter=lfs -text' > .gitattributes; git config -f .lfsconfig lfs.url {url}")
+        settings = {"worker": {"repositories": ("ssh://", url)}}
+        shop.prepare(settings=dict(settings))
+        pointer = format_pointer(b"new\n")
+        server.on("main", f"printf '{pointer}' > moved.bin")
+        check = 'test "$(cat *.bin | xargs)" = "kept new"; test -z "$(git diff-files; git status --porcelain)"'
+        assert shop.run(check) == ("used", False)
+    shop.replace_worker(keeps_spares=False, settings=settings)
+    shop.site.agent.will(f"rm moved.bin; git checkout -q moved.bin; {check}")
+    result = shop.site.run()
+    assert (result["code"], result["file_warnings"]) == (None, [])
+
+
+def test_gits_index_has_the_shared_timestamp_before_it_is_refreshed(open_site, monkeypatch):
+    """A refresh reads each file whose timestamp differs from the recorded one."""
+    shop = Shop(open_site(FILES | {f"src/{number}": b"1" for number in range(300)}), monkeypatch)
+    counts = shop.site.root / "counts"
+    count = f"ls-files --debug | grep mtime | sort -u | wc -l >> {counts}"
+    shop.wrap_git("*update-index*--refresh", f"[ -d .git ] || export GIT_DIR=../repository.git; git {count}")
+    shop.start_worker()
+    shop.run('echo 2 > app; test "$(git status --porcelain app)" = " M app"')
+    shop.await_builds(1)
+    assert counts.read_text().split() == ["1", "1"]  # The second is that of the spare.
+
+
+def test_failed_update_of_gits_index_fails_the_run(shop):
+    shop.wrap_git("*--unmerged*--refresh", "kill -9 $PPID")
+    shop.start_worker()
+    shop.site.open_session(repository="shop")
+    assert shop.site.run()["code"] == "repository_failed"
 
 
 def test_changed_attributes_discard_the_checkout(shop):

@@ -64,6 +64,24 @@ def test_later_session_gets_its_own_copy_with_its_own_paths_on_another_commit(op
     assert workspace.server.changes() == {"app"}
 
 
+@pytest.mark.parametrize(
+    ("setup", "rules"),
+    [
+        ("mkdir lib/node_modules; echo > lib/node_modules/a", ""),
+        ("mkdir node_modules; echo > node_modules/a", "!node_modules/"),
+        ("mkdir node_modules; echo > node_modules/a; echo > ':local'", "node_modules/"),
+        ("echo installed >> lock", ""),
+    ],
+    ids=["dependencies", "rule against the exclusion", "single file", "changed input"],
+)
+def test_publication_has_the_agents_files_and_none_of_the_restored_ones(open_site, setup, rules):
+    workspace = Workspace(open_site, setup)
+    workspace.server.on("main", f"echo '{rules}' > .gitignore")
+    workspace.start()
+    assert not workspace.start("echo 2 > app; echo > lib/new", publish=True, branch=BRANCH)[1]
+    assert workspace.server.changes() == {"app", "lib/new"}
+
+
 def test_later_session_gets_the_address_of_its_own_workers_proxy(open_site):
     workspace = Workspace(open_site, "echo $OAH_PROXY_URL > ~/.npmrc; git config tool.proxy $OAH_PROXY_URL")
     workspace.site.client.set_secret("KEY", "dummy-bound-key", origin="http://127.0.0.1:9")

@@ -75,7 +75,7 @@ def save_tree(
     `listing` saves a walk if the caller has just made one with these rules, and has found the directory within the
     limit. Raises TreeTooLarge, SnapshotDamaged, OSError or Unavailable.
     """
-    limit = _SizeLimit(directory, rules)
+    limit = _SizeLimit(directory, rules, is_measured=listing is not None)
     if previous is not None and previous.dropped:
         limit.measure()
     trees = bases if previous is None else [previous]
@@ -155,10 +155,10 @@ class _SizeLimit:
     same sizes. A larger save measures before its first upload.
     """
 
-    def __init__(self, directory: Path, rules: TreeRules) -> None:
+    def __init__(self, directory: Path, rules: TreeRules, *, is_measured: bool) -> None:
         self._directory, self._rules = directory, rules
         self._total = self._changed = 0
-        self._is_measured = False
+        self._is_measured = is_measured
         self.dropped: list[str] = []
 
     def measure(self) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
 _SUBMODULE_MODE = "160000"
@@ -24,6 +24,11 @@ class CheckoutChanges:
         if is_in_git(path):
             return _NAMED_BY_CONTENT.fullmatch(path) is not None
         return path not in self.paths and not path.startswith(self.submodules)
+
+    def select_uncertain(self, paths: Iterable[str]) -> list[str]:
+        """Return the paths that the commits change, and those in `.git`, which either clone may lack."""
+        directories = (".git/", *self.submodules)
+        return [path for path in paths if path in self.paths or path.startswith(directories)]
 
 
 def summarize_changes(modes: Mapping[str, tuple[str, str]]) -> CheckoutChanges | None:

@@ -86,6 +86,12 @@ def test_file_is_kept_if_git_knows_its_content(path, expected):
     assert summarize_changes({"app": FILE, "lib": SUBMODULE}).keeps(path) is expected
 
 
+def test_changed_paths_and_those_in_git_are_uncertain():
+    uncertain = ["app", "lib/code", ".git/objects/pack/pack-0a.pack"]
+    changes = summarize_changes({"app": FILE, "lib": SUBMODULE})
+    assert changes.select_uncertain(["application", "library/code", ".gitignore", *uncertain]) == uncertain
+
+
 @pytest.mark.parametrize("path", [".gitattributes", "docs/.gitattributes", ".gitmodules", ".lfsconfig"])
 def test_changed_rules_may_change_any_file(path):
     assert summarize_changes({path: FILE}) is None
