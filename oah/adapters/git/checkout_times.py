@@ -7,16 +7,15 @@ left alone here gets its timestamp and owner later, and git then reads it.
 
 from __future__ import annotations
 
-import contextlib
+import functools
 import hashlib
 import os
 import stat
 import struct
-from collections.abc import Collection
+from collections.abc import Collection, Iterable, Iterator
 from pathlib import Path
 
 from oah.adapters.git.transport import GitTransport
-from oah.adapters.homes.snapshots.scan import Entry, TreeTooLarge, walk
 from oah.adapters.homes.workdir.agent_user import AgentUser
 
 _SIGNATURE = b"DIRC\0\0\0\2"
@@ -46,22 +45,29 @@ def stamp_checkout(git: GitTransport, top: Path, user: AgentUser, *, git_dir: Pa
     checkout_ns = seconds * _SECOND_NS + nanoseconds
     for name in _list_converted(git, top, git_dir, offsets):
         offsets.pop(name, None)
-    with contextlib.suppress(TreeTooLarge):  # The session can work in it, and its save reports the problem.
-        for entry in walk(top):
-            if entry.path in offsets and stat.S_ISREG(entry.status.st_mode):
-                _stamp_file(entry, index, offsets[entry.path], checkout_ns=checkout_ns, user=user)
+    for name, file, status in _find_files(top, offsets):
+        record = _RECORD.unpack_from(index, offsets[name])
+        if record == _build_record(status, record):  # Otherwise, the file has changed since git wrote it.
+            os.utime(file, ns=(checkout_ns, checkout_ns), follow_symlinks=False)
+            user.give_link(file)
+            _RECORD.pack_into(index, offsets[name], *_build_record(os.lstat(file), record))
     index[-digest_bytes:] = hashlib.new(algorithm, index[:-digest_bytes], usedforsecurity=False).digest()
-    with path.open("r+b") as file:
-        file.write(index)
+    with path.open("r+b") as output:  # ext4 would flush a file that is truncated or replaced.
+        output.write(index)
 
 
-def _stamp_file(entry: Entry, index: bytearray, offset: int, *, checkout_ns: int, user: AgentUser) -> None:
-    """Change a file and its record together, unless the file has changed since git wrote it."""
-    record = _RECORD.unpack_from(index, offset)
-    if record == _build_record(entry.status, record):
-        os.utime(entry.name, ns=(checkout_ns, checkout_ns), dir_fd=entry.parent, follow_symlinks=False)
-        user.give_link(entry.name, dir_fd=entry.parent)
-        _RECORD.pack_into(index, offset, *_build_record(os.lstat(entry.name, dir_fd=entry.parent), record))
+def _find_files(top: Path, names: Iterable[str]) -> Iterator[tuple[str, str, os.stat_result]]:
+    """Yield the name, the path and the status of each regular file to which no link leads."""
+    root = os.path.realpath(top)
+    is_direct = functools.cache(lambda directory: os.path.realpath(directory) == directory)
+    for name in names:
+        file = f"{root}/{name}"
+        try:
+            status = os.lstat(file)
+        except OSError:
+            continue
+        if stat.S_ISREG(status.st_mode) and is_direct(file.rpartition("/")[0]):
+            yield name, file, status
 
 
 def _find_algorithm(index: bytearray) -> str | None:

@@ -99,7 +99,8 @@ def test_unknown_index_is_left_alone(tmp_path, fault):
     assert (tmp_path / "b").stat().st_mtime_ns != OLD_NS
 
 
-def test_checkout_that_is_too_deep_for_a_snapshot_is_still_usable(tmp_path):
-    create_checkout(tmp_path, {"a": b"1\n", "b": b"1\n", "d/" * 70 + "file": b"1\n"})
+def test_missing_file_is_skipped(tmp_path):
+    create_checkout(tmp_path, {"a": b"1\n", "b": b"1\n"})
+    (tmp_path / "a").unlink()
     stamp(tmp_path)
-    assert ((tmp_path / "b").stat().st_mtime_ns, list_stale(tmp_path)) == (OLD_NS, [])
+    assert ((tmp_path / "b").stat().st_mtime_ns, list_stale(tmp_path)) == (OLD_NS, ["a"])

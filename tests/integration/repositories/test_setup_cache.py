@@ -69,10 +69,10 @@ def test_later_session_gets_its_own_copy_with_its_own_paths_on_another_commit(op
     [
         ("mkdir lib/node_modules; echo > lib/node_modules/a", ""),
         ("mkdir node_modules; echo > node_modules/a", "!node_modules/"),
-        ("mkdir node_modules; echo > node_modules/a; echo > ':local'", "node_modules/"),
+        ("mkdir node_modules; echo > node_modules/a; echo > ':local'; echo setup > lib/new", "node_modules/"),
         ("echo installed >> lock", ""),
     ],
-    ids=["dependencies", "rule against the exclusion", "single file", "changed input"],
+    ids=["dependencies", "rule against the exclusion", "single files", "changed input"],
 )
 def test_publication_has_the_agents_files_and_none_of_the_restored_ones(open_site, setup, rules):
     workspace = Workspace(open_site, setup)

@@ -87,7 +87,7 @@ class AgentUser:
                 if status.st_uid != self.uid or self.gid not in (None, status.st_gid):
                     self.give_link(path)
 
-    def give_link(self, path: str, *, dir_fd: int | None = None) -> None:
+    def give_link(self, path: str) -> None:
         """Make this user the owner of a path, without following a link. Raises OSError."""
         if self.uid is not None:
-            os.chown(path, self.uid, -1 if self.gid is None else self.gid, dir_fd=dir_fd, follow_symlinks=False)
+            os.lchown(path, self.uid, -1 if self.gid is None else self.gid)
