@@ -3,95 +3,42 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
+from functools import partial
 
 from fastapi import FastAPI
 
 from oah.api import problems
 from oah.api.auth import AuthMiddleware
-from oah.api.console.site import install_console
 from oah.api.context import ApiContext
 from oah.api.middleware.body_limit import BodyLimit
+from oah.api.middleware.lazy_routes import LazyRoutes
 from oah.api.middleware.metrics import MetricsMiddleware
 from oah.api.middleware.short_ids import ShortIds
 from oah.api.middleware.warnings import UnknownParameterWarnings
-from oah.api.openapi.browser import install_docs
-from oah.api.routes import (
-    access,
-    activity,
-    agent_offers,
-    bus,
-    dead_letters,
-    diffs,
-    events,
-    files,
-    fleet,
-    health,
-    jobs,
-    logins,
-    mailbox_subscriptions,
-    mailboxes,
-    messages,
-    pauses,
-    pools,
-    ready_queue,
-    repositories,
-    requeue,
-    rollouts,
-    runs,
-    schedules,
-    secrets,
-    session_messages,
-    sessions,
-    steps,
-    submit,
-    terminal,
-    usage,
-    watches,
-    webhooks,
-)
+from oah.api.routes import access, diffs, events, health, logins, runs, sessions, steps, submit
 from oah.api.state import ApiState
 
-ROUTERS = (
-    health.router,
-    sessions.router,
+PROMPT_ROUTERS = (
     submit.router,
-    requeue.router,
     runs.router,
+    sessions.router,
+    events.router,
     steps.router,
     diffs.router,
-    files.router,
-    usage.router,
-    activity.router,
-    agent_offers.router,
-    events.router,
-    terminal.router,
-    fleet.router,
-    pools.router,
-    ready_queue.router,
-    pauses.router,
-    rollouts.router,
     access.router,
     logins.router,
-    secrets.router,
-    repositories.router,
-    watches.router,
-    jobs.router,
-    schedules.router,
-    bus.router,
-    webhooks.router,
-    dead_letters.router,
-    mailboxes.router,
-    mailbox_subscriptions.router,
-    messages.router,
-    session_messages.router,
+    health.router,
 )
-BUSIEST = (submit.router, requeue.router, runs.router)
+"""The routers that `oah exec` needs to run a prompt on a private server."""
 
 
-def create_app(context: ApiContext) -> FastAPI:
-    """Create the application. Its `ApiState` is available as `app.state.oah`."""
+def create_app(context: ApiContext, *, lazy_routes: bool = False) -> FastAPI:
+    """Create the application. Its `ApiState` is available as `app.state.oah`.
+
+    With `lazy_routes`, it starts with `PROMPT_ROUTERS`, and loads the others for the first request that needs them.
+    """
     state = ApiState(context)
 
     @asynccontextmanager
@@ -108,12 +55,12 @@ def create_app(context: ApiContext) -> FastAPI:
     app = FastAPI(lifespan=lifespan, openapi_url=None)
     app.state.oah = state
     problems.install(app)
-    # Routes are tried in order, and `include_router` would match each request twice.
-    for router in sorted(ROUTERS, key=lambda router: router not in BUSIEST):
-        app.router.routes += router.routes
-    install_docs(app, ROUTERS, context.version)
-    app.include_router(watches.webhook_router)
-    install_console(app)
+    if lazy_routes:
+        app.router.routes = [route for router in PROMPT_ROUTERS for route in router.routes]
+        app.add_middleware(LazyRoutes, router=app.router, load=partial(_load_routes, app, context.version))
+    else:
+        install = _load_routes(app, context.version)
+        install()
     # Middleware runs in reverse order of registration, so metrics and authentication come first.
     app.add_middleware(UnknownParameterWarnings)
     app.add_middleware(ShortIds, store=context.store.short_ids)
@@ -121,3 +68,10 @@ def create_app(context: ApiContext) -> FastAPI:
     app.add_middleware(AuthMiddleware, mode=context.auth, keyring=state.keyring)
     app.add_middleware(MetricsMiddleware, telemetry=context.telemetry, clock=context.clock)
     return app
+
+
+def _load_routes(app: FastAPI, version: str) -> Callable[[], None]:
+    """Import all routes, and return the function that installs them."""
+    from oah.api.all_routes import install_routes  # noqa: PLC0415 - a private server rarely needs them
+
+    return partial(install_routes, app, version)

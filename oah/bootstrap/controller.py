@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from datetime import timedelta
 
 from oah.bootstrap.jobs import build_job_reenqueuer, build_job_runners, create_job_queue
@@ -24,10 +25,20 @@ from oah.settings import Settings
 
 
 def build_controller(
-    resources: ProcessResources, *, endpoint: ProbeConfig | None, jobs: JobQueue, jobs_on_demand: bool = False
+    resources: ProcessResources,
+    *,
+    endpoint: ProbeConfig | None,
+    jobs: JobQueue,
+    jobs_on_demand: bool = False,
+    delays_gauges: bool = False,
 ) -> Sequence[Component]:
-    """Build the controller's components, including its job runners."""
+    """Build the controller's components, including its job runners.
+
+    With `delays_gauges`, the leader first collects its gauges after one interval instead of at once.
+    """
     rules = build_controller_config(resources.settings, resources.recovery_overrides())
+    if delays_gauges:
+        rules = replace(rules, measure_delay=rules.measure_every)
     context = ControllerContext(
         store=resources.store,
         broker=resources.broker,

@@ -12,7 +12,7 @@ from oah.adapters.agents.profiles import load_profiles
 from oah.adapters.prometheus.metrics import METRICS
 from oah.adapters.redis.keys import KEYS
 from oah.adapters.redis.scripts import load
-from oah.api.app import ROUTERS
+from oah.api.all_routes import ROUTERS
 from oah.api.openapi.document import build_openapi
 from oah.client import Client
 from oah.core.model.event import EventType

@@ -9,7 +9,7 @@ import subprocess
 import pytest
 
 from oah import __version__
-from oah.api.app import ROUTERS
+from oah.api.all_routes import ROUTERS
 from oah.api.openapi.document import build_openapi
 from tests.support.cluster.control_plane import PACKAGES
 from tests.support.conda import conda_bin

@@ -6,7 +6,7 @@ from typing import get_args
 
 import pytest
 
-from oah.api.app import ROUTERS
+from oah.api.all_routes import ROUTERS
 from oah.api.openapi.document import build_openapi
 from oah.api.openapi.schemas import schema_of
 from oah.core import documents
