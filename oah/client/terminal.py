@@ -15,8 +15,6 @@ from contextlib import ExitStack
 from types import TracebackType
 
 import httpx
-from websockets.exceptions import ConnectionClosed, InvalidHandshake, InvalidProxy, InvalidStatus
-from websockets.typing import Subprotocol
 
 from oah.client.base import ClientBase, omit_none, quote_id
 from oah.client.encoding import Ref
@@ -85,6 +83,10 @@ class Terminal:
     """A connection to a live terminal. Once it ends, `code` and `reason` hold the WebSocket close status."""
 
     def __init__(self, api: Transport, subject: str, *, write: bool, takeover: bool) -> None:
+        # Slow to import, and most commands never attach.
+        from websockets.exceptions import ConnectionClosed, InvalidHandshake, InvalidProxy, InvalidStatus  # noqa: PLC0415
+
+        self._closed_error = ConnectionClosed
         self.code: int | None = None
         self.reason = ""
         scheme, rest = api.url.split("://", 1)
@@ -96,7 +98,7 @@ class Terminal:
                 api.open_websocket(
                     f"{url}?{query}" if query else url,
                     additional_headers={} if api.key is None else {"Authorization": f"Bearer {api.key}"},
-                    subprotocols=[Subprotocol(SUBPROTOCOL)],
+                    subprotocols=[SUBPROTOCOL],
                     compression=None,
                     proxy=None if is_loopback(api.url) else True,
                     open_timeout=OPEN_TIMEOUT_SECONDS,
@@ -143,8 +145,8 @@ class Terminal:
                 frame = decoded(self._connection.recv(timeout=timeout))
             except TimeoutError:
                 return None
-            except (ConnectionClosed, OSError) as error:
-                closed = error.rcvd if isinstance(error, ConnectionClosed) else None
+            except (self._closed_error, OSError) as error:
+                closed = error.rcvd if isinstance(error, self._closed_error) else None
                 self.code, self.reason = (
                     (closed.code, closed.reason) if closed else (ABNORMAL_CLOSURE, "the connection broke")
                 )
@@ -192,5 +194,5 @@ class Terminal:
     def _send(self, message: bytes | str) -> None:
         try:
             self._connection.send(message)
-        except (ConnectionClosed, OSError) as error:
+        except (self._closed_error, OSError) as error:
             raise Unavailable("the terminal is detached", code="detached") from error

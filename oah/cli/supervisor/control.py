@@ -19,12 +19,12 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from oah.core.policy.providers.grant import Grant
 from oah.errors import AgentError, Unavailable
 from oah.files.atomic import write_atomic
 
 if TYPE_CHECKING:
     from oah.core import documents
+    from oah.core.policy.providers.grant import Grant
 
 SOCKET_FILE = "supervisor.sock"
 _TOKEN_FILE = "supervisor.token"
@@ -51,9 +51,15 @@ class Handover:
     @classmethod
     def decode(cls, fields: Mapping[str, Any]) -> Handover:
         """Read the output of `encode`. An earlier release has its `PATH` only among the variables."""
-        grant = Grant.decode(fields["secrets"])
+        grant = _decode_grant(fields["secrets"])
         grant = replace(grant, path=grant.path or fields["variables"].get("PATH") or "")
         return cls(session=fields["session"], grant=grant, variables=fields["variables"])
+
+
+def _decode_grant(entries: Mapping[str, str]) -> Grant:
+    from oah.core.policy.providers.grant import Grant  # A command loads this module before it starts a server.
+
+    return Grant.decode(entries)
 
 
 class Channel:
@@ -233,7 +239,7 @@ def request_grant(data_dir: Path, session_id: str) -> Grant | None:
         raise AgentError(reply["error"], code="secret_missing", hint=reply["hint"])
     if "secrets" not in _check(reply):
         raise Unavailable(f"the supervisor did not send the user's settings for session {session_id}")
-    return Grant.decode(reply["secrets"]) if reply["secrets"] else None
+    return _decode_grant(reply["secrets"]) if reply["secrets"] else None
 
 
 def _connect(connection: socket.socket, data_dir: Path) -> bool:

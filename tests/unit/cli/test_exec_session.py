@@ -12,6 +12,7 @@ import pytest
 from oah.cli.commands.start import continuation, exec_server, execute
 from oah.cli.commands.start.exec_options import ExecOptions
 from oah.cli.commands.start.exec_session import open_session
+from oah.cli.commands.start.server_choice import choose_server
 from oah.cli.commands.work.changes import DISCARDED
 from oah.core.policy.sessions.exec_pools import is_exec_pool
 from oah.errors import Conflict, InvalidRequest, NotFound
@@ -39,7 +40,7 @@ def up(tmp_path, monkeypatch):
     connection = SimpleNamespace(url=URL, url_is_given=True, has_server=True, data_dir=tmp_path, client=client)
 
     def run(*, resume=False, session=None, options=None, **spec):
-        server = exec_server.choose_server(connection, ExitStack(), continues=resume)
+        server = choose_server(connection, ExitStack(), continues=resume)
         opened, _ = open_session(
             server, ExecOptions(resume=resume, session=session, session_spec=spec, **options or {})
         )

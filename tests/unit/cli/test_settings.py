@@ -173,9 +173,19 @@ def test_cli_import_loads_no_heavy_dependencies() -> None:
 
 def test_server_import_leaves_optional_features_unloaded() -> None:
     """The first `oah exec` in a project waits for these imports."""
-    code = "import sys, oah.bootstrap.api; print(*sys.modules)"
+    code = (
+        "import sys, oah.bootstrap.api; print(*sys.modules); import oah.bootstrap.session_worker; print(*sys.modules)"
+    )
+    output = subprocess.check_output([sys.executable, "-c", code], text=True, timeout=120)
+    api, with_worker = (set(line.split()) for line in output.splitlines())
+    assert "oah.bootstrap.homes" not in api
+    assert not {"httpx", "markdown_it", "oah.gateway", "oah.api.all_routes"} & with_worker
+
+
+def test_exec_can_start_its_server_before_slow_imports() -> None:
+    code = "import sys, oah.cli.commands.start.execute; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", code], text=True, timeout=120).split()
-    assert not {"httpx", "markdown_it", "oah.gateway", "oah.bootstrap.homes"} & set(loaded)
+    assert not {"httpx", "pydantic", "oah.core.model.session"} & set(loaded)
 
 
 def test_plain_connection_needs_no_settings_models(tmp_path) -> None:

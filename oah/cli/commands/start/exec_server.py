@@ -1,14 +1,12 @@
-"""Choose the server for `oah exec`: a private one, the user's own `oah up`, or any other."""
+"""The kinds of server that `oah exec` can use: a private one, the user's own `oah up`, or any other."""
 
 from __future__ import annotations
 
-import os
 import secrets
 import socket
 from abc import ABC, abstractmethod
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, replace
-from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, ClassVar
 
@@ -16,14 +14,11 @@ import click
 
 from oah.cli.agent_arguments import LocalFile, describe_large_file
 from oah.cli.commands.start.caller_environment import CallerEnvironment
-from oah.cli.commands.start.continuation import Conversations, describe_missing_conversation
+from oah.cli.commands.start.continuation import Conversations
 from oah.cli.commands.start.handover import build_handover
 from oah.cli.commands.start.local_profiles import InstalledAgents, find_profile, get_arguments, list_served
 from oah.cli.commands.start.private_server import (
     PrivateHost,
-    finds_server,
-    has_private_data,
-    leads_terminal,
 )
 from oah.cli.commands.start.user_environment import (
     choose_environment,
@@ -36,13 +31,11 @@ from oah.cli.connection import Connection, is_inside_run, is_local
 from oah.cli.errors import print_warning
 from oah.cli.notices import print_once
 from oah.cli.supervisor.control import SupervisorLink
-from oah.cli.supervisor.private_launch import ServerProcess
 from oah.core.policy.sessions.exec_pools import RANDOM_BYTES, is_exec_pool, name_exec_pool
 from oah.errors import Conflict, InvalidRequest, OahError, Unavailable
-from oah.runtime.credentials import credentials_path
 from oah.runtime.exec_records import ExecRecords
 from oah.runtime.project_data import find_shared_git_dir
-from oah.runtime.running_stack import find_data_dir, read_published_settings
+from oah.runtime.running_stack import read_published_settings
 
 if TYPE_CHECKING:
     from oah.cli.commands.start.exec_options import ExecOptions
@@ -60,43 +53,8 @@ class Service:
     keeps_agent: bool = False
 
 
-def choose_server(connection: Connection, cleanup: ExitStack, *, continues: bool, stay: bool = False) -> ExecServer:
-    """Return the server for one command, starting a private one if necessary. `cleanup` ends its use.
-
-    With `stay`, a private server outlasts the command even in a script.
-    Raises NotFound if the command `continues` a conversation in a project without data.
-    """
-    host = None if connection.url_is_given or is_inside_run() else PrivateHost.find_running(cleanup)
-    with ExitStack() as launch:
-        process = launch.enter_context(ServerProcess()) if host is None and _may_need_server(connection) else None
-        if host is None and finds_server(connection):
-            return _connect(connection, cleanup)
-        if host is None and continues and not has_private_data():
-            raise describe_missing_conversation(None)
-        host = host or PrivateHost.open(cleanup)
-        agents = InstalledAgents(host.data_dir)
-        stay = stay or leads_terminal()
-        client = host.start(with_worker=True, stay=stay, process=process, meanwhile=partial(_preload, agents))
-    return PrivateServer(client, agents, host)
-
-
-def _may_need_server(connection: Connection) -> bool:
-    """Guess whether a private server will start, without the half second that loading the settings takes."""
-    if connection.url_is_given or is_inside_run() or os.path.lexists("oah.toml"):
-        return False
-    is_named = any(os.environ.get(f"OAH_{name}") for name in ("API_URL", "API_KEY", "CONFIG", "REDIS_URL"))
-    data_dir = Path(os.environ.get("OAH_DATA_DIR") or find_data_dir())
-    return not (is_named or read_published_settings(data_dir) or credentials_path().exists())
-
-
-def _preload(agents: InstalledAgents) -> object:
-    from oah.client import Client
-
-    Client("http://127.0.0.1").close()  # httpx imports its transport on first use.
-    return agents.profiles
-
-
-def _connect(connection: Connection, cleanup: ExitStack) -> ExecServer:
+def connect_to_server(connection: Connection, cleanup: ExitStack) -> ExecServer:
+    """Return the configured or running server, which is not a private one."""
     agents = InstalledAgents(connection.data_dir)
     if is_inside_run() or read_published_settings(connection.data_dir).get("api_url") != connection.url:
         return OtherServer(connection.client, agents, connection.url)
@@ -258,7 +216,9 @@ class _UsersServer(ExecServer):
             super().choose_environment(session, options, is_new=is_new)
             return
         earlier = None if is_new else self._records.get_environment(session["id"])
-        self._records.set_environment(session["id"], choose_environment(session, profile, options, earlier))
+        choice = choose_environment(session, profile, options, earlier)
+        if choice != earlier:  # Writing waits for the disk.
+            self._records.set_environment(session["id"], choice)
         if is_new and options.environment is None and needs_own_home(profile):
             notice = f"{profile.name} gets an empty home and few of your variables; pass others with --env"
             print_once(self._data_dir, notice)

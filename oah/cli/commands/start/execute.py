@@ -16,10 +16,10 @@ import click
 
 from oah.cli.arguments import file_option, read_input, workspace_option
 from oah.cli.commands.start.exec_options import ATTACH_OPTION, PERMISSIONS_OPTION, ExecOptions
-from oah.cli.commands.start.exec_server import ExecServer, Service, choose_server
 from oah.cli.commands.start.exec_session import find_session, open_session
 from oah.cli.commands.start.private_server import leads_terminal
 from oah.cli.commands.start.run_follower import RunFollower
+from oah.cli.commands.start.server_choice import choose_server
 from oah.cli.commands.start.standard_input import StandardInput
 from oah.cli.commands.work.changes import describe_diff, print_preview, print_repository_results
 from oah.cli.commands.work.usage import describe_usage
@@ -31,8 +31,10 @@ from oah.cli.spec_options import Spec, run_options, session_options, to_submit_a
 from oah.cli.unsaved_files import warn_about_unsaved_files
 from oah.cli.waiting import report_waiting
 from oah.errors import NotFound, OahError
+from oah.runtime.gc_tuning import freeze_gc, pause_gc
 
 if TYPE_CHECKING:
+    from oah.cli.commands.start.exec_server import ExecServer, Service
     from oah.client import Client
     from oah.core import documents
 
@@ -140,9 +142,11 @@ def _send_prompt(connection: Connection, options: ExecOptions) -> None:
         raise click.UsageError("the prompt is empty")
     stdin = StandardInput(options.stdin)
     with _terminate_as_interrupt(), contextlib.ExitStack() as cleanup:
-        server = choose_server(connection, cleanup, continues=options.resume, stay=options.detach)
-        session, closes = open_session(server, options)
-        service = Service()
+        with pause_gc():  # Both steps import most of what the command uses.
+            server = choose_server(connection, cleanup, continues=options.resume, stay=options.detach)
+            session, closes = open_session(server, options)
+            freeze_gc()
+        service: Service | None = None
         closing = cleanup.enter_context(contextlib.ExitStack())
         if closes:
             closing.callback(lambda: _close_session(server.client, session, service))
@@ -305,10 +309,11 @@ def _hang_up(_number: int, _frame: object) -> None:
     raise KeyboardInterrupt
 
 
-def _close_session(client: Client, session: documents.Session, service: Service) -> None:
+def _close_session(client: Client, session: documents.Session, service: Service | None) -> None:
     """Close the session. A reopened one may have got prompts from elsewhere, which keep it open."""
+    keeps_agent = service is not None and service.keeps_agent
     try:
-        closed = client.close_session(session["id"], cancel=not session["event_seq"], keep_agent=service.keeps_agent)
+        closed = client.close_session(session["id"], cancel=not session["event_seq"], keep_agent=keeps_agent)
         warn_about_unsaved_files(closed)
     except OahError as error:
         if error.code != "session_busy":

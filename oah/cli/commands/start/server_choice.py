@@ -1,0 +1,60 @@
+"""Choose the server for `oah exec`. A first prompt waits for this module's imports before its server even starts."""
+
+from __future__ import annotations
+
+import os
+from contextlib import ExitStack
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from oah.cli.commands.start.private_server import PrivateHost, finds_server, has_private_data, leads_terminal
+from oah.cli.connection import Connection, is_inside_run
+from oah.cli.supervisor.private_launch import ServerProcess
+from oah.runtime.credentials import credentials_path
+from oah.runtime.running_stack import find_data_dir, read_published_settings
+
+if TYPE_CHECKING:
+    from oah.cli.commands.start.exec_server import ExecServer
+    from oah.cli.commands.start.local_profiles import InstalledAgents
+
+
+def choose_server(connection: Connection, cleanup: ExitStack, *, continues: bool, stay: bool = False) -> ExecServer:
+    """Return the server for one command, starting a private one if necessary. `cleanup` ends its use.
+
+    With `stay`, a private server outlasts the command even in a script.
+    Raises NotFound if the command `continues` a conversation in a project without data.
+    """
+    host = None if connection.url_is_given or is_inside_run() else PrivateHost.find_running(cleanup)
+    with ExitStack() as launch:
+        process = launch.enter_context(ServerProcess()) if host is None and _may_need_server(connection) else None
+        # These take half a second, in which the server's process loads its own modules.
+        from oah.cli.commands.start.continuation import describe_missing_conversation
+        from oah.cli.commands.start.exec_server import PrivateServer, connect_to_server
+        from oah.cli.commands.start.local_profiles import InstalledAgents
+
+        if host is None and finds_server(connection):
+            return connect_to_server(connection, cleanup)
+        if host is None and continues and not has_private_data():
+            raise describe_missing_conversation(None)
+        host = host or PrivateHost.open(cleanup)
+        agents = InstalledAgents(host.data_dir)
+        stay = stay or leads_terminal()
+        client = host.start(with_worker=True, stay=stay, process=process, meanwhile=partial(_preload, agents))
+    return PrivateServer(client, agents, host)
+
+
+def _may_need_server(connection: Connection) -> bool:
+    """Guess whether a private server will start, without the half second that loading the settings takes."""
+    if connection.url_is_given or is_inside_run() or os.path.lexists("oah.toml"):
+        return False
+    is_named = any(os.environ.get(f"OAH_{name}") for name in ("API_URL", "API_KEY", "CONFIG", "REDIS_URL"))
+    data_dir = Path(os.environ.get("OAH_DATA_DIR") or find_data_dir())
+    return not (is_named or read_published_settings(data_dir) or credentials_path().exists())
+
+
+def _preload(agents: InstalledAgents) -> object:
+    from oah.client import Client
+
+    Client("http://127.0.0.1").close()  # httpx imports its transport on first use.
+    return agents.profiles
