@@ -230,6 +230,8 @@ def _exit_unless_completed(outcome: _Outcome, explain_key: Callable[[], str | No
         hint = explain_key() if run["error"] and run["error"]["code"] in _KEY_ERRORS else None
         print_error(f"run {run['id']} {run['status']}{reason}", hint=hint)
         click.get_current_context().exit(Exit.INTERRUPTED if outcome.interrupted else Exit.FAILED)
+    if outcome.interrupted:  # A program that handles Ctrl-C can stop early and still exit with 0.
+        print_warning(f"run {run['id']} reported success after the interrupt, so its work may be incomplete")
 
 
 def _choose_selector(session_id: str, options: ExecOptions, *, stays_open: bool, typed: bool) -> str | None:
