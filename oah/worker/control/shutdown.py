@@ -120,6 +120,8 @@ class WorkerShutdown:
         self._flush()
         self._end_waiting(action)  # include questions that were just recorded
         self._close_warm_agents()
+        # A session stays owned until its lease expires, unless its eviction in another thread is recorded too.
+        self._wait_until(lambda: not self._warm_agents.is_evicting, KILL_TIMEOUT_SECONDS)
         self.wait_idle(KILL_TIMEOUT_SECONDS)
         self._flush()
         self._retry_snapshots(started_at)

@@ -133,6 +133,12 @@ class WarmAgents:
                     self._evicting.discard(session_id)
                     self._lock.notify_all()
 
+    @property
+    def is_evicting(self) -> bool:
+        """Whether any thread is closing an agent, which has then already left the cache."""
+        with self._lock:
+            return bool(self._evicting)
+
     def __contains__(self, session_id: SessionId) -> bool:
         return session_id in self._warm
 

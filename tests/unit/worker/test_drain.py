@@ -128,6 +128,29 @@ def test_agent_kept_warm_during_drain_leaves_no_owner_row() -> None:
     assert len(of.table) == 0
 
 
+def test_agent_that_another_thread_is_closing_leaves_no_owner_row() -> None:
+    """A private server withdraws its pools just before it stops, which evicts their agents."""
+    store = ScriptedStore(drop_owner=[[RunTransitionResult(True, None)]])
+    of, _ = worker(store)
+    closing, awaited = threading.Event(), threading.Event()
+    own(of, S, T)
+    of.table.set_parked(S, T)
+    of._warm_agents.put(S, T, WarmAgent(lambda: (closing.set(), awaited.wait(60))))
+    eviction = threading.Thread(target=of._warm_agents.evict, args=([S],), daemon=True)
+    eviction.start()
+    assert closing.wait(60)
+
+    def finish_closing() -> None:
+        awaited.set()
+        eviction.join()
+
+    of._health.report_progress = finish_closing  # type: ignore[method-assign]
+    of._dispatch_loops[0].start()
+    eventually(lambda: of._settler.idle)
+    of._run_shutdown()
+    assert store.called("drop_owner") == 1
+
+
 @pytest.mark.parametrize("recoveries", [0, 1])
 def test_end_of_a_recovered_run_prompts_a_claim_for_the_next(recoveries: int) -> None:
     """Otherwise each recovered run would wait for the idle poll."""
