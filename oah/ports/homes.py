@@ -125,8 +125,8 @@ class Homes(Protocol):
         session: Session,
         rules: HomeRules,
         url: str,
-        compare: CompareCommits | None = None,
-        on_stamped: Callable[[int], None] = lambda _: None,
+        compare: CompareCommits | None,
+        on_stamped: Callable[[int], None],
     ) -> None:
         """Store a new clone where the workspace's other sessions can refer to it. Nothing may have run in it yet.
 

@@ -191,8 +191,8 @@ class DirectoryHomes:
         session: Session,
         rules: HomeRules,
         url: str,
-        compare: CompareCommits | None = None,
-        on_stamped: Callable[[int], None] = lambda _: None,
+        compare: CompareCommits | None,
+        on_stamped: Callable[[int], None],
     ) -> None:
         """See ports.homes.Homes."""
         trees = SessionTrees(self._directories, self._blobs, session, rules)
