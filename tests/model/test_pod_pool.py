@@ -33,6 +33,7 @@ class Session:
     released_at: int | None = None
     pod: "Pod | None" = None
     """The pod that has its active run."""
+    last_pod: "Pod | None" = None
 
 
 @dataclass(eq=False)
@@ -41,6 +42,7 @@ class Pod:
     use: WorkerUse = WorkerUse.FRESH
     session: Session | None = None
     files: int = 0
+    arrival: pod_life.Arrival | None = None
     is_interrupted: bool = False
     is_terminating: bool = False
     has_tried_last: bool = False
@@ -52,8 +54,10 @@ class Pod:
 
     @property
     def has_only_copy(self):
-        home = self.session and self.session.home
-        return bool(home) and home.place == self.name and self.files != self.session.saved
+        return self.session is not None and self.session.last_pod is self and self.files != self.session.saved
+
+    def read_record(self):
+        return pod_life.locate(self.session.home, self.arrival if self.is_interrupted else None)
 
 
 class Pool:
@@ -102,7 +106,7 @@ class Pool:
             self.seen[f"lost: {cause}"] += 1
         if pod.is_running:
             self.lose_attempt(pod)
-        if session and session.home.place == pod.name:
+        if session and session.home and session.home.place == pod.name:
             session.home = replace(session.home, bound=False)
         self.pods.remove(pod)
 
@@ -113,10 +117,15 @@ class Pool:
             assert other is pod or other.session is not session or not other.has_only_copy
         pod.session, session.pod, pod.files = session, pod, next(self.numbers)
         session.queued -= 1
-        session.home = replace(session.home or NEW_HOME, place=pod.name, bound=True)
+        session.last_pod = pod
+        if session.home is None or session.home.place != pod.name:  # The record changes only with a save.
+            here = replace(session.home or NEW_HOME, place=pod.name, bound=True)
+            pod.arrival = pod_life.Arrival(previous=session.home, here=here)
 
     def save(self, pod):
         session = pod.session
+        home = session.home or NEW_HOME
+        session.home = replace(home, place=pod.name, bound=True, generation=home.generation + 1)
         if self.is_store_up and not session.is_too_large:
             session.saved, session.home = pod.files, replace(session.home, unsaved=False, snapshot="key")
         else:
@@ -125,7 +134,7 @@ class Pool:
     def act(self, pod, action):
         session = pod.session
         if action is Action.SAVE:
-            session.home, pod.is_interrupted = pod_life.mark_unsaved(session.home), False
+            session.home, pod.is_interrupted = pod_life.mark_unsaved(pod.read_record()), False
         elif action is Action.SAVE_LAST:
             pod.has_tried_last = True
         elif action is Action.TAKE and session.queued and not session.pod:
@@ -138,7 +147,7 @@ class Pool:
         if pod.is_running:
             return pod_life.Leased()
         return pod_life.Idle(
-            disk=pod_life.classify_disk(session.home, pod.name, is_interrupted=pod.is_interrupted),
+            disk=pod_life.classify_disk(pod.read_record(), pod.name, is_interrupted=pod.is_interrupted),
             has_left=session.is_closed or session.pod is not None,
             has_idled_out=pod.is_terminating or self.now - pod.active_at >= 3,
             ready_for=timedelta(0) if session.queued else None,
