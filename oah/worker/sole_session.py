@@ -77,4 +77,5 @@ def _read_arrival(path: Path) -> pod_life.Arrival | None:
     except FileNotFoundError:
         return None
     here = session_home_from_dict(document["here"])
-    return here and pod_life.Arrival(previous=session_home_from_dict(document["previous"]), here=here)
+    previous = session_home_from_dict(document["previous"])
+    return None if here is None else pod_life.Arrival(previous=previous, here=here)
