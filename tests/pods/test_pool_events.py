@@ -89,6 +89,17 @@ def test_restart_of_a_sidecar_gives_the_run_a_warning(oah):
     session.close()
 
 
+def test_run_survives_new_pods_of_both_stores(oah):
+    session = Script(oah, "default").hold("echo kept > report.txt")
+    pod = session.pod
+    oah.shell("kubectl -n oah delete pod -l 'app.kubernetes.io/component in (postgres, valkey)'")
+    oah.shell(f"kubectl -n oah exec {pod} -- touch /tmp/released")
+    oah.shell("kubectl -n oah rollout status deploy/oah-postgres deploy/oah-valkey")
+    assert session.result()["output"].strip() == "kept"
+    assert len(session.attempts) == 1
+    session.close()
+
+
 def await_explanation(oah, session, pool, words):
     """Wait until the run, `oah doctor`, the autoscaler's decision and the alert's metric all name the cause."""
     until(lambda: "cannot start" in session.wait_reason["message"] and words in session.wait_reason["message"])

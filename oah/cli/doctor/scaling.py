@@ -43,14 +43,18 @@ def omit_removed_pools(
     """Omit the decisions of pools that an upgrade has removed. `decisions` must be ordered newest first.
 
     The previous leader records a failure when such a pool's workload disappears. A new leader records each lasting
-    failure again, so an unused pool without that second record is no longer scaled.
+    failure to reach a workload again, so a pool without that second record is no longer scaled. Other failures are
+    omitted only if the pool is unused.
     """
     in_use = {pool["pool"] for pool in pools}
     last = {each["pool"]: each for each in reversed(decisions)}
     removed = {
         pool
         for pool, decision in last.items()
-        if leader and pool not in in_use and decision.get("outcome") == "failed" and decision.get("holder") != leader
+        if leader
+        and decision.get("outcome") == "failed"
+        and decision.get("holder") != leader
+        and (decision.get("reason") == "target" or pool not in in_use)
     }
     return [each for each in decisions if each["pool"] not in removed]
 

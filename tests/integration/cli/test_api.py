@@ -334,3 +334,10 @@ def test_repository_shows_its_pool_and_warns_if_nothing_serves_it() -> None:
     assert "defualt" in call("repo", "list").stdout
     eventually(lambda: call(*add, "default").stderr == "")
     call("repo", "delete", "pooled")
+
+
+def test_new_session_warns_if_nothing_serves_its_pool() -> None:
+    create = ("session", "create", "--agent", "shell", "--pool")
+    misspelled = call(*create, "defualt")
+    assert misspelled.stdout.startswith("ses_") and "warning: pool 'defualt' has no worker" in misspelled.stderr
+    eventually(lambda: call(*create, "default").stderr == "")

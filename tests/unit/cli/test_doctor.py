@@ -21,7 +21,7 @@ from oah.cli.doctor.findings import (
     check_settings,
     check_store,
 )
-from oah.cli.doctor.scaling import check_scaling, is_scaled_to_zero
+from oah.cli.doctor.scaling import check_scaling, is_scaled_to_zero, omit_removed_pools
 from oah.cli.doctor.stuck import check_diagnosis
 from oah.cli.main import oah
 from oah.client import Client
@@ -300,3 +300,21 @@ def test_dead_lettered_and_old_bus_messages_are_reported():
         ("bus", "error"),
         ("bus_backlog", "warning"),
     ]
+
+
+@pytest.mark.parametrize(
+    ("outcome", "reason", "holder", "has_work", "is_reported"),
+    [
+        ("failed", "target", "earlier", False, False),
+        ("failed", "target", "earlier", True, False),
+        ("failed", "target", "leader", False, True),
+        ("failed", "pods", "earlier", False, False),
+        ("failed", "pods", "earlier", True, True),
+        ("scaled", "scale_down", "earlier", False, True),
+    ],
+)
+def test_failure_of_a_removed_pool_is_not_reported(outcome, reason, holder, has_work, is_reported):
+    decisions = [{"pool": "old", "outcome": outcome, "reason": reason, "holder": holder}]
+    pools = [{"pool": "old"}] if has_work else []
+    assert omit_removed_pools(pools, decisions, leader="leader") == (decisions if is_reported else [])
+    assert omit_removed_pools(pools, decisions, leader=None) == decisions

@@ -14,6 +14,7 @@ from oah.cli.commands.admin.repository_environments import export, show, try_
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.output import emit_json, field, json_option, print_list
 from oah.cli.spec_options import Spec, session_options
+from oah.cli.unknown_pool import warn_about_unknown_pool
 from oah.errors import NotFound, OahError, RequestError
 
 if TYPE_CHECKING:
@@ -143,7 +144,7 @@ def add(
             connection.client.unwatch_repository(name, workspace=fields["workspace"])
     if fields["setup"] and not fields["setup_hosts"] and _allows_no_host(connection, name, fields["workspace"]):
         click.echo("warning: the setup can reach no host; if it downloads anything, pass --setup-host HOST", err=True)
-    _warn_of_unknown_pool(connection, fields.get("pool") or session_spec.get("pool"))
+    warn_about_unknown_pool(connection, fields.get("pool") or session_spec.get("pool"))
     if as_json:
         emit_json({**stored, **omit_unset(watch=watched)})
     elif watched is not None:
@@ -177,20 +178,6 @@ def _allows_no_host(connection: Connection, name: str, workspace: str | None) ->
         session = next((each["session"] for each in watches if each["repository"] == name), {})
         return bool({**connection.get_workspace(workspace)["defaults"], **session}.get("allowed_hosts") == [])
     return False
-
-
-def _warn_of_unknown_pool(connection: Connection, pool: str | None) -> None:
-    if pool and _is_unknown_pool(connection, pool):
-        click.echo(f"warning: pool '{pool}' has no worker or autoscaler, so runs will wait; check its name", err=True)
-
-
-def _is_unknown_pool(connection: Connection, name: str) -> bool:
-    """Return whether the pool has no worker and has never been scaled."""
-    try:
-        pool = connection.client.pool(name)
-    except RequestError as error:  # The key may lack the right to read pools.
-        return isinstance(error, NotFound)
-    return not pool["members"] and not pool["decisions"]
 
 
 def _print_watch(watch: documents.Watch, api_url: str) -> None:

@@ -25,6 +25,7 @@ from oah.cli.spec_options import (
     Spec,
     session_options,
 )
+from oah.cli.unknown_pool import warn_about_unknown_pool
 from oah.cli.unsaved_files import warn_about_unsaved_files
 
 if TYPE_CHECKING:
@@ -64,6 +65,7 @@ def create(connection: Connection, /, *, session_spec: Spec, as_json: bool, **op
     Inside a run, the session is for that run's children.
     """
     created = connection.client.create_session(session_spec.pop("agent", None), **session_spec, **omit_unset(**options))
+    warn_about_unknown_pool(connection, session_spec.get("pool"))
     if as_json:
         emit_json(created)
     else:

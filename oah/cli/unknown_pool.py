@@ -1,0 +1,26 @@
+"""Warn a person who names a pool that nothing serves."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import click
+
+from oah.errors import NotFound, OahError
+
+if TYPE_CHECKING:
+    from oah.cli.connection import Connection
+
+
+def warn_about_unknown_pool(connection: Connection, pool: str | None) -> None:
+    """Print a warning if the pool has no worker and has never been scaled."""
+    if pool and _is_unknown(connection, pool):
+        click.echo(f"warning: pool '{pool}' has no worker or autoscaler, so runs will wait; check its name", err=True)
+
+
+def _is_unknown(connection: Connection, name: str) -> bool:
+    try:
+        pool = connection.client.pool(name)
+    except OahError as error:  # The key may lack the right to read pools, and Redis may be unavailable.
+        return isinstance(error, NotFound)
+    return not pool["members"] and not pool["decisions"]
