@@ -36,6 +36,8 @@ INSTALL = { ! $(VENV)/bin/python -m pip config list | grep -q '\.index-url=' && 
 PYTEST  = $(VENV)/bin/python -m pytest $(if $(ONE_FILE),,--numprocesses $(1) --dist loadfile --hypothesis-profile ci)
 PATHS   = $(filter tests/% ./tests/% /%,$(subst ::, ,$(subst --ignore ,--ignore=,$(subst --deselect ,--deselect=,$(ARGS)))))
 ONE_FILE = $(if $(word 2,$(PATHS)),,$(if $(findstring *,$(PATHS)),,$(filter %.py,$(PATHS))))
+# With several processes, pytest does not say which path is missing.
+$(foreach path,$(filter tests/% ./tests/%,$(PATHS)),$(if $(wildcard $(path)),,$(error the test path '$(path)' does not exist)))
 # ARGS may select no test in one part of a suite. pytest then exits with 5.
 OR_NONE = $(if $(ARGS),|| [ $$? = 5 ])
 # Every test process collects the tests, so leaving out these folders saves several seconds in each.

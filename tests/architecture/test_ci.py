@@ -164,6 +164,11 @@ def test_passing_chaos_tests_do_not_hide_an_earlier_failure(make):
     assert done.returncode != 0 and len(commands) == 2
 
 
+def test_mistyped_path_is_named(make):
+    done, commands = make("test", "ARGS=tests/unit tests/modle -x")
+    assert (done.returncode, commands) == (2, []) and "'tests/modle'" in done.stderr
+
+
 def test_unknown_part_runs_nothing(make):
     done, commands = make("test-system", "PART=agent")
     assert done.returncode != 0 and "'agent'" in done.stderr and not commands
@@ -174,13 +179,13 @@ def test_unknown_part_runs_nothing(make):
     [
         ("", True),
         ("tests/unit -x", True),
-        ("tests/unit/a.py tests/unit/b.py", True),
-        ("tests/unit/a.py tests/contract", True),
-        ("--ignore tests/unit/a.py", True),
+        ("tests/unit/cli/test_doctor.py tests/unit/cli/test_settings.py", True),
+        ("tests/unit/cli/test_doctor.py tests/contract", True),
+        ("--ignore tests/unit/cli/test_doctor.py", True),
         ("tests/unit/test_*.py", True),
-        ("-x tests/unit/a.py", False),
-        ("./tests/unit/a.py -k tests", False),
-        ("tests/unit/a.py::test_one", False),
+        ("-x tests/unit/cli/test_doctor.py", False),
+        ("./tests/unit/cli/test_doctor.py -k tests", False),
+        ("tests/unit/cli/test_doctor.py::test_one", False),
     ],
 )
 def test_single_file_runs_without_worker_processes(make, arguments, parallel):
