@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from oah.testing.fleet import Fleet
-from tests.compatibility import stored_data, stored_turns, stored_watch
+from tests.compatibility import stored_data, stored_people, stored_turns, stored_watch
 from tests.compatibility.deployment import RELEASES, Api, run_cli
 from tests.support.warm import warm
 
@@ -36,6 +36,7 @@ def upgrade(request: pytest.FixtureRequest, directory: Path, **settings: str) ->
             connection.execute(dump.read_bytes())
         url = server.url(name)
     run_cli(directory, "db", "upgrade", OAH_DATA_DIR=str(directory), OAH_DATABASE_URL=url)
+    stored_people.extend_tokens(url)
     with stored_data.valkey(directory) as redis:
         assert bool(redis.client().dbsize()) == (directory / "dump.rdb").exists(), "the Redis snapshot was not loaded"
         env = stored_data.settings(directory) | settings

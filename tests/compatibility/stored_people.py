@@ -6,7 +6,7 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from oah.adapters.sql.schema.runs import api_keys
+from oah.adapters.sql.schema.runs import api_keys, logins
 from tests.compatibility.deployment import Api, bearer
 
 ACTOR = "person:dev@example.test"
@@ -45,10 +45,18 @@ def write_person(api: Api, provider: Any) -> dict[str, Any]:
 
 def extend_sign_ins(database_url: str) -> None:
     """Keep the archive's sign-in valid. No setting allows more than 30 days, so this edits the stopped database."""
+    statement = api_keys.update().where(api_keys.c.sign_in.is_not(None)).values(expires_at=_SIGN_IN_ENDS)
+    assert _execute(database_url, statement) == 1
+
+
+def extend_tokens(database_url: str) -> None:
+    """Keep an unpacked archive's tokens valid. Each would otherwise end twelve hours after the archive was recorded."""
+    _execute(database_url, logins.update().values(expires_at=_SIGN_IN_ENDS))
+
+
+def _execute(database_url: str, statement: sa.Update) -> int:
     engine = sa.create_engine(database_url.replace("postgresql://", "postgresql+psycopg://"))
     with engine.begin() as connection:
-        changed = connection.execute(
-            api_keys.update().where(api_keys.c.sign_in.is_not(None)).values(expires_at=_SIGN_IN_ENDS)
-        )
+        changed = connection.execute(statement).rowcount
     engine.dispose()
-    assert changed.rowcount == 1
+    return changed
