@@ -194,10 +194,10 @@ class ReleaseRequest:
 
 @dataclass(frozen=True, slots=True)
 class BindRequest:
-    """Request to make a leased session ready at its previous score, but only for workers on `host`.
+    """Request to queue a session only for the workers on `host`. The session keeps its position in the queue.
 
-    Without a `token`, it moves a session that is ready. The session keeps its class if that is the more urgent one.
-    `tick` reports the session once `wait` has elapsed.
+    With a `token`, the request ends that lease. Without one, it moves a session that is already queued. The session
+    keeps its class if that is more urgent than `ready_class`. The broker's `tick` reports it once `wait` has elapsed.
     """
 
     session_id: SessionId

@@ -113,7 +113,10 @@ class SessionEnvironment:
         return "\n".join((*lines, script))
 
     def run_setup(self, run: Callable[[], tuple[bool, str]]) -> tuple[bool, str]:
-        """Run the setup, and store its exports in the clone, so that the cache and the snapshots have them too."""
+        """Run the repository's setup command, and store the environment variables that it exports.
+
+        They go into a file in the clone, so that the setup cache and the session's snapshots include them.
+        """
         if not self.current.repository.setup_exports:
             return run()
         self._shell.take_recording()  # An interrupted setup may have left one.

@@ -220,7 +220,7 @@ class ProviderRequests:
             self._failure = None
 
     def close(self, request: Request) -> None:
-        """End a request."""
+        """Add a finished provider request's usage to its model's total, and wake the threads that wait for it."""
         with self._changed:
             model, usage = self._open.pop(request, ("", UNKNOWN_USAGE))
             self._closed[model] = self._closed.get(model, UNKNOWN_USAGE) + usage

@@ -57,7 +57,7 @@ class Provider:
 
     @property
     def destination_names(self) -> tuple[str, ...]:
-        """The variables that decide where this kind of provider is."""
+        """The names of the environment variables that determine the address of this kind of provider."""
         return tuple(filter(None, (self.kind.endpoint, self.kind.gateway_selector, *self.kind.destination)))
 
     def point_at(self, url: str) -> dict[str, str]:
