@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import logging
 import threading
 from collections.abc import Callable
 from pathlib import Path
@@ -13,6 +14,8 @@ from oah.core.model.worker import WorkerUse
 from oah.core.policy.scaling import pod_life
 from oah.files.atomic import write_atomic
 from oah.ports.store.protocol import RunFence
+
+log = logging.getLogger(__name__)
 
 
 class SoleSession:
@@ -72,10 +75,15 @@ class SoleSession:
 
 
 def _read_arrival(path: Path) -> pod_life.Arrival | None:
+    """Return the recorded arrival. Without a readable one, the pod knows only what SQL says about its disk."""
     try:
         document = json.loads(path.read_text(encoding="utf-8"))
+        here = session_home_from_dict(document["here"])
+        if here is None:
+            raise ValueError("it describes no disk")
+        return pod_life.Arrival(previous=session_home_from_dict(document["previous"]), here=here)
     except FileNotFoundError:
         return None
-    here = session_home_from_dict(document["here"])
-    previous = session_home_from_dict(document["previous"])
-    return None if here is None else pod_life.Arrival(previous=previous, here=here)
+    except (OSError, KeyError, TypeError, ValueError) as error:
+        log.warning("%s is damaged, so files from before the pod's first save cannot be recovered: %r", path, error)
+        return None

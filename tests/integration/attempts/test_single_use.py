@@ -143,6 +143,28 @@ def test_restarted_pod_whose_directories_were_evicted_reports_no_loss(site):
     assert warnings(site) == []
 
 
+@pytest.mark.parametrize("damage", [b"", b"\xff", b"[]", b'{"here": {}}', b'{"here": 1, "previous": null}'])
+def test_pod_with_a_damaged_arrival_record_warns_and_keeps_its_session(site, caplog, damage):
+    first = start_pod(site)
+    site.agent.will("touch kept")
+    site.run()
+    first.stop()
+    (first.disk / "sole-session.arrival").write_bytes(damage)
+    restarted = start_pod(site, "disk1")
+    assert "sole-session.arrival is damaged" in caplog.text
+    site.agent.will("test -e kept")
+    assert worker_of(site, site.submit()) == restarted.id
+
+
+def test_turn_does_not_begin_if_the_pod_cannot_record_its_disk(site):
+    pod = start_pod(site)
+    (pod.disk / "sole-session.arrival").mkdir()
+    site.agent.will("touch report")
+    result = site.result(site.submit())
+    assert (result["status"], result["code"]) == ("failed", "home_unavailable")
+    assert not list(pod.disk.rglob("report"))
+
+
 def test_pod_does_not_retire_on_facts_from_before_its_last_run(site):
     is_reading, may_continue = threading.Event(), threading.Event()
 
