@@ -194,7 +194,8 @@ def print_fields(item: Mapping[str, object], *, skip: Sequence[str] = ()) -> Non
     lines = [(name, value) for name, value in _flatten(item) if name not in skip and value is not None]
     width = max((len(name) for name, _ in lines), default=0)
     for name, value in lines:
-        shown = format_cell(value)
+        # An empty host list blocks every host, which a dash would show as no restriction.
+        shown = "none" if name.endswith("allowed_hosts") and value == [] else format_cell(value)
         colour = STATUS_COLOURS.get(shown)
         click.echo(f"{name.ljust(width)}  {click.style(shown, fg=colour) if colour else shown}")
 

@@ -91,6 +91,12 @@ def test_session_cannot_ask_for_more_hosts_than_its_workspace(api):
         assert client.workspace("default")["allowed_hosts"] == stored
 
 
+@pytest.mark.parametrize("line", ["workspace update default", "workspace defaults default"])
+def test_command_prints_an_empty_host_list_as_none(api, line):
+    fields = [each.split() for each in command(api, f"{line} --allow-host none").stdout.splitlines()]
+    assert ["allowed_hosts", "none"] in fields
+
+
 def test_session_shows_its_provider_without_a_path_or_a_login(api):
     client = api.client()
     client.set_secret("KEY", "dummy", origin=ORIGIN)
