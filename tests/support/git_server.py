@@ -79,11 +79,12 @@ class Server:
         return []
 
     def update(self, request):
-        if self.open is not None:
-            self.open.status = request.status
-            texts = revise(self.open.title, self.open.description, request.new_title, request.new_body)
-            self.open.title, self.open.description = texts
-        return self.open and self.open.url
+        if self.open is None or self.open.branch != request.branch:
+            return None
+        self.open.status = request.status
+        texts = revise(self.open.title, self.open.description, request.new_title, request.new_body)
+        self.open.title, self.open.description = texts
+        return self.open.url
 
     def create(self, request):
         url = f"https://forge.example.test/pulls/{len(self.pull_requests) + 1}"

@@ -278,6 +278,7 @@ class RepositoryWorkflow:
     def publish(self, request: PublishRequest) -> None:
         """Commit, push, and open or update the pull request."""
         with self._tools.step("publish", self.branch) as data, self._recording_unpublished():
+            before = self._state
             branches, commit = self._retry(lambda: self._push(request))
             self.publication = Publication(branch=self.branch, commit=commit)
             if omitted := self._clone.list_omitted():
@@ -285,7 +286,8 @@ class RepositoryWorkflow:
                     f"not published: {policy.name_files(omitted)}; the agent can include a file with `git add -f`"
                 )
             if commit is not None:
-                url = self._retry(lambda: self._sync_pull_request(request, branches, commit, omitted))
+                rejected = find_rejected(branches, before)  # A fork's first push must not look like a deleted branch.
+                url = self._retry(lambda: self._sync_pull_request(request, branches, commit, omitted, rejected))
                 self._update(pull_request_url=url or self._state.pull_request_url)
                 self.publication = replace(self.publication, pull_request_url=url)
             data["output"] = self.publication.pull_request_url or commit or "there is no change to publish"
@@ -650,7 +652,7 @@ class RepositoryWorkflow:
         return [self._tools.hide(note) for note in notes]
 
     def _sync_pull_request(
-        self, request: PublishRequest, branches: Branches, commit: str, omitted: list[str]
+        self, request: PublishRequest, branches: Branches, commit: str, omitted: list[str], rejected: str | None
     ) -> str | None:
         repository, known = self.repository, self._state.pull_request_url
         if not request.pull_request and known is None:
@@ -703,7 +705,7 @@ class RepositoryWorkflow:
         if not request.pull_request or branches.is_empty:
             return None
         # A known pull request has ended, even if the forge could not tell that before the push.
-        rejected = find_rejected(branches, self._state) or (branches.synced if known else None)
+        rejected = rejected or (branches.synced if known else None)
         text = enclose(first_title, body or Text(policy.quote_reply(request.reply)))
         notes = self._list_notes(request, branches, rejected)
         description = policy.add_footer(text, self._session_id, notes, closes=self._closes)

@@ -261,6 +261,15 @@ def test_lost_checkout_after_a_squash_merge_starts_from_the_base(session):
     assert session.server.changes() == {"two"}
 
 
+def test_fork_does_not_take_its_sources_open_pull_request_for_a_rejected_one(published):
+    session = published()
+    session.run("echo 1 > one")
+    session.id = session.site.client.fork_session(session.id)["id"]
+    result = session.run("echo 2 > two")
+    _, forked = session.server.pull_requests
+    assert (result.error, result.warnings, "proposed again" in forked.description) == (None, [], False)
+
+
 def test_deleted_branch_is_pushed_again_only_on_request(published):
     session = published()
     session.run("echo 1 > one")
