@@ -159,6 +159,23 @@ def test_global_ignore_rules_apply_to_the_agent_and_the_diff(tmp_path, monkeypat
     assert baseline.diff().files == 1
 
 
+@pytest.mark.parametrize(
+    ("script", "paths"),
+    [("touch crlf", []), ("echo z >> crlf", ["crlf"]), ("git add --renormalize .", ["crlf"])],
+)
+def test_worktree_omits_a_file_that_only_a_conversion_changes(tmp_path, script, paths):
+    repo, changes = create_repository(tmp_path / "repo", FILES), tracker(tmp_path / "data")
+    (repo / ".gitattributes").write_text("crlf text\n")
+    git(repo, "add", ".gitattributes")
+    git(repo, "commit", "-qm", "Add a rule")
+    worktree = tmp_path / "worktree"
+    git(repo, "worktree", "add", "-q", str(worktree))
+    baseline = begin(changes, worktree)
+    as_agent(tmp_path, worktree, f"touch -d tomorrow crlf; echo hi > new; {script}")
+    files = split_patch(changes.blobs.get(baseline.session_diff().blob))
+    assert [each.path for each in files] == [*paths, "new"]
+
+
 def test_patch_lists_every_file_under_its_real_name(tmp_path):
     repo, changes = create_repository(tmp_path / "repo", FILES), tracker(tmp_path / "data")
     baseline = begin(changes, repo)

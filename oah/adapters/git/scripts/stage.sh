@@ -17,9 +17,9 @@ stage() {
     stage_despite_encodings
     status=$?
   fi
-  # In OAH's own clones, two kinds of file stay out unless the agent has staged them: a file from a setup or check
-  # command whose content is unchanged, and a file that only a conversion makes different.
-  if g rev-parse -q --verify refs/oah/base >/dev/null; then
+  # In OAH's own clones and in worktrees, two kinds of file stay out unless the agent has staged them: a file from a
+  # setup or check command whose content is unchanged, and a file that only a conversion makes different.
+  if [ -f .git ] || g rev-parse -q --verify refs/oah/base >/dev/null; then
     if [ -s .git/oah-generated ]; then
       list_generated | g update-index --add -z --stdin || [ $status != 0 ] || status=1
     fi
@@ -38,7 +38,7 @@ omit_staged() {
   candidates=$GIT_INDEX_FILE.candidates
   cat > "$candidates"
   if [ -s "$candidates" ]; then
-    GIT_INDEX_FILE=.git/index g ls-files -sz | tr '\0' '\n' | grep -aFxf "$candidates" | grep -avFxf - "$candidates"
+    (unset GIT_INDEX_FILE; g ls-files -sz) | tr '\0' '\n' | grep -aFxf "$candidates" | grep -avFxf - "$candidates"
   fi
   rm -f "$candidates"
 }
