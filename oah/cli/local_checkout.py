@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from oah.core.parsing.patch import FilePatch, follow_rename, split_patch
+from oah.core.parsing.patch import FilePatch, follow_rename, omit_conversion, split_patch
 from oah.errors import Conflict, InvalidRequest
 
 _APPLY = ("apply", "--whitespace=nowarn")
@@ -109,6 +109,7 @@ def _merge(patch: list[FilePatch], top: Path, git_dir: Path) -> list[str]:
         return []
     with _copy_index(git_dir) as index:
         run_git(top, *_STAGE, stdin=b"\0".join(_list_paths(files)), index=index)
+        files = [_match_line_endings(each, top, index) for each in files]
         merged = run_git(top, *_APPLY, "--3way", stdin=b"".join(each.text for each in files), index=index)
         unmerged = os.fsdecode(run_git(top, "ls-files", "-uz", index=index).stdout).split("\0")[:-1]
     if merged.returncode and not unmerged:
@@ -123,6 +124,21 @@ def _merge(patch: list[FilePatch], top: Path, git_dir: Path) -> list[str]:
             hint=f"restore {', '.join(missing)}, which your checkout no longer has" if missing else fetch,
         )
     return sorted({entry.partition("\t")[2] for entry in unmerged})
+
+
+def _match_line_endings(file: FilePatch, top: Path, index: str) -> FilePatch:
+    """Leave out a conversion to LF that the staged file has too, because every line would otherwise conflict.
+
+    Git converts both sides if the file was committed with CRLF before a `text` rule applied to it.
+    """
+    if not file.converts_to_lf:
+        return file
+    source = run_git(top, "cat-file", "blob", file.source_id)
+    staged = run_git(top, "cat-file", "blob", f":0:{file.old_path or file.path}", index=index)
+    if source.returncode or staged.returncode or b"\r\n" in staged.stdout:
+        return file
+    stored = run_git(top, "hash-object", "-w", "--stdin", stdin=source.stdout.replace(b"\r\n", b"\n"))
+    return file if stored.returncode else omit_conversion(file, stored.stdout.decode().strip())
 
 
 def _list_paths(files: Iterable[FilePatch]) -> list[bytes]:

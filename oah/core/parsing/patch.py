@@ -28,6 +28,17 @@ class FilePatch:
         match = re.search(rb"\nindex \w+\.\.(\w+)", self.text.partition(b"\n@@ ")[0])
         return match[1].decode() if match else ""
 
+    @property
+    def source_id(self) -> str:
+        """The same for the old content."""
+        match = re.search(rb"\nindex (\w+)\.\.", self.text.partition(b"\n@@ ")[0])
+        return match[1].decode() if match else ""
+
+    @property
+    def converts_to_lf(self) -> bool:
+        """Whether some removed lines end in CRLF, and no other line does."""
+        return set(re.findall(rb"(?m)^(.).*\r$", self.text)) == {b"-"}
+
 
 def split_patch(patch: bytes) -> list[FilePatch]:
     """Return the files of a patch that git wrote with its default prefixes, under their real names."""
@@ -44,6 +55,12 @@ def follow_rename(file: FilePatch, name: str) -> FilePatch:
         prefix = next(filter(line.startswith, replaced), None)
         lines.append(line if prefix is None else prefix + replaced[prefix])
     return _parse_file(b"\n".join(lines) + separator + hunks)
+
+
+def omit_conversion(file: FilePatch, source_id: str) -> FilePatch:
+    """Return a patch that `converts_to_lf` for the object `source_id`, which is its old content with LF endings."""
+    text = file.text.replace(f"\nindex {file.source_id}..".encode(), f"\nindex {source_id}..".encode(), 1)
+    return _parse_file(text.replace(b"\r\n", b"\n"))
 
 
 def _quote(name: bytes) -> bytes:

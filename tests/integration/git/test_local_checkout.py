@@ -1,5 +1,7 @@
 """Applying a session's change never loses the user's own edits."""
 
+import os
+import subprocess
 from unittest.mock import Mock
 
 import pytest
@@ -33,6 +35,28 @@ def test_change_merges_with_nearby_edits_and_can_be_repeated(change):
         assert apply_patch(patch, repo / "sub", "ses_1") == []
         assert (repo / "a").read_text() == "agent\n2\n3\nmine\n"
         assert git(repo, "status", "--short").splitlines() == [" M a", " D gone", "?? new"]
+
+
+@pytest.mark.parametrize("is_touched", [False, True])
+@pytest.mark.parametrize("last_line", [b"4", b"mine"])
+@pytest.mark.parametrize("first_line", [b"agent", b"1"])
+def test_file_committed_before_its_rule_for_line_endings_merges(tmp_path, first_line, last_line, is_touched):
+    repo = create_repository(tmp_path / "repo", {"a": b"1\r\n2\r\n3\r\n4\r\n"})
+    os.utime(repo / "a", (1, 1))
+    git(repo, "update-index", "--refresh")
+    (repo / ".gitattributes").write_text("a text\n")
+    git(repo, "add", ".gitattributes")
+    git(repo, "commit", "-qm", "Add a rule")
+    other = repo.with_name("other")
+    git(repo, "clone", "-q", ".", str(other))
+    (other / "a").write_bytes(first_line + b"\r\n2\r\n3\r\n4\r\n")
+    git(other, "add", "--renormalize", ".")
+    patch = subprocess.check_output(["git", "diff", "--cached", "--binary"], cwd=other)
+    if is_touched or last_line != b"4":
+        (repo / "a").write_bytes(b"1\r\n2\r\n3\r\n" + last_line + b"\r\n")
+    for _ in range(2):
+        assert apply_patch(patch, repo, "ses_1") == []
+        assert (repo / "a").read_bytes().split() == [first_line, b"2", b"3", last_line]
 
 
 @pytest.mark.parametrize("name", ["a", "new"])
