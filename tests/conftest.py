@@ -1,6 +1,7 @@
 """Load the plugins and fixtures in tests/support, and isolate tests from the developer's environment."""
 
 import os
+import signal
 from collections.abc import Iterator
 
 import pytest
@@ -18,6 +19,13 @@ pytest_plugins = [
     "tests.support.fixtures.servers",
     "tests.support.fixtures.deployments",
 ]
+
+
+def pytest_configure() -> None:
+    """Let tests signal their children under `nohup` or `&`. A child inherits an ignored signal, but not a handler."""
+    for number in (signal.SIGHUP, signal.SIGINT, signal.SIGQUIT):
+        if signal.getsignal(number) is signal.SIG_IGN:
+            signal.signal(number, lambda *_: None)
 
 
 @pytest.fixture(autouse=True, scope="session")
