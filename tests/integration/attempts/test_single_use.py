@@ -144,16 +144,18 @@ def test_restarted_pod_whose_directories_were_evicted_reports_no_loss(site):
 
 
 @pytest.mark.parametrize("damage", [b"", b"\xff", b"[]", b'{"here": {}}', b'{"here": 1, "previous": null}'])
-def test_pod_with_a_damaged_arrival_record_warns_and_keeps_its_session(site, caplog, damage):
+def test_pod_with_a_damaged_arrival_record_warns_and_hands_over_its_session(site, caplog, damage):
     first = start_pod(site)
     site.agent.will("touch kept")
     site.run()
     first.stop()
     (first.disk / "sole-session.arrival").write_bytes(damage)
-    restarted = start_pod(site, "disk1")
+    restarted = start_pod(site, "disk1", idle=timedelta(0))
     assert "sole-session.arrival is damaged" in caplog.text
+    await_use(site, restarted, "spent")
+    fresh = start_pod(site)
     site.agent.will("test -e kept")
-    assert worker_of(site, site.submit()) == restarted.id
+    assert worker_of(site, site.submit()) == fresh.id
 
 
 def test_turn_does_not_begin_if_the_pod_cannot_record_its_disk(site):
