@@ -27,7 +27,7 @@ ROUNDS = 3
 ROWS = (
     # The measure, its label, and the peer's measure that it is compared with.
     ("drain16", "Runs/s, 16 slots", "Dramatiq", "drain16"),
-    ("drain64", "Runs/s, 64 slots", "BullMQ", "drain16"),
+    ("drain64", "Runs/s, 64 slots", "BullMQ", "drain64"),
     ("drain1", "Runs/s, 1 slot", "Procrastinate", "drain1"),
     ("submit", "Submits/s, one at a time", "Bare route", "submit"),
     ("batch", f"Submits/s, batches of {BATCH_SIZE}", "BullMQ", "batch"),
@@ -102,6 +102,8 @@ def _measure_peers(env: BenchmarkEnv, peers: Peers, runs: int, samples: int) -> 
             env.client.flushall()
             found = peers.measure(name.lower(), url, jobs=count, slots=slots)
             results[name] |= {f"drain{slots}": found.pop("drain"), **found}
+    env.client.flushall()
+    results["BullMQ"]["drain64"] = peers.measure("bullmq", env.redis_url, jobs=runs, slots=64)["drain"]
     results["Procrastinate"] |= peers.measure("procrastinate-latency", env.database, jobs=samples, slots=16)
     return {**results, "Bare route": {"submit": _measure_bare_route(env, runs // 8)}}
 
@@ -127,13 +129,17 @@ def render(results: Mapping[str, Results], cpu: Mapping[str, Results], versions:
         ratio = f"{results['OAH'][key] / results[peer][peer_key]:.2f} × {peer}"
         rows.append([label, *(system.get(key) for system in results.values()), ratio])
     components = ("API", "Worker", "Controller", "PostgreSQL", "Valkey")
-    plotted = {name: system for name, system in results.items() if "drain16" in system}
-    bars = {f"{name}, 16 slots": system["drain16"] for name, system in plotted.items()}
+    bars = {
+        f"{name}, {slots} slots": system[f"drain{slots}"]
+        for name, system in results.items()
+        for slots in (16, 64)
+        if f"drain{slots}" in system
+    }
     sections = (
         table(["Measure", *results, "Ratio"], rows),
         f"![No-op runs per second]({PLOT_NAME})",
         table(["CPU µs per run", *components], ([phase, *map(cpu[phase].get, components)] for phase in sorted(cpu))),
         f"{describe_machine()}\n{versions}",
     )
-    plot = bar_chart("No-op runs per second", bars | {"OAH, 64 slots": results["OAH"]["drain64"]})
+    plot = bar_chart("No-op runs per second", bars)
     return Report("\n\n".join(sections), plot)

@@ -82,7 +82,7 @@ def measure(*, quick: bool) -> Report:
 
         caller = {"PATH": os.defpath, "HOME": name, "OAH_API_URL": fleet.url, "OAH_API_KEY": fleet.key}
         for program, command in direct_commands(model.url).items():
-            for agent in (f"{program}-acp", program):
+            for agent in (f"{program}-direct", f"{program}-acp", program):
                 progress(agent)
                 env = real_agents.environment(agent, model.url, Path(name))
                 session = client.create_session(agent, cwd=project, env=env)["id"]
