@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, cast
 import click
 
 from oah import __version__
+from oah.cli.colour import choose_colour
 from oah.cli.command_tree import LazyCommands
 from oah.cli.connection import Connection
 from oah.cli.environment import env_file_option
@@ -72,6 +73,7 @@ def oah(ctx: click.Context, /, *, url: str | None) -> None:
     Exit codes: 0 success, 1 operation failed, 2 invalid input, 3 not found, 4 conflict or refused, 5 server
     unavailable.
     """
+    ctx.color = choose_colour()
     connection = ctx.ensure_object(Connection)
     connection.override_url(url)
     connection.start_private_server = _start_private_server

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from oah.cli.colour import choose_colour
 from oah.cli.supervisor.stack import ChildExit, LocalStack, describe_exit
 
 if TYPE_CHECKING:
@@ -34,13 +35,13 @@ class LogOutput:
             if name not in self._colour:
                 self._colour[name] = next(self._colours)
             prefix = click.style(f"{name.ljust(self._width)} | ", fg=self._colour[name])
-            click.echo(prefix + line)
+            click.echo(prefix + line, color=choose_colour())
 
     def log(self, text: str, *, bold: bool = False) -> None:
         """Print a message from the supervisor."""
         prefix = click.style(f"{'up'.ljust(self._width)} | ", bold=True)
         with self._lock:
-            click.echo(prefix + (click.style(text, bold=True) if bold else text))
+            click.echo(prefix + (click.style(text, bold=True) if bold else text), color=choose_colour())
 
 
 class InterruptCounter:
