@@ -278,7 +278,7 @@ def build_worker_context(
         nats_url=settings.gateway.url,
         workspace_answers=WorkspaceRuleCache(resources.store.access, resources.clock),
         message_attempts=settings.mail.max_attempts,
-        sole_session=SoleSession(settings.data_dir) if section.single_use else None,
+        sole_session=SoleSession(settings.data_dir, resources.telemetry) if section.single_use else None,
         served_pools=served_pools,
         on_ready=identity.mark_ready,
         find_grant=callbacks.find_grant,

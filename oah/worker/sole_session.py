@@ -14,6 +14,7 @@ from oah.core.model.worker import WorkerUse
 from oah.core.policy.scaling import pod_life
 from oah.files.atomic import write_atomic
 from oah.ports.store.protocol import RunFence
+from oah.ports.telemetry import Telemetry
 
 log = logging.getLogger(__name__)
 
@@ -27,12 +28,12 @@ class SoleSession:
         arrival: How the session came to this disk, once a turn has begun here.
     """
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, telemetry: Telemetry) -> None:
         self._record = directory / "sole-session"
         self._spent_record = directory / "sole-session.spent"
         self._arrival_record = directory / "sole-session.arrival"
         self._lock = threading.Lock()
-        self.arrival = _read_arrival(self._arrival_record)
+        self.arrival = _read_arrival(self._arrival_record, telemetry)
         self.id: SessionId | None = None
         self.attempt: RunFence | None = None
         self.use = WorkerUse.FRESH
@@ -74,7 +75,7 @@ class SoleSession:
             return True
 
 
-def _read_arrival(path: Path) -> pod_life.Arrival | None:
+def _read_arrival(path: Path, telemetry: Telemetry) -> pod_life.Arrival | None:
     """Return the recorded arrival. Without a readable one, the pod knows only what SQL says about its disk."""
     try:
         document = json.loads(path.read_text(encoding="utf-8"))
@@ -86,4 +87,5 @@ def _read_arrival(path: Path) -> pod_life.Arrival | None:
         return None
     except (OSError, KeyError, TypeError, ValueError) as error:
         log.warning("%s is damaged, so files from before the pod's first save cannot be recovered: %r", path, error)
+        telemetry.count("oah_session_archive_failures_total")
         return None

@@ -152,6 +152,7 @@ def test_pod_with_a_damaged_arrival_record_warns_and_hands_over_its_session(site
     (first.disk / "sole-session.arrival").write_bytes(damage)
     restarted = start_pod(site, "disk1", idle=timedelta(0))
     assert "sole-session.arrival is damaged" in caplog.text
+    assert "oah_session_archive_failures_total 1.0" in site.client.metrics()
     await_use(site, restarted, "spent")
     fresh = start_pod(site)
     site.agent.will("test -e kept")
