@@ -10,6 +10,7 @@ from dataclasses import dataclass, replace
 from datetime import timedelta
 from functools import cached_property, partial
 
+from oah.core.model.ids import SessionId
 from oah.core.model.repository import FinishedTurn, GitRepository
 from oah.core.model.result_source import ResultSource
 from oah.core.model.session import Session
@@ -416,5 +417,12 @@ class AttemptRepository:
         session = self._session
         if session.title:
             return session.title
-        overviews = self._store.sessions.get_overviews([session.id])
-        return overviews[session.id].first_prompt or self._run.input
+        prompt = self._read_first_prompt(session.id) or self._run.input
+        source = session.home.forked_from if session.home else None
+        if source is not None and self.only_publishes and prompt == self._run.input:  # The fork has had no prompt.
+            return self._read_first_prompt(SessionId(source)) or prompt
+        return prompt
+
+    def _read_first_prompt(self, session_id: SessionId) -> str | None:
+        overview = self._store.sessions.get_overviews([session_id]).get(session_id)
+        return overview.first_prompt if overview else None

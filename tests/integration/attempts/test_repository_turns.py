@@ -10,6 +10,7 @@ from oah.core.model.watch import ISSUE_LABEL, RUN_METADATA_KEY
 from oah.core.policy.repositories.publishing import REVIEW_FILE
 from oah.errors import AgentError
 from oah.ports.agent import TurnResult, TurnStatus
+from tests.support.git_repos import git
 from tests.support.git_server import BRANCH
 from tests.support.provider import scripted_provider
 from tests.support.scripted_agent import ASK, failure, hold, reply
@@ -64,6 +65,18 @@ def test_restored_clone_has_a_fresh_index(site):
     site.session = site.client.fork_session(site.session)["id"]
     site.agent.will("git diff-files --exit-code")
     assert site.run()["status"] == "completed"
+
+
+@pytest.mark.parametrize(("own_prompt", "subject"), [(None, "Work."), ("Try again", "Try again")])
+def test_fork_without_a_prompt_is_published_under_its_sources(site, own_prompt, subject):
+    site.open_session("shell", repository=site.repository())
+    site.agent.will(EDIT, "true")
+    site.run()
+    site.session = site.client.fork_session(site.session)["id"]
+    if own_prompt:
+        site.result(site.client.submit(site.session, own_prompt)["id"])
+    assert site.result(site.client.publish(site.session)["id"])["status"] == "completed"
+    assert git(site.server.path, "log", "--format=%s", f"main..oah/{site.session}").splitlines() == [subject]
 
 
 def test_failed_turn_is_neither_checked_nor_published(site):
