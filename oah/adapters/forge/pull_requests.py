@@ -214,7 +214,7 @@ class HttpForge:
         raise AgentError(
             f"no pull request API accepted the token: {'; '.join(failures)}",
             code="pull_request_failed",
-            hint="pull requests need GitHub, Gitea, Forgejo or GitLab, and a token with API access",
+            hint="the repository's secret needs a valid token with API access to GitHub, Gitea, Forgejo or GitLab",
         )
 
 

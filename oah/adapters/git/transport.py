@@ -202,5 +202,10 @@ class GitTransport:
         message = f"git failed for {self.repository.url}: {text}"
         for code, pattern, hint in _FAILURES:
             if re.search(pattern, text.replace(self.repository.address.path, "")):
-                return AgentError(message, code=code, hint=hint)
+                return AgentError(message, code=code, hint=self._advise_on_secret(code) or hint)
         return AgentError(message, code="repository_failed")
+
+    def _advise_on_secret(self, code: str) -> str | None:
+        if code != "repository_authentication" or self.repository.secret is None:
+            return None
+        return f"check the credential in secret {self.repository.secret} and its permissions"
