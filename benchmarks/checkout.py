@@ -52,7 +52,9 @@ def main() -> None:
 
         def check_out(session_id: str) -> None:
             session = SimpleNamespace(id=session_id, workspace_id="default", options={})
-            place = SimpleNamespace(cwd=root / "work" / session_id, home=root / "homes" / session_id)
+            place = SimpleNamespace(
+                cwd=root / "work" / session_id, home=root / "homes" / session_id, tmp=str(root / "tmp" / session_id)
+            )
             progress = SimpleNamespace(show=lambda _: None, raise_if_stopped=lambda: None)
             _, remote = checkouts.open(session, place, GitRepository(url=hosted.url), lambda: server.token, progress)
             remote.check_out(None, continues=True)
