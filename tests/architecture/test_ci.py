@@ -54,6 +54,11 @@ def test_failed_group_does_not_hide_the_others(ci):
     assert summary == [["lint", "FAILED"], ["main", "ok"], ["slow", "ok"], ["system", "FAILED"]]
 
 
+@pytest.mark.parametrize(("groups", "prepared"), [((), "bytecode agents AGENTS=quick"), (("lint", "main"), "bytecode")])
+def test_lint_prepares_only_for_the_groups_that_follow(ci, groups, prepared):
+    assert f"made {prepared}" in ci(*groups)[0].stdout.splitlines()
+
+
 def test_group_fails_although_its_tests_pass_when_they_are_repeated(ci):
     done, targets = ci("main", "lint", failing="test|lint")
     assert (done.returncode, targets) == (1, ["test", "repeat-failed", "lint"])
