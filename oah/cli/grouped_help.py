@@ -9,7 +9,10 @@ import click
 
 
 class GroupedCommand(click.Command):
-    """`sections` maps each title to its flags, separated by spaces. The remaining options come last."""
+    """A command whose help lists its options under headings.
+
+    `sections` maps each heading to its flags, separated by spaces. The remaining options come last.
+    """
 
     def __init__(self, *args: Any, sections: Mapping[str, str], **attributes: Any) -> None:
         super().__init__(*args, **attributes)

@@ -1,4 +1,4 @@
-"""List the entries of the setup cache, and unpack them. `oah.core.policy.storage.setup_cache` names them."""
+"""List and unpack cached setup results. `oah.core.policy.storage.setup_cache` defines their keys."""
 
 from __future__ import annotations
 

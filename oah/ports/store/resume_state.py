@@ -15,7 +15,7 @@ from oah.ports.store.types import RunFence
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OpenedAgent:
-    """Record of how an agent was opened for an attempt.
+    """Record of whether an attempt resumed the agent's conversation, repaired it or started a new one.
 
     Attributes:
         agent: `resumed`, `repaired` or `fresh`.

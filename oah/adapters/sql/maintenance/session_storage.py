@@ -232,7 +232,10 @@ def _read_activity(connection: Connection, session: Session) -> Activity | None:
 
 
 def _guess_activity(session: Session) -> Activity:
-    """Date a session without runs. Releases up to 0.4.0 deleted runs without leaving a summary."""
+    """Estimate the last activity of a session without runs, from its creation and its last snapshot.
+
+    Releases up to 0.4.0 deleted runs without leaving a summary.
+    """
     key = _get_snapshot(session)
     saved_at = snapshot_timestamp(key) if key and is_snapshot_key(key) else 0
     return Activity(max(session.created_at, datetime.fromtimestamp(saved_at, UTC)))
