@@ -181,16 +181,19 @@ def classes(pool: Pool, *, seconds: float) -> dict[str, Any]:
 
 
 def measure(broker: Broker, *, sessions: int) -> dict[str, Any]:
-    """Run the three scenarios in separate lanes on an empty broker."""
+    """Run the scenarios in separate lanes on an empty broker."""
     epoch = EpochId("fairness")
     assert broker.mint(epoch, seen=broker.read_epoch().id) and broker.open(epoch)
     begun = time.perf_counter()
-    pools = {name: Pool(broker, epoch, lane=Lane("default", name)) for name in ("flood", "weights", "classes")}
+    names = ("baseline", "flood", "weights", "classes")
+    pools = {name: Pool(broker, epoch, lane=Lane("default", name)) for name in names}
+    flood(pools["baseline"], big=400, small=10)
+    baseline = pools["baseline"].claim_seconds / pools["baseline"].claims
     flooded = flood(pools["flood"], big=sessions, small=10)
     claim = pools["flood"].claim_seconds / pools["flood"].claims
     return {
         "what": "seconds that runs wait; 8 slots, runs of 1 s",
-        "flood": {**flooded, "claim_ms": round(claim * 1000, 3)},
+        "flood": {**flooded, "claim_ms": round(claim * 1000, 3), "claim_vs_400_queued": round(claim / baseline, 2)},
         "weights": weights(pools["weights"], {"one": 1, "three": 3}, seconds=120),
         "classes": classes(pools["classes"], seconds=120),
         "took_seconds": round(time.perf_counter() - begun, 1),

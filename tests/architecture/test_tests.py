@@ -1,4 +1,4 @@
-"""Check that tests never sleep, are never skipped and always assert something."""
+"""Check that tests never sleep or measure their CPU time, are never skipped and always assert something."""
 
 import ast
 from pathlib import Path
@@ -44,6 +44,17 @@ def _yields(call: ast.Call) -> bool:
 def test_no_test_sleeps() -> None:
     sleeping = {name(path): lines for path in _test_files() if (lines := _sleeps(path))}
     assert sleeping.keys() == ALLOWED_SLEEPS.keys(), "wait with tests.support.eventually instead"
+
+
+def test_no_test_measures_its_cpu_time() -> None:
+    clocks = {"process_time", "process_time_ns", "thread_time", "thread_time_ns"}
+    found = [
+        f"{name(path)}:{call.lineno}"
+        for path in _test_files()
+        for call in calls(path)
+        if dotted(call.func).removeprefix("time.") in clocks
+    ]
+    assert found == [], "CPU time varies with the machine's load: count the work, or write a benchmark"
 
 
 def test_no_test_is_skipped_or_expected_to_fail() -> None:

@@ -17,13 +17,11 @@ from tests.support.servers_redis import open_epoch
 
 
 def test_large_backlog_does_not_starve_small_workspace(valkey_server: Any) -> None:
-    """Uses 8 slots and 1 s runs. Claims must also stay fast with 100,000 runs queued."""
+    """Uses 8 slots and 1 s runs. `benchmarks.fairness` measures what the backlog adds to a claim."""
     valkey_server.reset()
     with closing(valkey_server.broker()) as broker:
-        pool = Pool(broker, open_epoch(broker))
-        found = flood(pool, big=100_000, small=10)
+        found = flood(Pool(broker, open_epoch(broker)), big=100_000, small=10)
         assert found["p95"] < 3.0, found
-        assert pool.claim_seconds / pool.claims < 0.05
 
 
 def test_backlog_fairness_holds_on_every_backend(broker: Broker, epoch: EpochId) -> None:

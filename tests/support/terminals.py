@@ -62,6 +62,16 @@ def watched_memory(*pids: int) -> Iterator[dict[int, int]]:
         grown.update((pid, peak[pid] - before[pid]) for pid in pids)
 
 
+def flood_input(profile: str, size: int) -> str:
+    """Return the input that makes an agent print `size` bytes and then "over".
+
+    A shell prints one very long line, the worst case for line scanning. The full-screen agent prints many lines.
+    """
+    if profile == "inky":
+        return f"[[flood {size}]]\n[[say over]]"
+    return f"head -c {size} /dev/zero | tr '\\0' x; echo; echo over"
+
+
 def sleep_argument(number: int) -> str:
     """An argument for `sleep` that only this test of this process uses."""
     return f"{number}.{os.getpid()}"

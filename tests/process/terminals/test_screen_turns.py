@@ -271,14 +271,6 @@ def test_alternate_screen_keeps_tail_of_long_reply(harness: Bench, path: Path) -
     assert (result.status, result.output.splitlines()[-1].strip()) == (DONE, "line 99 of a long answer")
 
 
-def test_output_flood_uses_bounded_cpu(harness: Bench, path: Path) -> None:
-    inky = Inky(harness, path)
-    begun = time.process_time()
-    result = inky.turn("[[flood 40000000]]\n[[say over]]", timeout=60)
-    assert (result.status, result.output.splitlines()[-1]) == (DONE, "over")
-    assert time.process_time() - begun < 15
-
-
 def test_agent_exit_is_reported(harness: Bench, path: Path) -> None:
     result = Inky(harness, path).turn("[[exit 7]]")
     assert (result.status, result.error_code, result.exit_code) == (FAILED, "exit_nonzero", 7)

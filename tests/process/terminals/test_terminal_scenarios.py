@@ -20,7 +20,17 @@ from oah.ports.agent import KillEscalation, TurnRequest, TurnStatus
 from oah.testing.turns import HeldTurn
 from tests.support import eventually
 from tests.support.ordering import FULL
-from tests.support.terminals import LONG, Bench, bench, read_until, sleep_argument, sleeping_pids, spec, watched_memory
+from tests.support.terminals import (
+    LONG,
+    Bench,
+    bench,
+    flood_input,
+    read_until,
+    sleep_argument,
+    sleeping_pids,
+    spec,
+    watched_memory,
+)
 
 pytestmark = pytest.mark.expensive
 
@@ -62,22 +72,18 @@ def test_non_reading_writer_does_not_deadlock(harness: Bench) -> None:
 
 
 @pytest.mark.parametrize("profile", ["exec", "shell", "inky"])
-def test_flood_uses_linear_time_and_constant_memory(harness: Bench, profile: str) -> None:
-    """Use one very long line, the worst case for line scanning, and many lines for the screen driver."""
-    shell = f"head -c {FLOOD_BYTES} /dev/zero | tr '\\0' x; echo; echo over"
+def test_flood_completes_in_constant_memory(harness: Bench, profile: str) -> None:
+    """`benchmarks.floods` checks that the CPU time is linear."""
     size = FLOOD_BYTES // 5 if profile == "inky" else FLOOD_BYTES
     agent = harness.open(profile)
     harness.turn(agent, "[[flood 1000000]]" if profile == "inky" else "true")
     agent = agent if profile != "exec" else harness.open(profile)
-    begun, used = time.monotonic(), time.process_time()
     with watched_memory(os.getpid(), harness.host.host_pid) as grown:
-        result = harness.turn(agent, f"[[flood {size}]]\n[[say over]]" if profile == "inky" else shell, timeout=100)
-    seconds, used = time.monotonic() - begun, time.process_time() - used
+        result = harness.turn(agent, flood_input(profile, size), timeout=100)
     assert result.status is DONE, result
     assert result.output.rstrip().endswith("over"), result
     assert grown[os.getpid()] < 48 * MIB, f"{grown} KiB"
     assert grown[harness.host.host_pid] < 4 * MIB, f"{grown} KiB"
-    assert used < 2 + size / 10_000_000, f"{used:.1f} s of processor time in {seconds:.1f} s"
 
 
 def test_exit_status_survives_early_terminal_close(harness: Bench) -> None:

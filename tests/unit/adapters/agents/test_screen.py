@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import resource
-import time
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from oah.adapters.agents.terminal.emulator import ScreenEmulator
+from oah.adapters.agents.terminal.emulator import MAX_PENDING_CHARACTERS, ScreenEmulator
 from oah.core.dialogue.terminal.screen import Screen, fold_text
 from tests.support.examples import examples
 
@@ -96,17 +95,16 @@ def test_bracketed_paste_mode_is_tracked() -> None:
 
 
 @pytest.mark.parametrize("piece", [4096, 65536])
-def test_output_flood_uses_bounded_time_and_memory(piece: int) -> None:
+def test_output_flood_renders_only_its_tail(piece: int) -> None:
     """The 10 MB of unread output is sanitized and scanned for terminal queries, but not rendered."""
     model = ScreenEmulator(rows=40, columns=100)
     data = (b"0123456789abcdef" * 6 + b"\r\n") * (piece // 98 + 1)
     model.feed(data)
-    before, begun = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss, time.process_time()
+    before = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
     for _ in range(10_000_000 // len(data)):
         model.feed(data)
-    spent = time.process_time() - begun
     screen = model.capture()
-    assert spent < 6.0, f"{spent:.1f} s"
+    assert 0 < screen.scrolled <= MAX_PENDING_CHARACTERS // 98
     assert resource.getrusage(resource.RUSAGE_SELF).ru_maxrss - before < 30_000
     assert screen.damaged
     assert screen.lines[10] == "0123456789abcdef" * 6

@@ -1,7 +1,5 @@
 """Tests for converting terminal output to plain text."""
 
-import time
-
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -21,13 +19,12 @@ def test_carriage_return_discards_overwritten_text() -> None:
     assert strip_escapes("kept\r") == "kept"
 
 
-def test_a_long_line_and_many_escapes_take_linear_time() -> None:
-    began = time.process_time()
-    strip_escapes("x" * 2_000_000 + "\r")
-    strip_escapes("\x1b" * 500_000)
-    strip_escapes("\x1b]" * 500_000)
-    StreamCleaner().feed("\x1b[" + "1;" * 500_000)
-    assert time.process_time() - began < 5.0
+def test_a_long_line_and_many_escapes_are_stripped() -> None:
+    """At these sizes, a quadratic scan would exceed the test's timeout."""
+    assert len(strip_escapes("x" * 2_000_000 + "\r")) == 2_000_000
+    assert strip_escapes("\x1b" * 500_000) == ""
+    assert strip_escapes("\x1b]" * 500_000) == ""
+    assert "\x1b" not in StreamCleaner().feed("\x1b[" + "1;" * 500_000)
 
 
 @given(st.text(alphabet="ab\x1b[;m]0\x07\r\n\x08P\\", max_size=60))
