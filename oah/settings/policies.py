@@ -101,7 +101,7 @@ class RetentionSettings(Section):
     idempotency_hours: float = Field(default=24, ge=24)
     """Applies to idempotency keys."""
     every_seconds: float = Field(default=60, gt=0)
-    """Interval between pruning passes. Snapshots, bases and idle sessions are examined in one pass of 60."""
+    """Interval between pruning passes. Snapshots, bases and idle sessions are examined in every 60th pass."""
     batch_rows: int = Field(default=500, ge=1, le=10_000)
     """Maximum rows deleted per transaction."""
     batches: int = Field(default=8, ge=1)

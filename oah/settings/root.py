@@ -79,7 +79,10 @@ class Settings(BaseSettings, Section):
     jobs_redis_url: SecretStr | None = None
     """Redis URL for the rq job queue. Defaults to `redis_url`. With `memory://`, jobs are read directly from SQL."""
     data_dir: AbsolutePath = Path(".oah")
-    """Directory for the SQLite database, admin key, profiles, recordings and worker state. Created with mode 0700."""
+    """Directory for the SQLite database, admin key, profiles, recordings and worker state. Created with mode 0700.
+
+    If this is not set, `oah exec` may use your state directory instead. `oah data path` prints the directory in use.
+    """
     blobs_url: BlobsUrl = None
     """Store blobs at `s3://BUCKET/PREFIX?endpoint=URL&region=NAME` or in `database://`. Overrides `OAH_BLOBS_DIR`."""
     blobs_dir: AbsolutePath | None = None
