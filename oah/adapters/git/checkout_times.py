@@ -33,7 +33,10 @@ _OTHER_CONVERSIONS = "!filter !ident !working-tree-encoding"
 
 
 def stamp_checkout(git: GitTransport, top: Path, user: AgentUser, *, git_dir: Path) -> None:
-    """Give a private checkout's files to the user, with the time at which it began. Raises AgentError or OSError."""
+    """Make `user` the owner of a new checkout's files, and set their modification time to the checkout's start.
+
+    No other process may use the checkout yet. Raises AgentError or OSError.
+    """
     path = git_dir / "index"
     index = bytearray(path.read_bytes())
     algorithm = _find_algorithm(index)

@@ -76,7 +76,7 @@ class SessionStorage:
     def prune(
         self, should_continue: Callable[[], bool] = lambda: True, *, dry_run: bool = False
     ) -> dict[StorageKind, int]:
-        """Delete expired snapshots and unused bases, and close idle sessions. Return the numbers."""
+        """Delete expired snapshots and unused bases, and close idle sessions. Return the count for each kind."""
         steps = {
             StorageKind.SNAPSHOTS: self._collect_snapshots(dry_run=dry_run),
             StorageKind.BASES: self._collect_bases(dry_run=dry_run),

@@ -198,7 +198,7 @@ def _matches_placeholder(pattern: Pattern, draft: str, text: str) -> bool:
 
 
 def _draft_matches(seen: str, wanted: str) -> bool:
-    """Return whether a folded draft matches the expected text.
+    """Return whether the agent's input box shows the text that was typed. Both arguments come from `fold_text`.
 
     A suffix is enough, because a long draft may scroll inside the composer. Text without letters or digits always
     matches, because the composer was empty beforehand.
