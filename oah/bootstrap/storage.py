@@ -23,6 +23,7 @@ from oah.ports.telemetry import NullTelemetry, Telemetry
 from oah.services.maintenance.idle_sessions import IdleSessionCloser
 from oah.services.maintenance.orphans import Orphans
 from oah.services.maintenance.storage import SessionStorage, StorageUpkeep
+from oah.services.maintenance.store_marks import StoreMarks
 from oah.settings import Settings
 
 _PRUNING_PASSES_PER_UPKEEP = 60
@@ -65,7 +66,11 @@ def _build(
         snapshots=snapshots,
         idle_sessions=closer,
         orphans=Orphans(
-            store=store.retention.sessions, blobs=blobs, clock=clock, read_creation_time=read_creation_time
+            store=store.retention.sessions,
+            blobs=blobs,
+            marks=StoreMarks(blobs, clock),
+            clock=clock,
+            read_creation_time=read_creation_time,
         ),
         clock=clock,
         telemetry=telemetry,

@@ -249,6 +249,8 @@ class _LeaderLoops:
         self._leader_loop = self._create_loop(
             "leader", self._step_tracker.leader_only(self._periodic_runner), rules.sweep_every
         )
+        # Separate loop without hang detection: listing a large blob store takes longer than the leader's lease.
+        self._storage_loop = self._create_loop("storage", self._keep_storage, rules.prune_every)
 
     def components(self) -> list[Component]:
         """Return the loops, followed by leader election so that they are running before leadership is gained."""
@@ -264,9 +266,8 @@ class _LeaderLoops:
         if self.services.prune is not None:  # separate loop: slow deletes must not delay recovery
             prune = self.services.prune
             loops.append(self._create_loop("prune", only(lambda: _prune(prune, self.leadership)), rules.prune_every))
-        if (storage := self._context.storage) is not None:
-            # Separate loop without hang detection: listing a large blob store takes longer than the leader's lease.
-            loops.append(self._create_loop("storage", lambda: storage(self.leadership.is_leader), rules.prune_every))
+        if self._context.storage is not None:
+            loops.append(self._storage_loop)
         scheduler = self._context.schedules
         if scheduler is not None:
             loops.append(
@@ -299,6 +300,9 @@ class _LeaderLoops:
             self._context.traces.begin()
         self._periodic_runner.restart()
         self._leader_loop.wake()
+        if self._context.storage is not None:
+            self._context.storage.begin()
+            self._storage_loop.wake()
 
     def on_leadership_lost(self) -> None:
         """Clear the gauges that only the leader reports."""
@@ -315,6 +319,10 @@ class _LeaderLoops:
             self._context.watches.clear()
         for autoscaler in self._context.scaling:
             autoscaler.clear()
+
+    def _keep_storage(self) -> None:
+        if self._context.storage is not None:
+            self._context.storage(self.leadership.is_leader)
 
     def _create_loop(
         self, name: str, work: Callable[[], timedelta | None], interval: timedelta, backoff: Backoff | None = None

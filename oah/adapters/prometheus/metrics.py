@@ -245,6 +245,7 @@ _MAINTENANCE = (
         "Rows, recordings and directories deleted by retention",
         what=of(*(kind.value for kind in (*RetentionKind, *StorageKind)), "directories"),
     ),
+    counter("oah_unknown_directories_total", "Sessions whose old directories are kept because SQL does not know them"),
     gauge("oah_sessions_on_damaged_bases", "Open sessions whose snapshots need a damaged blob of a base (leader)"),
     gauge("oah_stored_bytes", "Size of stored session files (leader)", workspace=None, kind=of("sessions", "shared")),
 )  # fmt: skip

@@ -68,9 +68,16 @@ class ExpiredArchiveBatch:
 
 @dataclass(frozen=True, slots=True)
 class RemovableSessions:
-    """Sessions that are closed, past retention and without an agent, or that do not exist in SQL."""
+    """The sessions among some directories that no run needs.
+
+    Attributes:
+        closed: Sessions that are closed, past retention and without an agent.
+        deleted: Sessions whose rows retention has deleted.
+        unknown: Sessions of which the database has no record. They may belong to another database.
+    """
 
     closed: frozenset[SessionId] = frozenset()
+    deleted: frozenset[SessionId] = frozenset()
     unknown: frozenset[SessionId] = frozenset()
 
 

@@ -9,10 +9,23 @@ from typing import Protocol
 from oah.core.model.ids import WorkspaceId
 from oah.core.model.session import Session
 from oah.core.policy.maintenance.idle_sessions import IdleSession, Verdict
+from oah.core.policy.storage.ownership import Deployment
 
 
 class SessionStorageStore(Protocol):
     """Methods raise Unavailable. No connection is held while a caller consumes an iterator."""
+
+    def read_deployment(self) -> Deployment:
+        """Return the identity of the database."""
+        ...
+
+    def record_restore(self) -> None:
+        """Record that the database has just been restored from a backup."""
+        ...
+
+    def read_newest_sessions(self, limit: int) -> Iterator[Session]:
+        """Yield the `limit` sessions that were created last."""
+        ...
 
     def read_sessions(self, session_ids: Sequence[str]) -> Iterator[Session]:
         """Yield those of the sessions that exist."""
@@ -24,6 +37,10 @@ class SessionStorageStore(Protocol):
 
     def find_without_files(self, session_ids: Sequence[str], age: timedelta) -> Iterator[str]:
         """Yield the sessions that do not exist, or were closed more than `age` ago and have never recorded a save."""
+        ...
+
+    def find_unknown_sessions(self, session_ids: Sequence[str]) -> Iterator[str]:
+        """Yield the sessions that do not exist."""
         ...
 
     def find_unknown_runs(self, run_ids: Sequence[str]) -> Iterator[str]:

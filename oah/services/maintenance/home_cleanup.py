@@ -1,17 +1,22 @@
 """Delete the directories of closed sessions after their retention period.
 
 A session cannot be reopened after that period, and one without an owner has no running agent. A directory with no
-session row is deleted only once it is that old itself, so restoring an older database does not destroy recent homes.
+session row is deleted only if the database has recorded that it deleted the row. Any other may belong to another
+database, or to a newer copy of this one.
 """
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+import logging
+from dataclasses import dataclass, field
 from datetime import timedelta
 
+from oah.core.model.ids import SessionId
 from oah.ports.homes import SessionDirectoryCleaner
 from oah.ports.store.retention import RetentionStore
 from oah.ports.telemetry import Telemetry
+
+log = logging.getLogger(__name__)
 
 
 @dataclass(slots=True)
@@ -23,6 +28,7 @@ class HomeCleanup:
     telemetry: Telemetry
     age: timedelta | None
     window: int = 64
+    _reported: set[SessionId] = field(default_factory=set)
 
     def __call__(self) -> int:
         """Return the number of sessions cleaned up. After `Unavailable`, the next pass moves on to other sessions."""
@@ -34,8 +40,17 @@ class HomeCleanup:
             return 0
         expired = self.store.find_removable_sessions([each.session_id for each in found], self.age)
         old = {each.session_id for each in found if each.age >= self.age}
-        to_remove = expired.closed | (expired.unknown & old)
+        self._report_unknown(expired.unknown & old)
+        to_remove = expired.closed | (expired.deleted & old)
         removed = sum(self.at.remove(session_id) for session_id in sorted(to_remove))
         if removed:
             self.telemetry.count("oah_pruned_total", removed, what="directories")
         return removed
+
+    def _report_unknown(self, session_ids: frozenset[SessionId]) -> None:
+        if new := session_ids - self._reported:
+            self._reported |= new
+            self.telemetry.count("oah_unknown_directories_total", len(new))
+            log.warning(
+                "keeping the directories of sessions that the database does not know: %s", " ".join(sorted(new))
+            )

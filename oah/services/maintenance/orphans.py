@@ -1,19 +1,26 @@
 """Find and delete the blobs that no row refers to, as after a database restore.
 
-Only an operator deletes them. With the wrong database, or before a newer backup is restored, every blob looks orphaned.
+Only an operator deletes them, and only with a database that owns the store. See `oah.core.policy.storage.ownership`.
 """
 
 from __future__ import annotations
 
+import contextlib
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 
-from oah.core.model.artifact import HOMES_ROOT, RUN_ROOTS
+from oah.core.model.artifact import HOMES_ROOT, RUN_ROOTS, home_archive_prefix, is_snapshot_key, snapshot_timestamp
+from oah.core.policy.storage.ownership import Deployment, Mark, Ownership, decide_ownership, is_explained_by_restore
+from oah.errors import Conflict, NotFound
 from oah.ports.blobs import Blobs
 from oah.ports.clock import Clock
 from oah.ports.store.session_storage import SessionStorageStore
+from oah.services.maintenance.store_marks import StoreMarks
+
+_FORK_TIME = timedelta(minutes=15)
+_SAMPLED_SESSIONS = 20
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,40 +32,172 @@ class Orphan:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Survey:
+    """The orphans of a store, beside all the sessions and runs that it holds.
+
+    Attributes:
+        doubtful_sessions: The number of stored sessions whose files the database lacks, if no restore explains them.
+    """
+
+    orphans: Sequence[Orphan]
+    stored_bytes: int
+    stored_sessions: int
+    known_sessions: int
+    doubtful_sessions: int
+
+
+@dataclass(frozen=True, slots=True)
+class _Listing:
+    """The bytes of each session or run below a root, and the snapshots among those blobs."""
+
+    sizes: Counter[str]
+    snapshots: Mapping[str, Sequence[str]]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Orphans:
     """Methods raise Unavailable. `read_creation_time` returns the time in an ID, if it has one."""
 
     store: SessionStorageStore
     blobs: Blobs
+    marks: StoreMarks
     clock: Clock
     read_creation_time: Callable[[str], datetime | None]
 
-    def find(self, min_age: timedelta) -> list[Orphan]:
-        """Return the blobs of unknown runs and sessions, and those of closed sessions that name no snapshot.
+    def find(self, min_age: timedelta, *, retired: Collection[str] = ()) -> Survey:
+        """Find the blobs of unknown runs and sessions, and those of closed sessions that name no snapshot.
 
-        Sessions created or closed within `min_age` are left out. A fork writes its blobs before its row.
+        Sessions created or closed within `min_age` are left out. A fork writes its blobs before its row. The marks of
+        the `retired` deployments are ignored.
+
+        Raises:
+            Conflict: `blobs_not_owned` or `blobs_shared`.
+            NotFound: If a retired deployment has no mark.
         """
-        cutoff = self.clock.now() - min_age
-        sizes = self._sum_sizes(HOMES_ROOT, "ses_")
-        old = [name for name in sizes if (self.read_creation_time(name) or cutoff) <= cutoff]
-        orphans = [Orphan(f"{HOMES_ROOT}{name}/", sizes[name]) for name in self.store.find_without_files(old, min_age)]
-        for root in RUN_ROOTS:
-            sizes = self._sum_sizes(root, "run_")
-            orphans += [Orphan(f"{root}{name}/", sizes[name]) for name in self.store.find_unknown_runs(list(sizes))]
-        return sorted(orphans, key=lambda each: each.prefix)
+        deployment, marks = self.store.read_deployment(), self.marks.read()
+        homes = self._list(HOMES_ROOT, "ses_")
+        runs = {root: self._list(root, "run_").sizes for root in RUN_ROOTS}
+        run_ids = sorted({name for sizes in runs.values() for name in sizes})
+        unknown_runs = set(self.store.find_unknown_runs(run_ids))
+        unknown = set(self.store.find_unknown_sessions(list(homes.sizes)))
+        stored = len(homes.sizes) + len(run_ids)
+        known = stored - len(unknown) - len(unknown_runs)
+        _require_ownership(deployment, marks, retired, stored=stored, known=known, sessions=len(homes.sizes))
 
-    def delete(self, orphans: Iterable[Orphan], min_age: timedelta) -> list[Orphan]:
+        fileless = list(self.store.find_without_files(self._select_older(homes.sizes, min_age), min_age))
+        orphans = [Orphan(home_archive_prefix(name), homes.sizes[name]) for name in fileless]
+        for root, sizes in runs.items():
+            orphans += [Orphan(f"{root}{name}/", sizes[name]) for name in unknown_runs.intersection(sizes)]
+        # A closed session with an unrecorded snapshot may have been reopened in a newer copy of the database.
+        doubtful = unknown.union(name for name in fileless if name in homes.snapshots)
+        written_at = self._list_write_times(doubtful | unknown_runs, homes)
+        has_strangers = marks.get(deployment.id, Mark()).has_strangers
+        is_explained = is_explained_by_restore(deployment.restored_at, written_at) and not has_strangers
+        return Survey(
+            orphans=sorted(orphans, key=lambda each: each.prefix),
+            stored_bytes=homes.sizes.total() + sum(sizes.total() for sizes in runs.values()),
+            stored_sessions=len(homes.sizes),
+            known_sessions=len(homes.sizes) - len(unknown),
+            doubtful_sessions=0 if is_explained else len(doubtful),
+        )
+
+    def delete(self, survey: Survey, min_age: timedelta, *, retired: Collection[str] = ()) -> list[Orphan]:
         """Delete those that are still orphaned, and return them. Their pins then no longer keep a base."""
-        current = set(self.find(min_age))
-        deleted = [each for each in orphans if each in current]
+        current = self.find(min_age, retired=retired)
+        if current.doubtful_sessions and survey.orphans and not survey.doubtful_sessions:
+            message = "another database has just written to the blob store, so nothing was deleted"
+            raise Conflict(message, code="blobs_shared", hint="check OAH_DATABASE_URL")
+        deleted = sorted(set(survey.orphans).intersection(current.orphans), key=lambda each: each.prefix)
         for orphan in deleted:
             for key in list(self.blobs.keys(orphan.prefix)):
                 self.blobs.delete(key)
+        for deployment_id in retired:
+            self.marks.delete(deployment_id)
         return deleted
 
-    def _sum_sizes(self, root: str, kind: str) -> Counter[str]:
+    def is_marked(self) -> bool:
+        """Return whether the store has this deployment's mark."""
+        return self.store.read_deployment().id in self.marks.read()
+
+    def mark_store(self) -> bool:
+        """Record that this deployment uses the store, and return whether it does.
+
+        A store is never marked if it has sessions or runs, and the database knows none of them.
+        """
+        deployment = self.store.read_deployment()
+        mark = self.marks.read().get(deployment.id)
+        homes = self._list(HOMES_ROOT, "ses_")
+        unknown = set(self.store.find_unknown_sessions(list(homes.sizes)))
+        if mark is None and len(unknown) == len(homes.sizes) and self._is_foreign(unknown_sessions=len(unknown)):
+            return False
+        # Retention may have deleted a session's blobs and then its row since the listing.
+        saved = self._select_older(unknown.intersection(homes.snapshots), _FORK_TIME)
+        strangers = [name for name in saved if any(self.blobs.keys(home_archive_prefix(name)))]
+        is_explained = is_explained_by_restore(deployment.restored_at, self._list_write_times(strangers, homes))
+        had_strangers = mark is not None and mark.has_strangers
+        self.marks.write(deployment, has_strangers=bool(strangers) and (had_strangers or not is_explained))
+        return True
+
+    def has_recent_files(self) -> bool:
+        """Return whether one of the newest sessions has its snapshot in the store. This lists no blobs."""
+        keys = (each.home.snapshot or "" for each in self.store.read_newest_sessions(_SAMPLED_SESSIONS) if each.home)
+        return any(map(self.blobs.size, filter(is_snapshot_key, keys)))
+
+    def _is_foreign(self, *, unknown_sessions: int) -> bool:
+        """Decide for a store without this deployment's mark or sessions."""
+        run_ids = sorted({name for root in RUN_ROOTS for name in self._list(root, "run_").sizes})
+        known = len(run_ids) - len(list(self.store.find_unknown_runs(run_ids)))
+        stored = unknown_sessions + len(run_ids)
+        return decide_ownership(is_marked=False, other_marks=0, stored=stored, known=known) is Ownership.FOREIGN
+
+    def _select_older(self, names: Collection[str], age: timedelta) -> list[str]:
+        cutoff = self.clock.now() - age
+        return [name for name in names if (self.read_creation_time(name) or cutoff) <= cutoff]
+
+    def _list_write_times(self, names: Collection[str], homes: _Listing) -> Iterator[datetime]:
+        for name in names:
+            if created_at := self.read_creation_time(name):
+                yield created_at
+            for key in homes.snapshots.get(name, ()):
+                with contextlib.suppress(ValueError, IndexError):  # A person may have put a file there.
+                    yield datetime.fromtimestamp(snapshot_timestamp(key), UTC)
+
+    def _list(self, root: str, kind: str) -> _Listing:
         sizes: Counter[str] = Counter()
+        snapshots: dict[str, list[str]] = {}
         for key, size in self.blobs.sizes(root):
             if (name := key.split("/")[1]).startswith(kind):  # Cached setups share the sessions' root.
                 sizes[name] += size
-        return sizes
+                if is_snapshot_key(key):
+                    snapshots.setdefault(name, []).append(key)
+        return _Listing(sizes, snapshots)
+
+
+def _require_ownership(
+    deployment: Deployment,
+    marks: Mapping[str, Mark],
+    retired: Collection[str],
+    *,
+    stored: int,
+    known: int,
+    sessions: int,
+) -> None:
+    others = {name: mark for name, mark in marks.items() if name != deployment.id}
+    if missing := sorted(set(retired) - others.keys()):
+        raise NotFound(f"no other deployment {missing[0]} has used this blob store")
+    live = {name: mark for name, mark in others.items() if name not in retired}
+    ownership = decide_ownership(is_marked=deployment.id in marks, other_marks=len(live), stored=stored, known=known)
+    if ownership is Ownership.FOREIGN:
+        raise Conflict(
+            f"the database {deployment.database} does not own this blob store: "
+            f"it knows none of the {sessions} session(s) and {stored - sessions} run(s) that are stored there",
+            code="blobs_not_owned",
+            hint="check OAH_DATABASE_URL and the blob store's setting, and finish a restore first",
+        )
+    if ownership is Ownership.SHARED:
+        names = "; ".join(f"{name} (database {mark.database}, seen at {mark.seen_at})" for name, mark in live.items())
+        raise Conflict(
+            f"the database {deployment.database} shares this blob store with another deployment: {names}",
+            code="blobs_shared",
+            hint="give each deployment its own store; if that deployment is gone for good, pass its ID to --retired",
+        )

@@ -12,7 +12,7 @@ from oah.core.model.artifact import HOMES_ROOT, accepted_loss_key, is_snapshot_k
 from oah.core.model.session import SessionState
 from oah.core.policy.maintenance.retention import StorageKind
 from oah.core.policy.storage import bases
-from oah.errors import Conflict, NotFound
+from oah.errors import Conflict, NotFound, Unavailable
 from oah.ports.blobs import Blobs
 from oah.ports.clock import Clock
 from oah.ports.store.protocol import AccessStore
@@ -143,7 +143,7 @@ class SessionStorage:
 
 
 class StorageUpkeep:
-    """The leader's task, which prunes the storage and exports its size once in each `interval`."""
+    """The leader's task, which marks the store, prunes it and exports its size once in each `interval`."""
 
     def __init__(self, storage: SessionStorage, clock: Clock, telemetry: Telemetry, interval: timedelta) -> None:
         self._storage = storage
@@ -151,10 +151,28 @@ class StorageUpkeep:
         self._telemetry = telemetry
         self._interval = interval
         self._due_at = clock.monotonic()
+        self._is_marked = False
+        self._is_new_leader = False
+
+    def begin(self) -> None:
+        """Make the next call only mark the store. A whole pass would slow down the start of a server."""
+        self._is_new_leader = True
 
     def __call__(self, is_leader: Callable[[], bool]) -> None:
         """Run a pass if one is due. Raises Unavailable."""
-        if not is_leader() or self._clock.monotonic() < self._due_at:
+        if not is_leader():
+            return
+        if self._is_new_leader:
+            self._is_new_leader = False
+            self._is_marked = self._storage.orphans.is_marked()
+            if not self._is_marked:
+                self._mark_store()
+            return
+        is_due = self._clock.monotonic() >= self._due_at
+        # A deployment that joins a store in use marks it as soon as it has files there.
+        if is_due or (not self._is_marked and self._storage.orphans.has_recent_files()):
+            self._mark_store()
+        if not is_due:
             return
         self._storage.prune(is_leader)
         usage = self._storage.measure()
@@ -167,6 +185,15 @@ class StorageUpkeep:
         for name, row in usage.items():
             self._telemetry.gauge(_GAUGE, row.session_bytes, workspace=name, kind="sessions")
             self._telemetry.gauge(_GAUGE, row.shared_bytes, workspace=name, kind="shared")
+
+    def _mark_store(self) -> None:
+        try:
+            self._is_marked = self._storage.orphans.mark_store()
+        except Unavailable as error:  # Measuring needs no write access.
+            log.warning("cannot mark the blob store as this deployment's: %s", error)
+            return
+        if not self._is_marked:
+            log.warning("the database knows none of the sessions in the blob store; check that they belong together")
 
     def clear(self) -> None:
         """Remove the gauges after losing leadership."""

@@ -164,8 +164,8 @@ def test_orphaned_blobs_are_listed_and_deleted_only_on_request(site, storage, co
         return [each["prefix"] for each in json.loads(command(f"blobs prune {options}", **arguments).stdout)["items"]]
 
     assert prune("--dry-run") == orphans[1:]
-    assert command("blobs prune", typed="n\n").exit_code
-    assert prune("--min-age-minutes 0 --yes") == sorted([*orphans, f"homes/{new_fork}/"])
+    assert all(command("blobs prune", typed=answers).exit_code for answers in ("n\n", "y\nn\n"))
+    assert prune("--min-age-minutes 0 --yes --delete-unknown-sessions") == sorted([*orphans, f"homes/{new_fork}/"])
     assert set(blobs.keys()) == kept
 
 

@@ -117,7 +117,7 @@ def test_expired_history_is_pruned_under_load(arena: FleetHarness) -> None:
         assert left >= {(long, "run.queued"), (long, "run.started")}
         assert not arena.sql("SELECT 1 FROM run_attempts WHERE recording_blob IS NOT NULL")
         stored = [path for path in (arena.fleet.data_dir / "blobs").rglob("*") if path.is_file()]
-        assert not [path for path in stored if long not in str(path)]
+        assert not [path for path in stored if long not in str(path) and path.parent.name != "deployments"]
         return True
 
     eventually(only_its_own, within=30, every=0.2)

@@ -20,7 +20,7 @@ from oah.adapters.sql.columns import MICROSECOND, now, now_plus_us
 from oah.adapters.sql.db.rows import decode_description
 from oah.adapters.sql.db.transaction import Repository
 from oah.adapters.sql.maintenance.session_storage import SessionStorageRepository, record_activity
-from oah.adapters.sql.schema.blobs import SHARED_BASES, storage_formats
+from oah.adapters.sql.schema.blobs import SHARED_BASES, deleted_sessions, storage_formats
 from oah.adapters.sql.schema.fleet import OPEN_DECISION, rollouts, scale_decisions
 from oah.adapters.sql.schema.maintenance import DEAD, audit, dead_letters, job_items, jobs, webhook_deliveries
 from oah.adapters.sql.schema.messaging import agent_messages, mailboxes, messages
@@ -56,6 +56,8 @@ Condition = ColumnElement[bool] | TextClause
 UNFINISHED = text("runs.status NOT IN ('completed', 'failed', 'cancelled', 'timed_out')")
 MAX_EVENTS_PER_SESSION = 5_000
 """Maximum number of events deleted from one session per window."""
+_DELETION_MEMORY = timedelta(days=90)
+"""How long a worker can be away and still learn that a session was deleted."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -225,7 +227,7 @@ class RetentionRepository(Repository):
                 connection.execute(update(sessions).where(sessions.c.id == row.id).values(home=home))
 
     def find_removable_sessions(self, sessions_: Sequence[SessionId], age: timedelta) -> RemovableSessions:
-        """Find which of the sessions closed more than `age` ago and which do not exist.
+        """Find which of the sessions closed more than `age` ago, which were deleted, and which are unknown.
 
         Sessions with an owner or an unkillable hold are excluded.
         """
@@ -237,16 +239,16 @@ class RetentionRepository(Repository):
             found = connection.execute(select(*columns).where(sessions.c.id.in_(sessions_))).all()
             named = session_owners.c.session_id
             owned = set(connection.execute(select(named).where(named.in_(sessions_))).scalars())
+            missing = set(sessions_) - owned - {row.id for row in found}
+            recorded = select(deleted_sessions.c.id).where(deleted_sessions.c.id.in_(missing))
+            deleted = frozenset(connection.scalars(recorded) if missing else ())
         ended = {
             SessionId(row.id)
             for row in found
             if row.state == SessionState.CLOSED and row.closed_at is not None and row.closed_at < cutoff
             if HoldReason.UNKILLABLE.value not in decode_description(row.holds)
         }
-        known = {row.id for row in found}
-        return RemovableSessions(
-            frozenset(ended - owned), frozenset(each for each in sessions_ if each not in known | owned)
-        )
+        return RemovableSessions(closed=frozenset(ended - owned), deleted=deleted, unknown=frozenset(missing - deleted))
 
     def find_prunable_runs(
         self, age: timedelta, *, after: RetentionCursor | None, limit: int, with_events: bool = False
@@ -365,7 +367,18 @@ def _prune_table(
     if spec.table is sessions:  # expire their mailboxes for the sweep to delete
         related = update(mailboxes).where(mailboxes.c.session_id.in_(deleted))
         connection.execute(related.values(session_id=None, expires_at=now()))
+        _record_deletions(connection, deleted, limit=limit)
     return PruneResult(len(deleted), next_cursor)
+
+
+def _record_deletions(connection: Connection, session_ids: Sequence[str], *, limit: int) -> None:
+    """Record deleted sessions, and forget up to `limit` old ones."""
+    if not session_ids:
+        return
+    named = deleted_sessions.c.id
+    old = select(named).where(deleted_sessions.c.at < _read_cutoff(connection, _DELETION_MEMORY)).limit(limit)
+    connection.execute(delete(deleted_sessions).where(named.in_([*connection.scalars(old), *session_ids])))
+    connection.execute(deleted_sessions.insert().values(at=now()), [{"id": each} for each in session_ids])
 
 
 def _prune_events(

@@ -8,9 +8,10 @@ from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Any
 
-from sqlalchemy import Connection, Select, Text, and_, cast, exists, func, or_, select, text
+from sqlalchemy import Connection, Select, Table, Text, and_, cast, exists, func, literal, or_, select, text
 from sqlalchemy.dialects import postgresql, sqlite
 
+from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
 from oah.adapters.sql.columns import MICROSECOND, now_plus_us
 from oah.adapters.sql.db.decoding import decode_or, decode_readable, row_decoder, skip_unreadable
 from oah.adapters.sql.db.rows import SESSION_COLUMNS, decode_object, session_from_row
@@ -21,16 +22,19 @@ from oah.adapters.sql.schema.blobs import idle_verdicts, session_activity
 from oah.adapters.sql.schema.bus import bus_routes
 from oah.adapters.sql.schema.fleet import schedules
 from oah.adapters.sql.schema.maintenance import audit
-from oah.adapters.sql.schema.runs import ACTIVE, runs, session_owners, sessions
+from oah.adapters.sql.schema.runs import ACTIVE, runs, session_owners, sessions, workspaces
 from oah.core.model.artifact import is_snapshot_key, snapshot_timestamp
 from oah.core.model.ids import WorkspaceId
 from oah.core.model.report import EMPTY_REPORT, RunReport, report_from_dict
 from oah.core.model.run import RunStatus
 from oah.core.model.session import Session, SessionState
 from oah.core.policy.maintenance.idle_sessions import Activity, IdleSession, KeepReason, Verdict
+from oah.core.policy.storage.ownership import Deployment
 
 _PAGE_ROWS = 200
 _RECENT_RUNS = 50
+_RESTORE_ACTION = "database.restored"
+_RESTORE_SUBJECT = "database"
 _IS_OPEN = sessions.c.state == SessionState.OPEN
 _IS_BUSY = or_(
     sessions.c.queued_count > 0,
@@ -61,6 +65,28 @@ _VERDICT_IS_CURRENT = and_(idle_verdicts.c.session_id == sessions.c.id, idle_ver
 class SessionStorageRepository(Repository):
     """Implements `SessionStorageStore`."""
 
+    def read_deployment(self) -> Deployment:
+        """Identify the database by the time at which the first migration created the default workspace."""
+        name = func.current_database() if self._database.dialect == "postgresql" else literal("SQLite")
+        restores = select(func.max(audit.c.at)).where(
+            audit.c.subject == _RESTORE_SUBJECT, audit.c.action == _RESTORE_ACTION
+        )
+        query = select(name, workspaces.c.created_at, restores.scalar_subquery()).where(workspaces.c.id == "default")
+        with self._database.read() as connection:
+            database, created_at, restored_at = connection.execute(query).one()
+        return Deployment(database=database, created_at=created_at, restored_at=restored_at)
+
+    def record_restore(self) -> None:
+        """Record the restore in the audit log."""
+        with self._database.write() as connection:
+            write_audit_entries(connection, [build_audit_entry("system", _RESTORE_ACTION, _RESTORE_SUBJECT)])
+
+    def read_newest_sessions(self, limit: int) -> Iterator[Session]:
+        """Yield the sessions with the highest IDs, which sort by time."""
+        with self._database.read() as connection:
+            ids = connection.scalars(select(sessions.c.id).order_by(sessions.c.id.desc()).limit(limit)).all()
+        return self.read_sessions(ids)
+
     def read_sessions(self, session_ids: Sequence[str]) -> Iterator[Session]:
         """Yield those of the sessions that exist."""
         for start in range(0, len(session_ids), _PAGE_ROWS):
@@ -87,12 +113,19 @@ class SessionStorageRepository(Repository):
                 rows = connection.execute(query.where(sessions.c.id.in_(page))).all()
             yield from set(page).difference(name for name, home, is_live in rows if is_live or _names_files(home))
 
+    def find_unknown_sessions(self, session_ids: Sequence[str]) -> Iterator[str]:
+        """Yield the sessions that do not exist."""
+        return self._find_unknown(sessions, session_ids)
+
     def find_unknown_runs(self, run_ids: Sequence[str]) -> Iterator[str]:
         """Yield the runs that do not exist."""
-        for start in range(0, len(run_ids), _PAGE_ROWS):
-            page = run_ids[start : start + _PAGE_ROWS]
+        return self._find_unknown(runs, run_ids)
+
+    def _find_unknown(self, table: Table, ids: Sequence[str]) -> Iterator[str]:
+        for start in range(0, len(ids), _PAGE_ROWS):
+            page = ids[start : start + _PAGE_ROWS]
             with self._database.read() as connection:
-                known = connection.scalars(select(runs.c.id).where(runs.c.id.in_(page))).all()
+                known = connection.scalars(select(table.c.id).where(table.c.id.in_(page))).all()
             yield from set(page).difference(known)
 
     def find_idle(

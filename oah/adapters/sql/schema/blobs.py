@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from sqlalchemy import BigInteger, Column, ForeignKey, Integer, LargeBinary, Table, Text
+from sqlalchemy import BigInteger, Column, ForeignKey, Index, Integer, LargeBinary, Table, Text
 
 from oah.adapters.sql.columns import Timestamp
 from oah.adapters.sql.schema.runs import metadata
@@ -44,4 +44,13 @@ idle_verdicts = Table(
     Column("secured_change", Text),
     # A `KeepReason`, or null if the session holds no work.
     Column("work", Text),
+)
+
+# Proves to a worker that a session without a row was deleted, and does not belong to another database.
+deleted_sessions = Table(
+    "deleted_sessions",
+    metadata,
+    Column("id", Text, primary_key=True),
+    Column("at", Timestamp, nullable=False),
+    Index("ix_deleted_sessions_at", "at"),
 )

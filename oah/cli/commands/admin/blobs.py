@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import asdict
 from datetime import timedelta
+from typing import TYPE_CHECKING
 
 import click
 
@@ -12,6 +13,11 @@ from oah.cli.connection import Connection, pass_connection
 from oah.cli.direct import direct_store
 from oah.cli.errors import print_warning
 from oah.cli.output import emit_json, field, json_option, print_list
+from oah.core.parsing.masking import mask_url
+from oah.errors import Conflict
+
+if TYPE_CHECKING:
+    from oah.services.maintenance.orphans import Survey
 
 
 @click.group()
@@ -116,28 +122,75 @@ def accept_loss(connection: Connection, /, session_id: str, *, as_json: bool) ->
     help="Spare sessions that were created or closed more recently, because their files may still be in transit.",
 )
 @click.option("--dry-run", is_flag=True, help="List the orphaned blobs without deleting them.")
-@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation. This does not cover unknown sessions.")
+@click.option(
+    "--delete-unknown-sessions",
+    is_flag=True,
+    help="Confirm that no other database has the sessions that this one does not know. Not needed after a restore.",
+)
+@click.option("--retired", multiple=True, metavar="ID", help="Forget a deployment that once shared the store.")
 @json_option
 @pass_connection
-def prune(connection: Connection, /, *, min_age_minutes: int, dry_run: bool, yes: bool, as_json: bool) -> None:
+def prune(
+    connection: Connection,
+    /,
+    *,
+    min_age_minutes: int,
+    dry_run: bool,
+    yes: bool,
+    delete_unknown_sessions: bool,
+    retired: tuple[str, ...],
+    as_json: bool,
+) -> None:
     """Delete the blobs of sessions and runs that the database does not know.
 
-    Restoring a database leaves these behind, and they may be the only copy of the work since the backup. Run this with
-    the settings of the API.
+    Restoring a database leaves these behind, and they may be the only copy of the work since the backup. The command
+    refuses a store that the database does not own or that deployments share. Run it with the settings of the API.
     """
     from oah.bootstrap.storage import open_session_storage
 
     min_age = timedelta(minutes=min_age_minutes)
+    click.echo(f"database: {mask_url(connection.settings.database)}", err=True)
     with open_session_storage(connection.settings) as storage:
-        orphans = storage.orphans.find(min_age)
+        survey = storage.orphans.find(min_age, retired=retired)
+        orphans = survey.orphans
+        if orphans:
+            _describe(survey)
         if orphans and not dry_run:
-            if not yes:
-                megabytes = sum(each.bytes for each in orphans) / 1e6
-                confirm(f"Delete {megabytes:,.1f} MB below {len(orphans)} prefix(es) for good?", abort=True)
-            orphans = storage.orphans.delete(orphans, min_age)
+            _confirm_deletion(survey, yes=yes, delete_unknown_sessions=delete_unknown_sessions)
+        if (orphans or retired) and not dry_run:
+            orphans = storage.orphans.delete(survey, min_age, retired=retired)
     items = [{**asdict(each), "action": "would_delete" if dry_run else "deleted"} for each in orphans]
     columns = (("PREFIX", field("prefix")), ("BYTES", field("bytes")), ("ACTION", field("action")))
     print_list(items, columns, as_json=as_json)
+
+
+def _describe(survey: Survey) -> None:
+    size = sum(each.bytes for each in survey.orphans)
+    click.echo(
+        f"it knows {survey.known_sessions} of the {survey.stored_sessions} stored session(s); "
+        f"{size / 1e6:,.1f} of {survey.stored_bytes / 1e6:,.1f} MB ({size / (survey.stored_bytes or 1):.0%}) would go",
+        err=True,
+    )
+    if survey.doubtful_sessions:
+        print_warning(
+            f"no restore explains the files of {survey.doubtful_sessions} session(s); "
+            "this database may be an outdated copy, or another deployment may use the store"
+        )
+
+
+def _confirm_deletion(survey: Survey, *, yes: bool, delete_unknown_sessions: bool) -> None:
+    if survey.doubtful_sessions and not delete_unknown_sessions:
+        if yes:
+            raise Conflict(
+                f"nothing was deleted, because {survey.doubtful_sessions} unknown session(s) may still be in use",
+                code="blobs_in_doubt",
+                hint="check OAH_DATABASE_URL; if no other database has those sessions, add --delete-unknown-sessions",
+            )
+        confirm(f"Are you sure that no other database has those {survey.doubtful_sessions} session(s)?", abort=True)
+    if not yes:
+        megabytes = sum(each.bytes for each in survey.orphans) / 1e6
+        confirm(f"Delete {megabytes:,.1f} MB below {len(survey.orphans)} prefix(es) for good?", abort=True)
 
 
 @blobs.command()

@@ -108,12 +108,13 @@ def hold(*, as_json: bool) -> None:
     """Pause all sessions with unfinished work, after a restore.
 
     Their runs may have executed since the backup. Run this before starting OAH. Then cancel the runs that must not
-    repeat, and continue each session with `oah session resume`.
+    repeat, and continue each session with `oah session resume`. This also records the restore for `oah blobs prune`.
     """
     settings = load_client_settings()
     click.echo(f"database: {mask_url(settings.database)}", err=True)
     with direct_store(settings) as store:
         held = store.sessions.pause_unfinished()
+        store.retention.sessions.record_restore()
     if as_json:
         emit_json({"items": [{"session_id": session_id, "run_ids": run_ids} for session_id, run_ids in held.items()]})
         return

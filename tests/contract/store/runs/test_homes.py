@@ -29,7 +29,7 @@ from oah.ports.store.protocol import (
 from oah.ports.store.retention import RemovableSessions
 from oah.ports.telemetry import NullTelemetry
 from oah.services.maintenance.home_cleanup import HomeCleanup
-from tests.support.retention import age_all, prune
+from tests.support.retention import age, age_all, prune
 from tests.support.store_driver import StoreDriver, fence_of, started
 
 S1, S2, GONE = SessionId("s1"), SessionId("s2"), SessionId("gone")
@@ -97,17 +97,30 @@ class FakeHomes:
         return True
 
 
-@pytest.mark.parametrize(("old", "gone"), [(timedelta(0), [S1]), (2 * DAY, [GONE, S1])])
-def test_cleanup_removes_expired_and_old_unknown_homes(
-    store: Store, store_driver: StoreDriver, old: timedelta, gone: list[SessionId]
+@pytest.mark.parametrize("old", [timedelta(0), 2 * DAY])
+def test_cleanup_removes_expired_homes_and_keeps_unknown_ones(
+    store: Store, store_driver: StoreDriver, old: timedelta, caplog: pytest.LogCaptureFixture
 ) -> None:
     store_driver.session("s2")
     store.sessions.close_session(S1, None)
     age_all(store_driver, 2 * DAY)
     place = FakeHomes(old)
-    assert HomeCleanup(store.retention, place, NullTelemetry(), DAY)() == len(gone)
-    assert place.removed == gone
+    assert HomeCleanup(store.retention, place, NullTelemetry(), DAY)() == 1
+    assert place.removed == [S1]
+    assert (GONE in caplog.text) == bool(old)
     assert HomeCleanup(store.retention, place, NullTelemetry(), None)() == 0
+
+
+def test_cleanup_removes_the_home_of_a_session_that_retention_deleted(store: Store, store_driver: StoreDriver) -> None:
+    store_driver.session("s2")
+    for session_id in (S1, S2):
+        store.sessions.close_session(session_id, None)
+        age_all(store_driver, 2 * DAY)
+        assert store.retention.prune(RetentionKind.SESSIONS, DAY, after=None, limit=9).count == 1
+        place = FakeHomes(2 * DAY)
+        HomeCleanup(store.retention, place, NullTelemetry(), DAY)()
+        assert place.removed == [session_id]
+        age(store_driver, 100 * DAY, "deleted_sessions.at")
 
 
 def test_archives_are_pruned_before_session_rows(store: Store, store_driver: StoreDriver, tmp_path: Path) -> None:
