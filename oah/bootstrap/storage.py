@@ -15,6 +15,8 @@ from oah.adapters.system.ids import read_creation_time
 from oah.adapters.system.secrets import pop_env_secrets
 from oah.bootstrap.blobs import open_blobs
 from oah.bootstrap.resources import ProcessResources, build_secrets, open_database
+from oah.controller.config import build_retention_rules
+from oah.core.policy.maintenance.retention import get_home_retention
 from oah.ports.blobs import Blobs
 from oah.ports.clock import Clock
 from oah.ports.secrets import Secrets
@@ -76,4 +78,5 @@ def _build(
         telemetry=telemetry,
         history=timedelta(days=settings.retention.snapshots_days) or None,
         idle_limit=timedelta(days=settings.retention.idle_sessions_days) or None,
+        home_retention=get_home_retention(build_retention_rules(settings)),
     )

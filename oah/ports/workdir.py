@@ -88,7 +88,7 @@ class LocalDirectories(Protocol):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DamagedBlob:
-    """A blob that is missing or changed, and the sessions whose current snapshots need it."""
+    """A blob that is missing or changed, and the sessions whose current or kept snapshots need it."""
 
     key: str
     problem: str
@@ -129,7 +129,7 @@ class Snapshots(Protocol):
         ...
 
     def verify(self, sessions: Iterable[Session], *, check_bases: bool = True) -> list[DamagedBlob]:
-        """Read the sessions' current snapshots and all bases, and return the damaged blobs.
+        """Read the sessions' current and kept snapshots and all bases, and return the damaged blobs.
 
         A damaged base is retired. A pack that is intact again loses its damage mark.
         """

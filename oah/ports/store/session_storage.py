@@ -31,8 +31,8 @@ class SessionStorageStore(Protocol):
         """Yield those of the sessions that exist."""
         ...
 
-    def read_open_sessions(self) -> Iterator[Session]:
-        """Yield all open sessions."""
+    def read_usable_sessions(self, closed_within: timedelta | None) -> Iterator[Session]:
+        """Yield the sessions with a home that are open, or were closed within that time. None sets no limit."""
         ...
 
     def find_without_files(self, session_ids: Sequence[str], age: timedelta) -> Iterator[str]:

@@ -46,6 +46,7 @@ class SessionStorage:
     Attributes:
         history: How long a snapshot is kept after the next one. None keeps all.
         idle_limit: How long a session may be idle before it is closed. None closes none.
+        home_retention: How long a closed session keeps its files. None sets no limit.
     """
 
     sessions: SessionStorageStore
@@ -58,6 +59,7 @@ class SessionStorage:
     telemetry: Telemetry
     history: timedelta | None
     idle_limit: timedelta | None
+    home_retention: timedelta | None
 
     def measure(self) -> dict[str, StorageUsage]:
         """Return the usage by workspace name."""
@@ -95,12 +97,17 @@ class SessionStorage:
         return counts
 
     def verify(self) -> list[DamagedBlob]:
-        """Read the current snapshots of the open sessions and all bases, and return the damaged blobs."""
-        damaged = self.snapshots.verify(self.sessions.read_open_sessions())
+        """Read all bases and the snapshots that open and closed sessions need, and return the damaged blobs."""
+        damaged = self.snapshots.verify(self.sessions.read_usable_sessions(self.home_retention))
         # A session that has saved meanwhile may have deleted the checkpoint that was being read.
         suspects = sorted({name for blob in damaged if not bases.is_shared(blob.key) for name in blob.sessions})
         own = self.snapshots.verify(self.sessions.read_sessions(suspects), check_bases=False)
         return [*(blob for blob in damaged if bases.is_shared(blob.key)), *own]
+
+    def has_only_unknown_sessions(self) -> bool:
+        """Return whether the store has sessions, and the database knows none of them."""
+        stored = sorted(name for name in self._sum_sizes(HOMES_ROOT) if name.startswith("ses_"))
+        return bool(stored) and not any(self.sessions.read_sessions(stored))
 
     def count_sessions_at_risk(self) -> int:
         """Count the open sessions whose current snapshots need a pack with a damage mark. This reads no pack."""
@@ -110,18 +117,24 @@ class SessionStorage:
         return sum(each.state is SessionState.OPEN and self.snapshots.refers_to(each, marked) for each in pinning)
 
     def accept_loss(self, session_id: str) -> None:
-        """Let a session restore its current snapshot without the content that a damaged base cannot supply.
+        """Let a session restore its current snapshot without a damaged base, or else give up its kept snapshots.
 
-        Raises NotFound, or Conflict `snapshot_unavailable` if that snapshot needs no pack that is known to be damaged.
+        Those stay in the store, but `verify` no longer reports them. Raises NotFound, or Conflict
+        `snapshot_unavailable` if the session has no such loss.
         """
         session = next(self.sessions.read_sessions([session_id]), None)
         if session is None:
             raise NotFound(f"session {session_id} does not exist")
-        key = None if session.home is None else session.home.snapshot
-        if key is None or not self.snapshots.refers_to(session, bases.list_marked_packs(self.blobs.keys(bases.ROOT))):
+        home = session.home
+        keys = () if home is None else home.kept
+        marked = bases.list_marked_packs(self.blobs.keys(bases.ROOT))
+        if home is not None and home.snapshot is not None and self.snapshots.refers_to(session, marked):
+            keys = (home.snapshot,)
+        if not keys:
             message = f"session {session_id} does not depend on a damaged base, so it has no loss to accept"
             raise Conflict(message, code="snapshot_unavailable", hint="oah blobs verify lists the sessions that do")
-        self.blobs.put(accepted_loss_key(key), b"accepted")
+        for key in keys:
+            self.blobs.put(accepted_loss_key(key), b"accepted")
 
     def _sum_sizes(self, root: str) -> Counter[str]:
         sizes: Counter[str] = Counter()

@@ -11,6 +11,7 @@ from click.testing import CliRunner
 from oah.adapters.system.ids import SystemIds
 from oah.bootstrap.storage import build_storage_upkeep
 from oah.cli.main import oah
+from oah.core.model.artifact import blob_generation
 from oah.core.policy.storage import bases
 from oah.errors import Conflict, RequestError
 from tests.support import eventually
@@ -331,3 +332,51 @@ def test_checkout_with_lfs_files_is_rebuilt(site):
         move(site, settings=settings)
         script = "sha1sum -c ~/data; rm data; git checkout -q data; sha1sum -c ~/data"
         assert check_work(site, script) == ["files_rebuilt"]
+
+
+def verify(command):
+    """Return the exit status of `oah blobs verify`, and the sessions that need each damaged blob."""
+    report = command("blobs verify")
+    return report.exit_code, {each["key"]: each["sessions"] for each in json.loads(report.stdout)["items"]}
+
+
+def damage_newest_own_pack(site):
+    blobs = site.resources.blobs
+    pack = max(blobs.keys("homes/ses_1/p"), key=lambda key: (blob_generation(key), blobs.size(key)))
+    DAMAGES["changed"](blobs, pack)
+    return pack
+
+
+def test_verify_passes_once_no_session_needs_a_damaged_base(site, command):
+    work(site)
+    pack = list_packs(site)[-1]
+    DAMAGES["removed"](site.resources.blobs, pack)
+    assert verify(command) == (1, {pack: ["ses_1"]})
+    move(site)
+    assert check_work(site) == ["files_rebuilt"]
+    assert verify(command) == (0, {pack: []})
+
+
+def test_verify_covers_a_kept_snapshot_until_its_loss_is_accepted(site, command):
+    site.open_session()
+    for script in ("echo 1 > first", "head -c 9999 /dev/urandom > second"):
+        site.agent.will(script)
+        site.run()
+    pack = damage_newest_own_pack(site)
+    move(site)
+    site.run()
+    assert verify(command) == (1, {pack: ["ses_1"]})
+    assert command("blobs accept-loss ses_1").exit_code == 0
+    assert verify(command) == (0, {})
+
+
+def test_damaged_own_pack_refuses_a_fork_and_is_found_after_closing(site, command):
+    site.open_session()
+    site.agent.will("head -c 9999 /dev/urandom > file")
+    site.run()
+    pack = damage_newest_own_pack(site)
+    with pytest.raises(Conflict, match=pack):
+        site.client.fork_session(site.session)
+    assert {key.split("/")[1] for key in site.resources.blobs.keys("homes/")} == {"ses_1"}
+    site.client.close_session(site.session)
+    assert verify(command) == (1, {pack: ["ses_1"]})

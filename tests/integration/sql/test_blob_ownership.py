@@ -102,6 +102,7 @@ def test_database_that_knows_no_stored_session_never_owns_the_store(live):
     wrong.lead()
     assert wrong.run("db hold").exit_code == 0
     assert "knows none of the 1 session(s)" in wrong.refusal("--delete-unknown-sessions")
+    assert "knows no stored session" in wrong.run("blobs verify").stderr
     assert live.pruned() == set(), "the wrong database has left no mark"
 
 

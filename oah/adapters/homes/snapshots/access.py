@@ -91,7 +91,7 @@ class BlobSnapshots:
         return len(expired)
 
     def verify(self, sessions: Iterable[Session], *, check_bases: bool = True) -> list[DamagedBlob]:
-        """Read the sessions' current snapshots and all bases, and return the damaged blobs."""
+        """Read the sessions' current and kept snapshots and all bases, and return the damaged blobs."""
         return Verification(self.blobs).run(sessions, check_bases=check_bases)
 
     def refers_to(self, session: Session, packs: Collection[str]) -> bool:
@@ -151,5 +151,8 @@ def _translate_errors(code: str) -> Iterator[None]:
     try:
         yield
     except SnapshotDamaged as error:
-        hint = "snapshots expire after OAH_RETENTION__SNAPSHOTS_DAYS, and all processes must use the same blob store"
+        hint = (
+            "snapshots expire after OAH_RETENTION__SNAPSHOTS_DAYS, and all processes must use the same blob store; "
+            "copy a damaged blob from a backup"
+        )
         raise Conflict(f"cannot read the session's snapshot: {error}", code=code, hint=hint) from error

@@ -144,8 +144,11 @@ class PackStore:
         return data
 
     def _read(self, key: str) -> bytes:
+        return self._decompress(key, self._fetch(key))
+
+    def _decompress(self, key: str, data: bytes) -> bytes:
         try:
-            return zstd.decompress(self._fetch(key))
+            return zstd.decompress(data)
         except zstd.ZstdError as error:
             raise self._report_damage(key, f"is damaged: {error}") from error
 
@@ -226,7 +229,9 @@ class SnapshotStore(PackStore):
         """Copy a snapshot to another session and return its key there."""
 
         def copy(name: str) -> None:
-            self._blobs.put(other._prefix + name, self._fetch(self._prefix + name))
+            data = self._fetch(self._prefix + name)
+            self._decompress(self._prefix + name, data)  # Verifies the checksum. No backup would have the copy.
+            self._blobs.put(other._prefix + name, data)
 
         packs, name = self.load(key).packs, key.removeprefix(self._prefix)
         other._pin(packs)

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator
 from oah.adapters.homes.snapshots.bases import BaseStore
 from oah.adapters.homes.snapshots.format import Chunk, Node, SnapshotDamaged, Tree
 from oah.adapters.homes.snapshots.store import PackStore, SnapshotStore
-from oah.core.model.artifact import home_archive_prefix, is_snapshot_key
+from oah.core.model.artifact import accepted_loss_key, home_archive_prefix, is_snapshot_key
 from oah.core.model.ids import SessionId
 from oah.core.model.session import Session
 from oah.core.policy.storage import bases
@@ -33,12 +33,12 @@ class Verification:
     def run(self, sessions: Iterable[Session], *, check_bases: bool) -> list[DamagedBlob]:
         """Return the damaged blobs in the order of their keys. Without `check_bases`, only the sessions' own."""
         for session in sessions:
-            if session.home is not None and is_snapshot_key(key := session.home.snapshot or ""):
+            for key in list_needed_snapshots(self._blobs, session):
                 self._check_snapshot(session.id, key)
         if check_bases:
             self._check_bases()
         return [
-            DamagedBlob(key=key, problem=problem, sessions=tuple(self._users[key]))
+            DamagedBlob(key=key, problem=problem, sessions=tuple(dict.fromkeys(self._users[key])))
             for key, problem in sorted(self._problems.items())
             if check_bases or not bases.is_shared(key)
         ]
@@ -94,3 +94,11 @@ class Verification:
             yield
         except SnapshotDamaged as error:
             self._problems.setdefault(error.key or "", str(error))
+
+
+def list_needed_snapshots(blobs: Blobs, session: Session) -> list[str]:
+    """Return the session's current snapshot, and the kept ones whose loss nobody has accepted. Raises Unavailable."""
+    if session.home is None:
+        return []
+    kept = (key for key in session.home.kept if blobs.size(accepted_loss_key(key)) is None)
+    return list(filter(is_snapshot_key, dict.fromkeys([session.home.snapshot or "", *kept])))

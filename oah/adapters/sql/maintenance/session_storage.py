@@ -94,9 +94,11 @@ class SessionStorageRepository(Repository):
                 page = _read_sessions(connection, session_ids[start : start + _PAGE_ROWS])
             yield from page
 
-    def read_open_sessions(self) -> Iterator[Session]:
-        """Yield all open sessions."""
-        query = select(sessions.c.id).where(_IS_OPEN).order_by(sessions.c.id).limit(_PAGE_ROWS)
+    def read_usable_sessions(self, closed_within: timedelta | None) -> Iterator[Session]:
+        """Yield the sessions with a home that are open, or were closed within that time. None sets no limit."""
+        query = select(sessions.c.id).where(sessions.c.home.is_not(None)).order_by(sessions.c.id).limit(_PAGE_ROWS)
+        if closed_within is not None:
+            query = query.where(or_(_IS_OPEN, sessions.c.closed_at > now_plus_us(-(closed_within // MICROSECOND))))
         ids: Sequence[str] = [""]
         while ids:
             with self._database.read() as connection:

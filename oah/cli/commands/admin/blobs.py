@@ -71,21 +71,24 @@ def usage(connection: Connection, /, *, as_json: bool) -> None:
 @json_option
 @pass_connection
 def verify(connection: Connection, /, *, as_json: bool) -> None:
-    """List the damaged blobs of session files, and the open sessions that need them.
+    """List the damaged blobs of session files, and the sessions that need them.
 
-    This downloads each open session's current snapshot and each shared base once. A damaged base takes no new sessions
-    afterwards. The exit status is 1 if a blob is damaged. Run this with the settings of the API.
+    This downloads the current and kept snapshots of open and closed sessions, and each shared base once. A damaged base
+    takes no new sessions afterwards. The exit status is 1 if a session needs a damaged blob. Run this with the settings
+    of the API.
     """
     from oah.bootstrap.storage import open_session_storage
 
     with open_session_storage(connection.settings) as storage:
         items = [asdict(each) for each in storage.verify()]
+        if storage.has_only_unknown_sessions():
+            print_warning(f"{mask_url(connection.settings.database)} knows no stored session, so none was checked")
     if not (items or as_json):
         click.echo("no blob is damaged")
         return
     columns = (("PROBLEM", field("problem")), ("SESSIONS AT RISK", lambda item: " ".join(item["sessions"]) or "-"))
     print_list(items, columns, as_json=as_json)
-    if items:
+    if any(item["sessions"] for item in items):
         raise click.exceptions.Exit(1)
 
 
@@ -97,7 +100,8 @@ def accept_loss(connection: Connection, /, session_id: str, *, as_json: bool) ->
     """Let a session continue without the content of a damaged base.
 
     Its next run gets the home and all files that can still be read or rebuilt, and a warning that names the rest. The
-    snapshot is kept until the session closes. Run this with the settings of the API.
+    snapshot is kept until the session closes. If the session has already continued from an older snapshot, `verify`
+    stops reporting the damaged one. Run this with the settings of the API.
     """
     from oah.bootstrap.storage import open_session_storage
     from oah.ports.store.short_ids import IdKind
