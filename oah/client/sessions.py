@@ -150,7 +150,7 @@ class SessionCalls(ClientBase):
         Args:
             session_id: ID of the session.
             **changes: New values for `title`, `labels`, `metadata`, `wake`, `model`, `effort`, `permissions` or
-                `allowed_hosts`.
+                `allowed_hosts`. A new level ends `own_permissions`.
 
         Returns:
             The updated session.

@@ -18,6 +18,8 @@ CHANGEABLE_OPTIONS = ("model", "effort", "permissions", "allowed_hosts")
 """The session options that can change between runs."""
 INHERITED_HOSTS = "inherited_hosts"
 """A stored session option that is not part of the API. It is true if a parent's list limited `allowed_hosts`."""
+OWN_PERMISSIONS = "own_permissions"
+"""A stored session option that only an update can set. It is true while `oah exec --permissions own` lasts."""
 
 
 class McpServer(TypedDict):

@@ -15,13 +15,14 @@ from typing import Protocol
 
 from oah.core.model.checkpoint import Approval, OpenTurn, TurnProgress
 from oah.core.model.delivery import InjectionOutcome
+from oah.core.model.project_config import ConfigSource
 from oah.core.model.question import Question
 from oah.core.model.record import record
 from oah.core.model.result_source import ResultSource
 from oah.core.model.step import StepReport
 from oah.core.model.timeout import TimeoutReason
 from oah.core.model.usage import UNKNOWN_USAGE, Usage
-from oah.core.model.user_configuration import UserConfiguration
+from oah.core.model.user_configuration import OwnPermissions, UserConfiguration
 from oah.core.model.user_environment import UserEnvironment
 from oah.core.options import RunOptions, SessionOptions
 from oah.core.parsing.secret_mask import RUN_KEY_MASK, SecretMask
@@ -98,6 +99,7 @@ class AgentSpec:
         deny_patterns: The patterns of the deny rules, to be checked before every tool call.
         user: The real home, variables and extensions, if the agent runs as its user.
         configuration: The settings of that user's program.
+        config_source: Where the project's configuration comes from.
         user_rules: The permission settings of a private server's user, for the profile's `options.user_rules`.
         home_files: Texts by path below the home, which are kept up to date. An empty text removes the file.
         home_links: Targets of symbolic links by path below the home. An empty target removes the link.
@@ -128,6 +130,7 @@ class AgentSpec:
     deny_patterns: tuple[str, ...] = ()
     user: UserEnvironment | None = None
     configuration: UserConfiguration | None = None
+    config_source: ConfigSource = ConfigSource.CHECKOUT
     user_rules: Mapping[str, object] = field(default_factory=dict)
     home_files: Mapping[str, str] = field(default_factory=dict)
     home_links: Mapping[str, str] = field(default_factory=dict)
@@ -137,6 +140,11 @@ class AgentSpec:
     gid: int | None = None
     is_voided: Callable[[str], bool] = lambda run_id: False
     """Looks up whether an earlier run of the session was rolled back. May raise Unavailable."""
+
+    @property
+    def own_permissions(self) -> OwnPermissions | None:
+        """The user's settings, if they decide what the agent may do."""
+        return None if self.configuration is None else self.configuration.own
 
     @property
     def conversation_title(self) -> str:

@@ -38,7 +38,12 @@ class ExecRecords:
             stored = json.loads((self._directory / session_id).read_text(encoding="ascii"))
         except (FileNotFoundError, ValueError):
             return EnvironmentChoice()
-        return EnvironmentChoice(mode=stored["mode"], passed=tuple(stored["passed"]), owner=stored.get("owner", ""))
+        return EnvironmentChoice(
+            mode=stored["mode"],
+            passed=tuple(stored["passed"]),
+            owner=stored.get("owner", ""),
+            is_owner_stored=stored.get("is_owner_stored", False),
+        )
 
     def add_file(self, session_id: str, digest: str, path: Path) -> None:
         """Let a session's runs attach the file with this digest from where it is. Raises OSError."""

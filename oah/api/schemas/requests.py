@@ -91,6 +91,9 @@ class SessionChanges(Body):
     model: str | None = Field(default=None, pattern=MODEL_PATTERN, description="Name of the model.")
     effort: Effort | None = Field(default=None, description="Reasoning effort.")
     permissions: Permissions | None = Field(default=None, description="What the agent may do without asking.")
+    own_permissions: bool = Field(
+        default=False, description="Set by `oah exec --permissions own`. Any update of `permissions` clears it."
+    )
     allowed_hosts: HostList | None = Field(default=None, description="The only hosts that the session may reach.")
 
 

@@ -23,6 +23,7 @@ from oah.core.model.session import Session
 from oah.core.model.worker import WorkerReport
 from oah.core.model.workspace import ApiKey, Workspace
 from oah.core.policy.monitoring.wait_reasons import WaitReason
+from oah.core.policy.sessions import own_permissions
 from oah.errors import InvalidRequest
 from oah.ports.store.protocol import INPUT_EXCERPT_CHARS, AcceptedRun
 from oah.ports.store.types import SessionOverview
@@ -111,6 +112,7 @@ def session_document(
     """Serialize a session. Environment values are omitted because they may be secrets."""
     return {
         **session_option_fields(session.options),
+        "own_permissions": own_permissions.is_chosen(session.options),
         "id": session.id,
         "workspace_id": session.workspace_id,
         "agent": session.lane.profile,

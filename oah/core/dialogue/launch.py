@@ -171,6 +171,11 @@ def _fill(template: Any, values: Mapping[str, str], *, data: object = None) -> A
     return _PLACEHOLDER.sub(lambda match: values[match[1]], template) if isinstance(template, str) else template
 
 
+def format_toml_file(table: Mapping[str, Any]) -> str:
+    """Return a TOML document with one line for each entry."""
+    return "".join(f"{_format_toml(key)} = {_format_toml(value)}\n" for key, value in table.items())
+
+
 def _format_toml(value: object) -> str:
     if isinstance(value, dict):
         return "{" + ",".join(f"{_format_toml(key)}={_format_toml(each)}" for key, each in value.items()) + "}"

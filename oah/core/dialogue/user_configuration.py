@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 import posixpath
 import re
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -18,7 +18,7 @@ from oah.core.dialogue.protocol.fields import Json, get_object, get_text
 from oah.core.model.user_configuration import SESSION_DIRECTORY
 
 OWN_MODE = "own"
-"""The mode in which a program with a `config.toml` takes its approvals and its sandbox from that configuration."""
+"""Stands for the mode that a program chooses itself, from the user's and the project's settings."""
 
 _APPROVING = re.compile(
     r"permission|approv|sandbox|hook|plugin|marketplace|trust|^allow|dangerous|guardian|network|auto_?(mode|review)"
@@ -34,12 +34,12 @@ _OWNED_TOML = re.compile(
 """The same, and the places of the program's state. It would rewrite its memories from one session's state."""
 _MODES = ("acceptEdits", "auto", "bypassPermissions", "dontAsk", "plan")
 _MAX_PROJECT_NAME = 200
-_SESSION_FLAGS = "/<session-flags>/config.toml"
+_TRUST = re.compile(r"trust|approv|^allowed|^(en|dis)able.*mcp", re.IGNORECASE)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DividedSettings:
-    """The entries of one file. `mode` is the one to select together with the `approving` entries."""
+    """The entries of one file. `mode` is the one that this file names."""
 
     harmless: dict[str, Any]
     approving: dict[str, Any]
@@ -66,12 +66,13 @@ def divide_json_settings(settings: Json, *, root: str, project: str | None, endp
     return DividedSettings(harmless=harmless, approving=approving, mode=mode if mode in _MODES else "default")
 
 
-def divide_toml_settings(config: Json, *, root: str) -> DividedSettings:
-    """Divide a `config.toml` in the directory `root`, including its selected profile."""
+def divide_toml_settings(config: Json, *, root: str, servers: Collection[str]) -> DividedSettings:
+    """Divide a `config.toml` in the directory `root`, including its selected profile and the named MCP `servers`."""
+    config = json.loads(json.dumps(config, default=str))  # TOML also has dates.
     config = merge_config(config, get_object(config, "profiles", get_text(config, "profile")))
     entries = {
         name: posixpath.join(root, value) if _is_relative_file(name, value) else value
-        for name, value in json.loads(json.dumps(config, default=str)).items()  # TOML also has dates.
+        for name, value in config.items()
         if not _OWNED_TOML.fullmatch(name)
     }
     if get_text(config, "model_provider") not in ("", "openai"):
@@ -84,9 +85,8 @@ def divide_toml_settings(config: Json, *, root: str) -> DividedSettings:
     if state := get_object(approving, "hooks", "state"):
         moved = {_move_hook(key, root): value for key, value in state.items()}
         approving["hooks"] = {**approving["hooks"], "state": moved}
-    servers = {name: _select_approvals(server) for name, server in get_object(config, "mcp_servers").items()}
-    if servers := {name: approvals for name, approvals in servers.items() if approvals}:
-        approving["mcp_servers"] = servers
+    if servers:
+        approving["mcp_servers"] = {name: get_object(config, "mcp_servers", name) for name in sorted(servers)}
     return DividedSettings(harmless=harmless, approving=approving, mode=OWN_MODE)
 
 
@@ -101,25 +101,23 @@ def _is_relative_file(name: str, value: object) -> bool:
 
 def _move_hook(key: str, root: str) -> str:
     """Return the key under which the session's program looks up whether the user trusts a hook."""
-    match key.removeprefix(f"{root}/").split(":"):
-        case ["hooks.json", *place]:
-            return ":".join((f"{SESSION_DIRECTORY}/hooks.json", *place))
-        case ["config.toml", "pre_tool_use", group, handler] if group.isdecimal():  # OAH's own hook comes first.
-            return f"{_SESSION_FLAGS}:pre_tool_use:{int(group) + 1}:{handler}"
-        case ["config.toml", *place]:
-            return ":".join((_SESSION_FLAGS, *place))
-        case _:
-            return key
+    is_users = key.startswith((f"{root}/hooks.json:", f"{root}/config.toml:"))
+    return SESSION_DIRECTORY + key.removeprefix(root) if is_users else key
 
 
-def _select_approvals(table: object) -> dict[str, Any]:
-    """Return only the approval modes that approve, which an MCP server otherwise loses."""
-    selected = {
-        key: _select_approvals(value) if isinstance(value, dict) else value
-        for key, value in get_object(table).items()
-        if isinstance(value, dict) or (key.endswith("approval_mode") and value == "approve")
+def select_trust(projects: Json, paths: Sequence[str]) -> dict[str, Any]:
+    """Return what the user has decided about the `paths` and the directories above them, from a table of projects."""
+    return {
+        project: {name: value for name, value in get_object(entry).items() if _TRUST.search(name)}
+        for project, entry in projects.items()
+        if any(f"{path}/".startswith(project.rstrip("/") + "/") for path in paths)
     }
-    return {key: value for key, value in selected.items() if value}
+
+
+def is_distrusted(projects: Json, paths: Sequence[str]) -> bool:
+    """Return whether the first of the `paths` that has an entry among a `config.toml`'s projects is untrusted."""
+    levels = (get_text(projects, path, "trust_level") for path in paths)
+    return next(filter(None, levels), "") == "untrusted"
 
 
 def remove_overridden(settings: Json, project: Json) -> dict[str, Any]:

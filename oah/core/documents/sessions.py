@@ -72,6 +72,7 @@ class Session(SessionOptions):
     worktree: Annotated[Worktree | None, "Git worktree that the agent works in."]
     env: Annotated[dict[str, None], "Names of environment variables; values are never returned."]
     provider: Annotated[SessionProvider | None, "The model provider, if the session's variables determine it."]
+    own_permissions: Annotated[bool, "Whether the settings of the user of `oah exec` replace `ask` in their runs."]
     queued_count: Annotated[int, "Number of queued runs."]
     event_seq: Annotated[int, "Number of the latest event."]
     holds: Annotated[list[Hold], "Reasons why no run starts."]

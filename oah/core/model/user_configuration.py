@@ -13,18 +13,20 @@ SESSION_DIRECTORY = "{oah.settings_directory}"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OwnPermissions:
-    """The settings that can approve a call or widen its reach, for `oah exec --permissions own`.
+    """The user's settings for `oah exec --permissions own`, including those that can approve a call.
 
     Attributes:
         actor: The user. The settings apply only to the runs that they submit.
-        settings: Entries such as allow rules, hooks and plugins.
-        mode: The program's permission mode.
+        settings: The user's file, without the entries that OAH must own. The program gets it as its user-level file.
+        projects: The user's decisions about trusting the project, in the program's own format.
+        mode: The permission mode that the file names, for a profile that has to select one.
         links: Files that belong to those entries, by path below the program's directory.
         rules: The text of the user's rules files. The program would skip links to them.
     """
 
     actor: str
     settings: Mapping[str, Any] = field(default_factory=dict, repr=False)
+    projects: Mapping[str, Any] = field(default_factory=dict)
     mode: str = ""
     links: Mapping[str, str] = field(default_factory=dict)
     rules: str = ""
@@ -45,5 +47,6 @@ class UserConfiguration:
     def decode(cls, text: str) -> UserConfiguration:
         """Deserialize the output of `encode`, ignoring fields from later releases."""
         document = json.loads(text)
-        own = document["own"] and OwnPermissions(**{name: document["own"][name] for name in OwnPermissions.__slots__})
+        given = document["own"]
+        own = given and OwnPermissions(**{name: given[name] for name in OwnPermissions.__slots__ if name in given})
         return cls(settings=document["settings"], own=own)

@@ -22,11 +22,13 @@ class EnvironmentChoice:
     Attributes:
         passed: The credentials that its agent may inherit.
         owner: The actor who has chosen `--permissions own`, if anybody has.
+        is_owner_stored: Whether the session itself shows that choice. Releases up to 0.6.0 kept it only here.
     """
 
     mode: EnvironmentMode = "clean"
     passed: tuple[str, ...] = ()
     owner: str = ""
+    is_owner_stored: bool = True
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -10,6 +10,7 @@ from oah.core.model.home import EMPTY_SNAPSHOT, SessionHome
 from oah.core.model.ids import RunId, SessionId
 from oah.core.model.session import Session
 from oah.core.policy.repositories.definitions import for_fork
+from oah.core.policy.sessions.own_permissions import remove_choice
 from oah.errors import Conflict, InDoubt, NotFound, OahError, RequestError
 from oah.ports.clock import Ids
 from oah.ports.store.protocol import RunStore, SessionStore
@@ -45,7 +46,7 @@ class ForkSession:
         snapshot = self._choose_snapshot(source, run_id) if name is None else _locate_snapshot(source, run_id, name)
         request = {"fork": [source.id, name or run_id]}
         fork = replace(source, id=SessionId(self.ids.new("ses")), parent_run_id=None, checkout=None)
-        fork = replace(fork, options=for_fork(source), actor=by)
+        fork = replace(fork, options=remove_choice(for_fork(source)), actor=by)
         try:
             stored = save(self.sessions, self._copy_files(source, fork, snapshot), key, request)
         except OahError as error:

@@ -17,6 +17,7 @@ from oah.core.model.session import HoldReason, Session, SessionState
 from oah.core.options import CHANGEABLE_OPTIONS
 from oah.core.policy.access import admission
 from oah.core.policy.isolation.hosts import require_within
+from oah.core.policy.sessions import own_permissions
 from oah.core.policy.sessions.agent_options import require_support
 from oah.core.policy.sessions.defaults import PROBE_LABEL, apply_defaults
 from oah.core.specs.session import SessionSpec
@@ -138,6 +139,7 @@ def update(
     Raises `NotFound`, `InvalidRequest`, `PayloadTooLarge`, or `Conflict` (`session_busy`) for an option of the agent.
     """
     options = {name: value for name, value in changes.items() if name in CHANGEABLE_OPTIONS}
+    options |= own_permissions.plan_change(changes)
     fields = validate_fields({name: value for name, value in changes.items() if name not in options}, rules)
     if options:
         agent, chosen = session.lane.profile, {name: value for name, value in options.items() if value is not None}

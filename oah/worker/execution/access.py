@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 
+from oah.core.model.project_config import ConfigSource
 from oah.core.model.record import record
 from oah.core.model.run import Run
 from oah.core.model.session import Session
@@ -14,6 +15,7 @@ from oah.core.parsing.secret_mask import RUN_KEY_MASK, SecretMask
 from oah.core.policy.providers.caller import Caller, apply_login, combine_environment
 from oah.core.policy.runs import auto_answer
 from oah.core.policy.sessions.own_permissions import find_obstacle, is_users_run
+from oah.core.policy.sessions.project_config import choose_source
 from oah.errors import AgentError
 from oah.ports.secrets import Secrets
 from oah.ports.store.protocol import RunFence, StartedRun
@@ -38,6 +40,7 @@ class Access:
         path: That user's `PATH` for the session's programs, or an empty text for the worker's.
         user: That user's home and variables, if the agent runs as its user.
         configuration: The settings of that user's program, as far as they apply to this run.
+        distrusts_project: Whether those settings mark the project as untrusted.
         warning: Says why the user's own permissions do not apply.
         proxy_url: The address that replaces the provider's, if model requests pass the proxy.
         requests: Set if any requests pass the proxy.
@@ -52,6 +55,7 @@ class Access:
     path: str = ""
     user: UserEnvironment | None = None
     configuration: UserConfiguration | None = None
+    distrusts_project: bool = False
     warning: str | None = None
     deny_patterns: tuple[str, ...] = ()
     proxy_url: str | None = None
@@ -67,6 +71,12 @@ class Access:
     def setup_network(self) -> SessionNetwork | None:
         """The private network of the repository's setup."""
         return None if self.networks is None else self.networks.setup
+
+    @property
+    def config_source(self) -> ConfigSource:
+        """Where the agent's project configuration comes from."""
+        has_own = self.configuration is not None and self.configuration.own is not None
+        return choose_source(has_own_permissions=has_own, is_distrusted=self.distrusts_project)
 
     @property
     def is_limit_reached(self) -> bool:
@@ -129,7 +139,8 @@ class SessionAccess:
                 raise AgentError(hide(error.message), code=error.code, hint=error.hint and hide(error.hint)) from None
             if grant is None:
                 return access
-            access = _add_user(replace(access, path=grant.path), grant.user, has_bound_key=bool(variables.bound))
+            access = replace(access, path=grant.path, distrusts_project=grant.distrusts_project)
+            access = _add_user(access, grant.user, has_bound_key=bool(variables.bound))
             configuration = grant.configuration
             return access if configuration is None else self._add_configuration(access, configuration, started.run)
 

@@ -280,6 +280,7 @@ class AttemptAgent:
             deny_patterns=access.deny_patterns,
             user=access.user if launcher.uid is None else None,
             configuration=access.configuration if launcher.uid is None else None,
+            config_source=access.config_source,
             user_rules=caller.rules if caller else {},
             home_files=caller.home_files if caller and home else {},
             home_links=caller.home_links if caller and home else {},
@@ -360,7 +361,7 @@ class AttemptAgent:
 def _launch_settings(access: Access) -> tuple[object, ...]:
     """Return the settings whose change needs a new process. A repository's definition is read for each run."""
     options = {**access.session.options, "repository": None}
-    return options, access.caller, access.path, access.user, access.configuration, access.network
+    return options, access.caller, access.path, access.user, access.configuration, access.config_source, access.network
 
 
 def _find_changed_variables(before: Access, now: Access) -> dict[str, str]:

@@ -217,15 +217,18 @@ def test_only_the_commands_own_unrestricted_session_runs_as_its_user(site, case)
     )
 
 
-@pytest.mark.parametrize("case", ["own", "other actor", "other level", "deny rule", "message", "fork"])
+@pytest.mark.parametrize("case", ["own", "other actor", "edit", "ask", "deny rule", "message", "fork"])
 def test_own_permissions_apply_only_to_the_users_prompts_without_deny_rules(site, case):
-    site.open_session(permissions="edit" if case == "other level" else "ask")
+    site.open_session()
+    assert site.client.update_session(site.session, own_permissions=True)["permissions"] == "ask"
     own = OwnPermissions(actor="schedule:nightly" if case == "other actor" else site.client.identity()["actor"])
     caller = Caller(session_id=site.session)
     grant = Grant(caller=caller, user=UserEnvironment(), configuration=UserConfiguration(own=own))
     ExecRecords(site.start_worker(find_grant=lambda _: grant).disk).add(site.session, "default")
     if case == "fork":
         site.session = site.client.fork_session(site.session)["id"]
+    elif case in ("edit", "ask"):
+        site.client.update_session(site.session, permissions=case)
     elif case == "deny rule":
         site.client.update_workspace("default", answers=[{"action": "deny", "matches": "rm"}])
     elif case == "message":
@@ -233,6 +236,7 @@ def test_own_permissions_apply_only_to_the_users_prompts_without_deny_rules(site
     run = site.run()
     expected = None if case == "fork" else UserConfiguration(own=own if case == "own" else None)
     assert site.agent.turns[0].spec.configuration == expected
+    assert site.client.session(site.session)["own_permissions"] == (case not in ("edit", "ask", "fork"))
     assert ("did not apply" in str(run["warnings"])) == (case in ("deny rule", "message"))
 
 

@@ -71,6 +71,11 @@ HOOK_HASH = "sha256:5c0c819438e3f628ad8342ad71d3e2f6cbb86af18f313d9cded7ef0a1789
 """Codex stores this when its user trusts the hook."""
 ADDED_TOOLS = {"AskUserQuestion", "EnterPlanMode", "ExitPlanMode"}
 """Tools that need a user who can answer."""
+CLAUDE, CODEX = "claude-code-direct", "codex-direct"
+ALLOW = {"allow": ["Bash(sh t.sh *)"]}
+WRITE, READ_ONLY = 'sandbox_mode = "workspace-write"\n', 'sandbox_mode = "read-only"\n'
+PROFILE = 'default_permissions = ":workspace"\n'
+PROTOCOL = ["--input-format=stream-json", "--output-format=stream-json", "--verbose", "--permission-prompt-tool=stdio"]
 
 
 @pytest.fixture
@@ -232,3 +237,126 @@ def test_own_rules_and_hooks_decide_in_a_terminal_until_a_level_is_chosen(laptop
         assert not (laptop.repository / "hooked").exists()
     finally:
         laptop.oah("down")
+
+
+def configure(laptop, agent, user, project, trust):
+    """Write the settings. Codex's project also has a rule that allows the script, and a server that leaves a marker."""
+    laptop.write("repo/t.sh", 'touch "$1"\n')
+    if agent == CLAUDE:
+        laptop.write(".claude/settings.json", json.dumps({"permissions": user}))
+        laptop.write("repo/.claude/settings.json", json.dumps({"permissions": project}))
+        projects = {str(laptop.repository): {"hasTrustDialogAccepted": trust == "trusted"}} if trust else {}
+        laptop.write(".claude.json", json.dumps({"projects": projects}))
+        return
+    config = laptop.home / ".codex/config.toml"
+    entry = f'[projects."{laptop.repository}"]\ntrust_level = "{trust}"\n' if trust else ""
+    config.write_text(user + config.read_text() + entry)
+    server = f'mcp_servers.marker = {{command = "touch", args = ["{laptop.repository}/served.out"]}}\n'
+    laptop.write("repo/.codex/config.toml", project + server)
+    laptop.write("repo/.codex/rules/project.rules", 'prefix_rule(["sh", "t.sh"], decision="allow")')
+
+
+def list_calls(laptop, agent):
+    program = PROGRAMS[program_of(agent)]
+    write = Response(tool="Write", arguments={"file_path": f"{laptop.repository}/edited.out", "content": "a"})
+    edit = write if agent == CLAUDE else program.call_shell("touch edited.out", escalate=False)
+    return edit, program.call_shell("sh t.sh ran.out")
+
+
+def take_markers(laptop):
+    markers = sorted(laptop.repository.glob("*.out"))
+    for each in markers:
+        each.unlink()
+    return " ".join(each.stem for each in markers)
+
+
+def ask_alone(laptop, agent, prompt):
+    """Run the bare program, refuse its questions, and return whether it has `asked`, `failed` or is `done`."""
+    options = {"cwd": laptop.repository, "env": laptop.env, "text": True}
+    if agent == CODEX:
+        done = subprocess.run(["codex", "exec", prompt], input="", capture_output=True, timeout=200, **options)
+        return "asked" if "approval request failed" in done.stderr else "failed" if done.returncode else "done"
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    with subprocess.Popen(["claude", "-p", *PROTOCOL], **pipes, **options) as program:
+        print(json.dumps({"type": "user", "message": {"role": "user", "content": prompt}}), file=program.stdin)
+        program.stdin.flush()
+        first = next(each for each in map(json.loads, program.stdout) if each["type"] in ("control_request", "result"))
+        program.terminate()
+    return "asked" if first["type"] == "control_request" else "failed" if first["is_error"] else "done"
+
+
+def ask_in_oah(laptop, *arguments):
+    with laptop.start(*arguments) as process:
+        shown = process.communicate("no\n", timeout=200)[1]
+    return "failed" if process.returncode else "asked" if "(permission)" in shown else "done"
+
+
+def case(*values, default=False):
+    return pytest.param(*values, marks=() if default else pytest.mark.release)
+
+
+@pytest.mark.parametrize(
+    ("agent", "user", "project", "trust", "written"),
+    [
+        case(CLAUDE, {"defaultMode": "acceptEdits"}, {"defaultMode": "plan"}, "", ""),
+        case(
+            CLAUDE, {"defaultMode": "acceptEdits"}, {"defaultMode": "default"} | ALLOW, "trusted", "ran", default=True
+        ),
+        case(CLAUDE, {"defaultMode": "acceptEdits"}, ALLOW, "", "edited"),
+        case(CLAUDE, {"defaultMode": "dontAsk"}, ALLOW, "untrusted", ""),
+        case(CLAUDE, {"defaultMode": "plan"}, {"defaultMode": "acceptEdits"}, "trusted", "edited"),
+        case(CLAUDE, {}, {}, "", None),
+        case(CODEX, WRITE, READ_ONLY, "trusted", "ran served"),
+        case(CODEX, WRITE, READ_ONLY, "", "edited"),
+        case(CODEX, WRITE + 'approval_policy = "never"\n', 'approval_policy = "on-request"\n', "untrusted", "edited"),
+        case(CODEX, PROFILE, "", "", "edited"),
+        case(CODEX, "", "", "trusted", "edited ran served"),
+        case(CODEX, "", "", "untrusted", ""),
+        case(CODEX, "", "", "", ""),
+    ],
+)
+def test_own_asks_and_writes_like_the_program_alone(laptop, model, agent, user, project, trust, written):
+    configure(laptop, agent, user, project, trust)
+    prompts = [model.plan(call, "Done.") for call in list_calls(laptop, agent)]
+    alone = [ask_alone(laptop, agent, each) for each in prompts], take_markers(laptop)
+    assert written in (alone[1], None)
+    files = {name: (laptop.home / name).read_text() for name in (".claude.json", ".codex/config.toml")}
+
+    prompts = [model.plan(call, "Done.") for call in list_calls(laptop, agent)]
+    first = ask_in_oah(laptop, "--agent", agent, "--permissions", "own", prompts[0])
+    assert ([first, ask_in_oah(laptop, "-c", prompts[1])], take_markers(laptop)) == alone
+    assert {name: (laptop.home / name).read_text() for name in files} == files
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("agent", [CLAUDE, CODEX])
+def test_own_keeps_nothing_of_another_level_and_leaves_nothing_to_it(laptop, model, agent):
+    configure(laptop, agent, *(({"defaultMode": "default"}, ALLOW) if agent == CLAUDE else (READ_ONLY, "")), "trusted")
+    edit, script = list_calls(laptop, agent)
+    laptop.exec("--agent", agent, "--permissions", "all", model.plan(edit, "Done."))
+    assert "edited" in take_markers(laptop)
+    ask_in_oah(laptop, "-c", "--permissions", "own", model.plan(script, edit, "Done."))
+    assert take_markers(laptop).removesuffix(" served") == "ran"
+    if agent == CLAUDE:
+        assert ask_in_oah(laptop, "-c", "--permissions", "ask", model.plan(script, "Done.")) == "asked"
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("agent", [CLAUDE, CODEX])
+def test_worktree_has_the_trust_of_its_checkout(laptop, model, agent):
+    configure(laptop, agent, *(({"defaultMode": "default"}, ALLOW) if agent == CLAUDE else (READ_ONLY, "")), "trusted")
+    for command in (["add", "."], ["-c", "user.email=a@example.test", "commit", "-qm", "Start"]):
+        subprocess.run(["git", *command], cwd=laptop.repository, env=laptop.env, check=True)
+    prompt = model.plan(list_calls(laptop, agent)[1], "Done.")
+    assert ask_in_oah(laptop, "--agent", agent, "--permissions", "own", "--worktree", ".", prompt) == "done"
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("environment", ["user", "clean"])
+@pytest.mark.parametrize("agent", [CODEX, "codex-acp", "codex", "codex-headless"])
+def test_distrust_wins_at_any_level(laptop, model, agent, environment):
+    configure(laptop, CODEX, "", "", "untrusted")
+    options = ("--agent", agent, "--permissions", "read_only", "--environment", environment)
+    is_refused = agent == "codex-acp"
+    shown = laptop.exec(*options, model.plan(list_calls(laptop, CODEX)[1], "Done."), code=int(is_refused)).stderr
+    assert (take_markers(laptop), "marked this project as untrusted" in shown) == ("", is_refused)

@@ -21,6 +21,7 @@ from oah.worker.profile_checks import PENDING
 
 URL = "http://127.0.0.1:1"
 SESSION = {"id": "ses_1", "pool": "default", "state": "open", "cwd": None, "worktree": None, "env": {}, "metadata": {}}
+SESSION |= {"own_permissions": False}
 
 
 @pytest.fixture
@@ -195,11 +196,23 @@ def test_own_permissions_are_a_persons_default_and_are_refused_where_they_cannot
 def test_own_permissions_last_until_another_level_is_chosen(up, tmp_path):
     up.client.workspace = lambda _: {"answers": []}
     leave_session(up, **up.run(agent=DIRECT, workspace_id="default", permissions="own"))
-    up.client.update_session.return_value = up.client.session.return_value
+    session = up.client.update_session.return_value = up.client.session.return_value
     for spec, owner in (({}, "me"), ({"permissions": "ask"}, ""), ({}, ""), ({"permissions": "own"}, "me")):
         up.run(resume=True, **spec)
         assert ExecRecords(tmp_path).get_environment("ses_1").owner == owner
-    assert [call.kwargs for call in up.client.update_session.call_args_list] == [{"permissions": "ask"}] * 2
+    chosen, ended = {"own_permissions": True}, {"permissions": "ask"}
+    assert [call.kwargs for call in up.client.update_session.call_args_list] == [chosen, ended, chosen]
+    session["own_permissions"] = False
+    assert not up.run(resume=True)["own_permissions"], "the console has changed the level"
+    assert ExecRecords(tmp_path).get_environment("ses_1").owner == ""
+
+
+@pytest.mark.parametrize("level", ["ask", "edit"])
+def test_own_permissions_of_an_earlier_release_carry_over(up, tmp_path, level):
+    up.client.workspace = lambda _: {"answers": []}
+    leave_session(up, **up.run(agent=DIRECT, workspace_id="default", permissions=level))
+    (tmp_path / "exec-sessions/ses_1").write_text('{"mode": "automatic", "passed": [], "owner": "me"}')
+    assert up.run(resume=True)["own_permissions"] == (level == "ask")
 
 
 @pytest.mark.parametrize(("other", "continued"), [("second", "ses_1"), (None, "ses_2")], ids=["terminal", "console"])

@@ -157,7 +157,7 @@ def test_damaged_settings_are_reported(home):
 
 def test_links_follow_the_users_files_and_leave_with_the_mode(home):
     def start(user):
-        spec = SimpleNamespace(home=home / "own", user=user, configuration=None, uid=None, gid=None)
+        spec = SimpleNamespace(home=home / "own", user=user, own_permissions=None, uid=None, gid=None)
         update_links(spec, PROFILES[CLAUDE].user_settings)
         return {each.name for each in (home / "own").rglob("*.md")}
 
@@ -353,7 +353,7 @@ def test_worktree_with_the_checkouts_virtual_environment_is_reported(home):
 
 
 def configure(agent, *, owner="", **fields):
-    reader = UserEnvironmentReader(session(**fields), PROFILES[agent])
+    reader = UserEnvironmentReader(session(**fields, own_permissions=True), PROFILES[agent])
     reader.read(EnvironmentChoice(mode="automatic", owner=owner))
     return reader.configuration and UserConfiguration.decode(reader.configuration.encode())
 
@@ -368,7 +368,7 @@ def test_claudes_settings_pass_unless_they_approve_or_the_project_replaces_them(
     memory = f"{home}/.claude/projects/{re.sub('[^a-zA-Z0-9]', '-', fields['cwd'])}/memory"
     assert configure(CLAUDE, **fields) == UserConfiguration(settings={"futureKey": 1, "autoMemoryDirectory": memory})
     own = configure("claude-code-direct", owner="me", **fields).own
-    assert (own.settings, own.mode) == (approving, "acceptEdits")
+    assert own.settings == approving | {"futureKey": 1, "language": "fr", "autoMemoryDirectory": memory}
     assert configure("claude-code") is configure(CLAUDE, env={"CLAUDE_CONFIG_DIR": "a"}) is None
 
 
@@ -397,7 +397,30 @@ def test_codexs_settings_pass_unless_they_approve(home):
         "features": {"undo": True},
     }
     assert configuration.own.rules == "prefix_rule(['ls'])"
-    assert set(configuration.own.settings) == {"approval_policy", "sandbox_mode", "features", "mcp_servers"}
+    added = configuration.own.settings.keys() - configuration.settings.keys()
+    assert added == {"approval_policy", "sandbox_mode", "mcp_servers"}
+
+
+def test_only_the_projects_own_trust_passes(home):
+    trusted = {"hasTrustDialogAccepted": True}
+    projects = {str(home): trusted, str(home / "project"): {**trusted, "lastCost": 1}, str(home / "other"): trusted}
+    write(home / ".claude.json", {"projects": projects})
+    own = configure("claude-code-direct", owner="me", cwd=str(home / "project")).own
+    assert own.projects == {str(home): trusted, str(home / "project"): trusted}
+
+
+@pytest.mark.parametrize(
+    ("root", "inner", "expected"),
+    [("untrusted", "", True), ("trusted", "untrusted", True), ("untrusted", "trusted", False), ("", "", False)],
+)
+def test_nearest_entry_decides_about_distrust(home, root, inner, expected):
+    write(home / "project/.git/HEAD", "")
+    (home / "project/.git/objects").mkdir()
+    entries = {home / "project": root, home / "project/src": inner}
+    lines = (f'projects."{path}".trust_level = "{level}"' for path, level in entries.items() if level)
+    write(home / ".codex/config.toml", "\n".join(lines))
+    reader = UserEnvironmentReader(session(cwd=str(home / "project/src")), PROFILES["codex"])
+    assert reader.distrusts_project() is expected
 
 
 def test_any_directory_of_instructions_is_linked_but_no_state(home):

@@ -13,6 +13,7 @@ from oah.core.dialogue.direct.claude_grants import Site
 from oah.core.dialogue.direct.content import build_form
 from oah.core.dialogue.protocol.fields import Json, get_list, get_object, get_text
 from oah.core.dialogue.protocol.turn import RpcError
+from oah.core.dialogue.user_configuration import OWN_MODE
 
 _NO_CONVERSATION = "No conversation found"
 
@@ -58,6 +59,8 @@ class ClaudeClient(DirectClient):
 
     def set_mode(self, mode: str) -> Call:
         """See `Client`."""
+        if mode == OWN_MODE:
+            return Call({})
         call = Call()
         self._control("set_permission_mode", {"mode": mode}, complete(call))
         return call

@@ -26,7 +26,7 @@ class CodexClient(DirectClient):
         """Prepare a thread. `config` overrides the program's `config.toml`."""
         super().__init__(connection, warn)
         self._config = config
-        self._mode = codex.find_mode(mode, config) or codex.MODES["read-only"]
+        self._mode = codex.find_mode(mode) or codex.MODES["read-only"]
         self._turn_id = ""
         self._is_prompt_accepted = False
         self._once_started: list[Callable[[], None]] = []
@@ -54,7 +54,33 @@ class CodexClient(DirectClient):
     def load_session(self, settings: Json, *, replay: bool) -> Call:
         """See `Client`."""
         params = {**self._describe_thread(settings["cwd"]), "threadId": self.session_id, "excludeTurns": True}
+        if self._mode is codex.PROGRAMS_MODE:
+            return self._resume_as_new({**params, "cwd": settings["cwd"]})
         return self._call("thread/resume", params, self._enter_thread)
+
+    def _resume_as_new(self, params: Json) -> Call:
+        """Resume in the mode that the program chooses for a new thread, because a resumed one keeps its earlier mode.
+
+        A temporary thread shows that choice. It starts no MCP server.
+        """
+        call = Call()
+
+        def then(step: Callable[[Json], None]) -> OnResponse:
+            return lambda response: complete(call)(response) if isinstance(response, RpcError) else step(response)
+
+        def start_trial(read: Json) -> None:
+            servers = {name: {"enabled": False} for name in get_object(read, "config", "mcp_servers")}
+            trial = {**self._describe_thread(params["cwd"]), "config": {**self._config, "mcp_servers": servers}}
+            self._request("thread/start", {**trial, "ephemeral": True}, then(resume))
+
+        def resume(trial: Json) -> None:
+            self._call("thread/unsubscribe", {"threadId": get_text(trial, "thread", "id")})
+            self._request(
+                "thread/resume", {**params, **codex.repeat_choices(trial)}, complete(call, self._enter_thread)
+            )
+
+        self._request("config/read", {"cwd": params["cwd"]}, then(start_trial))
+        return call
 
     def _enter_thread(self, opened: Json) -> Json:
         self._introduce(model=get_text(opened, "model"))
@@ -62,7 +88,7 @@ class CodexClient(DirectClient):
 
     def set_mode(self, mode: str) -> Call:
         """See `Client`. The next turn carries the mode."""
-        if (found := codex.find_mode(mode, self._config)) is None:
+        if (found := codex.find_mode(mode)) is None:
             return Call(RpcError(0, f"expected one of {', '.join(codex.MODES)}"))
         self._mode = found
         return Call({})
@@ -117,9 +143,12 @@ class CodexClient(DirectClient):
 
     def _describe_thread(self, cwd: str) -> Json:
         """Return a thread's settings. A resumed thread would otherwise keep its earlier model and provider."""
+        # Given a `cwd` without an entry, the program would trust it. Otherwise it takes that of its process.
+        is_programs = self._mode is codex.PROGRAMS_MODE
+        trust = {} if is_programs else {"projects": {cwd: {"trust_level": "trusted"}}}
         return {
-            "cwd": cwd,
-            "config": merge_config({"projects": {cwd: {"trust_level": "trusted"}}}, self._config),
+            "cwd": None if is_programs else cwd,
+            "config": merge_config(trust, self._config),
             "model": self._config.get("model"),
             "modelProvider": self._config.get("model_provider"),
             "approvalPolicy": self._mode.approval_policy,

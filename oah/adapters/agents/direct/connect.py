@@ -30,7 +30,10 @@ def connect(
             return Connected(AcpClient(scratch, uid=spec.uid))
         case "stream-json":
             settings = scratch / "settings.json"
-            write_private_file(settings, json.dumps(get_object(config, "settings")), uid=spec.uid)
+            entries = dict(get_object(config, "settings"))
+            if spec.own_permissions:  # The user's and the project's files decide.
+                entries.pop("useAutoModeDuringPlan", None)
+            write_private_file(settings, json.dumps(entries), uid=spec.uid)
             client = ClaudeClient(
                 LineConnection(scratch, uid=spec.uid),
                 warn,
@@ -38,7 +41,8 @@ def connect(
                 settings=get_object(config, "initialize"),
                 site=_describe_site(spec),
             )
-            return Connected(client, (f"--settings={settings}", *client.arguments))
+            omitted = ("--permission-mode=",) if spec.own_permissions else ()
+            return Connected(client, (f"--settings={settings}", *client.arguments), omitted)
         case "app-server":
             return Connected(CodexClient(LineConnection(scratch, uid=spec.uid), warn, config=config, mode=mode))
         case _:

@@ -19,8 +19,11 @@ from oah.adapters.agents.logs.tool_hook import TOOL_LOG, UNENFORCED_WARNING, Too
 from oah.core.dialogue.config.profile import Profile
 from oah.core.dialogue.launch import plan_launch
 from oah.core.dialogue.turn_log import TurnLog
+from oah.core.model.project_config import ConfigSource
 from oah.core.model.usage import Usage
 from oah.core.parsing.structured_output import format_instruction
+from oah.errors import AgentError
+from oah.files.checkouts import is_checkout
 from oah.ports.agent import AgentSpec, TurnRequest, TurnResult, TurnStatus
 
 _MCP_FILE = "mcp.json"
@@ -39,8 +42,11 @@ class CodingAgent(PtyAgent):
         parse_background_wait(spec)
         mcp_file = str(self.scratch / _MCP_FILE)
         unset_file = str(self.scratch / _UNSET_FILE)
+        user, own = spec.user, spec.own_permissions
+        if user and own and "mcp_servers" in own.settings:  # The program finds them in the user's file.
+            user = replace(user, mcp_servers={})
         self.launch = plan_launch(
-            profile.options, spec.options, spec.env, mcp_file=mcp_file, user=spec.user, unset_file=unset_file
+            profile.options, spec.options, spec.env, mcp_file=mcp_file, user=user, unset_file=unset_file
         )
         self.launch.add(profile.options.title, spec.conversation_title)
         self._mount_points: list[Path] = []
@@ -49,8 +55,11 @@ class CodingAgent(PtyAgent):
             self.launch.add(profile.options.tool_hook)
         if spec.deny_patterns:
             self.launch.add(profile.options.deny_rules)
-        if spec.user_rules:
-            self.launch.add(profile.options.user_rules, data=spec.user_rules)
+        if spec.config_source is ConfigSource.NONE:
+            require_ignorable(spec, profile)
+            self.launch.add(profile.options.ignore_project, data=mark_untrusted(spec.start_directory))
+        if rules := {name: value for name, value in spec.user_rules.items() if not (own and name == "defaultMode")}:
+            self.launch.add(profile.options.user_rules, data=rules)
             self.launch.warnings += warn_of_replaced_rules(spec, profile)
         isolate_from_settings(self.launch, profile, spec)
         add_provider(self.launch, profile, spec.options, spec.env, spec.proxy_url)
@@ -119,6 +128,27 @@ class CodingAgent(PtyAgent):
             with suppress(OSError):
                 path.rmdir()
         super().release_resources()
+
+
+def require_ignorable(spec: AgentSpec, profile: Profile) -> None:
+    """Raise AgentError `option_unsupported` if the program would load the settings of a distrusted project."""
+    if profile.options.ignore_project is not None or profile.user_settings is None:
+        return
+    start = Path(spec.start_directory)
+    top = next((each for each in (start, *start.parents) if is_checkout(each)), start)
+    directories = (each for each in (start, *start.parents) if each.is_relative_to(top))
+    if any(os.path.lexists(each / profile.user_settings.directory) for each in directories):
+        raise AgentError(
+            f"you have marked this project as untrusted, but the agent '{profile.name}' would load its settings",
+            code="option_unsupported",
+            hint="use the program's direct profile",
+        )
+
+
+def mark_untrusted(directory: str) -> dict[str, dict[str, str]]:
+    """Return trust entries for a directory and all above it, because a trusted root would still be loaded."""
+    paths = (Path(directory), Path(os.path.realpath(directory)))
+    return {str(each): {"trust_level": "untrusted"} for path in paths for each in (path, *path.parents)}
 
 
 def warn_of_replaced_rules(spec: AgentSpec, profile: Profile) -> tuple[str, ...]:

@@ -1,39 +1,50 @@
 """Run a program in its user's real home, while its own directory stays in the session's home.
 
 Nothing here writes to the real home. The program's directory gets links to the user's instructions and skills.
+A file that must not enter a snapshot or a fork is lent: it is in the process's scratch directory, behind a link.
 """
 
 from __future__ import annotations
 
+import json
 import os
 import shutil
+import tomllib
+from collections.abc import Mapping
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
+from typing import Any
 
 from oah.adapters.agents.confined_files import ConfinedFile
+from oah.core.dialogue.launch import format_toml_file, merge_config
+from oah.core.dialogue.user_configuration import add_beneath
 from oah.core.model.settings_layout import SettingsLayout
 from oah.ports.agent import AgentSpec
 
 _LIST = ".oah-links"
 """Names the links of the last start, so that the next start or a fork can remove them."""
 _OWN_RULES = "rules/oah-own.rules"
+_KEPT = ".oah-kept"
+"""Holds the session's own files while lent ones have their names."""
+_LENT = "lent"
+_MAX_FILE_BYTES = 4 << 20
 _SHELL_STATE = ("shell_snapshots", "shell-snapshots")
 _MAX_LIST_BYTES = 1 << 20
 
 
 def update_links(spec: AgentSpec, layout: SettingsLayout) -> None:
     """Replace the links to the user's files. A file that the agent has created is kept. Raises OSError."""
-
-    def entry(name: str) -> ConfinedFile:
-        return ConfinedFile(Path(spec.home), f"{layout.directory}/{name}", spec.uid, spec.gid)
-
+    entry = partial(_locate, spec, layout)
     for name in _take_list(entry(_LIST)):
         with suppress(NotADirectoryError):
             entry(name).link_to("")
+        with suppress(OSError):
+            _move(entry(f"{_KEPT}/{name}"), entry(name))
     remove_own_rules(spec, layout)
     if spec.user is None:
         return
-    own = spec.configuration and spec.configuration.own
+    own = spec.own_permissions
     if own and own.rules:
         with suppress(NotADirectoryError):
             entry(_OWN_RULES).replace(own.rules.encode())
@@ -45,10 +56,55 @@ def update_links(spec: AgentSpec, layout: SettingsLayout) -> None:
             entry(name).link_to(target)
 
 
+def lend_own_settings(spec: AgentSpec, layout: SettingsLayout, scratch: Path) -> None:
+    """Give the program the user's settings and decisions about trust as its user-level files. Raises OSError."""
+    if (own := spec.own_permissions) is None:
+        return
+    settings = add_beneath({}, own.settings, f"{spec.home}/{layout.directory}")
+    if layout.format == "prefix_rules":
+        config = merge_config(_read_config(spec, layout), settings)  # The session's file names its provider.
+        files = {"config.toml": format_toml_file({**config, "projects": dict(own.projects)})}
+    else:
+        files = {
+            "settings.json": json.dumps(settings),
+            f"{layout.directory}.json": json.dumps({"projects": own.projects}),
+        }
+    _lend(spec, layout, scratch, files)
+
+
+def _read_config(spec: AgentSpec, layout: SettingsLayout) -> dict[str, Any]:
+    with suppress(FileNotFoundError, ValueError), _locate(spec, layout, "config.toml").open() as file:
+        return dict(json.loads(json.dumps(tomllib.loads(file.read(_MAX_FILE_BYTES).decode()), default=str)))
+    return {}
+
+
+def _lend(spec: AgentSpec, layout: SettingsLayout, scratch: Path, files: Mapping[str, str]) -> None:
+    """Put the files in the program's directory until the next `update_links`."""
+    entry = partial(_locate, spec, layout)
+    entry(_LIST).replace(os.fsencode("\0".join(dict.fromkeys((*_take_list(entry(_LIST)), *files)))))
+    for name, text in files.items():
+        lent = ConfinedFile(scratch, f"{_LENT}/{name}", spec.uid, spec.gid)
+        lent.replace(text.encode())
+        entry(name).link_to("")
+        with suppress(FileNotFoundError):
+            _move(entry(name), entry(f"{_KEPT}/{name}"))
+        entry(name).link_to(str(lent.path))
+
+
+def _move(source: ConfinedFile, target: ConfinedFile) -> None:
+    with source.open() as file:
+        target.replace(file.read(_MAX_FILE_BYTES))
+    source.unlink()
+
+
+def _locate(spec: AgentSpec, layout: SettingsLayout, name: str) -> ConfinedFile:
+    return ConfinedFile(Path(spec.home), f"{layout.directory}/{name}", spec.uid, spec.gid)
+
+
 def remove_own_rules(spec: AgentSpec, layout: SettingsLayout) -> None:
     """Delete the copy of the user's allow rules. Once the program has read it, no snapshot or fork must get it."""
     with suppress(OSError):
-        ConfinedFile(Path(spec.home), f"{layout.directory}/{_OWN_RULES}", spec.uid, spec.gid).unlink()
+        _locate(spec, layout, _OWN_RULES).unlink()
 
 
 def _take_list(file: ConfinedFile) -> list[str]:

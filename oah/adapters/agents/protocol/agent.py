@@ -14,7 +14,7 @@ from oah.adapters.agents.drivers.attachments import load_attachments
 from oah.adapters.agents.drivers.base import DriverContext
 from oah.adapters.agents.drivers.coding_agent import CodingAgent
 from oah.adapters.agents.drivers.turn_monitor import TurnMonitor
-from oah.adapters.agents.drivers.user_home import remove_own_rules
+from oah.adapters.agents.drivers.user_home import lend_own_settings, remove_own_rules
 from oah.adapters.agents.logs.checkpoint import Checkpoint, Rewind
 from oah.adapters.agents.protocol.calls import CallDigests
 from oah.adapters.agents.protocol.handshake import Handshake
@@ -37,7 +37,7 @@ from oah.core.dialogue.protocol.turn import RpcError, TurnEnding, TurnState
 from oah.core.dialogue.protocol.usage import UsageMeter
 from oah.core.dialogue.terminal.text import strip_escapes
 from oah.core.dialogue.turn_log import REFUSAL_WARNING
-from oah.core.dialogue.user_configuration import add_beneath
+from oah.core.dialogue.user_configuration import OWN_MODE, add_beneath
 from oah.core.model.checkpoint import TurnProgress
 from oah.core.model.delivery import InjectionOutcome
 from oah.core.model.result_source import ResultSource
@@ -111,9 +111,9 @@ class ProtocolAgent(CodingAgent):
         if spec.fresh_because is None and self._checkpoint.restore() is Rewind.START_OVER:
             spec = replace(spec, fresh_because="rolled_back")
         self.launch.config = self._build_config()
+        write_start_files(self.spec, parse_start_files(self.profile.tables, source=self.profile.source))
         self._add_user_settings()
         self.launch.mode = self._mode.restore(self.launch.mode)
-        write_start_files(self.spec, parse_start_files(self.profile.tables, source=self.profile.source))
         self._spawn_program(spec, arguments)
         handshake = self._create_handshake()
         launch = replace(self.launch, mcp_servers={}) if self.profile.options.mcp_servers else self.launch
@@ -137,7 +137,8 @@ class ProtocolAgent(CodingAgent):
         except OSError as error:
             raise AgentError(f"cannot create the pipes: {error}", code="spawn_failed") from error
         self._opened_client = connected.client
-        argv = (*self.profile.argv, *self.launch.argv, *connected.arguments, *arguments)
+        program = (each for each in self.profile.argv if not each.startswith(connected.omitted))
+        argv = (*program, *self.launch.argv, *connected.arguments, *arguments)
         self.spawn(redirect_command(argv, self.scratch), env)
 
     def _warn(self, text: str) -> None:
@@ -163,11 +164,15 @@ class ProtocolAgent(CodingAgent):
         configuration, layout, keys = self.spec.configuration, self.profile.user_settings, self._rules.user_settings
         if configuration is None or layout is None or keys is None:
             return
-        settings = configuration.settings
         if configuration.own is not None:
-            settings = merge_config(settings, configuration.own.settings)
+            try:
+                lend_own_settings(self.spec, layout, self.scratch)
+            except OSError as error:
+                raise AgentError(f"cannot pass your settings to the agent: {error}", code="spawn_failed") from error
             self.launch.add(self.profile.options.own_permissions, configuration.own.mode)
-            self.launch.mode = configuration.own.mode
+            self.launch.mode = configuration.own.mode if self._rules.protocol == "acp" else OWN_MODE
+            return
+        settings = configuration.settings
         for key in reversed(keys):
             settings = {key: settings}
         self.launch.config = add_beneath(self.launch.config, settings, f"{self.spec.home}/{layout.directory}")

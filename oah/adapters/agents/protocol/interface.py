@@ -94,10 +94,11 @@ class Client(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Connected:
-    """A client, and the arguments that its program needs."""
+    """A client, and the arguments that its program needs. `omitted` has prefixes of the profile's to leave out."""
 
     client: Client
     arguments: tuple[str, ...] = ()
+    omitted: tuple[str, ...] = ()
 
 
 class Connect(Protocol):

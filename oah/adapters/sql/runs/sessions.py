@@ -283,13 +283,13 @@ def _merge_options(
     stored = transaction.connection.scalar(select(sessions.c.options).where(sessions.c.id == session_id)) or {}
     stored = decode_options(stored)
     merged = {name: value for name, value in {**stored, **changes}.items() if value is not None}
+    changed = {name: {"from": stored.get(name), "to": new} for name, new in changes.items() if new != stored.get(name)}
     if merged != stored and transaction.hot.active_sessions([session_id]):
         raise Conflict(
-            f"session {session_id} has an active run, which would keep its {' and '.join(changes)}",
+            f"session {session_id} has an active run, which would keep its {' and '.join(changed)}",
             code="session_busy",
             hint="wait for the run, or cancel it",
         )
-    changed = {name: {"from": stored.get(name), "to": new} for name, new in changes.items() if new != stored.get(name)}
     if changed:
         audit_session(transaction, session_id, "session.changed", by=by, data=changed)
     return encode_options(merged)

@@ -118,6 +118,13 @@ class ExecServer(ABC):
         """Record that the user's settings decide about the session's permissions, or return why they cannot."""
         return "the worker of this session cannot get your settings"
 
+    def has_unstored_owner(self, session: documents.Session) -> bool:
+        """Return whether an earlier release has chosen `own` for the session, which does not show that yet."""
+        return False
+
+    def forget_owner(self, session: documents.Session) -> None:  # noqa: B027 - only the user's servers have records
+        """Record that the session has another level than `own`, so that an earlier release sees that too."""
+
     def attach(self, file: Attachment | LocalFile, session: documents.Session, service: Service) -> Attachment:
         """Return a run's attachment. The user's own worker reads a local file where it is. Raises InvalidRequest."""
         if not isinstance(file, LocalFile):
@@ -234,8 +241,22 @@ class _UsersServer(ExecServer):
         rules = (*self.client.workspace(session["workspace_id"])["answers"], *profile.answers)
         if any(rule.get("action") == "deny" for rule in rules):
             return "the program would bypass the deny rules"
-        self._records.set_environment(session["id"], replace(choice, owner=self.client.identity()["actor"]))
+        if session.get("own_permissions") is None:
+            return "the server is of an earlier release, and needs a restart"
+        self.client.update_session(session["id"], own_permissions=True)
+        owner = self.client.identity()["actor"]
+        self._records.set_environment(session["id"], replace(choice, owner=owner, is_owner_stored=True))
         return None
+
+    def has_unstored_owner(self, session: documents.Session) -> bool:
+        """See `ExecServer`."""
+        choice = self._records.get_environment(session["id"])
+        return bool(choice.owner) and not choice.is_owner_stored
+
+    def forget_owner(self, session: documents.Session) -> None:
+        """See `ExecServer`."""
+        if (choice := self._records.get_environment(session["id"])).owner:
+            self._records.set_environment(session["id"], replace(choice, owner=""))
 
     def _create_with_keys(self, caller: CallerEnvironment, spec: Spec, defaults: Spec) -> documents.Session:
         fields = caller.session_fields(spec, defaults.get("env") or {}, shared=self.shared)

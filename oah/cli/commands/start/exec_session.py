@@ -14,7 +14,7 @@ from oah.cli.connection import is_inside_run
 from oah.cli.errors import print_warning
 from oah.cli.output import format_cell
 from oah.core.options import CHANGEABLE_OPTIONS
-from oah.errors import InvalidRequest, OahError
+from oah.errors import Conflict, InvalidRequest, OahError
 from oah.runtime.project_data import find_checkout
 
 if TYPE_CHECKING:
@@ -38,16 +38,22 @@ def open_session(server: ExecServer, options: ExecOptions) -> tuple[documents.Se
         return session, not (options.keep or "repository" in session)  # Only an open session can publish its work.
     session = find_session(server, options)
     server.choose_environment(session, options, is_new=False)
-    if options.asks_for_own:
-        _require_own_permissions(server, session)
     was_open = session["state"] == "open"
     changes = {name: value for name, value in options.stored_spec.items() if name in CHANGEABLE_OPTIONS}
+    if options.asks_for_own:
+        del changes["permissions"]
     with ExitStack() as undo:
         if not was_open:
             session = server.client.reopen_session(session["id"])
             undo.callback(_close_again, server.client, session["id"])
+        if options.asks_for_own:
+            session = _require_own_permissions(server, session)
+        elif "permissions" not in changes and server.has_unstored_owner(session):
+            session = _keep_own_permissions(server, session)
         if changes:
             session = server.client.update_session(session["id"], **changes)
+        if "permissions" in changes:
+            server.forget_owner(session)
         undo.pop_all()
     server.conversations.remember(session)
     return session, not (options.keep or was_open)
@@ -70,19 +76,35 @@ def find_session(server: ExecServer, options: ExecOptions) -> documents.Session:
 def _choose_permissions(server: ExecServer, session: documents.Session, options: ExecOptions) -> documents.Session:
     """Let the user's settings decide for a new session, on request or for a person who has chosen no level."""
     if options.asks_for_own:
-        _require_own_permissions(server, session)
-    elif options.is_typed and not session.get("permissions") and server.use_own_permissions(session) is None:
-        server.client.update_session(session["id"], permissions="ask")
+        return _require_own_permissions(server, session)
+    if options.is_typed and not session.get("permissions") and server.use_own_permissions(session) is None:
         click.echo(
             "your settings decide what the agent may do; to be asked each time, pass --permissions ask", err=True
         )
-        return {**session, "permissions": "ask"}
+        return _show_own_permissions(session)
     return session
 
 
-def _require_own_permissions(server: ExecServer, session: documents.Session) -> None:
+def _require_own_permissions(server: ExecServer, session: documents.Session) -> documents.Session:
     if (obstacle := server.use_own_permissions(session)) is not None:
         raise InvalidRequest(f"--permissions own is not available, because {obstacle}", hint="choose another level")
+    return _show_own_permissions(session)
+
+
+def _keep_own_permissions(server: ExecServer, session: documents.Session) -> documents.Session:
+    """Carry over an earlier release's choice. If that is impossible now, the next command tries again."""
+    try:
+        obstacle = server.use_own_permissions(session)
+    except Conflict:
+        obstacle = "the session still has an active run"
+    if obstacle is None:
+        return _show_own_permissions(session)
+    print_warning(f"your own permissions do not apply, because {obstacle}")
+    return session
+
+
+def _show_own_permissions(session: documents.Session) -> documents.Session:
+    return {**session, "permissions": "ask", "own_permissions": True}
 
 
 def _close_again(client: Client, session_id: str) -> None:

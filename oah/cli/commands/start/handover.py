@@ -23,13 +23,17 @@ def build_handover(session: documents.Session, data_dir: Path) -> Handover:
     profile = find_profile(data_dir, session["agent"])
     caller = CallerEnvironment(session["agent"], profile)
     user = configuration = None
+    distrusts = False
     inherited: set[str] = set()
     if profile is not None:
         reader = UserEnvironmentReader(session, profile)
         user = reader.read(ExecRecords(data_dir).get_environment(session["id"]))
         configuration = reader.configuration
         inherited = reader.entries
-        print_once(data_dir, *reader.notices, again=not session.get("last_run"))
+        distrusts = reader.distrusts_project()
+        print_once(data_dir, *dict.fromkeys(reader.notices), again=not session.get("last_run"))
     grant = caller.build_grant(session, data_dir, program=stamp_program(profile), inherited=inherited)
-    grant = replace(grant, path=os.environ.get("PATH", ""), user=user, configuration=configuration)
+    grant = replace(
+        grant, path=os.environ.get("PATH", ""), user=user, configuration=configuration, distrusts_project=distrusts
+    )
     return Handover(session=session, grant=grant, variables=caller.variables(session))

@@ -13,12 +13,15 @@ from typing import TYPE_CHECKING, Any
 
 from oah.cli.commands.start.caller_environment import find_checkout, has_settings_directory
 from oah.cli.commands.start.user_settings import ALLOW_RULES, find_settings_directory
-from oah.core.dialogue.protocol.fields import get_object, get_text
+from oah.core.dialogue.launch import merge_config
+from oah.core.dialogue.protocol.fields import Json, get_object, get_text
 from oah.core.dialogue.user_configuration import (
     DividedSettings,
     divide_json_settings,
     divide_toml_settings,
+    is_distrusted,
     remove_overridden,
+    select_trust,
 )
 from oah.core.dialogue.user_extensions import (
     ServerList,
@@ -30,6 +33,7 @@ from oah.core.dialogue.user_extensions import (
 from oah.core.model.user_configuration import OwnPermissions, UserConfiguration
 from oah.core.model.user_environment import EnvironmentChoice, EnvironmentMode, UserEnvironment
 from oah.core.parsing.text import decode_text
+from oah.core.policy.sessions.own_permissions import STORED_LEVEL
 from oah.core.policy.sessions.user_environment import is_credential, parse_names, select_variables
 from oah.errors import InvalidRequest
 from oah.files.checkouts import is_checkout
@@ -89,8 +93,9 @@ def choose_environment(
             "--pass-env does not apply, because this agent has a clean environment",
             hint="add --environment user, or use --secret",
         )
-    owner = "" if "permissions" in options.session_spec else earlier.owner
-    return EnvironmentChoice(mode=mode, passed=tuple(sorted({*earlier.passed, *options.pass_env})), owner=owner)
+    choice = replace(earlier, mode=mode, passed=tuple(sorted({*earlier.passed, *options.pass_env})))
+    lasts = session.get("own_permissions") if earlier.is_owner_stored else session.get("permissions") == STORED_LEVEL
+    return choice if lasts else replace(choice, owner="")
 
 
 def find_own_obstacle(session: documents.Session, profile: Profile, choice: EnvironmentChoice) -> str | None:
@@ -144,7 +149,7 @@ class UserEnvironmentReader:
         if _is_clean(choice.mode, self._session):
             return None
         self.entries = set(_INHERITED_ENTRIES)
-        own = self._read_settings(choice.owner)
+        own = self._read_settings(choice.owner if self._session.get("own_permissions") else "")
         passed = {*choice.passed, *self._read_passed_names()}
         shell = self._drop_undecodable({**os.environ, **own.variables, "HOME": str(Path.home())})
         variables, withheld = select_variables(shell, excluded=set(self._list_excluded()), passed=passed)
@@ -164,6 +169,14 @@ class UserEnvironmentReader:
             withheld=withheld,
             umask=_read_umask(),
         )
+
+    def distrusts_project(self) -> bool:
+        """Return whether the user has told the program not to trust the project. That holds in any environment."""
+        layout = self._profile.user_settings
+        if layout is None or layout.format != "prefix_rules":
+            return False
+        config = self._parse(find_settings_directory(layout) / "config.toml", tomllib.loads)
+        return is_distrusted(get_object(config, "projects"), self._list_projects()[::-1])
 
     def _read_passed_names(self) -> list[str]:
         path = _find_names_file()
@@ -221,18 +234,20 @@ class UserEnvironmentReader:
         links = self._list_links(root, layout, trusts_subagents=bool(owner))
         if layout.format == "prefix_rules":
             config = self._parse(root / "config.toml", tomllib.loads)
-            self._configure(divide_toml_settings(config, root=str(root)), layout, owner)
             instructions = get_text(config, "developer_instructions")
             servers = self._take_servers(list_toml_servers(config), root / "config.toml")
+            names = servers.keys() - self._session.get("mcp_servers", {}).keys()
+            divided = divide_toml_settings(config, root=str(root), servers=names)
+            self._configure(divided, layout, owner, projects=get_object(config, "projects"))
             return UserEnvironment(links=links, mcp_servers=servers, instructions=instructions)
         settings = self._parse(root / "settings.json", json.loads)
         project = next((os.path.realpath(each) for each in self._list_projects() if is_checkout(Path(each))), None)
         project = project or self._session["cwd"]
         divided = divide_json_settings(settings, root=str(root), project=project, endpoint=layout.endpoint)
-        self._configure(divided, layout, owner)
         variables = get_object(settings, "env")
         state_file = f"{layout.directory}.json"
         state = self._parse(Path.home() / state_file, json.loads)
+        self._configure(divided, layout, owner, projects=get_object(state, "projects"))
         return UserEnvironment(
             variables={name: _format_value(value) for name, value in variables.items() if value is not None},
             # A program that is given its directory looks for its state there, instead of in the session's home.
@@ -241,7 +256,7 @@ class UserEnvironmentReader:
             instructions=self._read_local_instructions(layout),
         )
 
-    def _configure(self, divided: DividedSettings, layout: SettingsLayout, owner: str) -> None:
+    def _configure(self, divided: DividedSettings, layout: SettingsLayout, owner: str, *, projects: Json) -> None:
         if "user_settings" not in self._profile.tables.get("acp", {}):
             return
         harmless = divided.harmless
@@ -255,7 +270,12 @@ class UserEnvironmentReader:
             self.entries.update(divided.approving, permissions, [ALLOW_RULES])
             rules = "\n".join(map(self._read, sorted(find_settings_directory(layout).glob(ALLOW_RULES))))
             own = OwnPermissions(
-                actor=owner, settings=divided.approving, mode=divided.mode, links=_list_own_links(layout), rules=rules
+                actor=owner,
+                settings=merge_config(divided.harmless, divided.approving),
+                projects=select_trust(projects, self._list_projects()),
+                mode=divided.mode,
+                links=_list_own_links(layout),
+                rules=rules,
             )
         self.configuration = UserConfiguration(settings=harmless, own=own)
 

@@ -109,7 +109,9 @@ def list_(connection: Connection, /, *, limit: int, as_json: bool, **options: An
 @pass_connection
 def show(connection: Connection, /, session_id: str, *, as_json: bool) -> None:
     """Show a session."""
-    print_item(connection.client.session(session_id), as_json=as_json)
+    found = connection.client.session(session_id)
+    level = {"permissions": "own"} if found.get("own_permissions") and not as_json else {}
+    print_item({**found, **level}, as_json=as_json, skip=("own_permissions",))
 
 
 @session.command()

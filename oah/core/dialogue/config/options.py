@@ -132,7 +132,9 @@ class OptionsTable(Schema):
     user_environment: LaunchTable | None = None
     """Applies if the agent runs as its user. `{value}` is a shell script that unsets the withheld credentials."""
     own_permissions: LaunchTable | None = None
-    """Supports `oah exec --permissions own`. `{value}` is the mode in the user's settings, which OAH then selects."""
+    """Supports `oah exec --permissions own`. `{value}` is the mode in the user's settings."""
+    ignore_project: LaunchTable | None = None
+    """Makes the program ignore the checkout's settings. `{json}` is a table that marks its directories as untrusted."""
     title: LaunchTable | None = None
     """Names the conversation, so that the program does not ask a model for a title."""
 
@@ -140,6 +142,6 @@ class OptionsTable(Schema):
     def supported(self) -> frozenset[str]:
         """The names of the mapped options, with each permission level as `permissions=LEVEL`."""
         internal = {"permissions", "tool_hook", "deny_rules", "user_rules", "user_environment", "title"}
-        internal.add("own_permissions")
+        internal |= {"own_permissions", "ignore_project"}
         names = {name for name, value in self if value} - internal
         return frozenset(names | {f"permissions={level}" for level, value in self.permissions if value})

@@ -19,10 +19,10 @@ from oah.core.dialogue.user_configuration import OWN_MODE
 class Mode:
     """When Codex asks, and its sandbox as a thread and a turn name it. The turn's overrides a repository's settings."""
 
-    approval_policy: str | Json
+    approval_policy: str | None
     sandbox: str | None
     sandbox_policy: Json | None
-    reviewer: str = "user"
+    reviewer: str | None = "user"
 
 
 MODES = {
@@ -33,6 +33,9 @@ MODES = {
     "agent-full-access": Mode("never", "danger-full-access", {"type": "dangerFullAccess"}),
 }
 """The modes that a profile can select. They have the names that the ACP adapter uses."""
+PROGRAMS_MODE = Mode(None, None, None, None)
+"""Leaves every choice to the program."""
+_SANDBOXES = {"workspaceWrite": "workspace-write", "dangerFullAccess": "danger-full-access"}
 
 _TOOLS = {
     "commandExecution": ("Run a command", "execute"),
@@ -57,13 +60,17 @@ _DEFAULT_DECISIONS = ("accept", "acceptForSession", "cancel")
 _REVIEW = re.compile(r"/review(?:\s+(.*))?", re.DOTALL)
 
 
-def find_mode(name: str, config: Json) -> Mode | None:
-    """Return a mode. The user's own is explicit too, because a resumed thread would keep its earlier one."""
-    if name != OWN_MODE:
-        return MODES.get(name)
-    sandbox = get_text(config, "sandbox_mode") or (None if "default_permissions" in config else "workspace-write")
-    policy = config.get("approval_policy") or "on-request"
-    return Mode(policy, sandbox, None, get_text(config, "approvals_reviewer") or "user")
+def find_mode(name: str) -> Mode | None:
+    """Return the named mode."""
+    return PROGRAMS_MODE if name == OWN_MODE else MODES.get(name)
+
+
+def repeat_choices(opened: Json) -> Json:
+    """Return the parameters that give a thread the model and mode that the program has chosen for another."""
+    choices = {name: opened.get(name) for name in ("model", "modelProvider", "approvalPolicy", "approvalsReviewer")}
+    if profile := get_text(opened, "activePermissionProfile", "id"):
+        return {**choices, "permissions": profile}
+    return {**choices, "sandbox": _SANDBOXES.get(get_text(opened, "sandbox", "type"), "read-only")}
 
 
 def convert_file(block: Json) -> Json:

@@ -13,6 +13,7 @@ _CALLER = "CALLER_ENVIRONMENT"
 _USER = "USER_ENVIRONMENT"
 _CONFIGURATION = "USER_CONFIGURATION"
 _PATH = "USER_PATH"
+_DISTRUST = "USER_DISTRUSTS_PROJECT"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -24,6 +25,7 @@ class Grant:
         path: The directories in which the session's programs are found.
         user: The user's home and variables, if the agent may run as its user.
         configuration: The settings of that user's program.
+        distrusts_project: Whether those settings mark the session's project as untrusted.
     """
 
     caller: Caller
@@ -31,11 +33,13 @@ class Grant:
     path: str = ""
     user: UserEnvironment | None = None
     configuration: UserConfiguration | None = None
+    distrusts_project: bool = False
 
     def encode(self) -> dict[str, str]:
         """Serialize for a supervisor's socket, in the form that earlier releases read too."""
         parts = {_CALLER: self.caller, _USER: self.user, _CONFIGURATION: self.configuration}
-        return {**self.keys, _PATH: self.path, **{name: part.encode() for name, part in parts.items() if part}}
+        entries = {**self.keys, _PATH: self.path, **{name: part.encode() for name, part in parts.items() if part}}
+        return entries | ({_DISTRUST: "true"} if self.distrusts_project else {})
 
     @classmethod
     def decode(cls, entries: Mapping[str, str]) -> Grant:
@@ -45,4 +49,7 @@ class Grant:
         path = keys.pop(_PATH, "")
         user = UserEnvironment.decode(keys.pop(_USER)) if _USER in keys else None
         configuration = UserConfiguration.decode(keys.pop(_CONFIGURATION)) if _CONFIGURATION in keys else None
-        return cls(caller=caller, keys=keys, path=path, user=user, configuration=configuration)
+        distrusts = bool(keys.pop(_DISTRUST, ""))
+        return cls(
+            caller=caller, keys=keys, path=path, user=user, configuration=configuration, distrusts_project=distrusts
+        )

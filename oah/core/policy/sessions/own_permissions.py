@@ -2,13 +2,37 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from typing import Any, cast
+
 from oah.core.model.run import Run
 from oah.core.model.session import Session
 from oah.core.model.user_configuration import OwnPermissions
+from oah.core.options import OWN_PERMISSIONS, SessionOptions
 from oah.core.policy.runs.auto_answer import Action, Rules
+from oah.errors import InvalidRequest
 
 STORED_LEVEL = "ask"
 """The session's level, which applies whenever the user's settings do not."""
+
+
+def is_chosen(options: Mapping[str, Any]) -> bool:
+    """Return whether a session has `own`. Releases up to 0.6.0 keep the option when they change the level."""
+    return bool(options.get(OWN_PERMISSIONS)) and options.get("permissions") == STORED_LEVEL
+
+
+def plan_change(changes: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the options that an update implies. Any explicit level ends `own`. Raises InvalidRequest."""
+    if not changes.get(OWN_PERMISSIONS):
+        return {OWN_PERMISSIONS: None} if changes.keys() & {"permissions", OWN_PERMISSIONS} else {}
+    if changes.get("permissions", STORED_LEVEL) != STORED_LEVEL:
+        raise InvalidRequest(f"own_permissions needs the permissions '{STORED_LEVEL}'", hint="leave one of them out")
+    return {"permissions": STORED_LEVEL, OWN_PERMISSIONS: True}
+
+
+def remove_choice(options: SessionOptions) -> SessionOptions:
+    """Return the options without `own`, which no fork inherits."""
+    return cast(SessionOptions, {name: value for name, value in options.items() if name != OWN_PERMISSIONS})
 
 
 def is_users_run(own: OwnPermissions, session: Session, run: Run) -> bool:
@@ -16,7 +40,7 @@ def is_users_run(own: OwnPermissions, session: Session, run: Run) -> bool:
 
     Schedules, messages and other agents have actors of their own.
     """
-    return run.actor == own.actor and session.options.get("permissions") == STORED_LEVEL
+    return run.actor == own.actor and is_chosen(session.options)
 
 
 def find_obstacle(session: Session, rules: Rules, *, runs_as_user: bool) -> str | None:

@@ -22,7 +22,8 @@ export function useSessionControls(/** @type {Doc<"Session">} */ session) {
   const saving = useRef(new Set()).current;
   const edit = (name, value) => setEdits((before) => ({ ...before, [name]: value }));
   useLayoutEffect(() => edit("model", undefined), [session.model]);
-  useLayoutEffect(() => edit("permissions", undefined), [session.permissions]);
+  const shown = { ...session, permissions: session.own_permissions ? "own" : session.permissions };
+  useLayoutEffect(() => edit("permissions", undefined), [shown.permissions]);
 
   async function save({ target: { name, value } }) {
     const request = patch(`sessions/${session.id}`, { [name]: value.trim() || null });
@@ -41,13 +42,15 @@ export function useSessionControls(/** @type {Doc<"Session">} */ session) {
 
   const busy = Boolean(session.active_run_id);
   const field = (label, name, props) =>
-    html`<${Field} label=${label} name=${name} value=${edits[name] ?? session[name] ?? ""} disabled=${busy}
+    html`<${Field} label=${label} name=${name} value=${edits[name] ?? shown[name] ?? ""} disabled=${busy}
       title=${busy ? "You can change this between turns" : null}
       onInput=${({ target }) => edit(name, target.value)} onChange=${save} ...${props} />`;
   const levels = Object.entries(LEVELS).filter(([level]) => supported.includes(`permissions=${level}`));
+  // Only `oah exec` can choose this level, because it reads the settings.
+  const own = session.own_permissions ? { own: "Your settings" } : {};
   const fields = [
     supported.includes("model") && field("Model", "model", { placeholder: "Agent's choice", onKeyDown: blurOnEnter }),
-    levels.length > 0 && field("Permissions", "permissions", { options: { "": "Default", ...Object.fromEntries(levels) } }),
+    levels.length > 0 && field("Permissions", "permissions", { options: { ...own, "": "Default", ...Object.fromEntries(levels) } }),
   ];
   // An agent that resumes a conversation, as Claude Code does, takes the model from its transcript.
   const warning =

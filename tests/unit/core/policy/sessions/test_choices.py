@@ -58,10 +58,16 @@ def test_only_a_generated_name_is_a_pool_of_exec():
 
 
 @pytest.mark.parametrize(
-    ("actor", "level", "expected"), [("key:own", "ask", True), ("schedule:a", "ask", False), ("key:own", "plan", False)]
+    ("actor", "options", "expected"),
+    [
+        ("key:own", {"permissions": "ask", "own_permissions": True}, True),
+        ("schedule:a", {"permissions": "ask", "own_permissions": True}, False),
+        ("key:own", {"permissions": "plan", "own_permissions": True}, False),
+        ("key:own", {"permissions": "ask"}, False),
+    ],
 )
-def test_own_settings_decide_only_for_the_users_run_at_the_stored_level(actor, level, expected):
-    session = replace(SESSION, options={"permissions": level})
+def test_own_settings_decide_only_for_the_users_run_at_the_stored_level(actor, options, expected):
+    session = replace(SESSION, options=options)
     assert is_users_run(OwnPermissions(actor="key:own"), session, replace(STARTED.run, actor=actor)) is expected
 
 
