@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from datetime import timedelta
 from pathlib import Path
 from urllib.parse import urlsplit
 
 from oah.adapters.blobs.directory import DirectoryBlobs
-from oah.adapters.blobs.retrying import RetryingBlobs
 from oah.errors import InvalidRequest
 from oah.ports.blobs import Blobs
-from oah.ports.clock import Clock
 from oah.ports.store.protocol import Store
 from oah.settings import Settings
 from oah.settings.blobs import DATABASE_BLOBS_URL, parse_s3_url
@@ -20,16 +16,6 @@ from oah.settings.blobs import DATABASE_BLOBS_URL, parse_s3_url
 def open_blobs(settings: Settings, store: Store) -> Blobs:
     """Create the deployment's blob store, which connects on first use. Raises InvalidRequest."""
     return open_blobs_at(settings.blobs_url or str(settings.blobs), store)
-
-
-def retry_uploads(settings: Settings, blobs: Blobs, clock: Clock, *, stopping: Callable[[], bool]) -> Blobs:
-    """Wrap a worker's blob store so that it retries transfers during an outage.
-
-    The default store is a directory on the worker's own disk, and is returned unchanged.
-    """
-    if not (settings.blobs_url or settings.blobs_dir):
-        return blobs
-    return RetryingBlobs(blobs, clock, wait=timedelta(seconds=settings.worker.upload_wait_seconds), stopping=stopping)
 
 
 def open_blobs_at(address: str, store: Store) -> Blobs:

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import tempfile
+from collections.abc import Callable
 from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
 
 from oah.adapters.agents.host_client.client import PtyHostClient
+from oah.adapters.blobs.retrying import RetryingBlobs, StartingBlobs
 from oah.adapters.system.clock import SystemClock
 from oah.bootstrap.blobs import open_blobs
 from oah.bootstrap.resources import ProcessResources
@@ -25,6 +27,22 @@ def build_worker_preflight(resources: ProcessResources, host: AgentHost, worker_
     keys = KeyCheck(resources.store.secrets, resources.secrets.key_ids, resources.broker.list_workers)
     return replace(
         build_preflight(resources.settings, host, worker_id, resources.blobs, resources.telemetry), keys=keys
+    )
+
+
+def retry_blobs(resources: ProcessResources, preflight: Preflight, stopping: Callable[[], bool]) -> tuple[Blobs, Blobs]:
+    """Return a worker's blob store for saving, which waits out an outage, and for starting, which does not.
+
+    Both stop the worker's claims at their first failure. The default store is a directory on the worker's own disk, and
+    is returned unchanged.
+    """
+    blobs, clock = resources.blobs, resources.clock
+    if preflight.blobs is None:
+        return blobs, blobs
+    wait = timedelta(seconds=resources.settings.worker.upload_wait_seconds)
+    return (
+        RetryingBlobs(blobs, clock, wait=wait, stopping=stopping, on_outage=preflight.suspect_blobs),
+        StartingBlobs(blobs, clock, wait=wait, stopping=stopping, is_down=preflight.confirm_blob_outage),
     )
 
 

@@ -32,11 +32,10 @@ from oah.adapters.system.host_stats import HostStatsSampler
 from oah.adapters.system.process_stats import ProcessStatsSampler
 from oah.bootstrap.agent_path import agent_path
 from oah.bootstrap.auto_answer import WorkspaceRuleCache, compile_profile_rules
-from oah.bootstrap.blobs import retry_uploads
 from oah.bootstrap.endpoint import PrivateEndpoint
 from oah.bootstrap.hardening import harden_worker
 from oah.bootstrap.homes import build_disk_eviction, build_home_directories, build_local_home_cleanup
-from oah.bootstrap.preflight import build_worker_preflight
+from oah.bootstrap.preflight import build_worker_preflight, retry_blobs
 from oah.bootstrap.prices import build_turn_pricer, read_model_prices
 from oah.bootstrap.program_gate import ProgramGate
 from oah.bootstrap.protection import probe_protection, require_private_credentials
@@ -136,7 +135,8 @@ def build_worker(
         deadman_enabled=os.environ.get("OAH_TESTING_DEADMAN_OFF") != "1",
     )
     loaded = read_catalogue(settings.data_dir / PROFILES_DIR)
-    blobs = retry_uploads(settings, resources.blobs, resources.clock, stopping=lambda: worker.stopping.is_set())
+    preflight = build_worker_preflight(resources, host, worker_id)
+    blobs, starting_blobs = retry_blobs(resources, preflight, lambda: worker.stopping.is_set())
     live_views = endpoint.terminals if endpoint is not None else LiveViewRegistry()
     agents, commands = _build_agent_factories(
         resources, blobs, identity, host, loaded.profiles, live_views, served_pools
@@ -150,7 +150,13 @@ def build_worker(
         on_drain=on_drain or _keep_running,
     )
     context = build_worker_context(
-        replace(resources, blobs=blobs), identity, worker_id, programs, callbacks, served_pools=served_pools
+        replace(resources, blobs=blobs),
+        identity,
+        worker_id,
+        programs,
+        callbacks,
+        served_pools=served_pools,
+        starting_blobs=starting_blobs,
     )
     serves_own_sandbox = any(context.profile(lane.profile).has_own_sandbox for lane in context.lanes)
     if served_pools is not None:  # Its callers may have programs that this process does not find.
@@ -164,7 +170,7 @@ def build_worker(
         protection=probe_protection(settings, serves_own_sandbox=serves_own_sandbox),
         container=CgroupContainer(disks, quota=quota) if section.guard_limits else None,
         token=None if endpoint is None else endpoint.token,
-        preflight=build_worker_preflight(resources, host, worker_id),
+        preflight=preflight,
         embedded=on_drain is None,
     )
     worker: Worker = Worker(context)
@@ -187,11 +193,16 @@ def build_worker_context(
     callbacks: ProcessCallbacks,
     *,
     served_pools: ServedPools | None = None,
+    starting_blobs: Blobs | None = None,
 ) -> WorkerContext:
-    """Connect a worker to its settings, stores and directories. This changes nothing about the process."""
+    """Connect a worker to its settings, stores and directories. This changes nothing about the process.
+
+    `starting_blobs` replaces the blob store for the work before an agent starts.
+    """
     settings = resources.settings
     section = settings.worker
     blobs = resources.blobs
+    starting_blobs = starting_blobs or blobs
     catalogue = programs.catalogue.profiles
     profiles = section.profiles or programs.agents.profiles()
     withdrawn = find_unusable_profiles(settings, catalogue, profiles)
@@ -199,8 +210,10 @@ def build_worker_context(
     gauge = ProcessStatsSampler()
     profile_rules = build_profile_rules(settings, catalogue)
     granted = tuple if served_pools is None else served_pools.list_repositories
-    homes = DirectoryHomes(build_home_directories(settings, granted), blobs, telemetry=resources.telemetry)
-    spares = build_spares(resources, worker_id)
+    homes = DirectoryHomes(
+        build_home_directories(settings, granted), blobs, starting_blobs=starting_blobs, telemetry=resources.telemetry
+    )
+    spares = build_spares(replace(resources, blobs=starting_blobs), worker_id)
     slots = 1 if section.single_use else section.slots
     return WorkerContext(
         worker_id=worker_id,
@@ -257,7 +270,7 @@ def build_worker_context(
         directories=build_host_directories(settings),
         repositories=RepositoryAdapters(
             checkouts=build_checkouts(settings),
-            setups=build_setup_caches(settings, blobs),
+            setups=build_setup_caches(settings, starting_blobs),
             forge=HttpForge(sign=sign_rs256),
             commands=programs.commands,
         ),

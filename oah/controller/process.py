@@ -241,14 +241,14 @@ class _LeaderLoops:
             telemetry=context.telemetry,
             on_gain=self.on_leadership_gained,
             on_loss=self.on_leadership_lost,
+            cut_off_since=lambda: self.services.clocks.cut_off_since,
         )
         self._step_tracker = LeaderStepTracker(self.leadership)
-        self.services = create_services(context, should_continue=self._step_tracker.checkpoint)
+        self.services: LeaderServices = create_services(context, should_continue=self._step_tracker.checkpoint)
         self._context = context
         self._periodic_runner = self.services.create_periodic_runner(context)
-        self._leader_loop = self._create_loop(
-            "leader", self._step_tracker.leader_only(self._periodic_runner), rules.sweep_every
-        )
+        self._lead = self._step_tracker.leader_only(self._periodic_runner)
+        self._leader_loop = self._create_loop("leader", self._lead_or_stand_by, rules.sweep_every)
         # Separate loop without hang detection: listing a large blob store takes longer than the leader's lease.
         self._storage_loop = self._create_loop("storage", self._keep_storage, rules.prune_every)
 
@@ -291,7 +291,9 @@ class _LeaderLoops:
 
     def on_leadership_gained(self) -> None:
         """Reset clock history and service state, and make every periodic task due."""
-        self.services.clocks.begin()
+        # An outage of a store is no reason for a new pause of recovery, because the clock readings have continued.
+        if not self.leadership.was_cut_off:
+            self.services.clocks.begin()
         self.services.letters.begin()
         self.services.ready.restart()
         for autoscaler in self._context.scaling:
@@ -319,6 +321,16 @@ class _LeaderLoops:
             self._context.watches.clear()
         for autoscaler in self._context.scaling:
             autoscaler.clear()
+
+    def _lead_or_stand_by(self) -> timedelta | None:
+        """Run the leader's tasks, or else check that this process could."""
+        if self.leadership.is_leader():
+            return self._lead()
+        was_cut_off = self.services.clocks.cut_off_since is not None
+        self.services.clocks.observe()
+        if was_cut_off:
+            self.leadership.wake()
+        return None
 
     def _keep_storage(self) -> None:
         if self._context.storage is not None:

@@ -5,7 +5,8 @@ process. It therefore does not guarantee mutual exclusion. All leader work uses 
 two leaders.
 
 Locally, leadership expires one lease duration after the start of the last successful renewal, by CLOCK_BOOTTIME. A
-leader resigns if one pass of its work outlasts the lease, so a hung leader cannot block a takeover.
+leader resigns if one pass of its work outlasts the lease, so a hung leader cannot block a takeover. It also
+resigns after one lease without a store, and no process campaigns while it lacks one.
 """
 
 from __future__ import annotations
@@ -30,7 +31,13 @@ CAMPAIGN_INTERVAL = timedelta(seconds=1)
 
 
 class Leadership(Loop):
-    """Loop that acquires and renews the leader lease. `on_gain` and `on_loss` run in its thread and must be quick."""
+    """Loop that acquires and renews the leader lease. `on_gain` and `on_loss` run in its thread and must be quick.
+
+    `cut_off_since` returns the boot time since which this process has failed to reach a store, or None.
+
+    Attributes:
+        was_cut_off: Whether a store's outage has kept this process out of the election until the current campaign.
+    """
 
     def __init__(
         self,
@@ -43,6 +50,7 @@ class Leadership(Loop):
         telemetry: Telemetry | None = None,
         on_gain: Callable[[], None] = lambda: None,
         on_loss: Callable[[], None] = lambda: None,
+        cut_off_since: Callable[[], float | None] = lambda: None,
         wait: EventWait = wait_for_event,
     ) -> None:
         super().__init__("leadership", self.campaign, interval=renew, clock=clock, telemetry=telemetry, wait=wait)
@@ -53,6 +61,8 @@ class Leadership(Loop):
         self._leader_telemetry = telemetry or NullTelemetry()
         self._on_gain = on_gain
         self._on_loss = on_loss
+        self._cut_off_since = cut_off_since
+        self.was_cut_off = False
         self._valid_until = 0.0
         self._held = False
         self._in_doubt = False
@@ -88,15 +98,12 @@ class Leadership(Loop):
         return run_if_leader
 
     def campaign(self) -> timedelta | None:
-        """Acquire or renew the lease, or resign if leader work has hung. Raises Unavailable."""
+        """Acquire or renew the lease, or resign if leader work has hung or lacks a store. Raises Unavailable."""
         if self._has_hung_pass():
-            if self._held:
-                log.error("an iteration outlasted the leader lease; giving up leadership")
-                self._step_down()
-                self._in_doubt = True
-                self._election.resign(self._holder)
-                self._in_doubt = False
-            return CAMPAIGN_INTERVAL
+            return self._abstain("an iteration outlasted the leader lease")
+        if self._is_cut_off():
+            self.was_cut_off = True
+            return self._abstain("SQL or Redis has been unreachable for a whole leader lease")
         requested_at = self._boottime()
         try:
             acquired = self._election.acquire_leadership(self._holder, lease=self._lease)
@@ -113,6 +120,7 @@ class Leadership(Loop):
             self._valid_until = requested_at + self._lease.total_seconds()
             if not self._held:
                 self._become_leader()
+        self.was_cut_off = False
         self._leader_telemetry.gauge("oah_leader", 1 if self.is_leader() else 0)
         return None if self._held else CAMPAIGN_INTERVAL
 
@@ -127,6 +135,22 @@ class Leadership(Loop):
             if held or self._in_doubt:
                 with contextlib.suppress(Unavailable):
                     self._election.resign(self._holder)
+
+    def _abstain(self, reason: str) -> timedelta:
+        if self._held:
+            log.error("%s; giving up leadership", reason)
+            self._step_down()
+            self._in_doubt = True
+            self._election.resign(self._holder)
+            self._in_doubt = False
+        self._leader_telemetry.gauge("oah_leader", 0)
+        return CAMPAIGN_INTERVAL
+
+    def _is_cut_off(self) -> bool:
+        """Return whether a store is unreachable. A leader first waits for one lease, to outlast a short outage."""
+        since = self._cut_off_since()
+        patience = self._lease.total_seconds() if self._held else 0.0
+        return since is not None and self._boottime() - since >= patience
 
     def _has_hung_pass(self) -> bool:
         with self._lock:

@@ -52,9 +52,15 @@ class Preflight:
     keys: KeyCheck | None = None
     telemetry: Telemetry = field(default_factory=NullTelemetry)
     failures: Mapping[WorkerCheck, Unavailable] = field(default_factory=dict, init=False)
+    blob_failures: int = field(default=0, init=False)
+    """How often the check of the blob store has failed."""
+    _found: Mapping[WorkerCheck, Unavailable] = field(default_factory=dict, init=False)
+    """The failures of the last check, without a suspicion that arose since."""
+    _blobs_failed_at: float | None = field(default=None, init=False)
     _checked_at: float = field(default=0.0, init=False)
     _callbacks: list[Callable[[], None]] = field(default_factory=list, init=False)
     _lock: threading.Lock = field(default_factory=threading.Lock, init=False)
+    _record_lock: threading.RLock = field(default_factory=threading.RLock, init=False)
 
     def __call__(self) -> None:
         """Run the checks. Raises Unavailable."""
@@ -73,6 +79,21 @@ class Preflight:
             self.check(spawn=WorkerCheck.SPAWN in self.failures or not self.host.live_agent_ids())
         return self._time_until_due()
 
+    def suspect_blobs(self, error: Unavailable) -> None:
+        """Stop claiming after a failed request, until the next check. This does not wait for a check in progress."""
+        with self._record_lock:
+            self._record({WorkerCheck.BLOBS: error, **self.failures})
+
+    def confirm_blob_outage(self, error: Unavailable) -> bool:
+        """Stop claiming after a failed request, and return whether the check of the blob store fails too."""
+        self.suspect_blobs(error)
+        return WorkerCheck.BLOBS in self.check(spawn=WorkerCheck.SPAWN in self.failures)
+
+    def have_peers_checked_blobs(self) -> bool:
+        """Return whether the blob store has failed for so long that all workers have checked it since."""
+        since = self._blobs_failed_at
+        return since is not None and self.clock.monotonic() - since > 2 * self.interval.total_seconds()
+
     def check(self, *, spawn: bool = True) -> Mapping[WorkerCheck, Unavailable]:
         """Run the checks and return those that fail."""
         checks = {WorkerCheck.SPAWN: self._check_spawn} if spawn else {}
@@ -82,15 +103,19 @@ class Preflight:
         requested_at = self.clock.monotonic()
         with self._lock:
             # Reuse a failure found while this thread waited for the lock, so that each slot does not repeat a timeout.
-            if self.failures and self._checked_at > requested_at:
-                return self.failures
+            if self._found and self._checked_at > requested_at:
+                return self._found
             failures = {}
             for name, check in checks.items():
                 try:
                     check()
                 except Unavailable as error:
                     failures[name] = error
-            self._record(failures)
+            self.blob_failures += WorkerCheck.BLOBS in failures
+            with self._record_lock:
+                self._found = failures
+                self._checked_at = self.clock.monotonic()
+                self._record(failures)
         return failures
 
     def _time_until_due(self) -> timedelta:
@@ -98,7 +123,11 @@ class Preflight:
         return interval - timedelta(seconds=self.clock.monotonic() - self._checked_at)
 
     def _record(self, failures: Mapping[WorkerCheck, Unavailable]) -> None:
-        before, self.failures, self._checked_at = self.failures, failures, self.clock.monotonic()
+        before, self.failures = self.failures, failures
+        if WorkerCheck.BLOBS not in failures:
+            self._blobs_failed_at = None
+        elif self._blobs_failed_at is None:
+            self._blobs_failed_at = self.clock.monotonic()
         for name in WorkerCheck:
             self.telemetry.gauge("oah_worker_check_failed", int(name in failures), check=str(name))
         if before.keys() == failures.keys():

@@ -18,7 +18,7 @@ from oah.adapters.system.clock import SystemClock
 from oah.adapters.system.ids import SystemIds
 from oah.adapters.system.secrets import WorkerSecrets
 from oah.bootstrap.api import build_api_service
-from oah.bootstrap.preflight import build_worker_preflight
+from oah.bootstrap.preflight import build_worker_preflight, retry_blobs
 from oah.bootstrap.resources import build_cipher, open_adapters
 from oah.bootstrap.worker import ProcessCallbacks, Programs, build_worker_context
 from oah.client import Client
@@ -111,16 +111,23 @@ class SiteWorker:
             agents=site.agent,
             commands=site.commands,
         )
-        context = build_worker_context(resources, self._identity, self.id, programs, ProcessCallbacks(**NO_PROCESS))
+        preflight = starting_blobs = None
         if checks:
             host = Scripted(spawn=[SimpleNamespace(terminal=io.BytesIO())], kill=[True], live_agent_ids=[()])
-            context = replace(context, preflight=build_worker_preflight(resources, host, self.id))
+            preflight = build_worker_preflight(resources, host, self.id)
+            blobs, starting_blobs = retry_blobs(resources, preflight, self._stopping.is_set)
+            resources = replace(resources, blobs=blobs)
+        callbacks = ProcessCallbacks(**NO_PROCESS)
+        context = build_worker_context(
+            resources, self._identity, self.id, programs, callbacks, starting_blobs=starting_blobs
+        )
         ready = threading.Event()
         self.context = replace(
             context,
             rules=replace(context.rules, **rules or {}),
             repositories=replace(context.repositories, forge=site.server),
             on_ready=ready.set,
+            preflight=preflight,
             **{"machine": Usage, "free_disk_space": lambda: True, "has_private_networks": True} | ports,
         )
         self.process = Worker(self.context)

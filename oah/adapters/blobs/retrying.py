@@ -20,14 +20,15 @@ T = TypeVar("T")
 _RETRY_SECONDS = 1.0
 _DOWNLOAD_ATTEMPTS = 4
 _CACHED_SIZES = 4096
+_INCOMPLETE = "blob_incomplete"
 
 
 class RetryingBlobs:
     """Implements ports.blobs.Blobs. Thread-safe.
 
-    Writes and listings block until the outage has lasted for `wait`, or until `stopping` returns true. All calls share
-    that time, so a run with several uploads is delayed only once. `get` makes a few attempts, because it delays the
-    start of a run. Other reads and deletions are not retried.
+    Requests block until the outage has lasted for `wait`, or until `stopping` returns true. All calls share that time,
+    so a run with several uploads is delayed only once. `on_outage` receives its first error. Streamed reads and
+    deletions are not retried.
     """
 
     def __init__(
@@ -37,12 +38,14 @@ class RetryingBlobs:
         *,
         wait: timedelta,
         stopping: Callable[[], bool],
+        on_outage: Callable[[Unavailable], None] = lambda error: None,
         sleep: Callable[[float], None] = time.sleep,
     ) -> None:
         self._blobs = blobs
         self._clock = clock
         self._wait = wait.total_seconds()
         self._stopping = stopping
+        self._on_outage = on_outage
         self._sleep = sleep
         self._lock = threading.Lock()
         self._sizes: dict[str, int] = {}
@@ -76,15 +79,7 @@ class RetryingBlobs:
 
     def get(self, key: str, *, limit: int | None = None) -> bytes | None:
         """Start an interrupted download again. Resuming it could join two versions of the blob."""
-        for attempt in range(_DOWNLOAD_ATTEMPTS - 1):
-            try:
-                return self._blobs.get(key, limit=limit)
-            except Unavailable as error:
-                if error.code == "blob_incomplete" or self._stopping():
-                    raise
-                log.warning("retrying a download: %s", error.message)
-            self._sleep(attempt * _RETRY_SECONDS)
-        return self._blobs.get(key, limit=limit)
+        return self._retry(lambda: self._blobs.get(key, limit=limit))
 
     def chunks(self, key: str, *, offset: int = 0, size: int = 65536) -> Iterator[bytes]:
         """See ports.blobs.Blobs."""
@@ -92,7 +87,7 @@ class RetryingBlobs:
 
     def size(self, key: str) -> int | None:
         """See ports.blobs.Blobs."""
-        return self._blobs.size(key)
+        return self._retry(lambda: self._blobs.size(key))
 
     def delete(self, key: str) -> bool:
         """See ports.blobs.Blobs."""
@@ -105,6 +100,8 @@ class RetryingBlobs:
             try:
                 return operation()
             except Unavailable as error:
+                if error.code == _INCOMPLETE:
+                    raise
                 deadline = min(deadline, self._record_failure(error))
                 if self._clock.monotonic() >= deadline or self._stopping():
                     raise
@@ -115,11 +112,15 @@ class RetryingBlobs:
         """Return the time at which retries end for the current outage."""
         now = self._clock.monotonic()
         with self._lock:
-            if now - self._last_failure > self._wait:
-                log.warning("retrying uploads for up to %g s: %s", self._wait, error.message)
+            is_new = now - self._last_failure > self._wait
+            if is_new:
                 self._outage_started = now
             self._last_failure = now
-            return self._outage_started + self._wait
+            deadline = self._outage_started + self._wait
+        if is_new:
+            log.warning("retrying the blob store for up to %g s: %s", self._wait, error.message)
+            self._on_outage(error)
+        return deadline
 
     def _record_write(self, key: str, size: int) -> None:
         """End any outage, and cache the size so that the next append needs no extra request."""
@@ -132,3 +133,47 @@ class RetryingBlobs:
     def _take_size(self, key: str) -> int | None:
         with self._lock:
             return self._sizes.pop(key, None)
+
+
+class StartingBlobs(RetryingBlobs):
+    """The store for work before an agent has started, which another worker can take over.
+
+    A request gives up as soon as `is_down` confirms that its error is an outage. Otherwise the error concerns only this
+    request, and another worker would meet it too. A download then makes a few attempts, and other requests have `wait`.
+    """
+
+    def __init__(
+        self,
+        blobs: Blobs,
+        clock: Clock,
+        *,
+        wait: timedelta,
+        stopping: Callable[[], bool],
+        is_down: Callable[[Unavailable], bool],
+        sleep: Callable[[float], None] = time.sleep,
+    ) -> None:
+        super().__init__(blobs, clock, wait=wait, stopping=stopping, sleep=sleep)
+        self._is_down = is_down
+
+    def get(self, key: str, *, limit: int | None = None) -> bytes | None:
+        """See ports.blobs.Blobs."""
+        return self._try(lambda: self._blobs.get(key, limit=limit), None, lambda tries: tries < _DOWNLOAD_ATTEMPTS)
+
+    def _retry(self, operation: Callable[[], T], *, retry_operation: Callable[[], T] | None = None) -> T:
+        deadline = self._clock.monotonic() + self._wait
+        return self._try(operation, retry_operation, lambda _: self._clock.monotonic() < deadline)
+
+    def _try(
+        self, operation: Callable[[], T], retry_operation: Callable[[], T] | None, may_retry: Callable[[int], bool]
+    ) -> T:
+        tries = 0
+        while True:
+            tries += 1
+            try:
+                return operation()
+            except Unavailable as error:
+                if error.code == _INCOMPLETE or self._stopping() or self._is_down(error) or not may_retry(tries):
+                    raise
+                log.warning("retrying a request to the blob store: %s", error.message)
+            self._sleep(_RETRY_SECONDS)
+            operation = retry_operation or operation

@@ -58,7 +58,13 @@ class DirectoryHomes:
     """`Homes` implementation called from slot threads. The session lease serialises calls for one session."""
 
     def __init__(
-        self, directories: HomeDirectories, blobs: Blobs, *, host: str | None = None, telemetry: Telemetry | None = None
+        self,
+        directories: HomeDirectories,
+        blobs: Blobs,
+        *,
+        starting_blobs: Blobs | None = None,
+        host: str | None = None,
+        telemetry: Telemetry | None = None,
     ) -> None:
         self._telemetry = telemetry or NullTelemetry()
         self._telemetry.count("oah_session_archive_failures_total", 0)  # lets increase() see the first failure
@@ -67,7 +73,9 @@ class DirectoryHomes:
             self._telemetry.count("oah_damaged_base_restores_total", 0, outcome=outcome)
         self._directories = directories
         self._blobs = blobs
-        self._checkouts = SharedCheckouts(blobs)
+        self._starting_blobs = starting_blobs or blobs
+        """The same store, for work that should not wait out an outage because no agent has started."""
+        self._checkouts = SharedCheckouts(self._starting_blobs)
         self._host = host or socket.gethostname()
         self._storage_ids: dict[Path, str] = {}
 
@@ -82,7 +90,7 @@ class DirectoryHomes:
     def prepare(self, session: Session, rules: HomeRules, source: CheckoutSource | None = None) -> PreparedHome:
         """See ports.homes.Homes."""
         config, previous = self._directories, session.home
-        trees = SessionTrees(config, self._blobs, session, rules)
+        trees = SessionTrees(config, self._starting_blobs, session, rules)
         if session.cwd is not None and config.sandbox is not None:
             config.sandbox.authorize_cwd(session.cwd, session.workspace_id, session.id)
         # A private TMPDIR is a mount of its own, and not every sandbox can rename its files into a project.
@@ -371,7 +379,7 @@ class DirectoryHomes:
         home = session.home
         if home is None or home.snapshot is None or home.unsaved or rules.mode is HomeMode.SHARED:
             return False
-        trees = SessionTrees(self._directories, self._blobs, session, rules)
+        trees = SessionTrees(self._directories, self._starting_blobs, session, rules)
         try:
             current = home.place == self.mark()
             if not current and WORK in trees.paths and trees.saved_as(WORK) != trees.saved_as(HOME):

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from dataclasses import replace
 
 from oah.core.policy.recovery import clock_jumps
+from oah.errors import Unavailable
 from oah.ports.broker.protocol import Broker
 from oah.ports.clock import Clock
 from oah.ports.store.protocol import Store
@@ -18,9 +19,13 @@ from oah.services.decision_log import DecisionLog
 
 
 class ClockMonitor:
-    """Tracks clock readings for one leader.
+    """Tracks clock readings for one controller.
 
-    Call `begin` on gaining leadership, `poll` on every pass, and `check` before every recovery decision.
+    Call `observe` while standing by, `begin` on gaining leadership, `poll` on every pass, and `check` before every
+    recovery decision.
+
+    Attributes:
+        cut_off_since: The boot time since which every periodic reading has failed, or None.
     """
 
     def __init__(
@@ -39,6 +44,7 @@ class ClockMonitor:
         self._decisions = decisions
         self._watches: dict[str, clock_jumps.ClockState] = {}
         self._marks_seen_at: float | None = None
+        self.cut_off_since: float | None = None
         self.begin()
 
     def begin(self) -> None:
@@ -54,6 +60,22 @@ class ClockMonitor:
         outage longer than half a lease suspends recovery for one lease. That gives workers, or their restarted
         successors, time to deliver spooled outcomes. Raises `Unavailable`.
         """
+        self.observe()
+        return self.on_hold()
+
+    def observe(self) -> None:
+        """Take a periodic reading, which also shows whether both stores are reachable. Raises `Unavailable`."""
+        started_at = self._clock.boottime()
+        try:
+            self._read_database()
+            self._read("redis")
+        except Unavailable:
+            if self.cut_off_since is None:
+                self.cut_off_since = started_at
+            raise
+        self.cut_off_since = None
+
+    def _read_database(self) -> None:
         self._read("database")
         seen_at, now = self._marks_seen_at, self._clock.boottime()
         self._marks_seen_at = now
@@ -64,8 +86,6 @@ class ClockMonitor:
             self._decisions.record(
                 "clock", "database", "recovery_on_hold", f"was unavailable for {now - seen_at:.3f} s"
             )
-        self._read("redis")
-        return self.on_hold()
 
     def check(self) -> bool:
         """Read both clocks and return whether recovery is suspended. On `Unavailable`, recovery must not proceed."""

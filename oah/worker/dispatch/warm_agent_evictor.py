@@ -7,11 +7,13 @@ several windows, because freed capacity may wake a different worker.
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Callable
 from datetime import timedelta
 
 from oah.core.model.ids import SessionId
 from oah.core.model.worker import WorkerCheck
+from oah.errors import NotFound
 from oah.ports.clock import Clock
 from oah.ports.store.protocol import QueuedSession
 from oah.worker.capacity.disk_eviction import must_free_directories
@@ -69,7 +71,8 @@ class WarmAgentEvictor:
         if self.scaler is not None and self.scaler.short_of_memory:
             self.evict(self.warm_agents.sessions()[:1])
         failed_checks = set(self._context.preflight.failures if self._context.preflight else ())
-        if failed_checks == {WorkerCheck.BLOBS}:  # All workers share the store, so none could take the sessions.
+        if failed_checks == {WorkerCheck.BLOBS}:
+            self._hand_over_to_peers()
             return
         accepting, now = self.is_accepting(), self._clock.monotonic()
         window = self._context.rules.affinity.total_seconds()
@@ -112,6 +115,20 @@ class WarmAgentEvictor:
     def ready_profiles(self) -> list[str]:
         """Return the profile of each warm agent with an eligible run. Raises `Unavailable`."""
         return [queued.lane.profile for queued in self._load_ready_sessions()] if len(self.warm_agents) else []
+
+    def _hand_over_to_peers(self) -> None:
+        """Release the waiting sessions that a worker with the blob store can restore. In a general outage, none can."""
+        context = self._context
+        if not (len(self.warm_agents) and context.preflight and context.preflight.have_peers_checked_blobs()):
+            return
+        ready = self._load_ready_sessions()
+        peers = [each for each in context.broker.list_workers() if each.id != context.worker_id] if ready else []
+        lanes = {lane for peer in peers if peer.accepts_runs for lane in peer.lanes}
+        for queued in ready:
+            with contextlib.suppress(NotFound):
+                home = context.store.sessions.get_session(queued.session_id, None).home
+                if queued.lane in lanes and (home is None or home.pinned_location is None):
+                    self.evict([queued.session_id])
 
     def _ready_session_ids(self) -> list[SessionId]:
         return [queued.session_id for queued in self._load_ready_sessions()]

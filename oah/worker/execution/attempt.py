@@ -26,6 +26,8 @@ terminal goes to the recovery policy.
 A *sleep* happens only during an open question of a `Prompt` or `Continue` turn. It kills the agent and saves a
 checkpoint like a drain, but the question stays open. The answer starts the next attempt, with a `Continue` turn.
 
+An outage of the blob store releases the run without penalty, if its agent has not started.
+
 A *lost lease* interrupts each phase like a drain, and overrides every other reason. Another worker may own the session,
 so nothing is saved or reported. If the lease is lost during the exit, SQL rejects the outcome.
 
@@ -45,6 +47,7 @@ from oah.core.model.session import HoldReason
 from oah.core.model.turn import Continue, Describe, Fix, Prompt, Turn
 from oah.core.policy.runs.attempt import Done, Phase, Plan, Refused, first_step, next_step
 from oah.core.policy.runs.continuation import is_asked_to_continue
+from oah.errors import OahError
 from oah.ports.agent import TurnResult, TurnStatus
 from oah.ports.clock import Clock, Ids
 from oah.ports.store.protocol import Settlement
@@ -80,6 +83,7 @@ MayWait = Generator[SuspendedAttempt, None, T]
 """Work that yields when the agent asks a question. It then holds no thread until `Attempt.advance` is called again."""
 
 _NO_REPLY = TurnResult(status=TurnStatus.COMPLETED, keep_warm=True)
+_STORAGE_ERRORS = ("home_unavailable", "blobs_unavailable")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -124,6 +128,7 @@ class Attempt:
         self._repository: AttemptRepository | None = None
         self._result = _NO_REPLY
         self._advanced_at = 0.0
+        self._earlier_blob_failures = services.endings.count_blob_failures()
         self._phases = self._run_phases()
 
     def advance(self) -> ExecutionResult | None:
@@ -145,7 +150,9 @@ class Attempt:
             self._files = self._restore_files()
             self._repository = self._open_repository()
             finished_turn = self._check_out()
+            self._require_blobs()
             self._set_up()
+            self._require_blobs()
             plan = self._start_agent(finished_turn)
 
             step = first_step(plan)
@@ -236,6 +243,16 @@ class Attempt:
         if (files := self._files) is not None:
             self._control.outlast_outage(lambda: self._services.reporter.write_uploads(files.session, files.home))
             self._report.start_diff(files.session, files.home)
+
+    def _require_blobs(self) -> None:
+        """Leave the run to another worker if this one has lost the blob store, and could not save the agent's work."""
+        if self._files is not None and self._has_met_blob_outage() and self._services.endings.lacks_blobs():
+            raise self._release()
+
+    def _has_met_blob_outage(self) -> bool:
+        """Return whether the blob store has failed during this attempt, which has no agent yet."""
+        has_agent = self._agent.has_started or self._agent.is_warm
+        return not has_agent and self._services.endings.count_blob_failures() > self._earlier_blob_failures
 
     def _start_agent(self, finished_turn: TurnResult | None) -> Plan:
         """Give the run to the warm agent or to a new one, and plan its work."""
@@ -516,6 +533,9 @@ class Attempt:
             self._assignment.stop(LeaseLost())
 
     def _explain(self, error: Exception) -> Ending:
+        # The store may be back already, so a new check could not tell this from a fault of the session.
+        if isinstance(error, OahError) and error.code in _STORAGE_ERRORS and self._has_met_blob_outage():
+            return self._release().ending
         return self._services.endings.explain(error, self._assignment, self._result, self._agent.kind)
 
     def _release(self) -> Ended:

@@ -15,6 +15,7 @@ from datetime import timedelta
 from oah.core.model.drain import AtDeadline
 from oah.core.model.run import Outcome, Run, RunError, RunStatus
 from oah.core.model.timeout import TimeoutReason
+from oah.core.model.worker import WorkerCheck
 from oah.errors import AgentError, LeaseError, OahError, Unavailable
 from oah.ports.agent import TurnResult, TurnStatus
 from oah.ports.homes import FILES_MISSING
@@ -104,6 +105,14 @@ class Endings:
             case _:
                 log.error("run %s failed unexpectedly", assignment.fence.run_id, exc_info=error)
                 return self._explain_failed_start(AgentError(repr(error), code="agent_error"), assignment, kind)
+
+    def count_blob_failures(self) -> int:
+        """Return how often the worker has found the blob store unavailable."""
+        return 0 if self.preflight is None else self.preflight.blob_failures
+
+    def lacks_blobs(self) -> bool:
+        """Return whether the worker currently cannot use the blob store."""
+        return self.preflight is not None and WorkerCheck.BLOBS in self.preflight.failures
 
     def apply_stop(self, assignment: Assignment, ending: Ending, kind: str) -> Ending:
         """Replace a turn's result if a stop request or a fault of the worker has caused it."""

@@ -1,6 +1,7 @@
 """Test that a worker's own fault neither fails a run nor uses one of its recovery attempts."""
 
 import threading
+from datetime import timedelta
 
 from oah.errors import Unavailable
 from tests.support import eventually
@@ -42,3 +43,37 @@ def test_attempt_outlasts_a_refused_connection_at_each_of_its_queries(site):
     result = site.run()
     assert (result["status"], site.client.run(result["id"])["recovery_attempts"]) == ("completed", 0)
     assert len(refused) > 2
+
+
+def test_worker_without_the_blob_store_returns_a_run_that_it_cannot_restore(site):
+    site.start_worker()
+    site.agent.will("echo kept > file")
+    site.run()
+    site.worker.drain()
+    site.worker.stop()
+    cut_off = site.start_worker(checks=True)
+    cut_off.blobs.off()
+    site.agent.will("grep -q kept file")
+    run = site.submit()
+    eventually(lambda: (found := site.store.runs.get_run(run, None)).attempt == 1 and found.status == "queued")
+    assert cut_off.process.failed_checks()
+    site.start_worker()
+    result = site.result(run)
+    assert (result["status"], result["file_warnings"]) == ("completed", [])
+
+
+def test_warm_session_leaves_a_worker_without_the_blob_store_only_for_a_healthy_peer(site):
+    cut_off = site.start_worker(checks=True)
+    site.agent.will("echo kept > file")
+    site.run()
+    cut_off.blobs.off()
+    cut_off.context.preflight.check()
+    site.agent.will("grep -q kept file")
+    run = site.submit()
+    cut_off.context.preflight.interval = timedelta(milliseconds=50)
+    eventually(cut_off.context.preflight.have_peers_checked_blobs)
+    cut_off.broker.calls.clear()
+    eventually(lambda: cut_off.broker.calls.count("list_workers") > 1)
+    assert site.store.owners.get_owners([site.session])
+    site.start_worker()
+    assert site.result(run)["status"] == "completed"

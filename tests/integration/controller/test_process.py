@@ -5,7 +5,7 @@ import urllib.error
 import urllib.request
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
@@ -33,6 +33,7 @@ from oah.services.dispatch.epoch import EpochTracker
 from oah.settings import Settings
 from tests.model.world import World
 from tests.support import eventually
+from tests.support.api import SwitchablePort
 from tests.support.worlds import MakeWorld
 
 SECOND = timedelta(seconds=1)
@@ -84,7 +85,7 @@ StartController = Callable[..., Running]
 def start_controller() -> Iterator[StartController]:
     with ExitStack() as stack:
 
-        def start(world: World, holder: str, election: Election | None = None) -> Running:
+        def start(world: World, holder: str, election: Election | None = None, **ports: Any) -> Running:
             clock, ids = SystemClock(), SystemIds()
             decisions = DecisionLog(clock)
             context = ControllerContext(
@@ -100,7 +101,7 @@ def start_controller() -> Iterator[StartController]:
                 endpoint=ProbeConfig("127.0.0.1", 0, lambda: (b"oah_leader 1\n", "text/plain")),
                 election=election,
             )
-            components = create_controller(context)
+            components = create_controller(replace(context, **ports))
             running = Running(ComponentGroup(components, clock=clock), components, decisions)
             stack.callback(running.stop)
             running.group.start()
@@ -175,6 +176,27 @@ def test_external_election_determines_leader(make_world: MakeWorld, start_contro
     assert json.loads(caught.value.read())["reasons"] == ["election: no answer"]
     controller.stop()
     assert election.holder is None
+
+
+@pytest.mark.parametrize("make_world", ["memory"], indirect=True)
+@pytest.mark.parametrize(("lost", "is_external"), [("store", False), ("broker", True)])
+def test_leader_without_a_store_yields_to_a_standby_until_that_store_answers(
+    make_world: MakeWorld, start_controller: StartController, lost: str, is_external: bool
+) -> None:
+    world = make_world(second=SECOND)
+    election = ExternalElection() if is_external else None
+    port = SwitchablePort(getattr(world, lost))
+    first = start_controller(world, "controller-a", election, **{lost: port})
+    eventually(first.leads, description="the first leads")
+    second = start_controller(world, "controller-b", election)
+    port.off()
+    eventually(second.leads, within=20, description="the second leads")
+    second.stop()
+    port.calls.clear()
+    eventually(lambda: port.calls.count("now") > 2, within=20)
+    assert (election or world.broker).leader() is None
+    port.on()
+    eventually(first.leads, within=20, description="the first leads again")
 
 
 @pytest.mark.parametrize("make_world", ["servers"], indirect=True)

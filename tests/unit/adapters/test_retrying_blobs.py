@@ -7,7 +7,7 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 import pytest
 
 from oah.adapters.blobs.directory import DirectoryBlobs
-from oah.adapters.blobs.retrying import RetryingBlobs
+from oah.adapters.blobs.retrying import RetryingBlobs, StartingBlobs
 from oah.adapters.blobs.s3 import S3Blobs
 from oah.errors import Unavailable
 from tests.support.clock import ManualClock
@@ -77,14 +77,24 @@ def test_uploads_share_one_wait_for_each_outage(store):
     assert sorted(store.retrying.keys()) == ["second", "third"]
 
 
-def test_download_outlasts_only_a_brief_outage(store):
+def test_download_for_a_save_waits_like_an_upload(store):
     store.put("k", b"data")
-    for _ in range(2):
-        store.fail_for(3)
-        assert store.retrying.get("k", limit=3) == b"dat"
-    store.fail_for(4)
+    store.fail_for(59)
+    assert store.retrying.get("k", limit=3) == b"dat"
+
+
+@pytest.mark.parametrize(
+    ("method", "is_down", "waited"), [("get", True, 0), ("put", True, 0), ("get", False, 3), ("put", False, 60)]
+)
+def test_start_retries_only_while_the_store_passes_its_check(store, method, is_down, waited):
+    starting = StartingBlobs(
+        store, store.clock, wait=timedelta(seconds=60), stopping=bool, is_down=lambda _: is_down, sleep=store.advance
+    )
+    began = store.clock.seconds
+    store.fail_for(100)
     with pytest.raises(Unavailable):
-        store.retrying.get("k")
+        starting.get("k") if method == "get" else starting.put("k", b"x")
+    assert store.clock.seconds - began == waited
 
 
 def test_s3_response_that_is_cut_halfway_is_downloaded_again(monkeypatch):
@@ -107,7 +117,9 @@ def test_s3_response_that_is_cut_halfway_is_downloaded_again(monkeypatch):
         threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
         s3 = S3Blobs("bucket", endpoint=f"http://127.0.0.1:{server.server_port}", region="us-east-1")
         try:
-            assert RetryingBlobs(s3, ManualClock(), wait=timedelta(0), stopping=lambda: False).get("pack") == data
+            assert (
+                RetryingBlobs(s3, ManualClock(), wait=timedelta(seconds=9), stopping=lambda: False).get("pack") == data
+            )
         finally:
             server.shutdown()
     assert not bodies

@@ -170,3 +170,16 @@ def test_task_of_every_pass_blocks_later_ones_only_as_a_prerequisite(failing: st
     with pytest.raises(Unavailable):
         _make_scheduler(calls, ManualClock(), FakeEpochTracker(), [True])()
     assert calls.taken() == ran
+
+
+@pytest.mark.parametrize(("was_leader", "seconds", "leads"), [(True, 14, True), (True, 15, False), (False, 0, False)])
+def test_only_a_leader_campaigns_without_a_store_and_for_one_lease(was_leader: bool, seconds: int, leads: bool) -> None:
+    clock = ManualClock()
+    since: float | None = None
+    leadership = Leadership(Lease(), "a", clock=clock, lease=timedelta(seconds=15), cut_off_since=lambda: since)
+    if was_leader:
+        leadership.campaign()
+    since = clock.boottime()
+    clock.seconds += seconds
+    leadership.campaign()
+    assert (leadership.is_leader(), leadership.was_cut_off) == (leads, not leads)

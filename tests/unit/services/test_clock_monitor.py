@@ -92,3 +92,16 @@ def test_redis_or_brief_database_outage_does_not_suspend_recovery() -> None:
     database.unavailable = False
     clock.seconds += 1
     assert not watch.poll()
+
+
+def test_outage_of_redis_is_dated_and_does_not_suspend_recovery() -> None:
+    watch, clock, _, redis = watching()
+    redis.unavailable = True
+    began = clock.boottime()
+    for _ in range(20):
+        with pytest.raises(Unavailable):
+            watch.observe()
+        clock.seconds += 1
+    assert watch.cut_off_since == began
+    redis.unavailable = False
+    assert (watch.poll(), watch.cut_off_since) == (False, None)
