@@ -22,7 +22,7 @@ services:
     healthcheck: {test: [CMD, pg_isready, -U, oah], interval: 2s, retries: 30}
   redis:
     image: redis:7
-    command: [redis-server, --maxmemory-policy, noeviction, --appendonly, "no"]
+    command: [redis-server, --maxmemory-policy, noeviction, --appendonly, "no", --tcp-keepalive, "30"]
     healthcheck: {test: [CMD, redis-cli, ping], interval: 2s, retries: 30}
   api:
     <<: *oah

@@ -15,6 +15,7 @@ import contextlib
 import os
 import posixpath
 import secrets
+import socket
 import threading
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -36,6 +37,13 @@ _SEGMENTS = ".segments/"
 _VERSION = "oah-version"
 _NO_VERSION = "0"
 _HINT = "check OAH_BLOBS_URL, the bucket and the AWS credentials with `oah doctor --direct`"
+_SOCKET_OPTIONS = (
+    (socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1),
+    (socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, 5),
+    (socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 1),
+    (socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 4000),
+)
+"""Close a connection whose packets are not acknowledged for four seconds, long before the read timeout."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,7 +97,10 @@ class S3Blobs:
             response_checksum_validation=os.environ.get("AWS_RESPONSE_CHECKSUM_VALIDATION") or "when_required",
             s3={"addressing_style": self._addressing} if self._addressing else None,
         )
-        return boto3.Session().client("s3", endpoint_url=self._endpoint, region_name=self._region, config=config)
+        client = boto3.Session().client("s3", endpoint_url=self._endpoint, region_name=self._region, config=config)
+        with contextlib.suppress(AttributeError):  # botocore has no public way to set TCP_USER_TIMEOUT.
+            client._endpoint.http_session._socket_options.extend(_SOCKET_OPTIONS)
+        return client
 
     def put(self, key: str, data: bytes) -> None:
         """See ports.blobs.Blobs."""

@@ -11,6 +11,7 @@ run ID has been compared with the one stored in the epoch key.
 
 from __future__ import annotations
 
+import socket
 import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
@@ -53,6 +54,8 @@ _METRIC_LABELS = {
     "remove_stale_entries": "weed",
 }
 """Values of the `script` metric label for scripts that were renamed after a release. The label keeps the old name."""
+_KEEPALIVE = {socket.TCP_KEEPIDLE: 5, socket.TCP_KEEPINTVL: 2, socket.TCP_KEEPCNT: 3}
+"""Finds a dead connection that awaits no reply, such as a subscriber's."""
 
 
 class RedisEndpoint(Protocol):
@@ -291,6 +294,8 @@ class RedisConnection:
             settings["connection_class"] = self.endpoint.connection_class
         if not self.endpoint.in_process:
             settings["redis_connect_func"] = self._on_connect
+        if not self.endpoint.in_process and "path" not in settings:
+            settings.setdefault("socket_keepalive_options", _KEEPALIVE)
         if self._tracker is not None:
             settings |= self._tracker.pool_settings()
         return CommandPool(redis.ConnectionPool(**settings))

@@ -87,3 +87,13 @@ def test_pgoptions_applies_but_does_not_hide_existing_tables(postgres_server, mo
         store.migrate()
         assert store.server_info()["statement_timeout"] == "42s"
         assert connection.execute("SELECT schemaname FROM pg_tables WHERE tablename = 'runs'").fetchall() == [(schema,)]
+
+
+@pytest.mark.parametrize(("options", "source"), [("", "session"), ("&options=-ctcp_keepalives_idle%3D7", "client")])
+def test_server_probes_its_clients_unless_the_url_says_otherwise(postgres_url, options, source):
+    # A Unix socket shows zero as each value, so this reads where they come from.
+    query = "SELECT name, source FROM pg_settings WHERE name LIKE 'tcp\\_%%'"
+    with closing(open_store(postgres_url + options)) as store, store._database.read() as connection:
+        sources = dict(connection.exec_driver_sql(query).all())
+    assert sources.pop("tcp_keepalives_idle") == source
+    assert list(sources.values()) == ["session"] * 3

@@ -1,5 +1,6 @@
 """Uploads and downloads outlast a short outage of the blob store."""
 
+import socket
 import threading
 from datetime import timedelta
 from http.server import BaseHTTPRequestHandler, HTTPServer
@@ -130,3 +131,25 @@ def test_stopping_worker_does_not_wait(store):
     store.fail_for(5)
     with pytest.raises(Unavailable):
         store.retrying.put("k", b"x")
+
+
+def test_s3_connections_give_up_on_unacknowledged_packets(monkeypatch):
+    timeouts = []
+
+    class Bucket(BaseHTTPRequestHandler):
+        def do_HEAD(self):
+            self.send_response(200)
+            self.send_header("Content-Length", "1")
+            self.end_headers()
+
+    def connect(self, address):
+        timeouts.append(self.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT))
+        socket.SocketType.connect(self, address)
+
+    for name, value in CREDENTIALS.items():
+        monkeypatch.setenv(name, value)
+    monkeypatch.setattr(socket.socket, "connect", connect)
+    with HTTPServer(("127.0.0.1", 0), Bucket) as server:
+        threading.Thread(target=server.handle_request, daemon=True).start()
+        assert S3Blobs("bucket", endpoint=f"http://127.0.0.1:{server.server_port}", region="us-east-1").size("a") == 1
+    assert timeouts == [4000]

@@ -79,7 +79,7 @@ spec:
             - {name: POSTGRES_PASSWORD, valueFrom: {secretKeyRef: {name: {{ $name }}-stores, key: password}}}
           {{- else }}
           image: {{ $of.valkeyImage }}
-          args: [valkey-server, --requirepass, $(PASSWORD), --save, ""]
+          args: [valkey-server, --requirepass, $(PASSWORD), --save, "", --tcp-keepalive, "30"]
           env:
             - {name: PASSWORD, valueFrom: {secretKeyRef: {name: {{ $name }}-stores, key: password}}}
           {{- end }}

@@ -30,7 +30,7 @@ from oah.adapters.sql.columns import EARLIEST, LATEST
 from oah.adapters.sql.db.database import MarkedOwners, RunSignal
 from oah.adapters.sql.db.errors import translate_sql_errors
 from oah.adapters.sql.postgres.diagnostics import CONNECTIONS
-from oah.adapters.sql.postgres.options import TIMEOUTS, split_options, timeout_seconds
+from oah.adapters.sql.postgres.options import TIMEOUTS, list_option_names, split_options, timeout_seconds
 from oah.adapters.sql.postgres.pipeline import Pipeline, Query
 from oah.core.parsing.masking import mask_url
 from oah.errors import InvalidRequest, Unavailable
@@ -67,6 +67,13 @@ KEEPALIVE_SETTINGS = {
     "keepalives_count": 3,
     "tcp_user_timeout": 15_000,
 }
+SERVER_KEEPALIVE_SETTINGS = {
+    "tcp_keepalives_idle": "30",
+    "tcp_keepalives_interval": "10",
+    "tcp_keepalives_count": "3",
+    "tcp_user_timeout": "60000",
+}
+"""Make the server drop a vanished client after a minute. Behind a pooler, the server's client is the pooler."""
 
 MARK = """
 WITH l AS MATERIALIZED (SELECT o.session_id FROM unnest(%(sessions)s::text[], %(tokens)s::text[]) AS c(id, token)
@@ -115,8 +122,9 @@ class BoundedConnection(psycopg.Connection[Any]):
         A pooler reveals itself by announcing a process ID that is not the server's.
         """
         self.settings = settings
+        for_session = settings | self.connector.server_keepalives
         is_direct = f" WHERE pg_backend_pid() = {self.info.backend_pid}".encode()
-        self.behind_pooler = not self._query(self._render_settings(settings, local=False) + is_direct)[0]
+        self.behind_pooler = not self._query(self._render_settings(for_session, local=False) + is_direct)[0]
         if self.behind_pooler:
             self.prepare_threshold = None
             self._begin_statements = (*BEGIN, self._render_settings(settings, local=True).decode())
@@ -243,6 +251,8 @@ class Connector:
         options = self._info.get("options")
         self._overrides, self._info["options"] = split_options(str(options or os.environ.get("PGOPTIONS", "")))
         self._environment_search_path = None if options else self._overrides.pop("search_path", None)
+        own = list_option_names(self._info["options"])
+        self.server_keepalives = {name: value for name, value in SERVER_KEEPALIVE_SETTINGS.items() if name not in own}
         hosts = str(self._info.get("host") or "")
         # A single host may be a pooler, which can announce an outdated role. BEGIN checks the role in any case.
         if not hosts or "," in hosts:

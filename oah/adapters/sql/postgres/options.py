@@ -31,6 +31,11 @@ def split_options(options: str) -> tuple[dict[str, str], str]:
     return settings, _OPTION.sub(extract, options).strip()
 
 
+def list_option_names(options: str) -> set[str]:
+    """Return the names of the server settings in an `options` parameter."""
+    return {option[1].lower().replace("-", "_") for option in _OPTION.finditer(options)}
+
+
 def timeout_seconds(name: str, value: str) -> float:
     """Convert a PostgreSQL duration to seconds, or raise `InvalidRequest`."""
     duration = _DURATION.fullmatch(value)
