@@ -146,7 +146,7 @@ class LeaderServices:
             PeriodicTask("clocks", timedelta(0), self.clocks.poll, prerequisite=True),
             PeriodicTask("epoch", timedelta(0), self.keep_epoch, prerequisite=True),
             PeriodicTask("sweep", timedelta(0), lambda: self.sweep(epoch())),
-            PeriodicTask("expire", timedelta(0), lambda: self.expire(epoch())),
+            PeriodicTask("expire", timedelta(0), lambda: self.expire(epoch(), self.should_continue)),
             PeriodicTask("wake", timedelta(0), lambda: self.wake(epoch())),
             PeriodicTask("look_again", rules.recheck_every, lambda: self.reconcile.recheck(epoch())),
             PeriodicTask("audit", rules.audit_every, lambda: self.audit(epoch(), self.should_continue)),

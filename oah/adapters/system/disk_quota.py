@@ -10,8 +10,8 @@ from pathlib import Path
 from oah.core.policy.fleet.container_limits import Limited, Supply
 from oah.ports.clock import Clock
 
-_NODE_THRESHOLD = 0.1
-"""The share of a node's disk that the kubelet keeps free by default."""
+_NODE_THRESHOLD = 0.15
+"""The share of a node's disk that the kubelet keeps free by default, if images and pods share that disk."""
 _MAX_AGE_SECONDS = 10.0
 _MIN_AGE_SECONDS = 0.5
 _MAX_BUSY_SHARE = 0.1

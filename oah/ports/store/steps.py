@@ -6,7 +6,7 @@ the active one.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import Any, Protocol
@@ -144,10 +144,13 @@ class StepStore(Protocol):
 class TimeoutStore(Protocol):
     """Expire queued runs and stop active runs that exceed a time limit."""
 
-    def expire_queued(self, *, limit: int) -> list[ExpiredRun]:
-        """End queued runs past their deadline or first-attempt start timeout, by the database clock."""
+    def expire_queued(self, *, limit: int, should_continue: Callable[[], bool] = ...) -> list[ExpiredRun]:
+        """End queued runs past their deadline or first-attempt start timeout, by the database clock.
+
+        Like `stop_overdue`, this uses short transactions, and calls `should_continue` between them.
+        """
         ...
 
-    def stop_overdue(self, *, limit: int) -> list[OverdueStep]:
+    def stop_overdue(self, *, limit: int, should_continue: Callable[[], bool] = ...) -> list[OverdueStep]:
         """Close steps that are past their deadline, and request that their runs stop."""
         ...

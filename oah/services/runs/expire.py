@@ -6,7 +6,7 @@ catch concurrent submits. Runs with an overdue step are flagged, and their worke
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from oah.core.model.ids import EpochId
@@ -30,14 +30,14 @@ class ExpireRuns:
     decisions: DecisionLog
     limit: int = 500
 
-    def __call__(self, epoch: EpochId) -> int:
+    def __call__(self, epoch: EpochId, should_continue: Callable[[], bool] = lambda: True) -> int:
         """Return the number of runs ended or asked to stop.
 
         Raises `Unavailable` or `EpochMismatch`. Reconciliation then repairs Redis, and workers see the stop with their
         next liveness mark.
         """
-        expired = self.timeout_store.expire_queued(limit=self.limit)
-        overdue = self.timeout_store.stop_overdue(limit=self.limit)
+        expired = self.timeout_store.expire_queued(limit=self.limit, should_continue=should_continue)
+        overdue = self.timeout_store.stop_overdue(limit=self.limit, should_continue=should_continue)
         for each in expired:
             self.telemetry.count("oah_timeouts_total", code=each.reason.value)
             self.decisions.record("limit", each.run.session_id, "timed_out", each.reason.value, run_id=each.run.id)

@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 
 from oah.core.model.ids import WorkerId, worker_name
-from oah.core.model.pods import NewWorkers, StartStage
+from oah.core.model.pods import NewWorkers
 from oah.core.model.scaling import PendingRemoval
 from oah.core.model.worker import WorkerReport
 from oah.core.policy.scaling import pod_start
@@ -163,11 +163,11 @@ class PoolObserver:
         return datetime.fromtimestamp(self._store.now(), UTC)
 
     def _summarize_starts(self, state: TargetState) -> NewWorkers | None:
-        waited = {
-            each.pod: self.track_duration("unscheduled", each.pod, holds=each.stage is StartStage.UNSCHEDULED)
-            for each in state.starts
-        }
-        return pod_start.summarize_starts(state.starts, lambda pod: timedelta(seconds=waited[pod]))
+        # A pod's time starts again in each stage. A StatefulSet also reuses the name of a pod that has started.
+        now, since = self._clock.monotonic(), self._timers.get("starting", {})
+        names = {each.pod: f"{each.pod} {each.stage}" for each in state.starts}
+        since = self._timers["starting"] = {name: since.get(name, now) for name in names.values()}
+        return pod_start.summarize_starts(state.starts, lambda pod: timedelta(seconds=now - since[names[pod]]))
 
     def _block_drained(self, view: PoolView, members: Iterable[Member]) -> PoolView:
         """Treat a worker that stays after an operator's drain like a cordoned one.

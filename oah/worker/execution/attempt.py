@@ -43,7 +43,7 @@ from typing import TypeVar
 
 from oah.core.model.ids import SessionId
 from oah.core.model.run import Outcome, RunStatus
-from oah.core.model.session import HoldReason
+from oah.core.model.session import HoldReason, Session
 from oah.core.model.turn import Continue, Describe, Fix, Prompt, Turn
 from oah.core.policy.runs.attempt import Done, Phase, Plan, Refused, first_step, next_step
 from oah.core.policy.runs.continuation import is_asked_to_continue
@@ -108,6 +108,7 @@ class AttemptServices:
     checkpoint_interval: timedelta
     keeps_warm_agents: bool
     is_draining: Callable[[], bool]
+    is_last_run: Callable[[Session], bool]
     needs_disk_space: Callable[[SessionId], bool]
 
 
@@ -489,6 +490,8 @@ class Attempt:
 
     def _may_stay_warm(self) -> bool:
         if not self._agent.is_warm or self._assignment.is_stopped() or self._services.is_draining():
+            return False
+        if self._services.is_last_run(self._assignment.started.session):
             return False
         if self._files is None:
             return self._services.keeps_warm_agents

@@ -7,6 +7,9 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 from oah.core.model.ids import SessionId
+from oah.core.model.session import Session, SessionState
+from oah.errors import Unavailable
+from oah.ports.store.audit import AuditFilter, AuditStore
 from oah.runtime.exec_records import ExecRecords
 from oah.worker.capacity.container_guard import ContainerGuard
 from oah.worker.capacity.disk_eviction import must_free_directories
@@ -126,6 +129,7 @@ class AttemptExecutor:
             checkpoint_interval=rules.checkpoint,
             keeps_warm_agents=rules.parked > 0,
             is_draining=draining,
+            is_last_run=partial(_was_made_for_one_run, store.audit_log),
             needs_disk_space=partial(must_free_directories, context),
         )
 
@@ -154,3 +158,16 @@ class AttemptExecutor:
             refresh_deadlines=self._refresh_deadlines,
         )
         return Attempt(self._services, control, context.profile(assignment.started.session.lane.profile)).advance()
+
+
+def _was_made_for_one_run(audit: AuditStore, session: Session) -> bool:
+    """Return whether a session was closed as it was created, as by a schedule.
+
+    A user who closes a session leaves a record, and chooses whether its agent stays.
+    """
+    if session.state is not SessionState.CLOSING:
+        return False
+    try:
+        return not audit.list_audit_entries(AuditFilter(subject=session.id, action="session.closed", limit=1)).items
+    except Unavailable:
+        return False

@@ -13,6 +13,7 @@ from oah.core.model.usage import Usage
 from oah.core.policy.runs.continuation import NOTICE_START, TRANSCRIPT_LAG, WAKE_START
 from oah.errors import AgentError, LeaseError, Unavailable
 from tests.support import eventually
+from tests.support.attempts import AGENT
 from tests.support.git_server import BRANCH
 from tests.support.scripted_agent import ASK, CALL, failure, hold, reply
 
@@ -406,3 +407,11 @@ def test_failed_checkpoint_shows_its_age_but_no_secret(site):
     assert "***" in warning["message"]
     Path(turn.spec.home, "sdk").unlink()
     eventually(lambda: age() < 500 and not site.store.activity.count_unsaved_sessions())
+
+
+def test_agent_of_a_scheduled_session_ends_with_its_only_run(site):
+    site.start_worker()
+    site.client.create_schedule("nightly", "0 3 * * *", run={"input": "Work."}, session={"agent": AGENT})
+    run = site.client.trigger_schedule("nightly")["run_id"]
+    site.await_status(run, "completed")
+    assert not site.store.owners.get_owners([site.store.runs.get_run(run, None).session_id])

@@ -99,8 +99,8 @@ def disk(free):
 
 def test_kubelets_share_of_the_node_is_not_free(tmp_path):
     quota = DiskQuota(95 * GIB, [tmp_path], ManualClock())
-    assert not quota.narrow(disk(12 * GIB)).is_short
-    assert quota.narrow(disk(10 * GIB + 100 * MIB)).is_exhausted
+    assert not quota.narrow(disk(17 * GIB)).is_short
+    assert quota.narrow(disk(15 * GIB + 100 * MIB)).is_exhausted
 
 
 def test_pods_limit_counts_only_its_own_files_and_each_once(tmp_path):

@@ -6,7 +6,8 @@ session's lock.
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Callable
+from typing import Any, TypeVar
 
 from sqlalchemy import select, text, update
 
@@ -20,8 +21,11 @@ from oah.core.model.ids import RunId, SessionId
 from oah.core.model.run import Run, RunStatus, StopReason
 from oah.core.model.step import StepKind, StepOutcome
 from oah.core.model.timeout import TimeoutReason
+from oah.errors import Unavailable
 from oah.ports.store.steps import ExpiredRun, OverdueStep
 
+T = TypeVar("T")
+ROWS_PER_TRANSACTION = 25
 TIMEOUT_ACTOR = "time-out"
 """Actor recorded on stop requests caused by a timeout."""
 _REASONS = {StepKind.MODEL.value: StopReason.MODEL_TIMEOUT, StepKind.WAIT.value: StopReason.WAIT_TIMEOUT}
@@ -41,26 +45,40 @@ SELECT s.run_id, s.number, r.session_id FROM (SELECT run_id, number FROM run_ste
 class TimeoutRepository(Repository):
     """Timeout enforcement, called by the leader."""
 
-    def expire_queued(self, *, limit: int) -> list[ExpiredRun]:
+    def expire_queued(self, *, limit: int, should_continue: Callable[[], bool] = lambda: True) -> list[ExpiredRun]:
         """Time out queued runs that are past their start timeout or deadline.
 
         The longest overdue are selected first. The start timeout applies only to the first attempt.
         """
         rows = self._find_due_rows(_EXPIRED, limit)
-        if not rows:
-            return []
-        with self._transaction(SessionId(row.session_id) for row in rows) as transaction:
-            found = [_expire_if_overdue(transaction, RunId(row.id)) for row in rows]
-        return [each for each in found if each is not None]
+        return self._apply(rows, lambda transaction, row: _expire_if_overdue(transaction, row.id), should_continue)
 
-    def stop_overdue(self, *, limit: int) -> list[OverdueStep]:
+    def stop_overdue(self, *, limit: int, should_continue: Callable[[], bool] = lambda: True) -> list[OverdueStep]:
         """Close overdue steps and request one stop per run. A step of an ended attempt is closed without a stop."""
         rows = self._find_due_rows(_OVERDUE, limit)
-        if not rows:
-            return []
-        with self._transaction(SessionId(row.session_id) for row in rows) as transaction:
-            found = [_stop_overdue_step(transaction, RunId(row.run_id), row.number) for row in rows]
-        return [each for each in found if each is not None]
+        return self._apply(
+            rows, lambda transaction, row: _stop_overdue_step(transaction, row.run_id, row.number), should_continue
+        )
+
+    def _apply(
+        self, rows: list[Any], change: Callable[[Transaction, Any], T | None], should_continue: Callable[[], bool]
+    ) -> list[T]:
+        """Change the rows in short transactions, so that no submit waits long for a session's lock."""
+        rows.sort(key=lambda row: row.session_id)
+        done: list[T] = []
+        for start in range(0, len(rows), ROWS_PER_TRANSACTION):
+            if start and not should_continue():
+                break
+            batch = rows[start : start + ROWS_PER_TRANSACTION]
+            try:
+                with self._transaction(SessionId(row.session_id) for row in batch) as transaction:
+                    found = [change(transaction, row) for row in batch]
+            except Unavailable:
+                if not done:
+                    raise
+                break  # The caller must still announce the committed changes. Its next call meets the error again.
+            done += [each for each in found if each is not None]
+        return done
 
     def _find_due_rows(self, statement: str, limit: int) -> list[Any]:
         # A subquery is evaluated once and can bound an index scan. A bare volatile function is evaluated per row.

@@ -10,24 +10,27 @@ from oah.core.model.pods import NewWorkers, PodStart, StartStage
 
 NODE_PATIENCE = timedelta(minutes=5)
 """How long a pod may wait for a node before it counts as unable to start. Adding a node takes a few minutes."""
+START_PATIENCE = timedelta(minutes=15)
+"""How long a pod on a node may take to start, which includes pulling its images."""
+_PATIENCE = {
+    StartStage.STARTING: START_PATIENCE,
+    StartStage.UNSCHEDULED: NODE_PATIENCE,
+    StartStage.FAILING: timedelta(0),
+}
 CANNOT_START = "pods_cannot_start"
 _WORKLOAD_ABSENT = "workload_absent"
 _STARTING = "starting"
 
 
-def summarize_starts(starts: Iterable[PodStart], unscheduled_for: Callable[[str], timedelta]) -> NewWorkers | None:
+def summarize_starts(starts: Iterable[PodStart], in_stage_for: Callable[[str], timedelta]) -> NewWorkers | None:
     """Describe a pool by its worst pod, or return None if all of its workers have started."""
-    verdicts = [(_is_stuck(each, unscheduled_for), each.stage, each.reason) for each in starts]
+    verdicts = [(in_stage_for(each.pod) >= _PATIENCE[each.stage], each.stage, each.reason, each.pod) for each in starts]
     if not verdicts:
         return None
-    is_stuck, _, reason = max(verdicts)
+    is_stuck, stage, reason, pod = max(verdicts)
+    if is_stuck and stage is StartStage.STARTING:  # Its status has no cause, such as a missing volume.
+        reason = f"{reason} for over {START_PATIENCE // timedelta(minutes=1)} minutes; see `kubectl describe pod {pod}`"
     return NewWorkers(can_start=not is_stuck, reason=reason)
-
-
-def _is_stuck(start: PodStart, unscheduled_for: Callable[[str], timedelta]) -> bool:
-    if start.stage is StartStage.UNSCHEDULED:
-        return unscheduled_for(start.pod) >= NODE_PATIENCE
-    return start.stage is StartStage.FAILING
 
 
 def write_detail(detail: Mapping[str, Any], workers: NewWorkers | None) -> dict[str, Any]:

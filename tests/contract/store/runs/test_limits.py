@@ -55,6 +55,18 @@ def test_queued_runs_expire_by_start_timeout_or_deadline(store_driver: StoreDriv
     store_driver.audit()
 
 
+def test_many_expired_runs_are_committed_in_short_transactions(store_driver: StoreDriver) -> None:
+    store_driver.send(*(store_driver.new(deadline_at=past()) for _ in range(60)))
+    committed = []
+
+    def count_committed() -> bool:
+        committed.append(sum(event == "run.timed_out" for event in store_driver.events()))
+        return True
+
+    assert len(store_driver.store.timeouts.expire_queued(limit=500, should_continue=count_committed)) == 60
+    assert committed == [25, 50]
+
+
 def test_expiry_batch_is_bounded_and_reports_session_state(store_driver: StoreDriver) -> None:
     for number in range(5):
         store_driver.submit(run_id=f"r{number}", deadline_at=past())

@@ -10,13 +10,15 @@ from oah.core.policy.scaling.pod_start import read_detail, summarize_starts, wri
 CREATING = PodStart("a", StartStage.STARTING, "ContainerCreating")
 NO_NODE = PodStart("b", StartStage.UNSCHEDULED, "Insufficient cpu")
 NO_IMAGE = PodStart("c", StartStage.FAILING, "ErrImagePull")
+STUCK = "ContainerCreating for over 15 minutes; see `kubectl describe pod a`"
 
 
 @pytest.mark.parametrize(
     ("starts", "seconds", "expected"),
     [
         ([], 0, None),
-        ([CREATING], 3600, NewWorkers(can_start=True, reason=CREATING.reason)),
+        ([CREATING], 899, NewWorkers(can_start=True, reason=CREATING.reason)),
+        ([CREATING], 900, NewWorkers(can_start=False, reason=STUCK)),
         ([CREATING, NO_NODE], 299, NewWorkers(can_start=True, reason=NO_NODE.reason)),
         ([CREATING, NO_NODE], 300, NewWorkers(can_start=False, reason=NO_NODE.reason)),
         ([NO_IMAGE, NO_NODE, CREATING], 0, NewWorkers(can_start=False, reason=NO_IMAGE.reason)),
