@@ -8,11 +8,14 @@ import os
 import subprocess
 import sys
 import uuid
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 OPTIONS = [{"optionId": kind, "name": kind, "kind": kind} for kind in ("allow_always", "reject_once", "allow_once")]
 MODES = ["initial"]
+LATER = []
+"""Functions to call once the current request has its response."""
 
 
 def send(**message: Any) -> None:
@@ -108,6 +111,10 @@ class Session:
     def shell(self, command: str) -> None:
         subprocess.run(["sh", "-c", command], check=False)
 
+    def afterwards(self, *script: list[Any]) -> None:
+        """Perform these actions after the prompt's response."""
+        LATER.extend(partial(getattr(self, action), *arguments) for action, *arguments in script)
+
     def respond(self, response: dict[str, Any]) -> dict[str, Any]:
         return response
 
@@ -137,3 +144,5 @@ if __name__ == "__main__":
         request = receive()
         if "id" in request and "method" in request:
             send(id=request["id"], **handle(request["method"], request["params"]))
+        while LATER:
+            LATER.pop(0)()

@@ -382,9 +382,10 @@ _WORKERS = (
     ),
     counter(
         "oah_agent_protocol_warnings_total",
-        "Requests of an agent program that OAH refused as unknown, and answers or modes that were lost",
+        "Warnings of an agent program, its requests that OAH refused as unknown, and reports or answers that were lost",
         profile=None,
     ),
+    counter("oah_agent_stray_turns_total", "Turns that an agent began between runs and OAH interrupted", profile=None),
     counter(
         "oah_agents_killed_total",
         "Agent process trees killed, by reason",

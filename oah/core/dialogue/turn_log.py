@@ -17,6 +17,11 @@ _MAX_WARNINGS = 10
 _MAX_MODEL_LENGTH = 300
 
 
+def describe_fallback(model: str) -> str:
+    """Return the warning for a turn in which the program has replaced the chosen model."""
+    return f"the program switched to the fallback model {model[:_MAX_MODEL_LENGTH]}"
+
+
 def find_provider_error(output: str) -> tuple[str, str] | None:
     """Return the code and message if the last lines of a failed program's output name a provider error."""
     for line in reversed([line.strip() for line in output.splitlines() if line.strip()][-_ERROR_LINES:]):
@@ -37,6 +42,8 @@ class TurnLog:
         prompt: The first prompt, as the program logged it.
         last_message: The model's last message, joined with those that it continues.
         warnings: Problems that the program logged and went on with.
+        begins: How often the program has started to work.
+        fallback_model: The model that has replaced the chosen one.
     """
 
     def __init__(self) -> None:
@@ -44,6 +51,8 @@ class TurnLog:
         self.error: tuple[str, str] | None = None
         self.prompt = self.last_message = ""
         self.prompt_count = 0
+        self.begins = 0
+        self.fallback_model = ""
         self.exits_with_turn = False
         self.tools = ToolCalls()
         self.warnings: list[str] = []
@@ -168,6 +177,7 @@ class TurnLog:
         self.ended = self._cut = self._provisional = self._woken = False
 
     def _on_begin(self, _: Signal) -> None:
+        self.begins += 1
         self._woken = self.ended
         self.ended = False
 
@@ -206,7 +216,15 @@ class TurnLog:
         self._unread_text.append(signal.text())
 
     def _on_warning(self, signal: Signal) -> None:
-        if (text := signal.text()[:MAX_ERROR_CHARACTERS]) and text not in self.warnings:
+        self._warn(signal.text()[:MAX_ERROR_CHARACTERS])
+
+    def _on_fallback(self, signal: Signal) -> None:
+        if model := signal.text("model"):
+            self.fallback_model = model
+            self._warn(describe_fallback(model))
+
+    def _warn(self, text: str) -> None:
+        if text and text not in self.warnings:
             self.warnings = [*self.warnings, text][:_MAX_WARNINGS]
 
     def _on_result(self, signal: Signal) -> None:
@@ -281,6 +299,7 @@ _HANDLERS: Mapping[str, Callable[[TurnLog, Signal], None]] = {
     "blocked": TurnLog._on_blocked,
     "note": TurnLog._on_note,
     "warning": TurnLog._on_warning,
+    "fallback": TurnLog._on_fallback,
     "request": lambda log, signal: log.tools.add_request(signal),
     "result": TurnLog._on_result,
     "task_start": TurnLog._on_task_start,

@@ -1,6 +1,6 @@
 """Synchronous ACP client on the `agent-client-protocol` package.
 
-Each client has a private event loop that runs only inside `poll`, in the calling thread. An idle or waiting agent
+Each client has a private event loop that runs only inside `poll`, in the calling thread. A waiting agent
 therefore needs no thread, and a program that writes faster than the worker reads is blocked by its pipe.
 """
 
@@ -10,6 +10,7 @@ import asyncio
 import threading
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import ExitStack, suppress
+from io import FileIO
 from pathlib import Path
 from typing import Any
 
@@ -24,7 +25,7 @@ from oah.adapters.agents.protocol.interface import (
     UserRequest,
     mentions_other_calls,
 )
-from oah.adapters.agents.protocol.pipes import MAX_MESSAGE_BYTES, open_pipes
+from oah.adapters.agents.protocol.pipes import MAX_MESSAGE_BYTES, create_pipes, open_streams
 from oah.core.dialogue.protocol.fields import Json, get_object, get_text
 from oah.core.dialogue.protocol.permissions import PermissionOption
 from oah.core.dialogue.protocol.turn import RpcError
@@ -45,14 +46,15 @@ class AcpClient:
         self._tasks: set[asyncio.Task[None]] = set()
         self._disconnected = False
         try:
-            self._connection = self._loop.run_until_complete(self._connect(directory, uid))
+            self._incoming, outgoing = create_pipes(directory, self._cleanup, uid=uid)
+            self._connection = self._loop.run_until_complete(self._connect(outgoing))
         except BaseException:
             self._cleanup.close()
             self._loop.close()
             raise
 
-    async def _connect(self, directory: Path, uid: int | None) -> Connection:
-        reader, writer = await open_pipes(directory, self._cleanup, uid=uid)
+    async def _connect(self, outgoing: FileIO) -> Connection:
+        reader, writer = await open_streams(self._incoming, outgoing, self._cleanup)
         return Connection(self._handle, writer, reader)
 
     # Messages to the program, which are sent by the next `poll`
@@ -165,6 +167,10 @@ class AcpClient:
             self._loop.run_until_complete(asyncio.sleep(PEEK_SECONDS))
             return mentions_other_calls(self._received, call_id)
 
+    def fileno(self) -> int:
+        """Return the descriptor that becomes readable when the program has written."""
+        return self._incoming.fileno()
+
     async def _wait(self, seconds: float) -> None:
         with suppress(TimeoutError):
             await asyncio.wait_for(self._arrived.wait(), seconds)
@@ -183,6 +189,9 @@ class AcpClient:
         is_own = self.session_id in ("", get_text(params, "sessionId"))
         if method == "session/update" and (is_own or get_text(params, "update", "toolCallId")):
             self._received.append(get_object(params, "update"))
+            self._arrived.set()
+        elif method.startswith("_") and is_own:  # An extension, which may carry the program's state.
+            self._received.append({**get_object(params), "sessionUpdate": method})
             self._arrived.set()
         return None
 

@@ -8,7 +8,8 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable
 from concurrent.futures import Future
 
-from oah.adapters.agents.direct.connection import LineConnection
+from oah.adapters.agents.direct.connection import TRUNCATED, LineConnection
+from oah.adapters.agents.protocol import pipes
 from oah.adapters.agents.protocol.interface import (
     PEEK_SECONDS,
     PROTOCOL_VERSION,
@@ -16,6 +17,7 @@ from oah.adapters.agents.protocol.interface import (
     UserRequest,
     mentions_other_calls,
 )
+from oah.core.dialogue.protocol.activity import ACTIVITY_UPDATE
 from oah.core.dialogue.protocol.fields import Json
 from oah.core.dialogue.protocol.permissions import PermissionOption
 from oah.core.dialogue.protocol.program_info import PROGRAM_UPDATE
@@ -51,6 +53,10 @@ class DirectClient(ABC):
     def _handle(self, message: Json) -> None:
         """Process a message from the program. An unknown notification is ignored."""
 
+    @abstractmethod
+    def _is_report(self, message: Json) -> bool:
+        """Return whether a message only reports work that is done, so that no decision depends on its content."""
+
     def authenticate(self, method: str) -> Call:
         """Refuse, because the programs read their credentials from variables and files."""
         return Call(RpcError(METHOD_NOT_FOUND, f"the protocol has no authentication method {method!r}"))
@@ -83,13 +89,27 @@ class DirectClient(ABC):
                 respond(response or {})
                 return
 
+    def fileno(self) -> int:
+        """See `Client`."""
+        return self._connection.fileno()
+
     def close(self) -> None:
         """See `Client`."""
         self._connection.close()
 
     def _exchange(self, seconds: float) -> None:
         for message in self._connection.exchange(seconds):
+            if TRUNCATED in message:
+                self._accept_truncated(message)
             self._handle(message)
+
+    def _accept_truncated(self, message: Json) -> None:
+        """Warn of a truncated report. Any other message ends the connection: nobody may approve half a request."""
+        limit = pipes.MAX_MESSAGE_BYTES
+        if not self._is_report(message):
+            self.close()
+            raise AgentError(f"a message of the program exceeded {limit} bytes", code="agent_protocol_error")
+        self._warn(f"the program's report of a tool call exceeded {limit} bytes, so its step may lack details")
 
     def _expect(self, on_response: OnResponse) -> str:
         """Return the ID for a request to the program."""
@@ -119,8 +139,11 @@ class DirectClient(ABC):
     def _update(self, kind: str, fields: Json) -> None:
         self._received.append({"sessionUpdate": kind, **fields})
 
-    def _introduce(self, *, model: str = "", version: str = "") -> None:
-        self._update(PROGRAM_UPDATE, {"model": model, "version": version})
+    def _introduce(self, *, model: str = "", version: str = "", fallback: str = "") -> None:
+        self._update(PROGRAM_UPDATE, {"model": model, "version": version, "fallback": fallback})
+
+    def _report_activity(self, *, is_working: bool) -> None:
+        self._update(ACTIVITY_UPDATE, {"is_working": is_working})
 
     def _say(self, text: str, message_id: str) -> None:
         self._update("agent_message_chunk", {"content": {"text": text}, "messageId": message_id})

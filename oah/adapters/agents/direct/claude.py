@@ -15,14 +15,16 @@ from oah.core.dialogue.protocol.fields import Json, get_list, get_object, get_te
 from oah.core.dialogue.protocol.turn import RpcError
 from oah.core.dialogue.user_configuration import OWN_MODE
 
+STATE_EVENTS_ENV = {"CLAUDE_CODE_EMIT_SESSION_STATE_EVENTS": "1"}
+_NO_STATE_WARNING = "the program does not report when it is idle, so the run may have ended before its subagents"
 _NO_CONVERSATION = "No conversation found"
 
 
 class ClaudeClient(DirectClient):
     """Implements `Client`. The command line names the conversation, so the program must get `arguments`.
 
-    One prompt can produce several `result` messages. Its turn ends at the first one after which the program has no
-    queued input and no running subagent.
+    One prompt can produce several `result` messages, because each subagent's report wakes the model. The response is
+    the last result before the program says that it is idle. It says so only with `STATE_EVENTS_ENV`.
     """
 
     def __init__(
@@ -38,8 +40,9 @@ class ClaudeClient(DirectClient):
         self._resume_error: RpcError | None = None
         self._streamed_message = ""
         self._queued_inputs: set[str] = set()
-        self._subagents: set[str] = set()
-        self._is_idle = False
+        self._state = ""
+        """The program's latest state, or empty if it has reported none."""
+        self._result: Json | RpcError | None = None
         self._has_compacted = False
 
     # Messages to the program
@@ -74,7 +77,7 @@ class ClaudeClient(DirectClient):
     def prompt(self, text: str, files: Sequence[Json] = ()) -> Call:
         """See `Client`."""
         self._turn = Call()
-        self._is_idle = False
+        self._result = None
         self._queued_inputs.clear()
         self._send_input([{"type": "text", "text": text}, *map(claude.convert_file, files)])
         return self._turn
@@ -90,13 +93,13 @@ class ClaudeClient(DirectClient):
         """See `Client`."""
         turn = self._turn
 
-        def end_idle_turn(_: object) -> None:
-            if self._is_idle and turn.response is None:  # It only waited for subagents, so no `result` follows.
-                turn.response = {"stopReason": "cancelled"}
+        def end_turn(_: object) -> None:
+            if turn is self._turn and self._state:  # No `result` follows if the model only waited for subagents.
+                self._result = {"stopReason": "cancelled"}
+                self._respond_if_idle()
 
         self._queued_inputs.clear()
-        self._subagents.clear()
-        self._control("interrupt", {"cancel_queued": True}, end_idle_turn)
+        self._control("interrupt", {"cancel_queued": True}, end_turn)
 
     def _send_input(self, content: list[Json]) -> str:
         key = str(uuid.uuid4())
@@ -126,6 +129,9 @@ class ClaudeClient(DirectClient):
                 self._handle_result(message)
             case _:
                 pass
+
+    def _is_report(self, message: Json) -> bool:
+        return message.get("type") == "user"
 
     def _handle_control(self, message: Json) -> None:
         key = get_text(message, "request_id")
@@ -162,7 +168,6 @@ class ClaudeClient(DirectClient):
 
     def _handle_event(self, event: Json, *, is_own: bool) -> None:
         if is_own and event.get("type") == "message_start":
-            self._is_idle = False
             self._streamed_message = get_text(event, "message", "id")
         elif is_own and (text := get_text(event, "delta", "text")):
             self._say(text, self._streamed_message)
@@ -192,15 +197,16 @@ class ClaudeClient(DirectClient):
             case {"subtype": "init", "session_id": str(session_id)}:  # `/clear` starts another conversation.
                 self.session_id = session_id
                 self._introduce(model=get_text(message, "model"), version=get_text(message, "claude_code_version"))
-                self._is_idle = False
             case {"subtype": "compact_boundary"}:
                 self._has_compacted = True
             case {"subtype": "informational", "content": str(text)}:
                 self._update("notice", {"title": text})
-            case {"subtype": "task_started", "task_type": "local_agent" | "local_workflow", "task_id": str(task)}:
-                self._subagents.add(task)
-            case {"subtype": "task_notification", "task_id": str(task)}:
-                self._subagents.discard(task)
+            case {"subtype": "session_state_changed", "state": str(state)}:
+                self._state = state
+                self._report_activity(is_working=state != "idle")
+                self._respond_if_idle()
+            case {"subtype": "task_started"} if not self._state:
+                self._warn(_NO_STATE_WARNING)
             case _:
                 pass
 
@@ -212,11 +218,14 @@ class ClaudeClient(DirectClient):
         cost = {"amount": result.get("total_cost_usd"), "currency": "USD"}
         self._update("usage_update", {"cost": cost, "_meta": {"usage": tokens}})
         self._has_compacted = False
-        self._is_idle = True
-        response = claude.convert_result(result)
-        is_finished = not self._subagents or response != {"stopReason": "end_turn"}
-        if self._turn.response is None and is_finished and not self._queued_inputs:
-            self._turn.response = response
+        if not self._queued_inputs:
+            self._result = claude.convert_result(result)
+            self._respond_if_idle()
+
+    def _respond_if_idle(self) -> None:
+        """Respond with the latest result. That of a turn which a background command starts replaces the earlier one."""
+        if self._state in ("idle", "") and self._result is not None and not self._queued_inputs:
+            self._turn.response = self._result
 
     def _fail_startup(self, reason: str) -> None:
         """Report a missing conversation as the failure of `load_session`, after which the worker starts a new one."""

@@ -15,24 +15,35 @@ from oah.core.dialogue.direct.decisions import ToolRequest
 from oah.core.dialogue.launch import merge_config
 from oah.core.dialogue.protocol.fields import Json, get_list, get_object, get_text
 from oah.core.dialogue.protocol.turn import METHOD_NOT_FOUND, RpcError
+from oah.core.dialogue.turn_log import describe_fallback
 
 _PROGRESS = ("item/reasoning/summaryTextDelta", "item/reasoning/textDelta", "item/commandExecution/outputDelta")
+_REPORTS = ("item/completed", "turn/diff/updated", *_PROGRESS)
+_THREAD_EVENTS = ("turn/started", "turn/completed", "thread/closed")
 
 
 class CodexClient(DirectClient):
-    """Implements `Client`. The session is one thread. Of a subagent's thread, only tool calls and requests count."""
+    """Implements `Client`. The session is one thread. Of a subagent's thread, only tool calls and requests count.
+
+    The program is working while any thread has a turn.
+    """
 
     def __init__(self, connection: LineConnection, warn: Callable[[str], None], *, config: Json, mode: str) -> None:
         """Prepare a thread. `config` overrides the program's `config.toml`."""
         super().__init__(connection, warn)
         self._config = config
         self._mode = codex.find_mode(mode) or codex.MODES["read-only"]
-        self._turn_id = ""
+        self._active_turns: dict[str, str] = {}
+        """The ID of each thread's running turn."""
         self._is_prompt_accepted = False
         self._once_started: list[Callable[[], None]] = []
         """Actions that need the ID of a turn that has not started yet."""
         self._streamed_messages: set[str] = set()
         self._open_calls: dict[str, Json] = {}
+
+    @property
+    def _turn_id(self) -> str:
+        return self._active_turns.get(self.session_id, "")
 
     # Messages to the program
 
@@ -131,9 +142,13 @@ class CodexClient(DirectClient):
         """See `Client`."""
 
         def send() -> None:
-            self._call("turn/interrupt", {"threadId": self.session_id, "turnId": self._turn_id})
+            for thread, turn in self._active_turns.items():
+                self._call("turn/interrupt", {"threadId": thread, "turnId": turn})
 
-        self._when_started(send)
+        if self._turn.response is None:
+            self._when_started(send)
+        else:
+            send()
 
     def _when_started(self, action: Callable[[], None]) -> None:
         if self._turn_id:
@@ -190,8 +205,13 @@ class CodexClient(DirectClient):
             case _:
                 pass
 
+    def _is_report(self, message: Json) -> bool:
+        return message.get("method") in _REPORTS
+
     def _handle_notification(self, method: str, params: Json) -> None:
         is_own = params.get("threadId") == self.session_id
+        if method in _THREAD_EVENTS:
+            self._follow_thread(get_text(params, "threadId"), params, has_started=method == "turn/started")
         if method in ("item/started", "item/completed"):
             self._handle_item(get_object(params, "item"), ended=method == "item/completed", is_own=is_own)
         elif method == "serverRequest/resolved":
@@ -201,23 +221,32 @@ class CodexClient(DirectClient):
         elif method == "hook/completed" and get_text(params, "run", "status") == "blocked":
             reasons = (get_text(each, "text") for each in get_list(params, "run", "entries"))
             self._update("notice", {"title": " ".join(reasons)})
+        elif warning := codex.describe_warning(method, params):
+            self._warn(warning)
         elif is_own:
             self._handle_own_turn(method, params)
+
+    def _follow_thread(self, thread: str, params: Json, *, has_started: bool) -> None:
+        if has_started:
+            self._active_turns[thread] = get_text(params, "turn", "id")
+        else:
+            self._active_turns.pop(thread, None)
+        self._report_activity(is_working=bool(self._active_turns))
 
     def _handle_own_turn(self, method: str, params: Json) -> None:
         if method == "item/agentMessage/delta":
             self._streamed_messages.add(get_text(params, "itemId"))
             self._say(get_text(params, "delta"), get_text(params, "itemId"))
         elif method == "turn/started":
-            self._turn_id = get_text(params, "turn", "id")
             self._is_prompt_accepted = True
             actions, self._once_started = self._once_started, []
             for action in actions:
                 action()
-        elif method == "turn/completed":
-            self._turn_id = ""
-            if self._turn.response is None and self._is_prompt_accepted:
-                self._turn.response = codex.convert_turn(get_object(params, "turn"))
+        elif method == "turn/completed" and self._turn.response is None and self._is_prompt_accepted:
+            self._turn.response = codex.convert_turn(get_object(params, "turn"))
+        elif method == "model/rerouted":
+            self._introduce(fallback=get_text(params, "toModel"))
+            self._warn(describe_fallback(get_text(params, "toModel")))
 
     def _handle_item(self, item: Json, *, ended: bool, is_own: bool) -> None:
         item_id = get_text(item, "id")

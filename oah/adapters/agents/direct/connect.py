@@ -8,7 +8,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import assert_never
 
-from oah.adapters.agents.direct.claude import ClaudeClient
+from oah.adapters.agents.direct.claude import STATE_EVENTS_ENV, ClaudeClient
 from oah.adapters.agents.direct.codex import CodexClient
 from oah.adapters.agents.direct.connection import LineConnection
 from oah.adapters.agents.drivers.agent_files import write_private_file
@@ -42,7 +42,7 @@ def connect(
                 site=_describe_site(spec),
             )
             omitted = ("--permission-mode=",) if spec.own_permissions else ()
-            return Connected(client, (f"--settings={settings}", *client.arguments), omitted)
+            return Connected(client, (f"--settings={settings}", *client.arguments), omitted, STATE_EVENTS_ENV)
         case "app-server":
             return Connected(CodexClient(LineConnection(scratch, uid=spec.uid), warn, config=config, mode=mode))
         case _:

@@ -8,11 +8,16 @@ import threading
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
+import pydantic_core
+
 from oah.adapters.agents.protocol import pipes
 from oah.core.dialogue.protocol.fields import Json, get_object
 from oah.errors import AgentError
 
+TRUNCATED = "oah_truncated"
+"""The key that marks a message of which only the start was read."""
 _READ_BYTES = 1024 * 1024
+_KEPT_BYTES = 64 * 1024
 
 
 class LineConnection:
@@ -27,6 +32,7 @@ class LineConnection:
         self._unread = bytearray()
         self._unsent = bytearray()
         self._is_closed = False
+        self._skips_line = False
 
     def send(self, message: Json) -> None:
         """Queue a message for the next `exchange`."""
@@ -35,12 +41,12 @@ class LineConnection:
     def exchange(self, seconds: float) -> list[Json]:
         """Write queued messages, and wait up to `seconds` for new ones. A line that is not JSON is skipped.
 
-        Raises AgentError `agent_protocol_error` after `close` or an oversized line.
+        Of an oversized line, the first fields are returned with the key `TRUNCATED`. Raises AgentError
+        `agent_protocol_error` after `close`.
         """
         with self._lock:
-            if self._is_closed or len(self._unread) > pipes.MAX_MESSAGE_BYTES:
-                reason = f"the connection was closed, or a message exceeded {pipes.MAX_MESSAGE_BYTES} bytes"
-                raise AgentError(reason, code="agent_protocol_error")
+            if self._is_closed:
+                raise AgentError("the connection was closed", code="agent_protocol_error")
             if self._unsent:
                 del self._unsent[: self._outgoing.write(self._unsent) or 0]
             poller = select.poll()
@@ -48,18 +54,38 @@ class LineConnection:
             poller.register(self._outgoing, select.POLLOUT if self._unsent else 0)
             poller.poll(seconds * 1000)
             data = self._incoming.read(_READ_BYTES) or b""
+        return self._parse(data)
+
+    def _parse(self, data: bytes) -> list[Json]:
+        if self._skips_line:
+            _, newline, data = data.partition(b"\n")
+            self._skips_line = not newline
         self._unread += data
-        if b"\n" not in data:
-            return []
-        *lines, self._unread = self._unread.split(b"\n")
         messages = []
-        for line in lines:
-            with suppress(ValueError, RecursionError):
-                messages.append(get_object(json.loads(line)))
+        if b"\n" in data:
+            *lines, self._unread = self._unread.split(b"\n")
+            for line in lines:
+                with suppress(ValueError, RecursionError):
+                    messages.append(get_object(json.loads(line)))
+        if len(self._unread) > pipes.MAX_MESSAGE_BYTES:
+            messages.append({**_parse_start(self._unread), TRUNCATED: True})
+            self._unread.clear()
+            self._skips_line = True
         return messages
+
+    def fileno(self) -> int:
+        """Return the descriptor that becomes readable when the program has written."""
+        return self._incoming.fileno()
 
     def close(self) -> None:
         """Close the pipes. Idempotent, and safe in any thread."""
         self._is_closed = True
         with self._lock:
             self._cleanup.close()
+
+
+def _parse_start(line: bytearray) -> Json:
+    try:
+        return get_object(pydantic_core.from_json(line[:_KEPT_BYTES].decode(errors="ignore"), allow_partial=True))
+    except ValueError:
+        return {}

@@ -14,6 +14,7 @@ from oah.adapters.agents.drivers.attachments import AttachedFile
 from oah.adapters.agents.drivers.base import DriverContext, PtyAgent
 from oah.adapters.agents.drivers.provider_launch import add_provider
 from oah.adapters.agents.drivers.settings_keys import isolate_from_settings
+from oah.adapters.agents.drivers.stray_turns import StrayTurns
 from oah.adapters.agents.logs.reader import SignalReader, parse_background_wait
 from oah.adapters.agents.logs.tool_hook import TOOL_LOG, UNENFORCED_WARNING, ToolHook
 from oah.core.dialogue.config.profile import Profile
@@ -50,6 +51,7 @@ class CodingAgent(PtyAgent):
         )
         self.launch.add(profile.options.title, spec.conversation_title)
         self._mount_points: list[Path] = []
+        self.stray_turns = StrayTurns(spec, context.telemetry, self.measure_usage)
         self.tool_hook = ToolHook(spec, self.scratch)
         if spec.deny_patterns or (self.signal_rules and f"{{scratch}}/{TOOL_LOG}" in self.signal_rules.extra_files):
             self.launch.add(profile.options.tool_hook)
@@ -105,7 +107,17 @@ class CodingAgent(PtyAgent):
         pricer = self.context.pricer
         return reported if pricer is None or log is None else pricer.complete(reported, log.calls)
 
-    def stop_leftovers(self, result: TurnResult, signals: SignalReader | None) -> TurnResult:
+    def measure_usage(self, log: TurnLog) -> Usage:
+        """Return the priced usage of the model calls in a log."""
+        return self.price_usage(log.usage, log)
+
+    def conclude_turn(self, result: TurnResult, signals: SignalReader | None) -> TurnResult:
+        """Complete a turn's result, after which `signals` no longer describes that turn."""
+        result = self.stray_turns.report(self._stop_leftovers(result, signals))
+        self.stray_turns.follow(signals)
+        return result
+
+    def _stop_leftovers(self, result: TurnResult, signals: SignalReader | None) -> TurnResult:
         """Give up the process if the turn's commands or subagents may still be running. Closing it stops them."""
         if signals is None:
             return result
@@ -124,6 +136,7 @@ class CodingAgent(PtyAgent):
 
     def release_resources(self) -> None:
         """Also remove the empty directories that the sandbox of a killed command has left."""
+        self.stray_turns.settle()
         for path in self._mount_points:
             with suppress(OSError):
                 path.rmdir()

@@ -165,7 +165,7 @@ class HeadlessAgent(CodingAgent):
             log.error = "prompt_blocked", "the program refused the prompt, as it does for a UserPromptSubmit hook"
         warnings = self.collect_warnings(signals, used_tools=log.used_tools or not log.started)
         result = self._build_result(monitor, collector, facts, log, (stdout, stderr.text()), command=request.command)
-        return self.stop_leftovers(replace(result, warnings=warnings), signals)
+        return self.conclude_turn(replace(result, warnings=warnings), signals)
 
     def _build_argv(self, text: str, answer: Path) -> tuple[str, ...]:
         rules = self._headless
@@ -210,7 +210,7 @@ class HeadlessAgent(CodingAgent):
             collector.write(reply)
         self._ref = self._extract_reference(parsed, succeeded=fault is None and facts.exit_code == 0)
         result = self.finish_turn(monitor, collector, facts if fault is None else replace(facts, fault=fault))
-        usage = self.price_usage(log.usage, log)
+        usage = self.measure_usage(log)
         result = replace(result, usage=usage, source=ResultSource.TRANSCRIPT if logged else ResultSource.STDOUT)
         return replace(result, session_ref=self.conversation.update_ref(reported=self._ref), exit_code=facts.exit_code)
 

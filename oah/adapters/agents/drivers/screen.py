@@ -48,6 +48,7 @@ class ScreenAgent(CodingAgent):
     """Agent for profiles of kind `screen`."""
 
     _idle = False
+    _idle_since = 0.0
     _screen: ScreenTerminal | None = None
     _current_turn: ScreenTurn | None = None
 
@@ -186,6 +187,9 @@ class ScreenAgent(CodingAgent):
             return self._reject_turn(code, reason)
         if control.cancel_requested():
             return TurnResult(status=TurnStatus.CANCELLED, keep_warm=self.warm, recording=self.finish_recording())
+        self.context.idle_pump.unregister(self)
+        self._stop_stray_turn(force=True)
+        self.stray_turns.settle()
         self._idle = False
         try:
             self.write_run_env(request.env)
@@ -288,13 +292,13 @@ class ScreenAgent(CodingAgent):
         result = self.finish_turn(screen_turn.monitor, screen_turn.collector, facts)
         if result.status is TurnStatus.COMPLETED and signals and signals.log.stopped_at_refusal:
             warnings += (REFUSAL_WARNING,)
-        result = self.stop_leftovers(replace(result, warnings=warnings), signals)
-        usage = self.price_usage(signals.log.usage, signals.log) if signals else result.usage
-        result = replace(result, source=screen_turn.source, usage=usage)
+        usage = self.measure_usage(signals.log) if signals else result.usage
+        result = self.conclude_turn(replace(result, warnings=warnings, source=screen_turn.source, usage=usage), signals)
         result = replace(result, delivery=screen_turn.delivery, output_cut=screen_turn.truncated)
         if self.steering.may_have_unread_input:  # unread steering text would leak into the next run
             result = replace(result, keep_warm=False)
         self._idle = result.keep_warm
+        self._idle_since = time.monotonic()
         if self._idle:
             self.context.idle_pump.register(self)
         return result
@@ -324,6 +328,18 @@ class ScreenAgent(CodingAgent):
         if self._screen is not None:
             with suppress(AgentError):
                 self._screen.catch_up()
+            self._stop_stray_turn(force=False)
+
+    def _stop_stray_turn(self, *, force: bool) -> None:
+        """Interrupt a turn that the program has started by itself. A user at the terminal may start turns."""
+        if not self._idle or self.screen.terminal.pressed_at >= self._idle_since:
+            return
+        is_working = self.screen.classify().condition is not ScreenState.READY
+        if (is_working or force) and self.stray_turns.poll_log(force=force):
+            self.stray_turns.record()
+            if is_working:
+                with suppress(AgentError):
+                    self.screen.press(self.profile.interrupt_key.encode())
 
     def close(self, grace: timedelta) -> bool:
         """See ports.agent.Agent."""

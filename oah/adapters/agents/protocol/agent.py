@@ -18,6 +18,7 @@ from oah.adapters.agents.drivers.user_home import lend_own_settings, remove_own_
 from oah.adapters.agents.logs.checkpoint import Checkpoint, Rewind
 from oah.adapters.agents.protocol.calls import CallDigests
 from oah.adapters.agents.protocol.handshake import Handshake
+from oah.adapters.agents.protocol.idle_listener import IdleListener
 from oah.adapters.agents.protocol.interface import Call, Client, Connect, UserRequest
 from oah.adapters.agents.protocol.modes import SessionMode
 from oah.adapters.agents.protocol.pipes import redirect_command
@@ -29,6 +30,7 @@ from oah.core.dialogue.config.program import parse_start_files
 from oah.core.dialogue.launch import merge_config
 from oah.core.dialogue.marker import find_input_error
 from oah.core.dialogue.outcome import TurnFacts
+from oah.core.dialogue.protocol.activity import ProgramActivity
 from oah.core.dialogue.protocol.content import build_file_block
 from oah.core.dialogue.protocol.fields import Json, get_object
 from oah.core.dialogue.protocol.program_info import ProgramIdentity
@@ -36,13 +38,13 @@ from oah.core.dialogue.protocol.rules import parse_protocol_rules
 from oah.core.dialogue.protocol.turn import RpcError, TurnEnding, TurnState
 from oah.core.dialogue.protocol.usage import UsageMeter
 from oah.core.dialogue.terminal.text import strip_escapes
-from oah.core.dialogue.turn_log import REFUSAL_WARNING
+from oah.core.dialogue.turn_log import REFUSAL_WARNING, TurnLog
 from oah.core.dialogue.user_configuration import OWN_MODE, add_beneath
 from oah.core.model.checkpoint import TurnProgress
 from oah.core.model.delivery import InjectionOutcome
 from oah.core.model.result_source import ResultSource
 from oah.core.model.step import StepOutcome
-from oah.core.model.usage import UNKNOWN_USAGE
+from oah.core.model.usage import Usage
 from oah.errors import AgentError, LeaseError, Unavailable
 from oah.ports.agent import MAX_RESULT_BYTES, AgentSpec, TurnControl, TurnRequest, TurnResult, TurnStatus
 from oah.ports.store.commands import InputDelivery
@@ -50,6 +52,8 @@ from oah.ports.terminal import ExitCause
 
 _SLASH_COMMAND = re.compile(r"\s*(/[\w:-]+)(?:\s|\Z)")
 _COMMAND_NOT_FOUND = 127
+_INTERRUPT_SECONDS = 10
+"""Time in which a program must end a stray turn before it is killed."""
 _MAX_WARNINGS = 10
 _STDERR_BYTES = 2_000
 _STEP_OUTCOMES = {TurnStatus.COMPLETED: StepOutcome.COMPLETED, TurnStatus.FAILED: StepOutcome.FAILED}
@@ -66,6 +70,9 @@ class ProtocolAgent(CodingAgent):
         self._meter = UsageMeter(cumulative_tokens=self._rules.cumulative_tokens)
         self._checkpoint = Checkpoint(spec, self._rules.resume, None)
         self._identity = ProgramIdentity()
+        self._activity = ProgramActivity(self._rules)
+        self._known_starts = 0
+        self._listener = IdleListener(self._stop_stray_turns)
         self._warnings: list[str] = []
         self._mode = SessionMode(spec, profile.options.permissions, self._warn)
         self._prompted = False
@@ -139,7 +146,7 @@ class ProtocolAgent(CodingAgent):
         self._opened_client = connected.client
         program = (each for each in self.profile.argv if not each.startswith(connected.omitted))
         argv = (*program, *self.launch.argv, *connected.arguments, *arguments)
-        self.spawn(redirect_command(argv, self.scratch), env)
+        self.spawn(redirect_command(argv, self.scratch), {**env, **connected.env})
 
     def _warn(self, text: str) -> None:
         """Add a warning to the turn that ends next."""
@@ -220,6 +227,7 @@ class ProtocolAgent(CodingAgent):
     def _observe(self, update: Json) -> None:
         self._meter.observe(update)
         self._identity.observe(update)
+        self._activity.observe(update)
         if self._prompted:  # Until then, the program reports its own initial mode, or replays earlier ones.
             self._mode.observe(update)
 
@@ -227,6 +235,34 @@ class ProtocolAgent(CodingAgent):
         for _ in range(MAX_DRAIN_POLLS):
             if not self._skip_messages(DRAIN_SECONDS):
                 return
+
+    # Between turns
+
+    def _stop_stray_turns(self) -> None:
+        """Read the messages that belong to no turn, and interrupt any turn that the program has started by itself."""
+        for _ in range(MAX_DRAIN_POLLS):
+            has_messages = self._skip_messages(DRAIN_SECONDS)
+            if self._activity.starts > self._known_starts:
+                self._interrupt()
+                self._known_starts = self._activity.starts
+                self.stray_turns.record()
+            elif not has_messages:
+                return
+
+    def _interrupt(self) -> None:
+        deadline = time.monotonic() + _INTERRUPT_SECONDS
+        while self._activity.is_working and self.is_alive() and not self._listener.is_closed:
+            if time.monotonic() > deadline:
+                self.context.host.kill(self.agent_id)
+                return
+            if self._known_starts < self._activity.starts:
+                self._known_starts = self._activity.starts
+                self._client.cancel()
+            self._skip_messages(SLICE_SECONDS)
+
+    def measure_usage(self, log: TurnLog, response: Json | None = None) -> Usage:
+        """Return the usage since the previous call, from the protocol or from the log."""
+        return self.price_usage(self._meter.take(response or {}, log.usage), log)
 
     # Turns
 
@@ -236,10 +272,12 @@ class ProtocolAgent(CodingAgent):
             return self._skip_turn(TurnStatus.CANCELLED)
         if fault := _validate_input(request):
             return self._skip_turn(TurnStatus.FAILED, *fault)
+        self._listener.stop()
         try:
             self.write_run_env(request.env)
             files = [] if request.continues else load_attachments(self.spec, request)
-            self._skip_backlog()
+            self._stop_stray_turns()
+            self.stray_turns.settle()
             if mode := self._mode.begin_turn(request.run_id):
                 self._create_handshake().select_mode(mode)
                 self._mode.confirm(mode)
@@ -256,6 +294,7 @@ class ProtocolAgent(CodingAgent):
             self._client,
             self._client.prompt(request.input, blocks),
             TurnState(self._rules, command=request.command),
+            activity=self._activity,
             on_update=self._observe,
             on_progress=lambda progress: self._record_progress(request, progress),
             collector=self.create_collector(request, control, monitor),
@@ -327,12 +366,15 @@ class ProtocolAgent(CodingAgent):
         result = self._end_turn(turn, monitor, fault)
         if result.status is TurnStatus.COMPLETED and turn.state.stopped_at_refusal(turn.prompt.response):
             warnings += (REFUSAL_WARNING,)
-        result = self.stop_leftovers(replace(result, warnings=warnings), turn.signals)
+        result = self.conclude_turn(replace(result, warnings=warnings), turn.signals)
         if result.status is TurnStatus.COMPLETED and self._closes_turn:
             self._checkpoint.close_turn()
         if outcome := _STEP_OUTCOMES.get(result.status):
             turn.state.steps.end_model_call(outcome)
         turn.report_steps(control)
+        self._known_starts = self._activity.starts
+        if self._rules.reports_activity and self.is_alive():
+            self._listener.start(self._client.fileno)
         self._turn = None
         return result
 
@@ -360,9 +402,9 @@ class ProtocolAgent(CodingAgent):
             keep_warm=result.keep_warm and self.is_alive(),
             dropped_bytes=0,  # only standard error goes through the terminal's buffer
             session_ref=self.resume_info.session_ref,
-            usage=self.price_usage(self._meter.take(get_object(response), log.usage if log else UNKNOWN_USAGE), log),
+            usage=self.measure_usage(log or TurnLog(), get_object(response)),
             source=ResultSource.ACP,
-            model=self._identity.find_model(log.calls if log else ()),
+            model=self._identity.take_model(log or TurnLog()),
             program_version=self._identity.find_version(),
         )
 
@@ -380,6 +422,7 @@ class ProtocolAgent(CodingAgent):
 
     def close(self, grace: timedelta) -> bool:
         """See ports.agent.Agent."""
+        self._listener.close()
         if self.warm and grace > timedelta(0):
             self._client.close()
             self.started_process.wait(grace)
@@ -387,6 +430,7 @@ class ProtocolAgent(CodingAgent):
 
     def release_resources(self) -> None:
         """Close the connection as well as the terminal."""
+        self._listener.close()
         if self._opened_client is not None:
             self._opened_client.close()
         super().release_resources()

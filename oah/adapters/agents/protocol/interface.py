@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Protocol
 
@@ -88,17 +88,21 @@ class Client(Protocol):
     def has_other_calls(self, call_id: str) -> bool:
         """Return whether a request or news of another call awaits the next `poll`, or the connection is unusable."""
 
+    def fileno(self) -> int:
+        """Return the descriptor that becomes readable when the program has written."""
+
     def close(self) -> None:
         """Close the pipes, which tells the program to exit. Idempotent."""
 
 
 @dataclass(frozen=True, slots=True)
 class Connected:
-    """A client, and the arguments that its program needs. `omitted` has prefixes of the profile's to leave out."""
+    """A client, and what its program needs. `omitted` has prefixes of the profile's arguments to leave out."""
 
     client: Client
     arguments: tuple[str, ...] = ()
     omitted: tuple[str, ...] = ()
+    env: Mapping[str, str] = field(default_factory=dict)
 
 
 class Connect(Protocol):

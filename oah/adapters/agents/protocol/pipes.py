@@ -39,11 +39,10 @@ def create_pipes(directory: Path, cleanup: ExitStack, *, uid: int | None) -> tup
     return incoming, outgoing
 
 
-async def open_pipes(
-    directory: Path, cleanup: ExitStack, *, uid: int | None
+async def open_streams(
+    incoming: FileIO, outgoing: FileIO, cleanup: ExitStack
 ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-    """Create the pipes, and return the worker's ends as streams. Raises OSError."""
-    incoming, outgoing = create_pipes(directory, cleanup, uid=uid)
+    """Return the worker's ends of the pipes as streams. Raises OSError."""
     loop, reader = asyncio.get_running_loop(), _BoundedReader(MAX_MESSAGE_BYTES)
     receiving, _ = await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), incoming)
     cleanup.callback(receiving.close)

@@ -15,6 +15,7 @@ from oah.adapters.agents.logs.tool_hook import ToolHook
 from oah.adapters.agents.protocol.interface import Call, Client, UserRequest
 from oah.adapters.agents.terminal.io import PtyTerminal
 from oah.adapters.agents.terminal.matching import SLICE_SECONDS
+from oah.core.dialogue.protocol.activity import ProgramActivity
 from oah.core.dialogue.protocol.fields import Json, get_object, get_text
 from oah.core.dialogue.protocol.forms import FormPrompt
 from oah.core.dialogue.protocol.permissions import PermissionPrompt
@@ -45,6 +46,7 @@ class ProtocolTurn:
         prompt: Call,
         state: TurnState,
         *,
+        activity: ProgramActivity,
         on_update: Callable[[Json], None],
         on_progress: Callable[[TurnProgress], None],
         collector: OutputCollector,
@@ -60,6 +62,7 @@ class ProtocolTurn:
         self.state = state
         self.collector = collector
         self.signals = signals
+        self._activity = activity
         self._hook = hook
         self._forbids = forbids
         self._identify, self._approval = identify, approval
@@ -89,7 +92,7 @@ class ProtocolTurn:
                 self._cancel()
             else:
                 self._forward_steering()
-            self._receive(DRAIN_SECONDS if self._responded and not self._extended else SLICE_SECONDS, monitor)
+            self._receive(SLICE_SECONDS if self._is_in_progress else DRAIN_SECONDS, monitor)
             question = None if monitor.cancelled else self._next_question(control)
             self.report_steps(control)
             if question is not None:
@@ -114,7 +117,9 @@ class ProtocolTurn:
 
     def _find_only_prompt(self) -> PermissionPrompt | None:
         prompt, signals = self._requests[0][1], self.signals
-        if not isinstance(prompt, PermissionPrompt) or len(self._requests) > 1 or self._responded or self._steered:
+        if not isinstance(prompt, PermissionPrompt) or len(self._requests) > 1:
+            return None
+        if self.prompt.response is not None or self._steered:
             return None
         if signals is not None:
             signals.read(force=True)
@@ -132,9 +137,15 @@ class ProtocolTurn:
             time.sleep(SLICE_SECONDS)
         return approval.choice if digest == approval.call else None
 
+    @property
+    def _is_in_progress(self) -> bool:
+        """Whether the turn waits for the program's work, and not only for its log."""
+        return self.prompt.response is None or self._activity.is_working or self._extended
+
     def _is_over(self, monitor: TurnMonitor) -> bool:
-        """Return whether the prompt has its response, and the work that continues after it has ended."""
-        signals, responded = self.signals, self.prompt.response is not None
+        """Return whether the prompt has its response, the program is idle, and its background work has ended."""
+        signals = self.signals
+        responded = self.prompt.response is not None and not self._activity.is_working
         if signals is None:
             return responded
         if signals.read(force=responded and not self._extended) or responded != self._responded:
@@ -222,7 +233,7 @@ class ProtocolTurn:
 
     def _next_question(self, control: TurnControl) -> Question | None:
         """Apply the answer rules to the oldest request, and return its question if a user must answer it."""
-        if not self._requests or (self.prompt.response is not None and not self._extended):
+        if not self._requests or not self._is_in_progress:
             return None
         request, prompt = self._requests[0]
         if request.response.done() or request.options == ():

@@ -12,6 +12,7 @@ from oah.core.dialogue.direct.content import ModelQuestion, quote_file, read_ans
 from oah.core.dialogue.direct.decisions import Decision, ToolRequest
 from oah.core.dialogue.protocol.fields import Json, get_list, get_object, get_text
 from oah.core.dialogue.protocol.turn import INTERNAL_ERROR, RpcError
+from oah.core.dialogue.tool_calls import MAX_ERROR_CHARACTERS
 from oah.core.dialogue.user_configuration import OWN_MODE
 
 
@@ -57,6 +58,11 @@ _DECISIONS = {
     "cancel": ("reject_once", "No, and tell Codex what to do differently"),
 }
 _DEFAULT_DECISIONS = ("accept", "acceptForSession", "cancel")
+_HARMLESS_WARNING = re.compile(
+    r"will use the bundled bubblewrap"
+    r"|^Model metadata for .* not found"  # Every turn with a gateway's own model name has this one.
+    r"|disabled in the following folders until the project is trusted"  # It precedes the thread, which decides trust.
+)
 _REVIEW = re.compile(r"/review(?:\s+(.*))?", re.DOTALL)
 
 
@@ -245,6 +251,20 @@ def answer_questions(params: Json, answer: Json) -> Json:
     """Return the response to those questions, given that to their form."""
     questions = enumerate(get_list(params, "questions"))
     return {"answers": {get_text(each, "id"): {"answers": read_answers(answer, number)} for number, each in questions}}
+
+
+def describe_warning(method: str, params: Json) -> str:
+    """Return the run's warning for a notification, or an empty text if it reports no problem."""
+    match method:
+        case "mcpServer/startupStatus/updated" if params.get("status") == "failed":
+            text = f"the MCP server {get_text(params, 'name')} did not start: {get_text(params, 'error')}"
+        case "warning":
+            text = get_text(params, "message")
+        case "configWarning":
+            text = " ".join(filter(None, (get_text(params, "summary"), get_text(params, "details"))))
+        case _:
+            text = ""
+    return "" if _HARMLESS_WARNING.search(text) else text[:MAX_ERROR_CHARACTERS]
 
 
 def convert_turn(turn: Json) -> Json | RpcError:

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from dataclasses import dataclass
 
 from oah.core.dialogue.protocol.fields import Json, get_text
-from oah.core.model.prices import ModelCall
+from oah.core.dialogue.turn_log import TurnLog
 
 PROGRAM_UPDATE = "oah_program_update"
-"""The update with which a direct client reports a `model` or a `version`. ACP has none for that."""
+"""The update with which a direct client reports a `model`, a turn's `fallback` or a `version`. ACP has none."""
 _MAX_CHARACTERS = 200
 
 
@@ -19,17 +18,21 @@ class ProgramIdentity:
 
     model: str = ""
     version: str = ""
+    fallback: str = ""
+    """The model that has replaced `model` in the current turn."""
 
     def observe(self, update: Json) -> None:
         """Follow a session update."""
         if get_text(update, "sessionUpdate") == PROGRAM_UPDATE:
             self.model = get_text(update, "model") or self.model
             self.version = get_text(update, "version") or self.version
+            self.fallback = get_text(update, "fallback") or self.fallback
 
-    def find_model(self, calls: Sequence[ModelCall]) -> str | None:
-        """Return a turn's model. Without a statement, it is that of the first logged call, which is no subagent's."""
-        logged = (call.requested_model or call.served_model for call in calls)
-        return _clean(self.model or next(logged, ""))
+    def take_model(self, log: TurnLog) -> str | None:
+        """Return an ended turn's model. Without a statement, it is that of the first call, which is no subagent's."""
+        fallback, self.fallback = self.fallback, ""
+        logged = (call.requested_model or call.served_model for call in log.calls)
+        return _clean(fallback or log.fallback_model or self.model or next(logged, ""))
 
     def find_version(self) -> str | None:
         """Return the program's version."""

@@ -40,6 +40,10 @@ class ProtocolRules(Schema):
     """Token counts are totals for the process."""
     failure_update: Selector = ""
     """Selects an update which means that the last message is an error."""
+    state_update: Selector = ""
+    """Selects the program's state from an update, or from a notification whose method starts with `_`."""
+    working_states: Strings = ()
+    """In these states, a run continues after the prompt's response, and a turn between runs is interrupted."""
     error_prefixes: Strings = ()
     """A last text chunk that starts so is an error."""
     relocate: Strings = ()
@@ -48,6 +52,11 @@ class ProtocolRules(Schema):
     """As in `[resume]`."""
     notice_prefixes: Strings = ()
     """Text chunks that start so are not part of the reply."""
+
+    @property
+    def reports_activity(self) -> bool:
+        """Whether the program says when it is working."""
+        return self.protocol != "acp" or bool(self.state_update)
 
     @property
     def resume(self) -> ResumeRules:

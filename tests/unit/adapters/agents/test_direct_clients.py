@@ -1,5 +1,6 @@
 """Test the direct clients with messages that the conformance suite cannot get from the real programs."""
 
+import json
 from contextlib import closing
 
 import pytest
@@ -15,6 +16,8 @@ RESULT = {"type": "result", "subtype": "success"}
 RULE = {"type": "addRules", "behavior": "allow", "rules": [{"toolName": "Bash", "ruleContent": "make *"}]}
 EDITS = {"type": "setMode", "mode": "acceptEdits", "destination": "session"}
 TASK = {"type": "system", "subtype": "task_started", "task_type": "local_agent", "task_id": "t"}
+RUNNING = {"type": "system", "subtype": "session_state_changed", "state": "running"}
+IDLE = RUNNING | {"state": "idle"}
 STARTED = {"method": "turn/started", "params": {"threadId": "own", "turn": {"id": "turn_1"}}}
 
 
@@ -77,13 +80,44 @@ def test_unknown_request_is_refused_with_a_warning_by_codex(codex):
     assert (set(codex.receive()[0]), "item/new/requestApproval" in codex.warnings[0]) == ({"id", "error"}, True)
 
 
-def test_split_line_is_joined_and_an_oversized_one_breaks_the_connection(codex, monkeypatch):
-    monkeypatch.setattr(pipes, "MAX_MESSAGE_BYTES", 100)
+def test_split_line_is_joined(codex):
     assert codex.send(b'{"method": "item/reasoning/') == []
-    assert codex.send(b'textDelta"}\n', b"x" * 101) == [{"sessionUpdate": "agent_thought_chunk"}]
-    assert codex.client.has_other_calls("1")
-    with pytest.raises(AgentError, match="exceeded 100 bytes"):
-        codex.client.poll(0)
+    assert codex.send(b'textDelta"}\n') == [{"sessionUpdate": "agent_thought_chunk"}]
+
+
+@pytest.mark.parametrize(
+    ("name", "report"),
+    [
+        ("claude", {"type": "user", "message": {"content": [{"type": "tool_result", "tool_use_id": "1"}]}}),
+        ("codex", {"method": "item/completed", "params": {"item": {"type": "fileChange", "id": "1"}}}),
+    ],
+)
+def test_oversized_report_ends_its_call_with_a_warning(request, monkeypatch, name, report):
+    program, line = request.getfixturevalue(name), json.dumps(report | {"file": "é" * 200}).encode()
+    monkeypatch.setattr(pipes, "MAX_MESSAGE_BYTES", 200)
+    for _ in range(2):
+        [update] = program.send(line[:300])
+        assert (update["toolCallId"], update["status"]) == ("1", "completed")
+        assert program.send(line[300:600]) == []
+        assert len(program.send(line[600:] + b"\n", report)) == 1
+    assert ["exceeded 200 bytes" in each for each in program.warnings] == [True, True]
+
+
+@pytest.mark.parametrize(
+    ("name", "message"),
+    [
+        ("claude", can_use()),
+        ("claude", RESULT),
+        ("codex", approve()),
+        ("codex", {"method": "item/started", "params": {"item": {"type": "fileChange", "id": "1"}}}),
+    ],
+)
+def test_other_oversized_message_breaks_the_connection(request, monkeypatch, name, message):
+    program = request.getfixturevalue(name)
+    monkeypatch.setattr(pipes, "MAX_MESSAGE_BYTES", 200)
+    with pytest.raises(AgentError, match="exceeded 200 bytes"):
+        program.send(json.dumps(message | {"rest": "x" * 500}).encode()[:400])
+    assert program.client.has_other_calls("1")
 
 
 @pytest.mark.parametrize(
@@ -122,15 +156,34 @@ def test_withdrawn_request_gets_no_answer(claude):
     assert (request.response.done(), claude.receive()) == (True, [])
 
 
-def test_claude_turn_waits_for_its_subagent_and_for_steering(claude):
+def test_claude_turn_ends_with_the_last_result_before_the_program_is_idle(claude):
+    for _ in range(2):
+        turn = claude.client.prompt("work")
+        claude.send(IDLE, RUNNING, TASK, TASK | {"subtype": "task_notification"}, RESULT)
+        claude.send(RESULT | {"stop_reason": "max_tokens"})
+        assert turn.response is None
+        claude.send(IDLE)
+        assert (turn.response, claude.warnings) == ({"stopReason": "max_tokens"}, [])
+
+
+def test_claude_turn_waits_for_steering(claude):
     turn = claude.client.prompt("work")
-    claude.send(TASK, RESULT)
+    claude.send(RUNNING)
     claude.client.steer("more")
     steering = claude.receive()[-1]
-    claude.send({"type": "system", "subtype": "task_notification", "task_id": "t"}, RESULT)
+    claude.send(RESULT, IDLE, RUNNING, steering)
     assert turn.response is None
-    claude.send(steering, RESULT)
+    claude.send(RESULT, IDLE)
     assert (turn.response, claude.client.steer("late").response) == ({"stopReason": "end_turn"}, {})
+
+
+def test_claude_without_states_ends_at_its_result_and_warns_of_a_subagent(claude):
+    turn = claude.client.prompt("work")
+    claude.send(TASK, RESULT)
+    assert (turn.response, "does not report when it is idle" in claude.warnings[0]) == (
+        {"stopReason": "end_turn"},
+        True,
+    )
 
 
 def test_result_of_earlier_work_does_not_end_a_queued_prompt(claude):
@@ -142,12 +195,37 @@ def test_result_of_earlier_work_does_not_end_a_queued_prompt(claude):
     assert turn.response == {"stopReason": "end_turn"}
 
 
-def test_cancel_ends_a_turn_that_only_waits_for_a_subagent(claude):
+def test_cancel_ends_a_turn_that_only_waits_for_a_subagent_and_leaves_nothing_for_the_next(claude):
     turn = claude.client.prompt("work")
-    claude.send(TASK, RESULT)
+    claude.send(RUNNING, TASK, RESULT)
     claude.client.cancel()
-    claude.send(acknowledge(claude.receive()[-1]))
+    claude.send(acknowledge(claude.receive()[-1]), IDLE)
     assert turn.response == {"stopReason": "cancelled"}
+
+    turn = claude.client.prompt("next")
+    claude.send(IDLE, RUNNING)
+    assert turn.response is None
+    claude.send(RESULT, IDLE)
+    assert turn.response == {"stopReason": "end_turn"}
+
+
+def test_cancel_forgets_the_input_that_it_removes_from_the_queue(claude):
+    turn = claude.client.prompt("work")
+    claude.send(RUNNING)
+    claude.client.steer("more")
+    claude.client.cancel()
+    claude.send(acknowledge(claude.receive()[-1]), IDLE)
+    assert turn.response == {"stopReason": "cancelled"}
+
+
+def test_late_confirmation_of_a_cancel_does_not_end_the_next_turn(claude):
+    claude.client.prompt("work")
+    claude.client.cancel()
+    interrupt = claude.receive()[-1]
+    claude.send(RUNNING, RESULT, IDLE)
+    turn = claude.client.prompt("next")
+    claude.send(acknowledge(interrupt))
+    assert turn.response is None
 
 
 @pytest.mark.parametrize(("reason", "is_refusal"), [("No conversation found with ID a", True), ("Bad config", False)])
@@ -203,6 +281,37 @@ def test_codex_turn_is_not_ended_by_an_earlier_turn_or_a_subagent(codex):
     assert turn.response is None
     codex.send(completed(status="interrupted"))
     assert turn.response == {"stopReason": "cancelled"}
+
+
+def test_codex_works_until_its_last_thread_has_ended_and_a_cancel_reaches_that_thread(codex):
+    codex.client.prompt("work")
+    started = {"method": "turn/started", "params": {"threadId": "subagent", "turn": {"id": "turn_2"}}}
+    assert [each["is_working"] for each in codex.send(STARTED, started, completed())] == [True, True, True]
+    codex.receive()
+    codex.client.cancel()
+    assert [each["params"] for each in codex.receive()] == [{"threadId": "subagent", "turnId": "turn_2"}]
+    assert [each["is_working"] for each in codex.send(completed("subagent"))] == [False]
+
+
+@pytest.mark.parametrize(
+    ("method", "params", "warnings"),
+    [
+        ("mcpServer/startupStatus/updated", {"name": "a", "status": "ready"}, []),
+        (
+            "mcpServer/startupStatus/updated",
+            {"name": "a", "status": "failed", "error": "no such file"},
+            ["the MCP server a did not start: no such file"],
+        ),
+        ("warning", {"message": "Skills were dropped."}, ["Skills were dropped."]),
+        ("configWarning", {"summary": "Bad rules.", "details": None}, ["Bad rules."]),
+        ("configWarning", {"summary": "Codex will use the bundled bubblewrap in the meantime."}, []),
+        ("warning", {"message": "Model metadata for `own` not found. Defaulting to fallback metadata."}, []),
+        ("model/rerouted", {"threadId": "own", "toModel": "b"}, ["the program switched to the fallback model b"]),
+    ],
+)
+def test_codex_problem_becomes_a_warning(codex, method, params, warnings):
+    codex.send({"method": method, "params": params})
+    assert codex.warnings == warnings
 
 
 def test_codex_steering_and_cancel_wait_for_the_turn_to_start(codex):
