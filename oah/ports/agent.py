@@ -169,6 +169,7 @@ class TurnRequest:
         ladder: Grace periods for a cancel. A timeout kills the agent immediately.
         env: Variables specific to the run, such as its key and the API address.
         options: The run's options, such as its attachments.
+        instructions: The current value of that option, if it may differ from the one at the agent's start.
         secrets: Variables whose secrets have changed since the agent started.
         one_line: Replace line breaks with spaces for programs that read one line at a time.
         goes_on: More input follows in this attempt, so keep the recording open while the agent is warm.
@@ -191,6 +192,7 @@ class TurnRequest:
     ladder: KillEscalation = KillEscalation()
     env: Mapping[str, str] = field(default_factory=dict)
     options: RunOptions = field(default_factory=RunOptions)
+    instructions: str | None = None
     secrets: Mapping[str, str] = field(default_factory=dict, repr=False)
     one_line: bool = False
     goes_on: bool = False

@@ -52,6 +52,7 @@ class TurnLog:
         self.prompt = self.last_message = ""
         self.prompt_count = 0
         self.begins = 0
+        self.has_compacted = False
         self.fallback_model = ""
         self.exits_with_turn = False
         self.tools = ToolCalls()
@@ -227,6 +228,9 @@ class TurnLog:
         if text and text not in self.warnings:
             self.warnings = [*self.warnings, text][:_MAX_WARNINGS]
 
+    def _on_compaction(self, _: Signal) -> None:
+        self.has_compacted = True
+
     def _on_result(self, signal: Signal) -> None:
         self._result = signal.text()
 
@@ -300,6 +304,7 @@ _HANDLERS: Mapping[str, Callable[[TurnLog, Signal], None]] = {
     "note": TurnLog._on_note,
     "warning": TurnLog._on_warning,
     "fallback": TurnLog._on_fallback,
+    "compaction": TurnLog._on_compaction,
     "request": lambda log, signal: log.tools.add_request(signal),
     "result": TurnLog._on_result,
     "task_start": TurnLog._on_task_start,

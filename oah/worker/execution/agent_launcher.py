@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from weakref import WeakKeyDictionary
 
+from oah.core.dialogue.instructions import join_instructions
 from oah.core.model.checkpoint import OpenTurn
 from oah.core.model.ids import RunId, WorkerId, WorkspaceId
 from oah.core.model.record import record
@@ -127,12 +128,14 @@ class AttemptAgent:
 
     Attributes:
         kind: How the process started, such as `warm` or `resumed`. Empty until one has taken the run.
+        instructions: Those of the repository and the session. A warm process may have started with others.
     """
 
     def __init__(
         self, launcher: AgentLauncher, assignment: Assignment, profile: ProfileRules, *, warn: Callable[[str], None]
     ) -> None:
         self.kind = ""
+        self.instructions = ""
         self._launcher = launcher
         self._started = assignment.started
         self._fence = assignment.fence
@@ -224,6 +227,8 @@ class AttemptAgent:
             if not self.process.resume_info.resumable:
                 self._warn(_RECONFIGURED)
             self.retire()
+        if self._profile.takes_instructions:
+            self.instructions = join_instructions(project.instructions, access.session.options.get("instructions"))
         rotated: dict[str, str] = {}
         if self._given is not None and self._has_processes:
             rotated = {**self._given.rotated, **_find_changed_variables(self._given.access, access)}
@@ -265,9 +270,8 @@ class AttemptAgent:
         session = access.session
         caller = access.caller
         options = session.options
-        if project.instructions and self._profile.takes_instructions:
-            texts = (project.instructions, options.get("instructions"))
-            options = {**options, "instructions": "\n\n".join(filter(None, texts))}
+        if self.instructions:
+            options = {**options, "instructions": self.instructions}
         spec = launcher.begin_spec(access, home)(
             profile=session.lane.profile,
             attempt=attempt,

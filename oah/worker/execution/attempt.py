@@ -393,6 +393,7 @@ class Attempt:
         request = turns.build_request(
             turn,
             self._control,
+            instructions=self._agent.instructions,
             rotated_secrets=self._agent.rotated_secrets,
             more_may_follow=self._repository is not None,
             delivered=self._inbox.record_typing,

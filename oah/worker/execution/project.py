@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import TypeVar
 
+from oah.core.dialogue.instructions import join_instructions
 from oah.core.model.repository import GitRepository
 from oah.core.policy.repositories.environment import describe_situation
 from oah.core.policy.repositories.publishing import describe_git_workflow
@@ -80,10 +81,10 @@ class AttemptProject:
         rules = [*self._team_instructions, workflow.environment.current.instructions]
         variables = workflow.environment.list_variables()
         return ProjectLaunch(
-            instructions="\n\n".join(filter(None, (git, situation, *rules))),
+            instructions=join_instructions(git, situation, *rules),
             env=self._deliver(variables, workflow.repository) if variables else {},
             find_subdirectory=workflow.start_directory,
-            settings=(variables, rules if self._profile.takes_instructions else ()),
+            settings=variables,
         )
 
     def _deliver(self, variables: dict[str, str], repository: GitRepository) -> dict[str, str]:

@@ -71,6 +71,18 @@ def test_agent_and_check_get_the_setups_variables_also_from_the_cache_and_in_a_m
     assert sum("mkdir -p .venv" in each for each in site.commands.texts) == 1, "the setup ran again"
 
 
+def test_warm_agent_gets_changed_instructions_with_its_next_turn(open_site):
+    site = open_shop(open_site, 'instructions = "Use tabs."')
+    site.open_session(repository="shop", instructions="Be brief.")
+    run(site, "true")
+    site.server.on("main", """printf 'instructions = "Use spaces."\\ncheck = "exit 0"' > oah-env.toml""")
+    run(site, "true")
+    [program] = site.agent.programs
+    first, second = (turn.request.instructions for turn in site.agent.turns)
+    assert first == program.spec.options["instructions"]
+    assert [each in second for each in ("Use spaces.", "`exit 0`", "Be brief.", "Use tabs.")] == [True] * 3 + [False]
+
+
 def test_changed_file_has_no_effect_until_it_is_merged(open_site):
     site = open_shop(open_site, 'check = "test -e proof"', fix_turns=0)
     site.open_session(repository="shop")

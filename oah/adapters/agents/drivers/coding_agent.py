@@ -12,6 +12,7 @@ from pathlib import Path
 from oah.adapters.agents.drivers.agent_files import session_arguments
 from oah.adapters.agents.drivers.attachments import AttachedFile
 from oah.adapters.agents.drivers.base import DriverContext, PtyAgent
+from oah.adapters.agents.drivers.instruction_updates import InstructionUpdates
 from oah.adapters.agents.drivers.provider_launch import add_provider
 from oah.adapters.agents.drivers.settings_keys import isolate_from_settings
 from oah.adapters.agents.drivers.stray_turns import StrayTurns
@@ -51,6 +52,7 @@ class CodingAgent(PtyAgent):
         )
         self.launch.add(profile.options.title, spec.conversation_title)
         self._mount_points: list[Path] = []
+        self._instructions = InstructionUpdates(spec)
         self.stray_turns = StrayTurns(spec, context.telemetry, self.measure_usage)
         self.tool_hook = ToolHook(spec, self.scratch)
         if spec.deny_patterns or (self.signal_rules and f"{{scratch}}/{TOOL_LOG}" in self.signal_rules.extra_files):
@@ -77,7 +79,9 @@ class CodingAgent(PtyAgent):
             self.write_scratch_file(name, text)
 
     def extend_prompt(self, request: TurnRequest, files: Sequence[AttachedFile] = ()) -> TurnRequest:
-        """Add references to the files, and the request for structured output."""
+        """Add changed instructions, references to the files, and the request for structured output."""
+        if self.profile.options.instructions is not None:
+            request = self._instructions.begin_turn(request, is_resumed=self.conversation.is_resuming)
         parts = [self.profile.options.attachments.replace("{value}", str(file.path)) for file in files]
         if "output_schema" in request.options:
             parts.append(format_instruction(request.options["output_schema"]))
@@ -113,7 +117,9 @@ class CodingAgent(PtyAgent):
 
     def conclude_turn(self, result: TurnResult, signals: SignalReader | None) -> TurnResult:
         """Complete a turn's result, after which `signals` no longer describes that turn."""
-        result = self.stray_turns.report(self._stop_leftovers(result, signals))
+        result = self._stop_leftovers(result, signals)
+        result = self._instructions.end_turn(result, has_compacted=signals is not None and signals.log.has_compacted)
+        result = self.stray_turns.report(result)
         self.stray_turns.follow(signals)
         return result
 

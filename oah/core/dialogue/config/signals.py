@@ -33,6 +33,7 @@ EVENTS = {
     "note": ("text", "Text for the user, such as a question, that stays before the reply."),
     "warning": ("text", "Added to the run's `warnings`."),
     "fallback": ("model", "The program has switched to this model. The run reports it, with a warning."),
+    "compaction": ("", "The program has summarized the conversation, so changed instructions are sent again."),
     "line": ("text", "One line of model text."),
     "result": ("text", "The reply, in place of all messages."),
     "usage_defaults": ("model options", "Values for later `usage` events. `options` has `service_tier` or `speed`."),
