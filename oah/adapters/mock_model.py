@@ -23,6 +23,7 @@ import itertools
 import json
 import re
 import threading
+import time
 from collections import deque
 from collections.abc import Iterator
 from dataclasses import dataclass, field
@@ -58,6 +59,7 @@ class ModelRequest:
     body: Json
     key: str = ""
     """The bearer token or API key."""
+    received_at: float = field(default_factory=time.time, compare=False)
 
     @property
     def last(self) -> str:

@@ -1,7 +1,9 @@
 """A fleet with the real agent programs and a mock model, shared by the conformance tests."""
 
+import math
 from contextlib import suppress
 from dataclasses import dataclass, field
+from datetime import datetime
 from pathlib import Path
 
 import psutil
@@ -14,6 +16,10 @@ from tests.support.mock_llm import MockModel
 
 def processes_in(directory: Path) -> list[str]:
     return [each.info["name"] for each in psutil.process_iter(["cwd", "name"]) if each.info["cwd"] == str(directory)]
+
+
+def _parse_time(text: str | None) -> float:
+    return datetime.fromisoformat(text).timestamp() if text else math.inf
 
 
 @dataclass
@@ -45,11 +51,24 @@ class Stack:
         self.temporary += filter(None, [self.shared])
         self.shared = None
 
+    def list_requests_between_runs(self) -> list[tuple[float, str]]:
+        """Return the time and the last prompt of each model request that arrived while no run was active."""
+        requests = list(self.model.requests)
+        sessions = filter(None, (self.shared, *self.temporary))
+        runs = [run for session in sessions for run in self.fleet.client.runs(session=session.id) if run["started_at"]]
+        periods = [(_parse_time(run["started_at"]), _parse_time(run["ended_at"])) for run in runs]
+        return [
+            (each.received_at, each.last[-200:])
+            for each in requests
+            if not any(start <= each.received_at <= end for start, end in periods)
+        ]
+
     def verify(self, agent, behaviour, check) -> None:
         """Run one cell of the matrix and record its result."""
         assert any(each["name"] == agent and each["workers"] for each in self.fleet.client.agents())
         try:
             check(self, agent)
+            assert self.list_requests_between_runs() == []
             record_result(agent, behaviour, passed=True)
         except BaseException:
             record_result(agent, behaviour, passed=False)

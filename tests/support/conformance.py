@@ -97,6 +97,21 @@ DAILY_WORK = {
     "new_conversation": "`/clear` or `/new` starts a conversation",
 }
 
+RUN_ENDINGS = {
+    "subagent_before_reply": "A subagent that ends before its parent's reply leaves the same files as without OAH",
+    "subagent_during_reply": "So does one that ends during that reply",
+    "subagent_after_reply": "So does one that ends after the parent has stopped to wait",
+    "late_command": "So does a background command that wakes the model after its reply",
+    "monitor": "So does a monitor, whose lines wake the model",
+    "goal": "The model cannot set a goal that outlasts the run",
+    "wake_up": "The model cannot schedule a turn for after the run",
+    "stray_turn": "With `OAH_BACKGROUND_WAIT=keep`, a turn between runs is interrupted and reported",
+    "failed_server": "An MCP server of the repository that cannot start gives a warning",
+    "fallback_model": "A fallback model gives a warning",
+    "huge_report": "An oversized report of an edit gives a warning",
+    "changed_instructions": "Changed instructions reach the conversation once: warm, restarted, compacted or forked",
+}
+
 # Profiles, behaviours and the reason why they do not apply.
 LIMITS = [
     ("*-headless", "attach approval", "Headless mode has no screen and asks no questions."),
@@ -119,8 +134,15 @@ LIMITS = [
         "blocked_prompt custom_subagent stop_hook tool_hook project_settings",
         "The profile does not trust the repository, so its `.codex` is not loaded.",
     ),
-    ("codex*", "plan plan_mode worktree", "The model has no such tool."),
+    ("codex*", "plan plan_mode worktree wake_up monitor", "The model has no such tool."),
     ("claude-code claude-code-headless", "plan_mode", "The driver cannot read or select the program's mode."),
+    ("claude-code*", "goal", "Only a user can set a goal."),
+    ("codex*", "late_command stray_turn", "The end of a command does not wake the model."),
+    ("claude-code-headless", "stray_turn", "No process remains between runs."),
+    ("codex* *-acp *-headless claude-code", "huge_report", "The driver gets no copy of the edited file."),
+    ("claude-code-headless", "wake_up", "The program waits for its wake-up, which therefore belongs to the run."),
+    ("codex*", "fallback_model", "The program has no such setting."),
+    ("codex codex-headless codex-acp claude-code", "failed_server", "The program asks first, or does not report it."),
 ]
 
 PARTIAL = [("codex-headless", "subagent attachments"), ("codex", "questions attachments")]
@@ -144,7 +166,7 @@ DEFAULT_CELLS = [
     ("claude-code", "step_timeout tall_command slash_text blocked_prompt"),
     ("claude-code codex", "subagent odd_prompts"),
     ("claude-code-acp codex-acp", "deny_rule output_schema"),
-    ("*-direct", " ".join(BEHAVIOURS | DAILY_WORK)),
+    ("*-direct", " ".join(BEHAVIOURS | DAILY_WORK | RUN_ENDINGS)),
     ("claude-code-acp", "allow_rule questions output_limit plan_mode"),
 ]
 
@@ -204,6 +226,7 @@ def render_page() -> str:
         "# Agent conformance",
         "",
         "Each ✓ is a passed test that drives the real program through the API, against a mock model.",
+        "Each test also checks that the model gets no request between runs.",
         "`OAH_TEST_RECORD=1 make test-agents` records the results.",
         "A number refers to a [limit](#limits). `python -m tests.support.conformance` generates this page.",
         '`make test-agents AGENTS="codex pi" VERSIONS=newest` tests other versions, below `OAH_AGENTS_DIR`.',
@@ -213,7 +236,9 @@ def render_page() -> str:
         "",
         "## Claude Code and Codex",
         "",
-        *_table(DAILY_AGENTS, {key: f"{text} (`{key}`)" for key, text in BEHAVIOURS.items()} | DAILY_WORK),
+        *_table(
+            DAILY_AGENTS, {key: f"{text} (`{key}`)" for key, text in BEHAVIOURS.items()} | DAILY_WORK | RUN_ENDINGS
+        ),
     ]
     for driver, suffix in DRIVERS.items():
         agents = [name + suffix for name in PROGRAMS if name + suffix in profiles.keys() - DAILY_AGENTS]
@@ -287,7 +312,8 @@ class AgentSession:
         provider = environment(agent, url or model.url, root / "config", key=key)
         del provider["PATH"]  # The worker has to find the program.
         env = {**provider, "OAH_AGENT_ARGS": ASK_FOR_TOOLS.get(agent, ""), **env}
-        self.id = client.create_session(agent, cwd=str(self.repository), env=env, **(options or {}))["id"]
+        place = {} if "repository" in (options or {}) else {"cwd": str(self.repository)}
+        self.id = client.create_session(agent, env=env, **place, **(options or {}))["id"]
         self.allows_tools = env["OAH_AGENT_ARGS"] == ALLOW_TOOLS.get(agent)
         self.questions: list[dict[str, Any]] = []
 

@@ -20,6 +20,7 @@ MOVED = (
     # The direct profiles keep the main cells, Gemini keeps those of ACP, and each other driver keeps a turn.
     "system/agents/test_conformance.py::*",
     "system/agents/test_daily_work.py::*",
+    "system/agents/test_run_endings.py::*",
     # The journeys of the two ACP adapters stay with the direct profiles.
     "system/agents/*claude-code-acp*",
     "system/agents/*codex-acp*",
@@ -191,6 +192,9 @@ KEPT = (
         for cell in ("allow_rule", "deny_rule", "output_limit", "output_schema", "plan_mode", "questions")
     ),
     "system/agents/test_daily_work.py::*[codex-direct:mcp_server]",
+    "system/agents/test_run_endings.py::*[claude-code-direct:subagent_during_reply]",
+    "system/agents/test_run_endings.py::*[claude-code-direct:stray_turn]",
+    "system/agents/test_run_endings.py::*[codex-direct:goal]",
     "system/agents/test_providers.py::test_bound_key_*[claude-code-direct-bedrock]",
     "system/test_cluster.py::test_guide_*",
 )

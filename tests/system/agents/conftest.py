@@ -8,6 +8,7 @@ import pytest
 from oah.testing.fleet import Fleet
 from tests.support.agent_stack import Stack
 from tests.support.conformance import SECONDS
+from tests.support.git_server import SSH
 from tests.support.mock_llm import mock_model
 from tests.support.real_agents import chosen, chosen_adapters, path
 from tests.support.warm import warm
@@ -16,7 +17,12 @@ from tests.support.warm import warm
 @pytest.fixture(scope="module")
 def stack():
     with tempfile.TemporaryDirectory(prefix="oah-r-", ignore_cleanup_errors=True) as name, mock_model() as model:
-        env = {"OAH_WORKER__PATH": path(*chosen(), *chosen_adapters())}
+        ssh = Path(name, "bin", "ssh")
+        ssh.parent.mkdir()
+        ssh.write_text(SSH)
+        ssh.chmod(0o755)
+        search_path = f"{ssh.parent}:{path(*chosen(), *chosen_adapters())}"
+        env = {"OAH_WORKER__PATH": search_path, "OAH_WORKER__REPOSITORIES": "ssh://127.0.0.1"}
         with Fleet(
             Path(name, "d"), workers=1, lease_seconds=30, env=env, ready_within=SECONDS, starter=warm()
         ) as fleet:
