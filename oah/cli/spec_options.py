@@ -11,7 +11,7 @@ import click
 
 from oah.cli.agent_arguments import ATTACHMENT, JSON_DOCUMENT, unwrap_mcp_servers
 from oah.cli.arguments import DIRECTORY, DURATION, FUTURE_TIME, IDENTIFIER, PAIR, SECRET, WORKTREE, Parsed
-from oah.core.parsing.git_url import name_or_url
+from oah.core.parsing.git_url import name_or_url, parse_git_url
 from oah.core.parsing.values import parse_size
 
 Spec = dict[str, Any]
@@ -270,15 +270,43 @@ def merge_specs(*specs: Mapping[str, Any]) -> Spec:
     for spec in specs:
         for name, value in spec.items():
             earlier = merged.get(name)
-            merged[name] = earlier | value if isinstance(earlier, dict) and isinstance(value, dict) else value
+            if name == "repository":
+                merged[name] = _merge_repositories(earlier, value)
+            else:
+                merged[name] = earlier | value if isinstance(earlier, dict) and isinstance(value, dict) else value
     return merged
+
+
+def _merge_repositories(earlier: object, later: object) -> object:
+    """Combine two repositories in either form. A later name or URL replaces both, and keeps the other options."""
+    fields, changes = (name_or_url(each) if isinstance(each, str) else each for each in (earlier, later))
+    if not (isinstance(fields, dict) and isinstance(changes, dict)):
+        return later
+    replaced = {"name", "url"} if changes.keys() & {"name", "url"} else set()
+    if isinstance(later, str) and not _may_get_secret(changes.get("url"), fields.get("url")):
+        replaced.add("secret")
+    return {name: value for name, value in fields.items() if name not in replaced} | changes
+
+
+def _may_get_secret(url: str | None, own_url: str | None) -> bool:
+    """Return whether --repo-secret applies to a URL. A stored repository has its own, as does another host."""
+    try:
+        return url is not None and parse_git_url(url).host == parse_git_url(own_url or url).host
+    except ValueError:
+        return False
+
+
+def list_session_flags(*, without: Collection[str] = ()) -> list[str]:
+    """Return the session options that the current command was given, except for the fields in `without`."""
+    values = click.get_current_context().params
+    options = (option for option in SESSION_OPTIONS if option.path[0] not in without)
+    return [option.flag for option in options if option.to_spec(values.get(option.parameter))]
 
 
 def reject_session_options(*other_flags: str, allowed: Collection[str] = (), cause: str = "--session") -> None:
     """Raise a usage error if the command, which uses an existing session, has options for a new one."""
     values = click.get_current_context().params
-    options = (option for option in SESSION_OPTIONS if option.path[0] not in allowed)
-    flags = [option.flag for option in options if option.to_spec(values.get(option.parameter))]
+    flags = list_session_flags(without=allowed)
     flags += [flag for flag in other_flags if values[flag.removeprefix("--").replace("-", "_")]]
     if flags:
         raise click.UsageError(f"{', '.join(flags)} cannot be combined with {cause}")

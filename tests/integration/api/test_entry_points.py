@@ -3,7 +3,6 @@
 import json
 import shlex
 from contextlib import ExitStack
-from dataclasses import asdict
 from datetime import UTC, datetime, timedelta
 from itertools import count
 from types import SimpleNamespace
@@ -15,7 +14,6 @@ from oah.bus import Caller
 from oah.cli.commands.work.run_batch import parse_batch
 from oah.cli.main import oah
 from oah.cli.spec_options import to_submit_arguments
-from oah.client import Client
 from oah.client.own_run import OwnRun
 from oah.core.model.bus import AGENTS, InboxState
 from oah.core.policy.messaging.bus import Signer, decode_frame, encode_frame
@@ -27,6 +25,7 @@ from oah.services.access.run_keys import run_key
 from oah.services.bus.agent_runtime import AgentRuntime
 from oah.services.runs.submit import fingerprint
 from tests.support.bus import open_engine, send
+from tests.support.entry_points import Submitted, read_stored, stop_at_waits
 from tests.support.spec_samples import RUN_SAMPLES, SESSION_SAMPLES, Sample
 
 pytestmark = pytest.mark.expensive
@@ -37,19 +36,10 @@ AGENT = {"agent": SESSION_SAMPLES["agent"]}
 REPOSITORY = {"repository": SESSION_SAMPLES["repository"]}
 
 
-class Submitted(BaseException):
-    """Stops an entry point that would wait for its run."""
-
-
 @pytest.fixture
 def entry(shared_api, tmp_path, monkeypatch):
     """The API with a parent run and a bus caller."""
-
-    def stop(*args, **kwargs):
-        raise Submitted
-
-    monkeypatch.setattr(Client, "wait", stop)
-    monkeypatch.setattr("oah.cli.commands.start.execute._follow_or_cancel", stop)
+    stop_at_waits(monkeypatch)
     client = shared_api.client()
     with open_engine(f"sqlite:///{tmp_path / 'app.db'}") as engine:
         caller = Caller(engine, f"unix://{tmp_path}/unused")
@@ -174,15 +164,7 @@ def store(entry, entry_point, session, run):
     assert not entry_point(entry, session, run)
     [latest] = entry.client.runs(limit=1)
     assert (latest["input"], latest["id"] != before["id"]) == ("x", True)
-    stored_run = asdict(entry.api.store.runs.get_run(latest["id"], None))
-    stored_session = asdict(entry.api.store.sessions.get_session(latest["session_id"], None))
-    for name in ("due_at", "start_by"):
-        if stored_run[name] and stored_run[name].isoformat() != TOMORROW:
-            stored_run[name] = round((stored_run[name] - stored_run["created_at"]).total_seconds())
-    varying = "id session_id created_at queued_at ended_at closed_at state status queued_count event_seq"
-    cancelled = "error deferred stop_reason cancel_requested_at cancel_requested_by"
-    for name in f"{varying} {cancelled}".split():
-        stored_run.pop(name, None), stored_session.pop(name, None)
+    stored_session, stored_run = read_stored(entry.api, latest["id"], TOMORROW)
     if entry_point is bus:
         del stored_run["metadata"]["bus_request_id"], stored_run["metadata"]["trace_id"]
         del stored_session["labels"]["bus.route"]

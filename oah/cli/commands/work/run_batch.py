@@ -18,10 +18,11 @@ import click
 from oah.cli.agent_arguments import parse_attachment
 from oah.cli.arguments import DURATION, INPUT_FILE, omit_unset, parse_worktree, read_file, workspace_option
 from oah.cli.connection import Connection, pass_connection
-from oah.cli.errors import Exit, print_error
+from oah.cli.errors import Exit, print_error, print_warning
 from oah.cli.output import emit_json, json_option
 from oah.cli.spec_options import (
     Spec,
+    list_session_flags,
     merge_specs,
     reject_session_options,
     run_options,
@@ -84,6 +85,7 @@ def batch(
     """
     if session_id:
         reject_session_options("--workspace")
+    options = list_session_flags()
     session_spec |= omit_unset(workspace=workspace)
     default_agent = cache(lambda name: connection.get_workspace(name)["defaults"].get("agent"))
     entries = [(line, merge_specs(run_spec, request)) for line, request in parse_batch(read_file(file), source=file)]
@@ -94,6 +96,8 @@ def batch(
             raise InvalidRequest(f"{file}, line {line}: missing session_id", hint="or pass --session or --agent")
         if idempotency_key:
             request.setdefault("idempotency_key", f"{idempotency_key}-{number}")
+    if options and not any(isinstance(request["session_id"], dict) for _, request in entries):
+        print_warning(f"{', '.join(options)} had no effect, because every line names an existing session")
     items: list[dict[str, Any]] = []
     wait = wait or wait_timeout is not None
     try:
