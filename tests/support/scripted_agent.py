@@ -155,7 +155,8 @@ class Program:
     def shell(self, script, env=None, flags="-ec"):
         env = {"PATH": os.environ["PATH"], "HOME": self.spec.home, "GIT_EDITOR": "true", **(env or self.spec.env)}
         options = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
-        return subprocess.run(["sh", flags, script], cwd=self.spec.cwd, env=env, **options)
+        program = "bash" if script.startswith("#!/usr/bin/env bash\n") else "sh"
+        return subprocess.run([program, flags, script], cwd=self.spec.cwd, env=env, **options)
 
     def receive(self, request, control, answer=None):
         return Turn(self, request, control, set(os.listdir(self.spec.cwd)) - {".git"}, answer)

@@ -21,11 +21,15 @@ def is_reserved_variable(name: str) -> bool:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EnvironmentFile:
-    """The content of a repository's file. `places` has the file's name and line for each field and `env.NAME`."""
+    """The content of a repository's file. `places` has the file's name and line for each field and `env.NAME`.
+
+    `check_entries` is the list from which `check` was joined, if the file has one.
+    """
 
     setup: str | None = None
     setup_inputs: Sequence[str] = ()
     check: str | None = None
+    check_entries: Sequence[str] = ()
     env: Mapping[str, str] = field(default_factory=dict)
     instructions: str | None = None
     reads: Sequence[str] = ()

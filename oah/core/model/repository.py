@@ -21,7 +21,8 @@ _GUARDED_FIELDS = ("branch", "base", "pull_request", "directory", "author", "sig
 class GitRepository:
     """A repository and the commands that belong to it. `RepositorySpec` describes the fields.
 
-    `variables` has the templates from the repository's file, once that has been read.
+    `variables` has the templates from the repository's file, once that has been read. `check_entries` has the commands
+    of a check that the file gives as a list.
     """
 
     url: str
@@ -49,6 +50,7 @@ class GitRepository:
     reads: Sequence[str] = ()
     team_skills: bool = False
     environment_file: str | None = None
+    check_entries: Sequence[str] = ()
     variables: Mapping[str, str] = field(default_factory=dict, hash=False)
 
     def branch_of(self, session_id: str) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import dropwhile
 from typing import Annotated
 
 from pydantic import BeforeValidator, Field
@@ -60,11 +61,18 @@ def parse_environment_file(name: str, text: str) -> EnvironmentFile:
         setup=spec.setup and spec.setup.strip(),
         setup_inputs=spec.setup_inputs,
         check=spec.check and spec.check.strip(),
+        check_entries=_list_entries(file.data.get("check")),
         env={key: _read_variable(file, key, value) for key, value in spec.env.items()},
         instructions=spec.instructions and spec.instructions.strip(),
         reads=spec.reads,
         places={".".join(path): f"{name}, line {file.find_line(path)}" for path in paths},
     )
+
+
+def _list_entries(check: object) -> tuple[str, ...]:
+    """Return a list's entries, without the leading white space that the joined command has lost."""
+    entries = list(dropwhile(lambda each: not each.strip(), check)) if isinstance(check, list) else []
+    return (entries[0].lstrip(), *entries[1:]) if entries else ()
 
 
 def _read_variable(file: TomlFile, name: str, value: object) -> str:

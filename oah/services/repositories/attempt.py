@@ -33,7 +33,7 @@ class AttemptTools(SetupTools, Protocol):
         """Record the block as a step with the yielded data. An exception or an `error` entry fails the step."""
 
     def run_command(self, command: str, timeout: timedelta, *, setup: bool = False) -> tuple[bool, str]:
-        """Run a shell command in the session's sandbox. Return whether it succeeded, and its output."""
+        """Run an input of the `exec` profile in the session's sandbox. Return whether it succeeded, and its output."""
 
     def has_refused_hosts(self) -> bool:
         """Return whether the session's host list has refused a connection during this attempt."""

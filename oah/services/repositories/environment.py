@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import contextlib
 import json
+import shlex
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from typing import Any
 
 from oah.core.model.environment import FILE_NAME, EnvironmentFile
 from oah.core.model.repository import FileCopy, GitRepository
+from oah.core.policy.repositories import commands
 from oah.core.policy.repositories import variables as policy
 from oah.core.policy.repositories.environment import (
     Environment,
@@ -100,8 +102,12 @@ class SessionEnvironment:
                 values |= policy.expand({name: template}, known)
         return values
 
-    def prepare_command(self, step: str, script: str) -> str:
+    def prepare_command(self, step: str, command: str, directory: str | None) -> str:
         """Return the script of a setup, a check or the hooks, with the repository's variables."""
+        entries = self.current.repository.check_entries if step == "check" else ()
+        script = command if step == "hooks" else commands.guard_lines(command, entries)
+        if directory is not None:
+            script = f"cd {shlex.quote(f'./{directory}')}\n{script}"
         variables, lines = self.list_variables(with_exports=step != "setup"), []
         if step == "hooks" and variables:
             variables = {name: value for name, value in variables.items() if not name.startswith("GIT_")}
@@ -110,7 +116,7 @@ class SessionEnvironment:
             lines.append(self._shell.load_command(variables))
         if step == "setup" and self.current.repository.setup_exports:
             script = self._shell.record_variables(script)
-        return "\n".join((*lines, script))
+        return commands.start_script(command, "\n".join((*lines, script)))
 
     def run_setup(self, run: Callable[[], tuple[bool, str]]) -> tuple[bool, str]:
         """Run the repository's setup command, and store the environment variables that it exports.

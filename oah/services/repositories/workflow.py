@@ -10,7 +10,6 @@ import contextlib
 import functools
 import hashlib
 import json
-import shlex
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import timedelta
@@ -19,6 +18,7 @@ from typing import Any, TypeVar
 from oah.core.model.branches import PLACEHOLDER_COMMIT, Branches, PullRequestState
 from oah.core.model.repository import Checkout, CheckReport, FinishedTurn, GitRepository, Publication
 from oah.core.model.session import Session
+from oah.core.policy.repositories import commands
 from oah.core.policy.repositories import publishing as policy
 from oah.core.policy.repositories.branches import Proceed, find_rejected, list_new_roots, list_repeated, protect
 from oah.core.policy.repositories.change_texts import Text, enclose
@@ -336,7 +336,8 @@ class RepositoryWorkflow:
             self.check = replace(self.check, fix_turns=count)
 
     def _follow_check(self) -> None:
-        self._record.state = policy.follow_check(self._state, _digest(self.repository.check or ""))
+        check = "\0".join(self.repository.check_entries) or self.repository.check or ""
+        self._record.state = policy.follow_check(self._state, _digest(check))
 
     def _read_environment(self) -> None:
         self._retry(self.environment.refresh)
@@ -499,8 +500,7 @@ class RepositoryWorkflow:
     def _run_command(
         self, name: str, command: str, directory: str | None = None, cache: SetupCache | None = None
     ) -> tuple[bool, str]:
-        script = command if directory is None else f"cd {shlex.quote(f'./{directory}')}\n{command}"
-        script = self.environment.prepare_command(name, script)
+        script = self.environment.prepare_command(name, command, directory)
         timeout = timedelta(seconds=self.repository.timeout_seconds)
         run = functools.partial(self._tools.run_command, script, timeout, setup=name == "setup")
         if name == "setup":
@@ -513,6 +513,8 @@ class RepositoryWorkflow:
         with self._tools.step(name, command) as data, generated as report_additions:
             passed, output = run() if restore is None else restore(report_additions=report_additions)
             data["output" if passed else "error"] = output[-_MAX_ERROR_CHARACTERS:]
+        for text in commands.describe_ignored_failures(name, command, output) if passed else ():
+            self._record.warn(text)
         return passed, (output if name == "setup" else output[-_MAX_OUTPUT_CHARACTERS:]).strip()
 
     def _is_reviewed(self) -> bool:

@@ -131,7 +131,7 @@ class RepositoryTools:
         request = TurnRequest(
             run_id=fence.run_id,
             attempt=NO_ATTEMPT,
-            input=f"exec </dev/null; set -e\n{command}",
+            input=command,
             timeout=timeout if left is None else min(timeout, left),
             deadline_in=self.control.budget.until_deadline(),
             env={"CI": "true"},
@@ -145,7 +145,7 @@ class RepositoryTools:
             is_empty = process.close(timedelta(0))
             self.launcher.leases.set_command(fence.session_id, fence.token, None)
         if not is_empty:
-            raise AgentError(f"the processes of `{command}` could not be killed", code="agent_unkillable")
+            raise AgentError("the processes of a repository's command could not be killed", code="agent_unkillable")
         return result
 
     def has_refused_hosts(self) -> bool:

@@ -183,3 +183,20 @@ def test_stored_setup_opts_in_and_cannot_replace_the_agent_program(open_site):
         """for shell in 'bash -c' 'bash -lc' 'sh -lc'; do $shell 'tool && test $MODE = stored'; done
         echo 'test -z "$MODE"' > ~/wrapper; bash ~/wrapper""",
     )
+
+
+@pytest.mark.journey
+def test_failed_entry_fails_the_check_and_gives_a_bash_setup_a_warning(open_site):
+    text = """
+    setup = ["#!/usr/bin/env bash", "set -euo pipefail", "test -e absent && true", "[[ a ]] && export READY=1"]
+    check = ['test "$READY" = 1', "test -e linted && true", "true"]
+    """
+    site = open_shop(open_site, text, fix_turns=0)
+    site.open_session(repository="shop")
+    site.agent.will("echo > new")
+    result = site.run(publish={"pull_request": True})
+    assert (result["code"], site.server.head()) == ("check_failed", None)
+    assert "line 2 ended with status 1" in result["check"]["output"]
+    [warning] = result["warnings"]
+    assert warning.startswith("the setup continued although its line 3 ended with status 1: `test -e absent && true`")
+    assert run(site, "touch linted")["check"]["status"] == "passed"

@@ -19,6 +19,7 @@ from oah.errors import NotFound
 if TYPE_CHECKING:
     from oah.client import Client
     from oah.core import documents
+    from oah.core.model.repository import GitRepository
     from oah.core.policy.repositories.environment import Environment, Setting
     from oah.core.policy.repositories.manifest import Entry
 
@@ -127,25 +128,31 @@ def try_(
 
     client, text = connection.client, _read_local_file(file)
     entry = RepositoryEntries(client, workspace).read(name)
-    check = _resolve(name, entry, file, text, {}).repository.check
+    effective = _resolve(name, entry, file, text, {}).repository
     options = {key: value for key, value in entry.get("watch", {}).get("session", {}).items() if key in _TRIAL_FIELDS}
     repository: Any = {"name": name, "environment_file": text, "check": "", **({"ref": ref} if ref else {})}
     session = client.create_session(agent, workspace=workspace, title=f"Try {name}", repository=repository, **options)
     try:
-        result = _run_check(client, session["id"], check or "", shows_output=not as_json)
+        result = _run_check(client, session["id"], effective, shows_output=not as_json)
     finally:
         with suppress(NotFound):
             client.close_session(session["id"], cancel=True)
     if as_json:
         emit_json(result)
     else:
-        _print_outcome(result, has_check=bool(check))
+        _print_outcome(result, has_check=bool(effective.check))
     if result["status"] != "completed":
         raise click.exceptions.Exit(Exit.FAILED)
 
 
-def _run_check(client: Client, session_id: str, check: str, *, shows_output: bool) -> documents.RunResult:
-    run_id = client.submit(session_id, f"export CI=true; exec </dev/null; set -e\n{check}", max_retries=0)["id"]
+def _run_check(
+    client: Client, session_id: str, repository: GitRepository, *, shows_output: bool
+) -> documents.RunResult:
+    from oah.core.policy.repositories.commands import guard_lines, start_script
+
+    check = repository.check or ""
+    script = start_script(check, f"export CI=true\n{guard_lines(check, repository.check_entries)}")
+    run_id = client.submit(session_id, script, max_retries=0)["id"]
     with report_waiting(client, run_id):
         for event in client.stream(run_id):
             if shows_output and event.type == "run.output":

@@ -72,6 +72,7 @@ def resolve_environment(
         setup_inputs=values.get("setup_inputs", ()),
         setup_exports=stored.setup_exports or (stored.setup is None and bool(file.setup)),
         check=values.get("check"),
+        check_entries=file.check_entries if stored.check is None else (),
         variables={name: value for name, value in file.env.items() if name not in overridden},
     )
     if file.instructions:  # They are added to the stored ones.

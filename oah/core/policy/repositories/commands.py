@@ -1,0 +1,103 @@
+"""Build the shell script for a repository's setup, check or hooks, and read the failures that it reports.
+
+`set -e` ignores a failure before `&&` or after `!`, so the script also tests the status after its lines. Only a shell
+can tell which lines end a command, and which lie in a quote, a here-document or a continued command. The script
+therefore asks `sh -n` where a test fits, inserts the tests, and evaluates the result in one shell.
+"""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections.abc import Sequence
+from itertools import accumulate, pairwise
+from typing import Literal
+
+_Action = Literal["none", "report", "fail"]
+"""The effect of a line that ends with a failure."""
+
+_BASH_LINE = re.compile(r"#![ \t]*(?:\S*/env[ \t]+(?:-S[ \t]*)?)?(?:\S*/)?bash(?P<options>[ \t][^\n]*)?(?=\n|$)")
+_SET_OPTIONS = re.compile(r"(?<!\S)-(?:[aeEfuvx]*o \w+|[aeEfuvx]+)(?!\S)")
+_REPORT = re.compile(r"^oah: line (\d{1,9}) ended with status (\d+)\r?$", re.MULTILINE)
+_MAX_WARNINGS = 5
+_MAX_QUOTED_CHARACTERS = 200
+
+# `__oah_plan ACTIONS LINE...` prints the lines, each after the test of the line before it, which keeps their numbers.
+# `open` has the lines since the last complete command. Inside a loop or an `if`, a line gets a test if it is a whole
+# command, and if it is not mere text, after which even `| |` would parse. That test leaves the decision to `set -e`,
+# so a condition may still be false. For a syntax error inside `[[ ]]`, `bash -n` exits with 0.
+_FUNCTIONS = r"""
+__oah_report() { [ "$1" = 0 ] || printf '\noah: line %s ended with status %s\n' "$2" "$1" >&2; return "$1"; }
+__oah_parses() {
+  if [ -z "${BASH_VERSION-}" ]; then printf '%s\n' "$@" | command -p sh -n 2>/dev/null; return; fi
+  errors=$(printf '%s\n' "$@" | LC_ALL=C "$BASH" -O extglob -n 2>&1) || return
+  case $errors in *syntax* | *expected*) return 1; esac
+}
+__oah_plan() {
+  actions=$1 script= open= test= number=0 newline='
+'
+  shift
+  for action in $actions; do
+    line=$1 number=$((number + 1))
+    shift
+    script=$script$test$line$newline open=$open$line$newline test=
+    if [ "$action" = none ]; then continue; fi
+    if __oah_parses "{ $open}"; then
+      open= test="__oah_report \$? $number; "
+      if [ "$action" = report ]; then test="__oah_report \$? $number && :; "; fi
+    elif [ "$action" = fail ] && __oah_parses "{ $line" "}" && ! __oah_parses "$open| |" "$@" &&
+      __oah_parses "$open(exit \$?); :" "$@"; then
+      test='(exit $?); '
+    fi
+  done
+  printf %s "$script"
+}
+"""
+
+
+def start_script(command: str, body: str) -> str:
+    """Return the input with which the `exec` profile runs `body` in the shell that `command` asks for."""
+    interpreter = "#!/usr/bin/env bash\n" if _BASH_LINE.match(command) else ""
+    return f"{interpreter}exec </dev/null; set -e\n{body}"
+
+
+def guard_lines(command: str, entries: Sequence[str] = ()) -> str:
+    """Return shell code that runs a command, and reports each of its lines that ends with a failure.
+
+    `entries` is the list from which the command was joined, if each entry must pass.
+    """
+    lines = command.split("\n")
+    if bash := _BASH_LINE.match(command):
+        options = _SET_OPTIONS.findall(bash["options"] or "")
+        lines[0] = f"set {' '.join(options)}" if options else lines[0]
+    actions = _choose_actions(lines, entries)
+    if set(actions) == {"none"}:
+        return "\n".join(lines)
+    arguments = shlex.join((" ".join(actions), *lines))
+    return f'{_FUNCTIONS}__oah_script=$(__oah_plan {arguments})\neval "$__oah_script"'
+
+
+def describe_ignored_failures(step: str, command: str, output: str) -> list[str]:
+    """Return a warning for each line that has failed in a command that passed."""
+    lines = dict(enumerate(command.split("\n"), 1))
+    failures = {int(number): status for number, status in _REPORT.findall(output) if int(number) in lines}
+    return [
+        f"the {step} continued although its line {number} ended with status {status}:"
+        f" `{lines[number].strip()[:_MAX_QUOTED_CHARACTERS]}`; add `|| exit` to stop there, or `|| true` to allow it"
+        for number, status in list(failures.items())[:_MAX_WARNINGS]
+    ]
+
+
+def _choose_actions(lines: Sequence[str], entries: Sequence[str]) -> list[_Action]:
+    """Return each line's action. The last line needs none, because its status is the script's."""
+    starts = set(accumulate(each.count("\n") + 1 for each in entries))
+    code = [index for index, line in enumerate(lines) if line.strip() and not line.lstrip().startswith("#")]
+    actions: list[_Action] = ["none"] * len(lines)
+    for index, following in pairwise(code):
+        if "PIPESTATUS" in lines[following]:  # A test would overwrite it.
+            continue
+        if not starts.isdisjoint(range(index + 1, following + 1)):
+            actions[index] = "fail"
+        elif "$?" not in lines[following]:
+            actions[index] = "report"
+    return actions
