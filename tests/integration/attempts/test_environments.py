@@ -200,3 +200,17 @@ def test_failed_entry_fails_the_check_and_gives_a_bash_setup_a_warning(open_site
     [warning] = result["warnings"]
     assert warning.startswith("the setup continued although its line 3 ended with status 1: `test -e absent && true`")
     assert run(site, "touch linted")["check"]["status"] == "passed"
+
+
+@pytest.mark.journey
+def test_hooks_get_the_files_variables_except_those_of_git(open_site):
+    text = """
+    setup = '''
+    mkdir -p .git/hooks; echo 'test "$MODE$GIT_SSH" = test' > .git/hooks/pre-commit; chmod +x .git/hooks/pre-commit
+    '''
+    env = { MODE = "test", GIT_SSH = "other", GIT_AUTHOR_NAME = "Other" }
+    """
+    site = open_shop(open_site, text, hooks=True, fix_turns=0)
+    site.open_session(repository="shop")
+    run(site, "echo > new", publish={"title": "Add a file"})
+    assert git(site.server.path, "log", "-1", "--format=%an", BRANCH).strip() != "Other"

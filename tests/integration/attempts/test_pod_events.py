@@ -140,6 +140,19 @@ def test_pod_evicted_for_its_own_disk_fails_its_run_once(site, cluster):
     assert (cluster.kube.deleted, len(site.client.attempts(run))) == ([POD], 1)
 
 
+@pytest.mark.journey
+def test_dead_pod_stays_until_a_later_pass_has_failed_its_run(site, cluster, monkeypatch):
+    run = kill_during_a_run(site, cluster)
+    owners = site.resources.store.owners
+    outdated = [replace(each, token="earlier") for each in owners.list_owners_by_name(POD)]
+    with monkeypatch.context() as patch:
+        patch.setattr(type(owners), "list_owners_by_name", lambda *_: outdated)
+        cluster.show(evicted(OVER_DISK))
+    assert (cluster.kube.deleted, site.status(run)) == ([], "running")
+    eventually(lambda: cluster.run_pass() or cluster.kube.deleted == [POD])
+    assert site.result(run)["code"] == "disk_limit"
+
+
 def test_pod_evicted_for_its_node_leaves_its_run_to_recovery(site, cluster):
     run = kill_during_a_run(site, cluster)
     cluster.show(evicted(NODE_PRESSURE))

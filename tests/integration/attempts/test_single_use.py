@@ -3,13 +3,18 @@
 import shutil
 import threading
 from datetime import timedelta
+from types import SimpleNamespace
 
 import pytest
 
 from oah.bootstrap.protection import require_private_credentials
 from oah.cli.doctor.files import check_unsaved_pods
 from oah.errors import InvalidRequest
+from oah.ports.store.protocol import RunFence
 from oah.settings import Settings
+from oah.worker.control.retirement import Retirement
+from oah.worker.sole_session import SoleSession
+from oah.worker.state.lease_table import LeaseTable
 from tests.support import eventually
 from tests.support.scripted_agent import ASK, hold, reply
 
@@ -186,6 +191,38 @@ def test_pod_does_not_retire_on_facts_from_before_its_last_run(site):
     pod.await_empty()
     may_continue.set()
     await_use(site, pod, "unsaved")
+
+
+@pytest.mark.journey
+@pytest.mark.parametrize("interruption", ["start", "pause"])
+def test_each_ready_run_gets_the_whole_time_to_start(site, tmp_path, interruption):
+    """The pod is stopped, so that the test decides when its retirement polls and when a run counts as started."""
+    pod = start_pod(site)
+    site.agent.will(reply(keep_warm=False))
+    first = site.run()["id"]
+    pod.stop()
+    sole, slots = SoleSession(tmp_path, pod.context.telemetry), SimpleNamespace(working=[])
+    sole.bind(RunFence(site.session, first, 1, "token"))
+    signals = {"is_leaving": lambda: False, "is_accepting": lambda: True, "on_change": lambda: None}
+    table = LeaseTable(lease=timedelta(seconds=30), margin=timedelta(seconds=5))
+    retirement = Retirement(pod.context, sole, table, slots, unsaved=None, **signals)
+
+    def poll(after):
+        pod.clock.skipped += after
+        retirement()
+        return sole.use
+
+    site.submit()
+    assert (poll(0), poll(20)) == ("serving", "serving")
+    if interruption == "start":
+        slots.working.append(SimpleNamespace(fence=sole.attempt))
+        poll(0)
+        slots.working.clear()
+    else:
+        site.client.pause_session(site.session)
+        poll(0)
+        site.client.resume_session(site.session)
+    assert (poll(20), poll(20), poll(20)) == ("serving", "serving", "spent")
 
 
 def leave_unsaved(site, **options):

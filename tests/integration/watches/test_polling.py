@@ -299,6 +299,21 @@ class TestErrors:
         [run] = world.runs()
         assert run.max_retries == 10 and "repository_unreachable" in run.retry["on"]
 
+    @pytest.mark.journey
+    def test_polling_resumes_after_each_outage_of_the_forge(self, world, repo):
+        def fail(phase, method, path):
+            raise ConnectionResetError
+
+        answer = world.forge.hook
+        for outages in (1, 2):
+            repo.label(repo.open())
+            world.forge.hook = fail
+            world.poll(2)
+            assert "cannot reach" in world.errors()[0]
+            world.forge.hook = answer
+            world.poll(2)
+            assert (len(world.sessions()), world.errors()) == (outages, [])
+
     def test_item_that_always_fails_does_not_block_the_others(self, world, repo):
         def fail(phase, method, path):
             if any(path.endswith(f"/issues/{number}") for number in (1, 2, 3)):

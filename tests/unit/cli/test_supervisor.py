@@ -10,6 +10,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from oah.cli.commands.start.private_server import PrivateHost
 from oah.cli.supervisor import control, local_api
 from oah.cli.supervisor.control import Handover, SupervisorLink, request_grant
 from oah.cli.supervisor.control_server import ControlServer
@@ -58,6 +59,7 @@ class Machine:
 
     def __init__(self, data_dir, cleanup):
         self.data_dir, self.cleanup, self.now, self.busy = data_dir, cleanup, 0.0, {}
+        self.greeting = {"url": "http://127.0.0.1:1"}
         idle = {"active_run_id": None, "queued_count": 0, "worktree": None}
         self.sessions = {name: {"id": name, "pool": pool, **idle} for name, pool in POOLS.items()}
         for name, pool in POOLS.items():
@@ -80,7 +82,7 @@ class Machine:
         supervisor = Supervisor(
             lifetime, data_dir=self.data_dir, token=token, api=api, grants=grants, worker=worker, clock=lambda: self.now
         )
-        server = ControlServer(supervisor, lambda: {"url": "http://127.0.0.1:1"})
+        server = ControlServer(supervisor, lambda: self.greeting)
         self.cleanup.callback(lambda: [each.close() for each in server._watchers])
         if listener is not None:
             server.accept(listener, token)
@@ -177,6 +179,49 @@ def test_detached_run_ends_with_its_callers_keys_although_up_has_taken_over(mach
     machine.busy = {A: 0}
     up.poll()
     assert (private.is_over, up_worker.duty.pools, up.find_grant("ses_a")) == (True, (A, B), grant("ses_a", "up"))
+
+
+def test_run_that_is_detached_during_a_poll_is_served_to_its_end(machine, monkeypatch):
+    def detach_after_the_answer(*arguments, **options):
+        monkeypatch.setattr(local_api, "fetch_page", machine.fetch_page)
+        answer = machine.fetch_page(*arguments, **options)
+        detach(machine, supervisor)
+        return answer
+
+    supervisor, _ = machine.start(WithCommand())
+    detach(machine, supervisor)
+    machine.sessions["ses_a"]["queued_count"] = 0
+    monkeypatch.setattr(local_api, "fetch_page", detach_after_the_answer)
+    supervisor.poll()
+    assert (supervisor.list_sessions(), supervisor.is_over) == (["ses_a"], False)
+    machine.sessions["ses_a"]["queued_count"] = 0
+    supervisor.poll()
+    assert (supervisor.list_sessions(), supervisor.is_over) == ([], True)
+
+
+def test_killed_command_stops_the_agent_that_an_earlier_command_left_warm(machine):
+    supervisor, worker = machine.start(WhileUsed())
+    for finished, pools in ((True, (A,)), (False, ()), (True, (A,))):
+        supervisor.leave(machine.serve(supervisor, "ses_a", "one"), finished=finished)
+        assert worker.duty.pools == pools
+
+
+def test_command_repeats_its_requests_to_each_server_that_replaces_a_lost_one(machine, monkeypatch):
+    monkeypatch.setenv("OAH_DATA_DIR", str(machine.data_dir))
+    machine.greeting["fingerprint"] = compute_fingerprint(machine.data_dir)
+    machine.sessions["ses_b"]["queued_count"] = 1
+    machine.start(WithCommand())[0].admit()
+    with ExitStack() as cleanup:
+        host = PrivateHost.find_running(cleanup)
+        host.serve(machine.handover("ses_a", "one"))
+        host.detach("ses_b")
+        host.link.stay()
+        for _ in range(2):
+            supervisor, worker = machine.start(WithCommand())
+            host.link._channel.socket.shutdown(socket.SHUT_RDWR)
+            eventually(lambda worker=worker: worker.duty.pools == (A, B))
+            with host._lock:  # The last request has had its answer.
+                assert (supervisor.find_grant("ses_a"), supervisor.stays) == (grant("ses_a", "one"), True)
 
 
 @pytest.mark.parametrize("has_runs", [True, False])
