@@ -15,6 +15,7 @@ from tests.compatibility.deployment import SETTINGS, Api
 from tests.support.servers_redis import RealServer, valkey_binary
 
 HOME_MODES = ("local", "archived", "shared")
+LATER_PROFILES = ("continuing", "coder", "claude-code-direct")
 RETAINED = (
     *("EVENTS", "RECORDINGS", "SNAPSHOTS", "HOMES", "RUNS"),
     *("DEAD_LETTERS", "AUDIT", "JOBS", "WEBHOOK_DELIVERIES", "WORKERS"),
@@ -29,7 +30,7 @@ def settings(directory: Path) -> dict[str, str]:
         **{f"OAH_RETENTION__{kind}_DAYS": "0" for kind in RETAINED},
         "OAH_RETENTION__IDEMPOTENCY_HOURS": str(50 * 365 * 24),
         "OAH_HOMES_DIR": str(directory / "shared"),
-        "OAH_WORKER__PROFILES": json.dumps([*json.loads(SETTINGS["OAH_WORKER__PROFILES"]), "continuing", "coder"]),
+        "OAH_WORKER__PROFILES": json.dumps([*json.loads(SETTINGS["OAH_WORKER__PROFILES"]), *LATER_PROFILES]),
         "OAH_JOBS__PROCESSES": "0",
     }
 

@@ -1,6 +1,13 @@
 """The released versions and their commits."""
 
-COMMITS = {"0.1.0": "66030c2", "0.2.0": "8a492adb", "0.3.0": "e1ac93f6", "0.4.0": "730db08d", "0.5.0": "7c6b7790"}
+COMMITS = {
+    "0.1.0": "66030c2",
+    "0.2.0": "8a492adb",
+    "0.3.0": "e1ac93f6",
+    "0.4.0": "730db08d",
+    "0.5.0": "7c6b7790",
+    "0.6.0": "b2475aa3",
+}
 PREVIOUS = list(COMMITS)[-1]
 
 

@@ -315,6 +315,20 @@ def test_private_server_data_continues_after_an_upgrade_and_a_rollback(release):
 
 
 @pytest.mark.parametrize("release", [PREVIOUS], indirect=True)
+def test_direct_session_continues_after_an_upgrade_and_a_rollback(release):
+    with open_laptop() as laptop, mock_model() as model:
+        laptop.env |= real_agents.environment("claude-code-direct", model.url, laptop.home)
+        laptop.env["PYTHONPATH"] = str(release)
+        assert "using the agent claude-code-direct" in laptop.exec("first-prompt").stderr
+
+        del laptop.env["PYTHONPATH"]
+        assert "turns=2 " in laptop.exec("-c", "second-prompt").stdout
+
+        laptop.env["PYTHONPATH"] = str(release)
+        assert "turns=3 " in laptop.exec("-c", "third-prompt").stdout
+
+
+@pytest.mark.parametrize("release", ["0.5.0"], indirect=True)
 def test_release_lists_a_direct_session_and_loses_nothing_of_it(release):
     with open_laptop() as laptop, mock_model() as model:
         laptop.env |= real_agents.environment("claude-code-direct", model.url, laptop.home)
