@@ -382,6 +382,7 @@ def build_profile_rules(settings: Settings, catalogue: Mapping[str, Profile]) ->
             has_own_sandbox=bool(profile.mount_points),
             program=profile.argv[0] if profile.argv else "",
             shell_script_variables=_list_script_variables(profile),
+            settings_layout=profile.user_settings,
             skills_directory=f"{profile.user_settings.directory}/skills" if profile.user_settings else None,
         )
         for name, profile in catalogue.items()

@@ -141,6 +141,12 @@ SESSION_OPTIONS = (
         unwrap_mcp_servers,
         type=JSON_DOCUMENT,
     ),
+    SpecOption(
+        "--project-config",
+        "project_config",
+        "Source of the project's hooks, MCP servers, rules and instructions. Use none for a stranger's code.",
+        type=click.Choice(["checkout", "trusted_branch", "none"]),
+    ),
     SpecOption("--max-memory", "max_memory_bytes", "Memory limit, such as 4GiB.", type=Parsed("size", parse_size)),
     SpecOption("--max-processes", "max_processes", "Limit on the number of processes.", type=click.IntRange(1)),
     SpecOption(

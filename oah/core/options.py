@@ -8,6 +8,8 @@ from typing import Annotated, Any, Literal, NotRequired, TypedDict
 
 Permissions = Literal["read_only", "plan", "ask", "edit", "all"]
 """What an agent may do without asking, from least to most."""
+ProjectConfig = Literal["checkout", "trusted_branch", "none"]
+"""Where a session's agent finds the project's hooks, MCP servers, rules, variables, skills and instructions."""
 AGENT_SESSION_OPTIONS = ("model", "effort", "instructions", "permissions", "mcp_servers")
 """The session options that a profile must support. A default for one agent does not apply to another."""
 AGENT_RUN_OPTIONS = ("attachments", "output_schema")
@@ -99,6 +101,7 @@ class SessionOptions(TypedDict):
     instructions: NotRequired[Annotated[str, "Text added to the system prompt."]]
     permissions: NotRequired[Annotated[Permissions, "What the agent may do without asking."]]
     mcp_servers: NotRequired[Annotated[dict[str, McpServer], "MCP servers by name."]]
+    project_config: NotRequired[Annotated[ProjectConfig, "Source of the project's agent configuration."]]
     max_memory_bytes: NotRequired[Annotated[int, "Limit on the memory of all the session's processes."]]
     max_processes: NotRequired[Annotated[int, "Limit on the number of the session's processes."]]
     allowed_hosts: NotRequired[Annotated[list[str], "The only hosts that the session may reach."]]

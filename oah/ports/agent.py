@@ -15,7 +15,7 @@ from typing import Protocol
 
 from oah.core.model.checkpoint import Approval, OpenTurn, TurnProgress
 from oah.core.model.delivery import InjectionOutcome
-from oah.core.model.project_config import ConfigSource
+from oah.core.model.project_config import NO_CONFIG, ConfigSource, TrustedConfig
 from oah.core.model.question import Question
 from oah.core.model.record import record
 from oah.core.model.result_source import ResultSource
@@ -100,6 +100,7 @@ class AgentSpec:
         user: The real home, variables and extensions, if the agent runs as its user.
         configuration: The settings of that user's program.
         config_source: Where the project's configuration comes from.
+        trusted_config: That configuration, if it comes from the trusted branch.
         user_rules: The permission settings of a private server's user, for the profile's `options.user_rules`.
         home_files: Texts by path below the home, which are kept up to date. An empty text removes the file.
         home_links: Targets of symbolic links by path below the home. An empty target removes the link.
@@ -131,6 +132,7 @@ class AgentSpec:
     user: UserEnvironment | None = None
     configuration: UserConfiguration | None = None
     config_source: ConfigSource = ConfigSource.CHECKOUT
+    trusted_config: TrustedConfig = NO_CONFIG
     user_rules: Mapping[str, object] = field(default_factory=dict)
     home_files: Mapping[str, str] = field(default_factory=dict)
     home_links: Mapping[str, str] = field(default_factory=dict)

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Protocol
 
 from oah.core.model.branches import Branches, PullRequestState, ReviewComment
+from oah.core.model.project_config import ProjectFile
 from oah.core.model.repository import GitRepository
 from oah.core.model.session import Session
 from oah.core.parsing.git_url import GitUrl
@@ -287,6 +288,21 @@ class NewClone:
     is_shared: bool = False
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ServerBranch:
+    """One commit of the server.
+
+    Attributes:
+        name: A revision by which the clone knows it.
+        read: Returns the files at or below the given paths. It follows links only inside the commit.
+        find: Returns the paths of all files with one of the given names.
+    """
+
+    name: str
+    read: Callable[[Sequence[str]], Mapping[str, ProjectFile]]
+    find: Callable[[Collection[str]], list[str]]
+
+
 class Remote(Protocol):
     """Moves commits between the server and a session's clone, through repositories that the agent cannot reach."""
 
@@ -301,6 +317,9 @@ class Remote(Protocol):
 
     def read_file(self, ref: str | None, paths: Sequence[str]) -> ServerFile:
         """Read the first of these files that a fetched ref or the default branch has. A long one is cut short."""
+
+    def open_branch(self, ref: str | None) -> ServerBranch:
+        """Return a ref or the default branch as it was last fetched. Only an unknown one needs the server."""
 
     def copy_commit(self, commit: str) -> bool:
         """Give the clone a commit that may be on no branch, and return whether it has that commit now."""

@@ -16,6 +16,7 @@ from oah.core.model.lane import Lane
 from oah.core.model.protection import Protection
 from oah.core.model.provider_rules import ProviderRules
 from oah.core.model.session import Session
+from oah.core.model.settings_layout import SettingsLayout
 from oah.core.model.worker import WorkerUse
 from oah.core.policy.dispatch import claim_order
 from oah.core.policy.fleet import pressure
@@ -136,6 +137,8 @@ class ProfileRules:
     """The variables that name a script for its program to load before each shell command."""
     skills_directory: str | None = None
     """The directory below the home in which its program finds the user's skills."""
+    settings_layout: SettingsLayout | None = None
+    """How its program stores settings."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

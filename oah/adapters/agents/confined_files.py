@@ -42,10 +42,10 @@ class ConfinedFile:
             raise PermissionError(errno.EPERM, "not a regular file of the agent's user", str(self.path))
         return open(descriptor, "r+b" if writable else "rb")
 
-    def create(self, data: bytes) -> None:
+    def create(self, data: bytes, *, mode: int = 0o600) -> None:
         """Create the file and its directories for the agent. Raises FileExistsError if the name is taken."""
         with self._parent(create=True) as parent:
-            descriptor = os.open(self.path.name, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600, dir_fd=parent)
+            descriptor = os.open(self.path.name, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode, dir_fd=parent)
         with open(descriptor, "wb") as file:
             self._assign(descriptor)
             file.write(data)

@@ -12,6 +12,7 @@ from oah.adapters.agents.drivers.headless import HeadlessAgent
 from oah.adapters.agents.drivers.marker import MarkerAgent
 from oah.core.dialogue.config.profile import Kind, Profile
 from oah.core.policy.sessions.agent_options import require_support
+from oah.core.policy.sessions.project_config import require_source
 from oah.errors import NotFound
 from oah.ports.agent import AgentSpec
 
@@ -75,6 +76,7 @@ class PtyAgentFactory:
                 f"unknown agent {spec.profile!r}", code="unknown_agent", hint=f"known: {', '.join(self.profiles())}"
             )
         require_support(profile.name, spec.options, profile.supported_options)
+        require_source(profile.name, spec.options, profile.supported_options, has_model=profile.has_model)
         agent = _DRIVERS[profile.kind](spec, profile, self._context)
         agent.start()
         return agent

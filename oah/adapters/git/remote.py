@@ -13,6 +13,7 @@ import shutil
 import tempfile
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 
 from oah.adapters.git.cache import RepositoryCache
@@ -24,13 +25,14 @@ from oah.adapters.git.salvage import Salvage
 from oah.adapters.git.secret_scan import scan_commits, scan_file
 from oah.adapters.git.signing import sign_unpushed
 from oah.adapters.git.transport import GitTransport
+from oah.adapters.git.tree_reader import read_files
 from oah.adapters.homes.layout import staging
 from oah.core.model.branches import EMPTY_TREE, PLACEHOLDER_COMMIT, PLACEHOLDER_TEXT, Branches
 from oah.core.model.environment import MAX_FILE_BYTES
 from oah.core.parsing.git_url import parse_git_url
 from oah.core.policy.storage.checkout_changes import CheckoutChanges, summarize_changes
 from oah.errors import AgentError
-from oah.ports.repositories import NewClone, Salvaged, SecretScanner, ServerFile
+from oah.ports.repositories import NewClone, Salvaged, SecretScanner, ServerBranch, ServerFile
 from oah.ports.spares import HeadStart
 
 _LFS_POINTER = re.compile(r"\nversion https://git-lfs\S+\noid sha256:([0-9a-f]{64})\nsize \d+\n")
@@ -109,6 +111,26 @@ class GitRemote:
                 if (content := self.cache.read_file(commit, path, limit=MAX_FILE_BYTES)) is not None:
                     return ServerFile(path=path, ref=name, commit=commit, content=content)
         return ServerFile(path=paths[-1], ref=name)
+
+    def open_branch(self, ref: str | None) -> ServerBranch:
+        """Return a ref or the default branch as it was last fetched. Only an unknown one needs the server."""
+        cache, git = self.cache, self.git
+        if not (self._heads or (cache.path.is_dir() and cache.resolve(ref or "HEAD"))):
+            self.ensure_fetched()
+        name = ref or self._default_branch()
+        with cache.locked():
+            commit = self._heads.get(name) or cache.resolve(f"refs/heads/{name}")
+            revision = f"origin/{name}" if commit else name
+            if commit is None and ref and not cache.is_empty():
+                commit = cache.resolve_or_fetch(ref)
+        if commit is None:
+            return ServerBranch(name=revision, read=lambda _: {}, find=lambda _: [])
+
+        def find(names: Collection[str]) -> list[str]:
+            paths = git.local(cache.path, "ls-tree", "-rz", "--name-only", commit).split("\0")
+            return [each for each in paths if each.rpartition("/")[2] in names and each.isprintable()]
+
+        return ServerBranch(name=revision, read=partial(read_files, git, cache.path, commit), find=find)
 
     def copy_commit(self, commit: str) -> bool:
         """Give the clone a commit that may be on no branch, and return whether it has that commit now."""

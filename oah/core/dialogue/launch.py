@@ -53,6 +53,7 @@ def plan_launch(
     mcp_file: str,
     user: UserEnvironment | None = None,
     unset_file: str = "",
+    project_servers: Mapping[str, Any] | None = None,
 ) -> Launch:
     """Map the options. Raises AgentError `spawn_failed` if an MCP server names a variable that `env` lacks."""
     as_user = None if user is None else table.user_environment
@@ -71,7 +72,8 @@ def plan_launch(
         launch.add(getattr(table.permissions, options["permissions"]))
     if table.mcp_servers is not None:
         _require_expressible(servers, table.mcp_servers)
-    inherited = {name: server for name, server in user.mcp_servers.items() if name not in servers}
+    others = {**user.mcp_servers, **(project_servers or {})}
+    inherited = {name: server for name, server in others.items() if name not in servers}
     _add_servers(launch, table.mcp_servers, inherited, env, mcp_file=mcp_file)
     return launch
 

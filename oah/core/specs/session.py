@@ -9,7 +9,7 @@ from pydantic import Field
 
 from oah.core.model.message import WakeMode
 from oah.core.model.session import EnvValue
-from oah.core.options import Permissions, SessionOptions
+from oah.core.options import Permissions, ProjectConfig, SessionOptions
 from oah.core.specs.agent import McpServerBody, ServerName
 from oah.core.specs.base import Body, Restricted
 from oah.core.specs.hosts import HostList
@@ -45,6 +45,10 @@ class SessionSpec(Body):
     instructions: str | None = Field(default=None, max_length=30_000, description="Text to add to the system prompt.")
     permissions: Permissions | None = Field(default=None, description="What the agent may do without asking.")
     mcp_servers: dict[ServerName, McpServerBody] = Field(default={}, max_length=50, description="MCP servers by name.")
+    project_config: ProjectConfig | None = Field(
+        default=None,
+        description="Source of the project's hooks, MCP servers, rules and instructions. Default: `checkout`.",
+    )
     max_memory_bytes: int | None = Field(
         default=None, ge=2**20, le=2**50, description="Limit on the memory of all the session's processes."
     )

@@ -21,7 +21,7 @@ from oah.core.policy.repositories.environment import (
 )
 from oah.core.specs.environment_file import parse_environment_file, read_file_text
 from oah.errors import AgentError, InvalidRequest
-from oah.ports.repositories import Clone, Remote, SessionShell
+from oah.ports.repositories import Clone, Remote, ServerBranch, SessionShell
 from oah.services.repositories.attempt import AttemptTools, CheckoutRecord
 
 _OWN_GIT = '__oah_git=$(command -v git); git() { "$__oah_git" "$@"; }'
@@ -81,6 +81,14 @@ class SessionEnvironment:
         self.current = self._resolve(copy)
         if copy != self._record.state.environment:
             self._record.update(environment=copy)
+
+    def open_trusted_branch(self) -> ServerBranch:
+        """Return the branch that supplies the file."""
+        definition, known = self._definition, self._record.state.environment
+        if known is not None and known.ref and not (definition and self._remote.has_fetched()):
+            return self._remote.open_branch(known.ref)
+        self._remote.ensure_fetched()
+        return self._remote.open_branch(choose_file_ref(definition, self._remote.base_branch()))
 
     def report_mistakes(self) -> None:
         """Warn about the parts of the file that have no effect."""

@@ -20,6 +20,7 @@ from oah.core.policy.isolation.hosts import require_within
 from oah.core.policy.sessions import own_permissions
 from oah.core.policy.sessions.agent_options import require_support
 from oah.core.policy.sessions.defaults import PROBE_LABEL, apply_defaults
+from oah.core.policy.sessions.project_config import require_source
 from oah.core.specs.session import SessionSpec
 from oah.errors import Forbidden, InvalidRequest, LeaseError, Unavailable
 from oah.ports.broker.protocol import Broker, HoldRequest
@@ -75,6 +76,8 @@ def prepare(
     options = spec.options
     admission.validate_options(options, rules)
     require_support(lane.profile, options, rules.agent_options.get(lane.profile))
+    supported = rules.agent_options.get(lane.profile)
+    require_source(lane.profile, options, supported, has_model=lane.profile in rules.providers)
     setup_hosts = spec.repository.setup_hosts if spec.repository else None
     for hosts in (spec.allowed_hosts, setup_hosts):
         require_within(hosts, workspace.allowed_hosts, owner="the workspace")

@@ -24,6 +24,7 @@ from oah.core.model.watch import (
 )
 from oah.core.parsing.forge_text import one_line
 from oah.core.policy.access import admission
+from oah.core.policy.sessions.project_config import add_watch_default
 from oah.core.policy.watches.requests import DESCRIPTION_KEY
 from oah.core.policy.watches.setup import list_script_agents, require_model
 from oah.core.policy.watches.view import Submit, digest
@@ -156,7 +157,7 @@ class WatchedSessions:
             by=_name_actor(watch, action),
         )
         require_model(session.lane.profile, self.rules)
-        options = session.options.copy()
+        options = add_watch_default(session.options, self.rules.agent_options.get(session.lane.profile, ())).copy()
         if action.is_review:  # The workspace's defaults can set it.
             options.pop("auto_publish", None)
         return replace(session, options=options)

@@ -76,7 +76,7 @@ class Access:
     def config_source(self) -> ConfigSource:
         """Where the agent's project configuration comes from."""
         has_own = self.configuration is not None and self.configuration.own is not None
-        return choose_source(has_own_permissions=has_own, is_distrusted=self.distrusts_project)
+        return choose_source(self.session.options, has_own_permissions=has_own, is_distrusted=self.distrusts_project)
 
     @property
     def is_limit_reached(self) -> bool:

@@ -15,6 +15,7 @@ from weakref import WeakKeyDictionary
 from oah.core.dialogue.instructions import join_instructions
 from oah.core.model.checkpoint import OpenTurn
 from oah.core.model.ids import RunId, WorkerId, WorkspaceId
+from oah.core.model.project_config import NO_CONFIG, TrustedConfig
 from oah.core.model.record import record
 from oah.core.model.report import EMPTY_REPORT, RunReport
 from oah.core.model.run import Outcome, RunError, RunStatus
@@ -59,6 +60,7 @@ class ProjectLaunch:
     instructions: str = ""
     env: Mapping[str, str] = field(default_factory=dict, repr=False)
     find_subdirectory: Callable[[], str | None] = lambda: None
+    trusted_config: TrustedConfig = NO_CONFIG
     settings: object = field(default=None, repr=False)
 
 
@@ -285,6 +287,7 @@ class AttemptAgent:
             user=access.user if launcher.uid is None else None,
             configuration=access.configuration if launcher.uid is None else None,
             config_source=access.config_source,
+            trusted_config=project.trusted_config,
             user_rules=caller.rules if caller else {},
             home_files=caller.home_files if caller and home else {},
             home_links=caller.home_links if caller and home else {},

@@ -8,6 +8,8 @@ from functools import partial
 from typing import TypeVar
 
 from oah.core.dialogue.instructions import join_instructions
+from oah.core.dialogue.trusted_config import BranchConfig, BranchReader, name_instruction_files
+from oah.core.model.project_config import NO_CONFIG, ConfigSource
 from oah.core.model.repository import GitRepository
 from oah.core.policy.repositories.environment import describe_situation
 from oah.core.policy.repositories.publishing import describe_git_workflow
@@ -78,14 +80,27 @@ class AttemptProject:
             other_repositories=self._readable,
         )
         git = describe_git_workflow(workflow.branch, copies_review=workflow.copies_review)
-        rules = [*self._team_instructions, workflow.environment.current.instructions]
+        trusted = self._read_trusted_config(workflow)
+        rules = [*self._team_instructions, trusted.instructions, workflow.environment.current.instructions]
         variables = workflow.environment.list_variables()
         return ProjectLaunch(
             instructions=join_instructions(git, situation, *rules),
             env=self._deliver(variables, workflow.repository) if variables else {},
+            trusted_config=trusted.config,
             find_subdirectory=workflow.start_directory,
-            settings=variables,
+            settings=(variables, trusted.config),
         )
+
+    def _read_trusted_config(self, workflow: RepositoryWorkflow) -> BranchConfig:
+        layout = self._profile.settings_layout
+        if layout is None or self._tools.access.config_source is not ConfigSource.TRUSTED_BRANCH:
+            return BranchConfig(config=NO_CONFIG, instructions="", problems=())
+        branch = retry(self._tools, workflow.environment.open_trusted_branch)
+        reader = BranchReader(branch.read, layout, workflow.repository.directory)
+        found = reader.convert(ref=branch.name, instruction_files=branch.find(name_instruction_files(layout)))
+        for problem in found.problems:
+            self._tools.warn(f"{branch.name}: {problem}")
+        return found
 
     def _deliver(self, variables: dict[str, str], repository: GitRepository) -> dict[str, str]:
         """Return the variables of the agent's process. A coding agent's own process gets none of the repository's."""

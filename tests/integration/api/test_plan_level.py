@@ -46,7 +46,7 @@ def test_level_that_an_earlier_release_has_set_overrides_the_mark(api, sql):
     assert api.client().session(session)["permissions"] == "edit"
 
 
-@pytest.mark.parametrize("fields", [PLAN, PLAN | {"metadata": {"team": "a"}}])
+@pytest.mark.parametrize("fields", [PLAN, PLAN | {"metadata": {"team": "a"}, "project_config": "none"}])
 def test_templates_are_stored_with_fields_that_earlier_releases_accept(api, sql, fields):
     client = api.client()
     assert client.update_workspace("default", defaults=fields)["defaults"] == fields
@@ -59,3 +59,4 @@ def test_templates_are_stored_with_fields_that_earlier_releases_accept(api, sql,
     changed = read(sql, "template", "schedules")["session"]
     for stored in (read(sql, "defaults", "workspaces"), created, changed):
         assert SessionSpec.parse(stored).permissions == "read_only"
+        assert "project_config" not in stored

@@ -9,6 +9,7 @@ import pytest
 from oah.adapters.agents.drivers.settings_keys import isolate_from_settings
 from oah.adapters.agents.profiles import load_profiles
 from oah.core.dialogue.launch import Launch
+from oah.core.model.project_config import NO_CONFIG, ConfigSource
 
 ISOLATED = {"CLAUDE_CODE_PROVIDER_MANAGED_BY_HOST": "1"}
 TOKEN = {"ANTHROPIC_AUTH_TOKEN": "project"}
@@ -28,9 +29,9 @@ def plan(tmp_path, profiles):
     def plan(agent="claude-code-acp", *, proxy_url="http://127.0.0.1:1", uid=None, **env):
         launch = Launch()
         env |= {"ANTHROPIC_API_KEY": "a", "CLAUDE_CONFIG_DIR": str(tmp_path / "own")}
-        isolate_from_settings(
-            launch, profiles[agent], SimpleNamespace(cwd=tmp_path, env=env, proxy_url=proxy_url, uid=uid)
-        )
+        spec = SimpleNamespace(cwd=tmp_path, env=env, proxy_url=proxy_url, uid=uid)
+        spec.config_source, spec.trusted_config = ConfigSource.CHECKOUT, NO_CONFIG
+        isolate_from_settings(launch, profiles[agent], spec)
         return launch
 
     return plan

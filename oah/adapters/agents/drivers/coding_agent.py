@@ -12,20 +12,21 @@ from pathlib import Path
 from oah.adapters.agents.drivers.agent_files import session_arguments
 from oah.adapters.agents.drivers.attachments import AttachedFile
 from oah.adapters.agents.drivers.base import DriverContext, PtyAgent
+from oah.adapters.agents.drivers.checkout_config import ignore_checkout
 from oah.adapters.agents.drivers.instruction_updates import InstructionUpdates
 from oah.adapters.agents.drivers.provider_launch import add_provider
 from oah.adapters.agents.drivers.settings_keys import isolate_from_settings
 from oah.adapters.agents.drivers.stray_turns import StrayTurns
+from oah.adapters.agents.drivers.user_home import lend_own_settings, lend_trusted_config
 from oah.adapters.agents.logs.reader import SignalReader, parse_background_wait
 from oah.adapters.agents.logs.tool_hook import TOOL_LOG, UNENFORCED_WARNING, ToolHook
-from oah.core.dialogue.config.profile import Profile
+from oah.core.dialogue.config.profile import Kind, Profile
 from oah.core.dialogue.launch import plan_launch
+from oah.core.dialogue.trusted_config import add_permissions
 from oah.core.dialogue.turn_log import TurnLog
-from oah.core.model.project_config import ConfigSource
 from oah.core.model.usage import Usage
 from oah.core.parsing.structured_output import format_instruction
 from oah.errors import AgentError
-from oah.files.checkouts import is_checkout
 from oah.ports.agent import AgentSpec, TurnRequest, TurnResult, TurnStatus
 
 _MCP_FILE = "mcp.json"
@@ -48,7 +49,13 @@ class CodingAgent(PtyAgent):
         if user and own and "mcp_servers" in own.settings:  # The program finds them in the user's file.
             user = replace(user, mcp_servers={})
         self.launch = plan_launch(
-            profile.options, spec.options, spec.env, mcp_file=mcp_file, user=user, unset_file=unset_file
+            profile.options,
+            spec.options,
+            spec.env,
+            mcp_file=mcp_file,
+            user=user,
+            unset_file=unset_file,
+            project_servers=spec.trusted_config.mcp_servers,
         )
         self.launch.add(profile.options.title, spec.conversation_title)
         self._mount_points: list[Path] = []
@@ -59,17 +66,17 @@ class CodingAgent(PtyAgent):
             self.launch.add(profile.options.tool_hook)
         if spec.deny_patterns:
             self.launch.add(profile.options.deny_rules)
-        if spec.config_source is ConfigSource.NONE:
-            require_ignorable(spec, profile)
-            self.launch.add(profile.options.ignore_project, data=mark_untrusted(spec.start_directory))
-        if rules := {name: value for name, value in spec.user_rules.items() if not (own and name == "defaultMode")}:
+        ignore_checkout(self.launch, profile, spec)
+        rules = {name: value for name, value in spec.user_rules.items() if not (own and name == "defaultMode")}
+        is_trusted = profile.kind is not Kind.ACP  # The start files of the other kinds record trust.
+        if rules := add_permissions(rules, spec.trusted_config, spec.start_directory, allows=is_trusted):
             self.launch.add(profile.options.user_rules, data=rules)
             self.launch.warnings += warn_of_replaced_rules(spec, profile)
         isolate_from_settings(self.launch, profile, spec)
         add_provider(self.launch, profile, spec.options, spec.env, spec.proxy_url)
 
     def write_launch_files(self) -> None:
-        """Write the scratch files to which the launch refers. Raises AgentError."""
+        """Write the scratch files to which the launch refers, after the start files. Raises AgentError."""
         files = self.tool_hook.build_files() if self.profile.options.tool_hook else {}
         if self.launch.mcp_servers and self.profile.options.mcp_servers:
             files[_MCP_FILE] = json.dumps({"mcpServers": self.launch.mcp_servers})
@@ -77,6 +84,12 @@ class CodingAgent(PtyAgent):
             files[_UNSET_FILE] = self.spec.user.format_unset_script()
         for name, text in files.items():
             self.write_scratch_file(name, text)
+        if (layout := self.profile.user_settings) is not None:
+            try:
+                lend_own_settings(self.spec, layout, self.scratch)
+                lend_trusted_config(self.spec, layout, self.scratch)
+            except OSError as error:
+                raise AgentError(f"cannot pass the settings to the agent: {error}", code="spawn_failed") from error
 
     def extend_prompt(self, request: TurnRequest, files: Sequence[AttachedFile] = ()) -> TurnRequest:
         """Add changed instructions, references to the files, and the request for structured output."""
@@ -147,27 +160,6 @@ class CodingAgent(PtyAgent):
             with suppress(OSError):
                 path.rmdir()
         super().release_resources()
-
-
-def require_ignorable(spec: AgentSpec, profile: Profile) -> None:
-    """Raise AgentError `option_unsupported` if the program would load the settings of a distrusted project."""
-    if profile.options.ignore_project is not None or profile.user_settings is None:
-        return
-    start = Path(spec.start_directory)
-    top = next((each for each in (start, *start.parents) if is_checkout(each)), start)
-    directories = (each for each in (start, *start.parents) if each.is_relative_to(top))
-    if any(os.path.lexists(each / profile.user_settings.directory) for each in directories):
-        raise AgentError(
-            f"you have marked this project as untrusted, but the agent '{profile.name}' would load its settings",
-            code="option_unsupported",
-            hint="use the program's direct profile",
-        )
-
-
-def mark_untrusted(directory: str) -> dict[str, dict[str, str]]:
-    """Return trust entries for a directory and all above it, because a trusted root would still be loaded."""
-    paths = (Path(directory), Path(os.path.realpath(directory)))
-    return {str(each): {"trust_level": "untrusted"} for path in paths for each in (path, *path.parents)}
 
 
 def warn_of_replaced_rules(spec: AgentSpec, profile: Profile) -> tuple[str, ...]:

@@ -35,6 +35,7 @@ def isolate_from_settings(launch: Launch, profile: Profile, spec: AgentSpec) -> 
             unreadable.append(f"the provider variables in {file.name}")
         else:
             variables = {**variables, **found}
+    variables = {**variables, **get_object(spec.trusted_config.settings, "env")}
     if not unreadable and keys.isdisjoint(variables):
         return
     launch.add(profile.proxy.isolate)
@@ -53,7 +54,7 @@ def _list_files(profile: Profile, spec: AgentSpec) -> Iterator[ConfinedFile]:
         return
     if directory := spec.env.get(layout.variable):
         yield ConfinedFile(Path(directory), "settings.json", spec.uid)
-    for name in ("settings.json", "settings.local.json"):
+    for name in () if spec.config_source.ignores_checkout else ("settings.json", "settings.local.json"):
         yield ConfinedFile(Path(spec.cwd), f"{layout.directory}/{name}", spec.uid)
 
 

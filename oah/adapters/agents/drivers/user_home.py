@@ -19,12 +19,14 @@ from typing import Any
 from oah.adapters.agents.confined_files import ConfinedFile
 from oah.core.dialogue.launch import format_toml_file, merge_config
 from oah.core.dialogue.user_configuration import add_beneath
+from oah.core.model.project_config import ProjectFile
 from oah.core.model.settings_layout import SettingsLayout
 from oah.ports.agent import AgentSpec
 
 _LIST = ".oah-links"
 """Names the links of the last start, so that the next start or a fork can remove them."""
 _OWN_RULES = "rules/oah-own.rules"
+_PROJECT_RULES = "rules/oah-project.rules"
 _KEPT = ".oah-kept"
 """Holds the session's own files while lent ones have their names."""
 _LENT = "lent"
@@ -42,6 +44,8 @@ def update_links(spec: AgentSpec, layout: SettingsLayout) -> None:
         with suppress(OSError):
             _move(entry(f"{_KEPT}/{name}"), entry(name))
     remove_own_rules(spec, layout)
+    with suppress(OSError):
+        entry(_PROJECT_RULES).unlink()
     if spec.user is None:
         return
     own = spec.own_permissions
@@ -61,34 +65,55 @@ def lend_own_settings(spec: AgentSpec, layout: SettingsLayout, scratch: Path) ->
     if (own := spec.own_permissions) is None:
         return
     settings = add_beneath({}, own.settings, f"{spec.home}/{layout.directory}")
+    projects = {"projects": dict(own.projects)}
     if layout.format == "prefix_rules":
-        config = merge_config(_read_config(spec, layout), settings)  # The session's file names its provider.
-        files = {"config.toml": format_toml_file({**config, "projects": dict(own.projects)})}
+        files = _format_settings(spec, layout, settings | projects)
     else:
-        files = {
-            "settings.json": json.dumps(settings),
-            f"{layout.directory}.json": json.dumps({"projects": own.projects}),
-        }
+        state = ProjectFile(json.dumps(projects).encode())
+        files = {**_format_settings(spec, layout, settings), f"{layout.directory}.json": state}
     _lend(spec, layout, scratch, files)
 
 
+def lend_trusted_config(spec: AgentSpec, layout: SettingsLayout, scratch: Path) -> None:
+    """Give the program the trusted branch's settings, rules and skills as its user-level files. Raises OSError."""
+    config = spec.trusted_config
+    if config.rules:  # The program would skip a link.
+        _locate(spec, layout, _PROJECT_RULES).replace(config.rules.encode())
+    if files := {**config.files, **(_format_settings(spec, layout, config.settings) if config.settings else {})}:
+        _lend(spec, layout, scratch, files)
+
+
+def _format_settings(spec: AgentSpec, layout: SettingsLayout, entries: Mapping[str, Any]) -> dict[str, ProjectFile]:
+    if layout.format != "prefix_rules":
+        return {"settings.json": ProjectFile(json.dumps(entries).encode())}
+    return {"config.toml": ProjectFile(format_toml_file(merge_config(_read_config(spec, layout), entries)).encode())}
+
+
 def _read_config(spec: AgentSpec, layout: SettingsLayout) -> dict[str, Any]:
-    with suppress(FileNotFoundError, ValueError), _locate(spec, layout, "config.toml").open() as file:
+    """Return the session's own `config.toml`, which names its provider. It may be a link to the user's."""
+    linked = spec.home_links.get(f"{layout.directory}/config.toml")
+    with (
+        suppress(FileNotFoundError, ValueError),
+        open(linked, "rb") if linked else _locate(spec, layout, "config.toml").open() as file,
+    ):
         return dict(json.loads(json.dumps(tomllib.loads(file.read(_MAX_FILE_BYTES).decode()), default=str)))
     return {}
 
 
-def _lend(spec: AgentSpec, layout: SettingsLayout, scratch: Path, files: Mapping[str, str]) -> None:
-    """Put the files in the program's directory until the next `update_links`."""
+def _lend(spec: AgentSpec, layout: SettingsLayout, scratch: Path, files: Mapping[str, ProjectFile]) -> None:
+    """Put the files in the program's directory until the next `update_links`. A skill's directory gets one link."""
     entry = partial(_locate, spec, layout)
-    entry(_LIST).replace(os.fsencode("\0".join(dict.fromkeys((*_take_list(entry(_LIST)), *files)))))
-    for name, text in files.items():
+    for name, file in files.items():
         lent = ConfinedFile(scratch, f"{_LENT}/{name}", spec.uid, spec.gid)
-        lent.replace(text.encode())
+        lent.create(file.data, mode=0o700 if file.is_executable else 0o600)
+    links = dict.fromkeys("/".join(name.split("/")[:2]) for name in files)
+    entry(_LIST).replace(os.fsencode("\0".join(dict.fromkeys((*_take_list(entry(_LIST)), *links)))))
+    for name in links:
         entry(name).link_to("")
-        with suppress(FileNotFoundError):
-            _move(entry(name), entry(f"{_KEPT}/{name}"))
-        entry(name).link_to(str(lent.path))
+        if "/" not in name:
+            with suppress(FileNotFoundError):
+                _move(entry(name), entry(f"{_KEPT}/{name}"))
+        entry(name).link_to(str(scratch / _LENT / name))
 
 
 def _move(source: ConfinedFile, target: ConfinedFile) -> None:

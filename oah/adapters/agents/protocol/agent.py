@@ -14,7 +14,7 @@ from oah.adapters.agents.drivers.attachments import load_attachments
 from oah.adapters.agents.drivers.base import DriverContext
 from oah.adapters.agents.drivers.coding_agent import CodingAgent
 from oah.adapters.agents.drivers.turn_monitor import TurnMonitor
-from oah.adapters.agents.drivers.user_home import lend_own_settings, remove_own_rules
+from oah.adapters.agents.drivers.user_home import remove_own_rules
 from oah.adapters.agents.logs.checkpoint import Checkpoint, Rewind
 from oah.adapters.agents.protocol.calls import CallDigests
 from oah.adapters.agents.protocol.handshake import Handshake
@@ -114,11 +114,11 @@ class ProtocolAgent(CodingAgent):
             warning = f"{self.profile.name} ignores OAH_AGENT_ARGS; use options such as --model and --permissions"
             self.launch.warnings.append(warning)
             arguments = []
+        write_start_files(self.spec, parse_start_files(self.profile.tables, source=self.profile.source))
         self.write_launch_files()
         if spec.fresh_because is None and self._checkpoint.restore() is Rewind.START_OVER:
             spec = replace(spec, fresh_because="rolled_back")
         self.launch.config = self._build_config()
-        write_start_files(self.spec, parse_start_files(self.profile.tables, source=self.profile.source))
         self._add_user_settings()
         self.launch.mode = self._mode.restore(self.launch.mode)
         self._spawn_program(spec, arguments)
@@ -172,10 +172,6 @@ class ProtocolAgent(CodingAgent):
         if configuration is None or layout is None or keys is None:
             return
         if configuration.own is not None:
-            try:
-                lend_own_settings(self.spec, layout, self.scratch)
-            except OSError as error:
-                raise AgentError(f"cannot pass your settings to the agent: {error}", code="spawn_failed") from error
             self.launch.add(self.profile.options.own_permissions, configuration.own.mode)
             self.launch.mode = configuration.own.mode if self._rules.protocol == "acp" else OWN_MODE
             return

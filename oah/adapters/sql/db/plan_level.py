@@ -2,7 +2,7 @@
 
 Those releases fail on an unknown level. They ignore an unknown key in a session's options, but refuse one in a
 template for new sessions, so a template has its mark in `metadata`. A mark counts only beside `read_only`, because an
-earlier release keeps it when it changes the level.
+earlier release keeps it when it changes the level. For the same reason, a template has its `project_config` there.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from typing import Any
 
 _MARK = "oah.plan"
+_SOURCE = "oah.project_config"
 
 
 def encode_options(options: Mapping[str, Any]) -> dict[str, Any]:
@@ -29,19 +30,26 @@ def decode_options(stored: Any) -> Any:
 
 def encode_template(fields: Mapping[str, Any]) -> dict[str, Any]:
     """Return the stored form of the fields for new sessions in a workspace, a schedule or a watch."""
-    if fields.get("permissions") != "plan":
-        return dict(fields)
-    return {**fields, "permissions": "read_only", "metadata": {**(fields.get("metadata") or {}), _MARK: True}}
+    stored, marks = dict(fields), {}
+    if stored.get("project_config"):
+        marks[_SOURCE] = stored.pop("project_config")
+    if stored.get("permissions") == "plan":
+        stored["permissions"] = "read_only"
+        marks[_MARK] = True
+    return {**stored, "metadata": {**(fields.get("metadata") or {}), **marks}} if marks else stored
 
 
 def decode_template(stored: Mapping[str, Any]) -> dict[str, Any]:
     """Reverse `encode_template`."""
     fields = dict(stored)
-    if not isinstance(fields.get("metadata"), dict) or _MARK not in fields["metadata"]:
+    if not isinstance(fields.get("metadata"), dict) or fields["metadata"].keys().isdisjoint((_MARK, _SOURCE)):
         return fields
-    if metadata := _without_mark(fields.pop("metadata")):
+    marked = dict(fields.pop("metadata"))
+    if _SOURCE in marked:
+        fields["project_config"] = marked.pop(_SOURCE)
+    if metadata := _without_mark(marked):
         fields["metadata"] = metadata
-    return _restore_level(fields)
+    return _restore_level(fields) if _MARK in marked else fields
 
 
 def _without_mark(fields: Mapping[str, Any]) -> dict[str, Any]:

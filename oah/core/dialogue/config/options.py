@@ -135,6 +135,8 @@ class OptionsTable(Schema):
     """Supports `oah exec --permissions own`. `{value}` is the mode in the user's settings."""
     ignore_project: LaunchTable | None = None
     """Makes the program ignore the checkout's settings. `{json}` is a table that marks its directories as untrusted."""
+    ignore_skills: LaunchTable | None = None
+    """Hides the checkout's skills, if `ignore_project` does not. `{json}` lists each `path` with `enabled = false`."""
     title: LaunchTable | None = None
     """Names the conversation, so that the program does not ask a model for a title."""
 
@@ -142,6 +144,7 @@ class OptionsTable(Schema):
     def supported(self) -> frozenset[str]:
         """The names of the mapped options, with each permission level as `permissions=LEVEL`."""
         internal = {"permissions", "tool_hook", "deny_rules", "user_rules", "user_environment", "title"}
-        internal |= {"own_permissions", "ignore_project"}
+        internal |= {"own_permissions", "ignore_project", "ignore_skills"}
         names = {name for name, value in self if value} - internal
+        names |= {"project_config"} if self.ignore_project else set()
         return frozenset(names | {f"permissions={level}" for level, value in self.permissions if value})

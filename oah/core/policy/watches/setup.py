@@ -45,6 +45,11 @@ def list_risks(session: Session, rules: Rules, *, bound_secrets: Collection[str]
         risks.append("the agent can reach every host, so an issue could make it send the code away; pass --allow-host")
     if "permissions=all" in options and session.options.get("permissions") not in ("edit", "all"):
         risks.append("the agent may stop to ask before every edit, or may not edit at all; pass --permissions all")
+    if "project_config" not in (*options, *session.options):
+        risks.append(
+            f"the agent '{agent}' may load hooks and MCP servers from a pull request's own files; choose one that can"
+            " ignore them, or name their source with --project-config"
+        )
     return risks
 
 

@@ -14,7 +14,11 @@ from tests.support.watch_views import NOW
 
 CLOUD = ProviderKind(name="cloud", selector="USE_CLOUD", credentials=("CLOUD_KEY",))
 RULES = Rules(
-    agent_options={"coder": frozenset({"permissions=all"}), "simple": frozenset(), "shell": frozenset()},
+    agent_options={
+        "coder": frozenset({"permissions=all", "project_config"}),
+        "simple": frozenset(),
+        "shell": frozenset(),
+    },
     providers={"coder": ProviderRules(keys=("KEY", "TOKEN"), kinds=(CLOUD,)), "simple": ProviderRules(keys=("KEY",))},
 )
 BOUND = {"secret": "BOUND"}
@@ -39,13 +43,14 @@ def test_agent_without_a_model_cannot_take_text_from_a_forge():
         ({"env": {"KEY": BOUND, "TOKEN": {"secret": "UNBOUND"}}}, "--origin"),
         ({"env": {"USE_CLOUD": "1", "CLOUD_KEY": BOUND}}, None),
         ({"env": {"USE_CLOUD": "1", "CLOUD_KEY": "plain", "KEY": BOUND}}, "--origin"),
-        ({"agent": "unknown"}, "--origin"),
+        ({"agent": "unknown", "project_config": "none"}, "--origin"),
         ({"allowed_hosts": None}, "--allow-host"),
         ({"allowed_hosts": None, "limits_hosts": True}, None),
         ({"permissions": "edit"}, None),
         ({"permissions": "ask"}, "--permissions"),
         ({"permissions": None}, "--permissions"),
-        ({"permissions": None, "agent": "simple"}, None),
+        ({"permissions": None, "agent": "simple", "project_config": "checkout"}, None),
+        ({"agent": "simple"}, "--project-config"),
     ],
     ids=str,
 )
