@@ -27,12 +27,14 @@ import boto3
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
 from botocore.exceptions import ConnectionError as BotoConnectionError
+from botocore.utils import determine_content_length
 
 from oah.errors import Unavailable
 from oah.ports.blobs import MAX_BYTES, check_key, check_size, read_up_to
 
 SEGMENT_BYTES = 512 * 1024
 _CACHED_TAILS = 64
+_SMALL_BODY_BYTES = 1024 * 1024
 _SEGMENTS = ".segments/"
 _VERSION = "oah-version"
 _NO_VERSION = "0"
@@ -100,6 +102,7 @@ class S3Blobs:
         client = boto3.Session().client("s3", endpoint_url=self._endpoint, region_name=self._region, config=config)
         with contextlib.suppress(AttributeError):  # botocore has no public way to set TCP_USER_TIMEOUT.
             client._endpoint.http_session._socket_options.extend(_SOCKET_OPTIONS)
+        client.meta.events.register("before-sign.s3.PutObject", _send_small_body_at_once)
         return client
 
     def put(self, key: str, data: bytes) -> None:
@@ -273,6 +276,12 @@ class S3Blobs:
                 vars(self).pop("_client", None)  # A new client finds credentials that were added or replaced.
             message = f"cannot access s3://{self._bucket}/{self._prefix}{key}: {error}"
             raise Unavailable(message, code="blobs_unavailable", hint=_HINT) from error
+
+
+def _send_small_body_at_once(request: Any, **_: object) -> None:
+    """Save the round trip for `100 Continue`. A large upload keeps it, so that a refusal arrives before the body."""
+    if (determine_content_length(request.body) or 0) <= _SMALL_BODY_BYTES:
+        del request.headers["Expect"]
 
 
 def _version(response: Any) -> str:

@@ -26,6 +26,7 @@ from oah.adapters.homes.repairs import remove_git_locks
 from oah.adapters.homes.session_trees import SavedSnapshot, SessionTrees, list_paths
 from oah.adapters.homes.shared_checkouts import SharedCheckouts
 from oah.adapters.homes.snapshots.format import HOME, WORK, Snapshot, SnapshotDamaged
+from oah.adapters.homes.snapshots.recent import RecentSnapshots
 from oah.adapters.homes.snapshots.scan import TreeTooLarge, walk
 from oah.core.model.artifact import blob_generation
 from oah.core.model.checkpoint import TurnPosition
@@ -76,6 +77,7 @@ class DirectoryHomes:
         self._starting_blobs = starting_blobs or blobs
         """The same store, for work that should not wait out an outage because no agent has started."""
         self._checkouts = SharedCheckouts(self._starting_blobs)
+        self._recent = RecentSnapshots()
         self._host = host or socket.gethostname()
         self._storage_ids: dict[Path, str] = {}
 
@@ -312,7 +314,9 @@ class DirectoryHomes:
             Snapshot({}, state.place, session.session_ref),
             generation=state.generation + 1,
             partial=not (state.archive or state.work),  # otherwise the tar archives remain the last good copy
+            remembered=self._recent.take(parent),
         )
+        self._recent.add(saved.key, saved.snapshot)
         self._collect(trees, state, snapshots=True)
         return self._apply_snapshot(session, state, saved)
 

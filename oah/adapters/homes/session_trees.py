@@ -89,9 +89,21 @@ class SessionTrees:
 
     # Saving
 
-    def save(self, parent_key: str | None, empty: Snapshot, *, generation: int, partial: bool) -> SavedSnapshot:
-        """Fill `empty` with the directories and store it. Without `partial`, one failed directory fails the save."""
-        parent = self.store.find(parent_key)
+    def save(
+        self,
+        parent_key: str | None,
+        empty: Snapshot,
+        *,
+        generation: int,
+        partial: bool,
+        remembered: Snapshot | None = None,
+    ) -> SavedSnapshot:
+        """Fill `empty` with the directories and store it. Without `partial`, one failed directory fails the save.
+
+        `remembered` is the record of `parent_key`, if the caller still has it.
+        """
+        parent = self.store.find_parent(parent_key, remembered)
+        last_packs: dict[str, bytes] = {}
         trees, failures = dict({} if parent is None else parent.trees), []
         generation = max(generation, self.store.last_generation() + 1)
         with contextlib.ExitStack() as stack:
@@ -100,7 +112,7 @@ class SessionTrees:
                 for name, path in group.items():
                     index = stack.enter_context(contextlib.closing(IndexWriter(path)))
                     try:
-                        trees[name] = self._save_tree(name, path, trees.get(name), generation, index)
+                        trees[name] = self._save_tree(name, path, trees.get(name), generation, index, last_packs)
                     except (TreeTooLarge, OSError, AgentError) as error:
                         failures.append(f"the {DESCRIPTIONS[name]} was not saved: {error}")
                         break
@@ -110,7 +122,10 @@ class SessionTrees:
             snapshot = replace(
                 empty, trees={name: trees[name] for each in self._groups() for name in each if name in trees}
             )
-            key = parent_key if parent_key and snapshot == parent else self.store.commit(snapshot, generation)
+            self.store.write_all(last_packs)
+            # A remembered record may have been damaged in the store since.
+            is_stored = snapshot == parent and (remembered is None or self.store.find(parent_key) is not None)
+            key = parent_key if parent_key and is_stored else self.store.commit(snapshot, generation)
             for index in indexes:
                 index.commit()
         if is_checkpoint_key(parent_key):  # If the run is lost before it settles, this copy is the newer one.
@@ -122,7 +137,15 @@ class SessionTrees:
         """Group the directories to save. Newer commits beside older files would look like reverted changes."""
         return [self._with_git_state([name]) for name in self.paths if name == HOME or self._config.work_limit]
 
-    def _save_tree(self, name: str, path: Path, previous: Tree | None, generation: int, index: IndexWriter) -> Tree:
+    def _save_tree(
+        self,
+        name: str,
+        path: Path,
+        previous: Tree | None,
+        generation: int,
+        index: IndexWriter,
+        last_packs: dict[str, bytes],
+    ) -> Tree:
         if name == GIT_STATE:
             self.export_git_state()
         if previous is not None and not path.is_dir():
@@ -131,7 +154,16 @@ class SessionTrees:
             raise AgentError("it is incomplete until its setup has run again", code="home_unavailable")
         rules = self.tree_rules(name)
         bases = claim_bases(self.store, path) if previous is None else ()
-        return save_tree(self.store, path, rules, previous=previous, bases=bases, generation=generation, index=index)
+        return save_tree(
+            self.store,
+            path,
+            rules,
+            previous=previous,
+            bases=bases,
+            generation=generation,
+            index=index,
+            last_packs=last_packs,
+        )
 
     def mark_checkpoint(self, key: str, recorded: str | None) -> None:
         """Note that this copy was saved as `key`. SQL may name it, `recorded` or any checkpoint between them."""

@@ -116,6 +116,14 @@ def test_wait_reads_a_finished_run_once(api):
     assert counts == {"sql": 1}
 
 
+def test_session_is_read_in_one_round_trip(api):
+    session = api.client().create_session("shell")["id"]
+    api.store.sessions.get_session(session, None)
+    with round_trips() as counts:
+        assert api.store.sessions.get_session(session, None).id == session
+    assert counts == {"sql": 1}
+
+
 def test_array_parameters_preserve_text(api):
     client = api.client()
     session = client.create_session("shell")

@@ -4,6 +4,7 @@ import json
 import math
 import random
 import shutil
+import threading
 from dataclasses import replace
 from datetime import timedelta
 
@@ -282,3 +283,29 @@ def test_rule_is_off_by_default_and_both_commands_have_a_dry_run(site, command):
     assert site.client.session(site.session)["state"] == "closed"
     [entry] = site.client.audit(action="session.closed")
     assert (entry["subject"], entry["data"]["reason"]) == (site.session, "idle")
+
+
+def test_small_save_lists_once_and_uploads_all_packs_together(site, monkeypatch):
+    start_session(site, "echo 1 | tee file > ~/note", repository=None)
+    put, packs = site.resources.blobs.put, threading.Barrier(4, timeout=30)
+
+    def put_together(key, data):
+        if "/p" in key:
+            packs.wait()
+        put(key, data)
+
+    monkeypatch.setattr(site.resources.blobs, "put", put_together)
+    site.worker.blobs.calls.clear()
+    site.agent.will("echo 2 | tee file > ~/note")
+    assert site.run()["file_warnings"] == []
+    assert site.worker.blobs.calls == ["keys", *["put"] * 5]
+
+
+def test_unchanged_session_replaces_a_record_that_was_damaged_since_its_save(site):
+    start_session(site, "echo 1 > file", repository=None)
+    first = site.store.sessions.get_session(site.session, None).home.snapshot
+    site.resources.blobs.put(first, b"damaged")
+    site.agent.will(":")
+    site.run()
+    second = site.store.sessions.get_session(site.session, None).home.snapshot
+    assert SnapshotStore(site.resources.blobs, site.session).find(second) is not None

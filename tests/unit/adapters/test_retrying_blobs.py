@@ -153,3 +153,21 @@ def test_s3_connections_give_up_on_unacknowledged_packets(monkeypatch):
         threading.Thread(target=server.handle_request, daemon=True).start()
         assert S3Blobs("bucket", endpoint=f"http://127.0.0.1:{server.server_port}", region="us-east-1").size("a") == 1
     assert timeouts == [4000]
+
+
+def test_small_s3_upload_does_not_wait_for_permission(monkeypatch):
+    expectations = []
+
+    class Bucket(BaseHTTPRequestHandler):
+        def do_PUT(self):
+            expectations.append(self.headers["Expect"])
+            self.rfile.read(int(self.headers["Content-Length"]))
+            self.send_response(200)
+            self.end_headers()
+
+    for name, value in CREDENTIALS.items():
+        monkeypatch.setenv(name, value)
+    with HTTPServer(("127.0.0.1", 0), Bucket) as server:
+        threading.Thread(target=server.handle_request, daemon=True).start()
+        S3Blobs("bucket", endpoint=f"http://127.0.0.1:{server.server_port}", region="us-east-1").put("a", b"data")
+    assert expectations == [None]

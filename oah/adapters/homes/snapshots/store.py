@@ -11,7 +11,7 @@ import logging
 import secrets
 import sys
 import time
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 
@@ -89,6 +89,19 @@ class PackStore:
     def write(self, name: str, data: bytes) -> None:
         """Compress and store a blob."""
         self._blobs.put(self._locate(name), zstd.compress(data, options={zstd.CompressionParameter.checksum_flag: 1}))
+
+    def write_all(self, blobs: Mapping[str, bytes]) -> None:
+        """Store a few blobs at the same time. After a failure, none remains."""
+        try:
+            with ThreadPoolExecutor(max(len(blobs), 1), "snapshot") as pool:
+                try:
+                    uploads = pool.map(self.write, blobs, blobs.values())
+                except RuntimeError:  # No thread could start.
+                    uploads = map(self.write, blobs, blobs.values())
+                list(uploads)
+        except Exception:
+            self.discard(blobs)
+            raise
 
     def discard(self, names: Iterable[str]) -> None:
         """Delete the blobs of a failed operation. Any that remain are collected later."""
@@ -207,7 +220,9 @@ class SnapshotStore(PackStore):
 
     def load(self, key: str) -> Snapshot:
         """Read a snapshot whose own packs all exist. Those of its bases may be damaged."""
-        snapshot = self.read_record(key)
+        return self._require_packs(self.read_record(key))
+
+    def _require_packs(self, snapshot: Snapshot) -> Snapshot:
         if missing := sorted(pack for pack in snapshot.packs if not self.has_own_packs([pack])):
             raise self._report_damage(self._locate(missing[0]), "is missing")
         return snapshot
@@ -216,6 +231,14 @@ class SnapshotStore(PackStore):
         """Return the result of `load`, or None if there is no such snapshot."""
         with contextlib.suppress(SnapshotDamaged):
             return self.load(key) if key is not None and key in self.keys else None
+        return None
+
+    def find_parent(self, key: str | None, remembered: Snapshot | None) -> Snapshot | None:
+        """Return the result of `find`, without downloading a record that the caller has `remembered`."""
+        if remembered is None or key not in self.keys:
+            return self.find(key)
+        with contextlib.suppress(SnapshotDamaged):
+            return self._require_packs(remembered)
         return None
 
     def commit(self, snapshot: Snapshot, generation: int) -> str:

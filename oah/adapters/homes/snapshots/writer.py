@@ -69,17 +69,21 @@ def save_tree(
     index: IndexWriter,
     bases: Sequence[Tree] = (),
     listing: Sequence[Entry] | None = None,
+    last_packs: dict[str, bytes] | None = None,
 ) -> Tree:
     """Upload a directory's changes since `previous`, or else the content that its pinned `bases` lack.
 
     `listing` saves a walk if the caller has just made one with these rules, and has found the directory within the
-    limit. Raises TreeTooLarge, SnapshotDamaged, OSError or Unavailable.
+    limit. With `last_packs`, the packs that are not full go there, and the caller must write them. Raises TreeTooLarge,
+    SnapshotDamaged, OSError or Unavailable.
     """
     limit = _SizeLimit(directory, rules, is_measured=listing is not None)
     if previous is not None and previous.dropped:
         limit.measure()
     trees = bases if previous is None else [previous]
-    save = partial(_save_once, store, directory, rules, limit=limit, trees=trees, generation=generation)
+    save = partial(
+        _save_once, store, directory, rules, limit=limit, trees=trees, generation=generation, last_packs=last_packs
+    )
     try:
         return save(index=index, listing=listing)
     except _OverLimit:
@@ -110,6 +114,7 @@ def _save_once(
     generation: int,
     index: IndexWriter,
     listing: Sequence[Entry] | None,
+    last_packs: dict[str, bytes] | None,
 ) -> Tree:
     with (
         ThreadPoolExecutor(_UPLOAD_THREADS, "snapshot") as pool,
@@ -132,8 +137,11 @@ def _save_once(
                 listing=listing,
             )
             parts = dict(scanner.scan())
-            content.finish()
-            manifest.finish()
+            unwritten = content.finish() | manifest.finish()
+            if last_packs is None:
+                store.write_all(unwritten)
+            else:
+                last_packs.update(unwritten)
         except Exception:
             pool.shutdown(cancel_futures=True)
             store.discard((*content.names, *manifest.names))
@@ -237,11 +245,11 @@ class _PackWriter:
             self._chunks, self._size = [], 0
         return reference
 
-    def finish(self) -> None:
-        if self._chunks:
-            self._store.write(self.names[-1], b"".join(self._chunks))
+    def finish(self) -> dict[str, bytes]:
+        """Wait for the uploads, and return the last pack if it is still unwritten."""
         for upload in self._uploads:
             upload.result()
+        return {self.names[-1]: b"".join(self._chunks)} if self._chunks else {}
 
 
 class _KnownFiles:

@@ -366,6 +366,10 @@ class Statements(Protocol):
         """Return a run's values in `RUN_COLUMNS` order, followed by its heartbeat."""
         ...
 
+    def read_session(self, session: str) -> Sequence[Any] | None:
+        """Return a session's row without locking it, with values in `SESSION_COLUMNS` order."""
+        ...
+
     def read_runs(self, runs: Sequence[str]) -> dict[str, Sequence[Any]]:
         """Return run rows by ID, with values in `RUN_COLUMNS` order."""
         ...

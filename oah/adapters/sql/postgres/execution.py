@@ -179,6 +179,8 @@ WHERE id = ANY(ARRAY(SELECT id FROM h WHERE status = 'queued' AND dispatched_epo
 
 HOLD = "UPDATE sessions SET holds = %(holds)s::jsonb, held = %(held)s WHERE id = %(session)s"
 
+READ_SESSION = f"SELECT {join_columns(SESSION_COLUMNS)} FROM sessions WHERE id = %(session)s"
+
 READ_RUNS = f"SELECT {join_columns(RUN_COLUMNS)} FROM runs WHERE id = ANY(%(runs)s)"
 
 READ_RUN = f"""
@@ -271,6 +273,10 @@ class PostgresExecution:
     def read_run(self, run: str) -> Sequence[Any] | None:
         """Return a run's values in `RUN_COLUMNS` order, followed by its heartbeat."""
         return next(iter(self._cursor.fetch(READ_RUN, {"run": run})), None)
+
+    def read_session(self, session: str) -> Sequence[Any] | None:
+        """Return a session's row without locking it."""
+        return next(iter(self._cursor.fetch(READ_SESSION, {"session": session})), None)
 
     def read_runs(self, runs: Sequence[str]) -> dict[str, Sequence[Any]]:
         """Return run rows by ID."""

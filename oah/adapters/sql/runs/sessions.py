@@ -125,8 +125,8 @@ class SessionRepository(Repository):
 
     def get_session(self, session_id: SessionId, workspace_id: WorkspaceId | None) -> Session:
         """Return a session, or raise `NotFound` if it is missing or in another workspace."""
-        with self._database.read() as connection:
-            return _get_session(connection, session_id, workspace_id)
+        with self._database.lookup() as sql:
+            return _require_session(sql.read_session(session_id), session_id, workspace_id)
 
     def list_sessions(
         self,
@@ -299,7 +299,10 @@ _SESSION_BY_ID = select(*pick_columns(sessions, SESSION_COLUMNS)).where(sessions
 
 
 def _get_session(connection: Connection, session_id: SessionId, workspace_id: WorkspaceId | None) -> Session:
-    row = connection.execute(_SESSION_BY_ID, {"id": session_id}).first()
+    return _require_session(connection.execute(_SESSION_BY_ID, {"id": session_id}).first(), session_id, workspace_id)
+
+
+def _require_session(row: Any, session_id: SessionId, workspace_id: WorkspaceId | None) -> Session:
     if row is None or (workspace_id is not None and row[WORKSPACE_INDEX] != workspace_id):
         raise NotFound(f"session {session_id} not found")
     return session_from_row(row)

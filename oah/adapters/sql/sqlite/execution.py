@@ -251,6 +251,11 @@ class SqliteExecution:
         """Return a run's values in `RUN_COLUMNS` order, followed by its heartbeat."""
         return next(iter(self._cursor.execute(RUN_WITH_HEARTBEAT, (run,)).fetchall()), None)
 
+    def read_session(self, session: str) -> Sequence[Any] | None:
+        """Return a session's row."""
+        row: Sequence[Any] | None = self._fetch_one(SESSION, session)
+        return row
+
     def read_runs(self, runs: Sequence[str]) -> dict[str, Sequence[Any]]:
         """Return run rows by ID."""
         rows = (self._fetch_one(READ_RUN, run) for run in runs)
