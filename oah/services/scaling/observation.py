@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 
 from oah.core.model.ids import WorkerId, worker_name
-from oah.core.model.pods import NewWorkers
+from oah.core.model.pods import NewWorkers, StartStage
 from oah.core.model.scaling import PendingRemoval
 from oah.core.model.worker import WorkerReport
 from oah.core.policy.scaling import pod_start
@@ -112,10 +112,12 @@ class PoolObserver:
         self._clock = clock
         self._pool = pool
         self._timers: dict[str, dict[str, float]] = {}
+        self._in_stage_since: dict[tuple[str, StartStage], float] = {}
 
     def reset(self) -> None:
         """Reset the timers for a new leadership term."""
         self._timers.clear()
+        self._in_stage_since.clear()
 
     def observe(self) -> PoolObservation:
         """Observe the pool. Raises `TargetFailed`, or `Unavailable` for SQL; a Redis outage makes it unreliable."""
@@ -164,10 +166,10 @@ class PoolObserver:
 
     def _summarize_starts(self, state: TargetState) -> NewWorkers | None:
         # A pod's time starts again in each stage. A StatefulSet also reuses the name of a pod that has started.
-        now, since = self._clock.monotonic(), self._timers.get("starting", {})
-        names = {each.pod: f"{each.pod} {each.stage}" for each in state.starts}
-        since = self._timers["starting"] = {name: since.get(name, now) for name in names.values()}
-        return pod_start.summarize_starts(state.starts, lambda pod: timedelta(seconds=now - since[names[pod]]))
+        now = self._clock.monotonic()
+        stages = {each.pod: each.stage for each in state.starts}
+        since = self._in_stage_since = {key: self._in_stage_since.get(key, now) for key in stages.items()}
+        return pod_start.summarize_starts(state.starts, lambda pod: timedelta(seconds=now - since[pod, stages[pod]]))
 
     def _block_drained(self, view: PoolView, members: Iterable[Member]) -> PoolView:
         """Treat a worker that stays after an operator's drain like a cordoned one.

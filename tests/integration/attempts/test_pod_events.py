@@ -110,6 +110,10 @@ def test_pod_without_a_node_gets_five_minutes_for_one_to_be_added(site, cluster)
     assert "a new worker is starting: Unschedulable" in reason()["message"]
     cluster.show(unscheduled(), after=300)
     assert "cannot start: Unschedulable: 0/3 nodes" in reason()["message"]
+    creating = status("Pending", waiting("ContainerCreating"))
+    for seconds, expected in ((0, "is starting"), (800, "is starting"), (100, f"kubectl describe pod {POD}")):
+        cluster.show(creating, after=seconds)
+        assert expected in reason()["message"]
 
 
 def test_full_quota_is_quoted_although_there_is_no_pod(site, cluster):
