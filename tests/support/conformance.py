@@ -141,7 +141,7 @@ LIMITS = [
     ("claude-code-headless", "stray_turn", "No process remains between runs."),
     ("codex* *-acp *-headless claude-code", "huge_report", "The driver gets no copy of the edited file."),
     ("claude-code-headless", "wake_up", "The program waits for its wake-up, which therefore belongs to the run."),
-    ("codex*", "fallback_model", "The program has no such setting."),
+    ("codex* claude-code", "fallback_model", "The mode has no such setting."),
     ("codex codex-headless codex-acp claude-code", "failed_server", "The program asks first, or does not report it."),
 ]
 

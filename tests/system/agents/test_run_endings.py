@@ -155,7 +155,8 @@ def verify_stray_turn(stack, agent):
         eventually(lambda record=record: any(stack.fleet.data_dir.rglob(record)), within=SECONDS, every=0.3)
         run = session.complete(model.plan("Next."))
         assert (run["output"], run["warnings"]) == ("Next.", [STRAY_TURN_WARNING])
-        assert len(model.requests) - before <= 2, "only the interrupted request may leave the program between runs"
+        later = [each for each in model.requests[before:] if each.tools]  # A request for a title has none.
+        assert len(later) <= 2, "only the interrupted request may leave the program between runs"
         model.forget()
     assert (list_files(session.repository), "tail" in processes_in(session.repository)) == (["first", "second"], True)
 
