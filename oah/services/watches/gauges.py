@@ -25,8 +25,8 @@ class WatchGauges:
         delays = {"active": 0.0, "quiet": 0.0}
         for watch, memory in watches:
             assert now is not None
-            activity = "active" if memory.active_until > now else "quiet"
-            delay = now - (memory.listed_at or watch.polled_at or watch.since)
+            activity = "active" if memory.is_active(now) else "quiet"
+            delay = now - (memory.listing.at if memory.listing else watch.polled_at or watch.since)
             delays[activity] = max(delays[activity], delay.total_seconds())
         for activity, seconds in delays.items():
             self._telemetry.gauge("oah_watch_delay_seconds", seconds, activity=activity)
@@ -42,7 +42,7 @@ class WatchGauges:
 
     def _report_quotas(self, memories: Sequence[WatchMemory]) -> None:
         """Report each account's most recent value, which is the lowest of the latest period."""
-        seen = [(memory.account, quota) for memory in memories for quota in memory.quotas]
+        seen = [(each.account, quota) for each in memories if each.listing for quota in each.listing.quotas]
         seen.sort(key=lambda pair: (pair[1].resets_at, -pair[1].remaining))
         latest = {(account, quota.resource): quota.remaining for account, quota in seen}
         for account, resource in self._quotas - latest.keys():

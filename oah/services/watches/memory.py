@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 
 from oah.core.model.forge import Change, ItemRef, PullSummary, Quota
@@ -70,53 +70,144 @@ class RecentChanges:
         return max(min(wanted, now), cursor)
 
 
-@dataclass(slots=True, kw_only=True)
+class ReadSchedule:
+    """Decides which items are read although the forge's list has no change of them, and when the next survey is due.
+
+    Attributes:
+        has_backlog: Whether the last poll ran out of time.
+    """
+
+    def __init__(self) -> None:
+        self.has_backlog = False
+        self._named: set[ItemRef] = set()
+        self._failed: set[ItemRef] = set()
+        self._next_reads: dict[ItemRef, datetime] = {}
+        self._summaries: dict[ItemRef, PullSummary] = {}
+        self._next_survey = _LONG_AGO
+        self._repeats_survey = False
+        self._rechecks_after = _LONG_AGO
+
+    @property
+    def has_named_items(self) -> bool:
+        """Whether a webhook has named an item that is still unread."""
+        return bool(self._named)
+
+    @property
+    def next_recheck(self) -> datetime:
+        """When the next survey or scheduled read is due."""
+        return max(min([self._next_survey, *self._next_reads.values()]), self._rechecks_after)
+
+    def add_named(self, ref: ItemRef) -> None:
+        """Make the next poll read an item that a webhook has named."""
+        self._named.add(ref)
+
+    def list_for_poll(self) -> set[ItemRef]:
+        """Return the items that a webhook has named, and those whose last read failed."""
+        return self._named | self._failed
+
+    def list_for_recheck(self, now: datetime) -> list[ItemRef]:
+        """Return the items whose time has come, longest waiting first."""
+        return [ref for _, ref in sorted((at, ref) for ref, at in self._next_reads.items() if at <= now)]
+
+    def has_failed(self, ref: ItemRef) -> bool:
+        """Return whether an item's last read failed."""
+        return ref in self._failed
+
+    def is_scheduled(self, ref: ItemRef) -> bool:
+        """Return whether an item has a time for its next read."""
+        return ref in self._next_reads
+
+    def schedule(self, ref: ItemRef, at: datetime, summary: PullSummary | None = None) -> None:
+        """Set the time of an item's next read. `summary` is the survey's result that has caused it."""
+        self._next_reads[ref] = at
+        if summary is not None:
+            self._summaries[ref] = summary
+
+    def begin_read(self, ref: ItemRef) -> PullSummary | None:
+        """Return the summary that a read covers. The read counts as failed until `end_read`."""
+        self._next_reads.pop(ref, None)
+        self._named.discard(ref)
+        self._failed.add(ref)
+        return self._summaries.pop(ref, None)
+
+    def end_read(self, ref: ItemRef) -> None:
+        """Record that a read has succeeded."""
+        self._failed.discard(ref)
+
+    def is_survey_due(self, now: datetime) -> bool:
+        """Return whether a recheck starts with a survey."""
+        return self._next_survey <= now
+
+    def end_survey(self, *, next_at: datetime, repeat_at: datetime | None) -> None:
+        """Schedule the next survey. An incomplete one is repeated at `repeat_at`, but only once."""
+        if repeat_at is None or self._repeats_survey:
+            self._next_survey = next_at
+            self._repeats_survey = False
+        else:
+            self._next_survey = repeat_at
+            self._repeats_survey = True
+
+    def bring_survey_forward(self) -> None:
+        """Put the next survey before those that are only due by their interval."""
+        self._next_survey = _LONG_AGO
+        self._repeats_survey = False
+
+    def postpone_rechecks(self, until: datetime) -> None:
+        """Make rechecks wait, because the quota is low or the forge has failed."""
+        self._rechecks_after = until
+
+
+@dataclass(frozen=True, slots=True)
+class Listing:
+    """When the forge's list of changes was last read, how long that took, and the account's quotas afterwards."""
+
+    at: datetime
+    duration: timedelta
+    quotas: Sequence[Quota]
+
+
 class WatchMemory:
     """The leader's knowledge of one watch.
 
     Attributes:
-        active_until: Until then, the repository is polled at the full rate.
-        address: The address that is known to lead to the watched project.
-        was_refused: Whether the forge has refused a request, so that facts about its other repositories may not apply.
         account: The host and the owner, which usually share a quota.
-        quotas: The account's quotas at the last poll.
-        listed_at: When the changes were last listed, which took `list_duration`.
-        threads: The active threads, which are loaded again when one of their versions changes.
-        named: The unread items that webhooks have named.
-        failed: The items whose last read failed. They are read again, and last.
-        has_backlog: Whether the last poll ran out of time.
-        next_reads: When each item is read without a sign of a change.
-        summaries: The last survey's results that differ from the threads.
-        proposals: The sessions' pull requests that have been read once.
-        repeats_survey: Whether the next survey only repeats one in which the forge did not know all conflicts yet.
-        rechecks_after: Rechecks wait until then, because the quota is low or the forge has failed.
+        was_refused: Whether the forge has refused a request, so that facts about its other repositories may not apply.
+        verified_address: The address that is known to lead to the watched project.
+        listing: The last poll's list of changes, or None before the first.
     """
 
-    active_until: datetime = _LONG_AGO
-    address: GitUrl | None = None
-    was_refused: bool = False
-    account: str = ""
-    quotas: Sequence[Quota] = ()
-    listed_at: datetime | None = None
-    list_duration: timedelta | None = None
-    changes: RecentChanges = field(default_factory=RecentChanges)
-    threads: dict[ItemRef, Thread] = field(default_factory=dict)
-    named: set[ItemRef] = field(default_factory=set)
-    failed: set[ItemRef] = field(default_factory=set)
-    has_backlog: bool = False
-    next_reads: dict[ItemRef, datetime] = field(default_factory=dict)
-    summaries: dict[ItemRef, PullSummary] = field(default_factory=dict)
-    proposals: set[Proposal] = field(default_factory=set)
-    next_survey: datetime = _LONG_AGO
-    repeats_survey: bool = False
-    rechecks_after: datetime = _LONG_AGO
+    def __init__(self) -> None:
+        self.account = ""
+        self.was_refused = False
+        self.verified_address: GitUrl | None = None
+        self.listing: Listing | None = None
+        self.changes = RecentChanges()
+        self.schedule = ReadSchedule()
+        self._active_until = _LONG_AGO
+        self._threads: dict[ItemRef, Thread] = {}
+        self._read_proposals: set[Proposal] = set()
 
-    @property
-    def next_recheck(self) -> datetime:
-        """When the next survey or read without a sign of a change is due."""
-        return max(min([self.next_survey, *self.next_reads.values()]), self.rechecks_after)
+    def is_active(self, now: datetime) -> bool:
+        """Return whether the repository is polled at the full rate."""
+        return self._active_until > now
 
-    def bring_survey_forward(self) -> None:
-        """Put the next survey before those that are only due by their interval."""
-        self.next_survey = _LONG_AGO
-        self.repeats_survey = False
+    def keep_active(self, until: datetime) -> None:
+        """Poll at the full rate at least until then."""
+        self._active_until = max(self._active_until, until)
+
+    def update_threads(
+        self, versions: Mapping[ItemRef, int], load: Callable[[], Iterable[Thread]]
+    ) -> Mapping[ItemRef, Thread]:
+        """Return the active threads. They are loaded again only if one of their versions has changed."""
+        if {ref: each.version for ref, each in self._threads.items()} != versions:
+            self._threads = {each.ref: each for each in load()}
+        return self._threads
+
+    def list_unread_proposals(self, proposals: Sequence[Proposal]) -> list[Proposal]:
+        """Return those of the current proposals whose pull request this leader has not read, and forget the rest."""
+        self._read_proposals &= set(proposals)
+        return [each for each in proposals if each not in self._read_proposals]
+
+    def mark_read(self, proposals: Iterable[Proposal]) -> None:
+        """Record that the pull request of these proposals has been read."""
+        self._read_proposals.update(proposals)

@@ -99,32 +99,32 @@ class WatchPoller:
         """Note the items that webhooks have named, and the runs that an earlier leader has started."""
         for watch_id, ref in self._watches.take_named_items():
             if watch_id in self._memories:
-                self._memories[watch_id].named.add(ref)
+                self._memories[watch_id].schedule.add_named(ref)
         for watch_id in self._threads.list_working_watches() & self._memories.keys():
-            memory = self._memories[watch_id]
-            memory.active_until = max(memory.active_until, now + self.interval)
+            self._memories[watch_id].keep_active(now + self.interval)
 
     def _list_due(self, watches: Sequence[Watch], now: datetime) -> tuple[list[Watch], list[Watch]]:
         """Return the active and the quiet watches that are due, longest waiting first."""
-        durations = [each.list_duration for each in self._memories.values() if each.list_duration is not None]
+        durations = [each.listing.duration for each in self._memories.values() if each.listing]
         quiet_interval = budget.compute_quiet_interval(self.interval, durations, len(watches))
         ages = [(timedelta.max if each.polled_at is None else abs(now - each.polled_at), each) for each in watches]
         active: list[Watch] = []
         quiet: list[Watch] = []
         for age, watch in sorted(ages, key=lambda pair: pair[0], reverse=True):
             memory = self._memories[watch.id]
-            is_woken = (watch.woken or memory.named) and not watch.error and age >= SHORTEST_INTERVAL
-            if memory.active_until > now and (age >= self.interval or is_woken):
+            is_woken = (watch.woken or memory.schedule.has_named_items) and not watch.error and age >= SHORTEST_INTERVAL
+            if memory.is_active(now) and (age >= self.interval or is_woken):
                 active.append(watch)
             elif is_woken:
                 quiet.insert(0, watch)
-            elif age >= quiet_interval or memory.has_backlog:
+            elif age >= quiet_interval or memory.schedule.has_backlog:
                 quiet.append(watch)
         return active, quiet
 
     def _list_due_rechecks(self, watches: Sequence[Watch]) -> list[Watch]:
         now = self._now()
-        due = [(self._memories[each.id].next_recheck, each) for each in watches if self._memories[each.id].listed_at]
+        polled = [each for each in watches if self._memories[each.id].listing]
+        due = [(self._memories[each.id].schedule.next_recheck, each) for each in polled]
         return [watch for at, watch in sorted(due, key=lambda pair: pair[0]) if at <= now]
 
     def _list_reachable(self, watches: Sequence[Watch], has_time: Callable[[], bool]) -> Iterator[Watch]:
@@ -171,17 +171,29 @@ class WatchPoller:
             raise
         except Exception as failure:  # noqa: BLE001 - `_contain` logs it
             log.debug("cannot recheck repository %s: %s", watch.name, self._contain(watch, failure).message)
-        memory.rechecks_after = self._now() + self.interval
+        memory.schedule.postpone_rechecks(self._now() + self.interval)
 
     def _open(self, watch: Watch) -> Visit:
-        from oah.services.watches.visit import Visit  # noqa: PLC0415 - see `build_reconciler`
+        from oah.services.watches.visit import Visit, read_local_state  # noqa: PLC0415 - see `build_reconciler`
 
         memory = self._memories[watch.id]
         repository = self._access.get_repository(watch.workspace_id, watch.name)
         address = repository.web_address
         memory.account = f"{address.host}/{address.path.partition('/')[0]}"
         project = self._access.connect(watch.workspace_id, repository, is_known=not memory.was_refused)
-        return Visit(watch, memory, repository, project, self._get_reconciler(), interval=self.interval)
+        reconcile = self._get_reconciler()
+        return Visit(
+            watch,
+            memory,
+            repository,
+            project,
+            read_local_state(watch, memory, self._threads, reconcile.sessions.reader),
+            reconcile=reconcile,
+            list_proposals=reconcile.sessions.list_proposals,
+            telemetry=self._telemetry,
+            now=self._now,
+            interval=self.interval,
+        )
 
     def _contain(self, watch: Watch, failure: Exception) -> OahError:
         """Return the error of a whole visit, and note what it says about the forge."""
