@@ -146,15 +146,17 @@ class MockRepository:
         return self._add(item, item.events, kind="assign", by=by)
 
     def push_to_base(self):
-        """GitHub then changes every pull request's document, and looks for conflicts only once it is asked."""
+        """GitHub then changes every pull request's document. It and GitLab look for conflicts only once asked."""
         self.pushed_at = self.forge.clock.now()
         for item in self.items.values():
             item.mergeability_at = "unasked"
 
-    def read_conflicts(self, item):
+    def read_conflicts(self, item, asks=True):
         if item.mergeability_at == "unasked":
+            if not asks:
+                return None
             item.mergeability_at = self.forge.clock.seconds + 5
-        is_known = self.forge.kind != "github" or (item.mergeability_at or 0) <= self.forge.clock.seconds
+        is_known = self.forge.kind == "gitea" or (item.mergeability_at or 0) <= self.forge.clock.seconds
         return item.conflicts if is_known else None
 
     def edit(self, item, body, by=None):
@@ -738,7 +740,7 @@ class GitLab(Api):
                 "visibility": "public" if self.repo.is_public else "private",
             },
             "GET (issues|merge_requests)": lambda name: self.page(
-                self.item(each)
+                self.item(each, asks=self.query.get("with_merge_status_recheck") == "true")
                 for each in (self.open_pulls() if "state" in self.query else self.changed("updated_after"))
                 if bool(each.branch) == (name != "issues")
             ),
@@ -787,7 +789,8 @@ class GitLab(Api):
         level = 20 if user_id == USERS["oah"] and self.repo.rights == "read" else 30
         return {USERS[each]: {"access_level": level, "state": "active"} for each in self.repo.writers}[user_id]
 
-    def item(self, item):
+    def item(self, item, asks=True):
+        conflicts = self.repo.read_conflicts(item, asks)
         return {
             "iid": item.number,
             "title": item.title,
@@ -806,10 +809,10 @@ class GitLab(Api):
             "discussion_locked": item.locked,
             "source_branch": item.branch,
             "target_branch": item.base or "main",
-            "has_conflicts": bool(item.conflicts),
+            "has_conflicts": bool(conflicts),
             "source_project_id": self.repo.id + item.fork,
             "target_project_id": self.repo.id,
-            "merge_status": {None: "checking", True: "cannot_be_merged", False: "can_be_merged"}[item.conflicts],
+            "merge_status": {None: "checking", True: "cannot_be_merged", False: "can_be_merged"}[conflicts],
         }
 
     def discussions(self, item):

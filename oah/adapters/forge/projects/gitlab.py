@@ -79,8 +79,11 @@ class GitLabProject:
 
     @checked
     def summarize_pull_requests(self, numbers: Sequence[int]) -> dict[int, PullSummary]:
-        """List the open merge requests and the latest pipelines, which include the statuses of outside services."""
-        listed = self._api.pages("merge_requests", scope="all", state="opened")
+        """List the open merge requests and the latest pipelines, which include the statuses of outside services.
+
+        After a push to the base branch, the list looks for conflicts only if the query asks for that.
+        """
+        listed = self._api.pages("merge_requests", scope="all", state="opened", with_merge_status_recheck="true")
         pulls = [each for each in listed if each["iid"] in numbers]
         pipelines = self._api.get("pipelines", order_by="updated_at", per_page=100)
         return {
