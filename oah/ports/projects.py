@@ -13,7 +13,6 @@ from oah.core.model.forge import (
     Item,
     ItemRef,
     Labelling,
-    Line,
     Person,
     ProjectInfo,
     PullSummary,
@@ -21,6 +20,7 @@ from oah.core.model.forge import (
     Revision,
     TextRef,
 )
+from oah.core.model.review import FileDiff, LineComment
 from oah.core.parsing.git_url import GitUrl
 
 
@@ -84,8 +84,11 @@ class Project(Protocol):
     ) -> bytes:
         """Download a file of the text `source`, with the token unless `anonymous` is set. A larger one is an error."""
 
-    def post_on_line(self, ref: ItemRef, line: Line, text: str) -> bool:
-        """Comment on a line of a pull request, without approving it. Return False if the forge refuses that line."""
+    def read_diff(self, ref: ItemRef, commit: str) -> list[FileDiff] | None:
+        """Return the files that a pull request changes, or None if `commit` is no longer its latest."""
+
+    def post_review(self, ref: ItemRef, commit: str, summary: str, comments: Sequence[LineComment]) -> bool:
+        """Post one review, which neither approves nor blocks. Return False if the forge refuses all of it."""
 
     def post_in_discussion(self, ref: ItemRef, discussion: str, text: str) -> bool:
         """Reply in a review thread. Return False if that is no longer possible."""

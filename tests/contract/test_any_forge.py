@@ -11,7 +11,8 @@ import pytest
 
 from oah.adapters.forge.client import ForgeClient
 from oah.adapters.forge.projects.factory import HttpProjects
-from oah.core.model.forge import ItemKind, ItemRef, Line
+from oah.core.model.forge import ItemKind, ItemRef
+from oah.core.model.review import DiffLine, LineComment
 from tests.support import eventually
 from tests.support.mock_forge import KINDS, TOKEN, MockForge, serve
 from tests.support.scratch_repository import FILE, TEXT, Scratch
@@ -100,7 +101,12 @@ def test_pull_request_has_its_branches_and_a_review_thread(scratch, project):
     assert soon(lambda: project.read_item(ref).conflicts is False)
     item = project.read_item(ref)
     assert (item.branch, item.base, item.head, item.from_fork) == (branch, scratch.base, commit, False)
-    assert soon(lambda: project.post_on_line(ref, Line(FILE, 3, commit), "First"))
+    [file] = soon(lambda: project.read_diff(ref, commit))
+    assert (file.path, file.old_path, "\n+three = 3" in file.hunks) == (FILE, FILE, True)
+    assert project.read_diff(ref, "0" * 40) is None
+    remark = LineComment(path=FILE, old_path=FILE, lines=(DiffLine(None, 3, ""),), is_old=False, text="First")
+    assert project.post_review(ref, commit, "Summary", [remark])
+    assert soon(lambda: [each for each in project.read_item(ref).comments if each.text == "Summary" and each.by_token])
     assert project.post_in_discussion(ref, soon(read_lines)[0].discussion, "Second")
     first, second = soon(lambda: len(found := read_lines()) == 2 and found)
     assert (first.text, second.text, first.place, first.by_token) == ("First", "Second", f"{FILE}:3", True)

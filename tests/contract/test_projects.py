@@ -7,7 +7,8 @@ import pytest
 
 from oah.adapters.forge.client import ForgeClient
 from oah.adapters.forge.pull_requests import HttpForge
-from oah.core.model.forge import ItemKind, ItemRef, Line, TextRef
+from oah.core.model.forge import ItemKind, ItemRef, TextRef
+from oah.core.model.review import DiffLine, LineComment
 from oah.core.parsing.git_url import parse_git_url
 from oah.errors import AgentError
 from oah.ports.repositories import RetryLater
@@ -388,8 +389,8 @@ def test_comments_on_a_line_and_in_its_thread_are_posted_and_recognised(repo, pr
 
     pull = repo.open(branch="oah/s")
     project.post_comment(ref(pull), "Working")
-    assert not project.post_on_line(ref(pull), Line("missing.py", 3, pull.head), "Lost")
-    assert project.post_on_line(ref(pull), Line("a.py", 3, pull.head), "First")
+    remark = LineComment(path="a.py", old_path="a.py", lines=(DiffLine(None, 3, ""),), is_old=False, text="First")
+    assert project.post_review(ref(pull), pull.head, "Summary", [remark])
     assert project.post_in_discussion(ref(pull), read()[0].discussion, "Second")
     assert [(each.text, each.place, each.by_token) for each in read()] == [
         ("First", "a.py:3", True),

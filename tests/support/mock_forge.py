@@ -34,6 +34,7 @@ APP_ID = "7"
 USERS = {"oah": 1, "ann": 2, "eve": 3, "robot": 4}
 """`oah` owns the token, `ann` is a writer, `eve` is a stranger and `robot` is a bot with write access."""
 HUNK = "@@ -1 +1 @@\n-old line\n+new line"
+DIFF = "@@ -0,0 +1,4 @@\n+one = 1\n+two = 2\n+three = 3\n+four = 4\n"
 JOB_OFFSET = 50
 """The number in the address of a job's page on Gitea is not the job's ID."""
 ROOTS = {"github": "/api/v3", "gitea": "/api/v1", "gitlab": "/api/v4"}
@@ -54,7 +55,10 @@ class MockRepository:
         return f"{self.forge.origin}/team/{self.name}.git"
 
     def open(self, title="Fix it", body="It is broken", by="ann", branch=None, fork=False, base=None):
-        """Open an issue, or a pull request if it has a branch. An issue's `base` is Gitea's branch field."""
+        """Open an issue, or a pull request if it has a branch. An issue's `base` is Gitea's branch field.
+
+        `files` has each changed file's hunks, by its path or by its old and its new path.
+        """
         number, now = len(self.items) + 1, self.forge.clock.now()
         self.items[number] = item = SimpleNamespace(
             number=number,
@@ -77,6 +81,9 @@ class MockRepository:
             reviewers=[],
             mergeability_at=None,
             refuses=False,
+            refuses_lines=False,
+            files={"a.py": DIFF},
+            drafts=[],
             comments=[],
             reviews=[],
             events=[],
@@ -100,7 +107,7 @@ class MockRepository:
         self.comment(item, "mentioned in a private project").hidden = True
 
     def review(self, item, text="", lines=(), by="ann", state="changes"):
-        """Submit a review. Each line is a path, a line number or a range, and a text."""
+        """Submit a review. Each line is a path, a line number (negative on the old side) or a range, and a text."""
         review = self._add(item, item.reviews, text=text, by=by, state=state, lines=[], dismissed=False)
         for path, line, remark in lines:
             self._add(item, review.lines, text=remark, by=by, path=path, line=line, parent=None, resolved=False)
@@ -353,6 +360,23 @@ def ends(line):
     return line if isinstance(line, tuple) else (None, line)
 
 
+def list_files(item):
+    """Return the old path, the new path and the hunks of each changed file."""
+    return [(*((name, name) if isinstance(name, str) else name), hunks) for name, hunks in item.files.items()]
+
+
+def list_places(item):
+    """Return the old path, the new path, the old number and the new number of each line in the diff."""
+    places = []
+    for *paths, hunks in list_files(item):
+        for line in hunks.splitlines():
+            if header := re.match(r"@@ -(\d+)\S* \+(\d+)", line):
+                old, new = (itertools.count(int(each)) for each in header.groups())
+            else:
+                places.append((*paths, None if line[0] == "+" else next(old), None if line[0] == "-" else next(new)))
+    return places
+
+
 def line_comments(item):
     return [each for review in item.reviews for each in review.lines]
 
@@ -391,13 +415,6 @@ class Api:
         if self.repo.items[number].refuses:
             return 403, {"message": "You cannot comment here"}
         return 201, {"id": self.repo.comment(self.repo.items[number], self.body["body"], by="oah").id}
-
-    def post_on_line(self, number, path, line, text):
-        """The diff of every pull request has only the file `a.py`."""
-        if path != "a.py":
-            return 422, {}
-        self.repo.review(self.repo.items[number], lines=[(path, line, text)], by="oah", state="comment")
-        return 201, {}
 
     def post_reply(self, number, parent):
         item = self.repo.items[number]
@@ -489,7 +506,11 @@ class GitHub(Api):
             r"GET pulls/(\d+)/comments": lambda n: self.page(
                 self.line_comment(c) | {"pull_request_review_id": r.id} for r in items[n].reviews for c in r.lines
             ),
-            r"POST pulls/(\d+)/comments": lambda n: self.post_on_line(n, *map(self.body.get, ("path", "line", "body"))),
+            r"POST pulls/(\d+)/reviews": self.post_review,
+            r"GET pulls/(\d+)/files": lambda n: self.page(
+                {"filename": new, "patch": hunks} | ({"previous_filename": old} if old != new else {})
+                for old, new, hunks in list_files(items[n])
+            ),
             r"POST pulls/(\d+)/comments/(\d+)/replies": self.post_reply,
             r"GET check-runs/(\d+)/annotations": self.annotations,
             "GET actions/runs": lambda: {"workflow_runs": self.workflow_runs(self.query["head_sha"])},
@@ -501,6 +522,23 @@ class GitHub(Api):
             },
             r"GET actions/jobs/(\d+)/logs": lambda n: (302, f"{self.storage()}/storage/{self.repo.name}/{n}"),
         }
+
+    def post_review(self, number):
+        """One line outside the diff refuses the whole review."""
+        item, lines = self.repo.items[number], []
+        for each in self.body["comments"]:
+            is_old, start = each["side"] == "LEFT", each.get("start_line")
+            shown = {old if is_old else new for _, path, old, new in list_places(item) if path == each["path"]}
+            if item.refuses_lines or not {start or each["line"], each["line"]} <= shown or start == each["line"]:
+                return 422, {}
+            line = -each["line"] if is_old else (start, each["line"]) if start else each["line"]
+            lines.append((each["path"], line, each["body"]))
+        return self.submit_review(item, lines)
+
+    def submit_review(self, item, lines):
+        assert self.body["event"] == "COMMENT"
+        self.repo.review(item, self.body.get("body", ""), lines, by="oah", state="comment")
+        return {}
 
     def find(self, number, entries):
         return {each.id: each for item in self.repo.items.values() for each in entries(item)}[number]
@@ -583,7 +621,8 @@ class GitHub(Api):
 
     def line_comment(self, each):
         start, line = ends(each.line)
-        place = {"path": each.path, "start_line": start, "line": line, "side": "RIGHT", "diff_hunk": HUNK}
+        place = {"path": each.path, "start_line": start, "line": abs(line), "diff_hunk": HUNK}
+        place["side"] = "LEFT" if line < 0 else "RIGHT"
         return self.comment(each) | place | ({"in_reply_to_id": each.parent} if each.parent else {})
 
     def event(self, each):
@@ -671,7 +710,7 @@ class Gitea(GitHub):
         shared = {
             path: handler
             for path, handler in super().routes().items()
-            if not re.search("events|check-|POST pulls.*comments", path)
+            if not re.search("events|check-|files|POST pulls.*comments", path)
         }
         return shared | {
             "GET pulls": lambda: self.page(map(self.pull_request, self.open_pulls())),
@@ -679,13 +718,17 @@ class Gitea(GitHub):
             r"GET issues/(\d+)/timeline": lambda n: self.page(self.timeline(items[n])) or None,
             r"GET pulls/(\d+)/reviews/(\d+)/comments": lambda n, review: [
                 self.comment(c)
-                | {"path": c.path, "position": ends(c.line)[1], "original_position": 0, "diff_hunk": HUNK}
+                | {"path": c.path, "diff_hunk": HUNK}
+                | {"position": max(ends(c.line)[1], 0), "original_position": max(-ends(c.line)[1], 0)}
                 | {"resolver": self.user("ann") if c.resolved else None}
                 for r in items[n].reviews
                 for c in r.lines
                 if r.id == review
             ],
-            r"POST pulls/(\d+)/reviews": self.post_review,
+            r"GET pulls/(\d+)\.diff": lambda n: "".join(
+                f"diff --git a/{old} b/{new}\n" + f"rename from {old}\nrename to {new}\n" * (old != new) + hunks
+                for old, new, hunks in list_files(items[n])
+            ),
             "GET actions/runs": lambda: {"workflow_runs": self.page(self.workflow_runs(self.query["head_sha"]))},
             r"GET actions/jobs/(\d+)/logs": lambda n: self.repo.logs[n].log,
         }
@@ -694,8 +737,10 @@ class Gitea(GitHub):
         return super().job(each) | {"html_url": self.repo.forge.origin + self.job_page(each)}
 
     def post_review(self, number):
-        assert self.body["event"] == "COMMENT"
-        return self.post_on_line(number, *map(self.body["comments"][0].get, ("path", "new_position", "body")))
+        """Any path and any number is accepted."""
+        item, comments = self.repo.items[number], self.body["comments"]
+        lines = [(each["path"], each.get("new_position") or -each["old_position"], each["body"]) for each in comments]
+        return (500, {}) if item.refuses_lines else self.submit_review(item, lines)
 
     def item(self, item):
         assets = [{"name": name, "uuid": link[-36:]} for name, link in item.assets]
@@ -752,9 +797,13 @@ class GitLab(Api):
             f"GET {item}": lambda n: self.item(items[n]),
             f"GET {item}/discussions": lambda n: self.readable(items[n], self.page(self.discussions(items[n]))),
             f"GET {item}/notes": lambda n: self.readable(items[n], self.page(self.notes(items[n]))),
-            f"POST {item}/discussions": lambda n: self.post_on_line(
-                n, *map(self.body["position"].get, ("new_path", "new_line")), self.body["body"]
+            f"GET {item}/diffs": lambda n: self.page(
+                {"old_path": old, "new_path": new, "diff": hunks} for old, new, hunks in list_files(items[n])
             ),
+            f"GET {item}/draft_notes": lambda n: items[n].drafts,
+            f"POST {item}/draft_notes": self.add_draft,
+            rf"DELETE {item}/draft_notes/(\d+)": self.delete_draft,
+            f"POST {item}/draft_notes/bulk_publish": self.publish_drafts,
             rf"POST {item}/discussions/(\d+)/notes": self.post_reply,
             f"GET {item}/resource_milestone_events": lambda n: [
                 {"created_at": each.at} for each in items[n].events if each.kind == "milestone"
@@ -784,6 +833,29 @@ class GitLab(Api):
 
     def user(self, login):
         return {"id": USERS[login], "username": login}
+
+    def add_draft(self, number):
+        """A position needs both paths, and exactly the numbers that its line has."""
+        item, position = self.repo.items[number], self.body.get("position")
+        place = position and tuple(map(position.get, ("old_path", "new_path", "old_line", "new_line")))
+        if position and (item.refuses_lines or place not in list_places(item) or position["head_sha"] != item.head):
+            return 400, {}
+        item.drafts.append({"id": next(self.repo.forge.ids), **self.body})
+        return 201, {}
+
+    def delete_draft(self, number, draft_id):
+        item = self.repo.items[number]
+        item.drafts = [each for each in item.drafts if each["id"] != draft_id]
+        return 204, ""
+
+    def publish_drafts(self, number):
+        item = self.repo.items[number]
+        summary = "".join(each["note"] for each in item.drafts if "position" not in each)
+        placed = [(each["position"], each["note"]) for each in item.drafts if "position" in each]
+        lines = [(at["new_path"], at.get("new_line") or -at["old_line"], text) for at, text in placed]
+        self.repo.review(item, summary, lines, by="oah", state="comment")
+        item.drafts = []
+        return 204, ""
 
     def member(self, user_id):
         level = 20 if user_id == USERS["oah"] and self.repo.rights == "read" else 30
@@ -843,7 +915,8 @@ class GitLab(Api):
         yield from (note(each, "assigned to @oah", system=True) for each in assignments(item))
         for each in (line for review in reviews for line in review.lines):
             start, line = ends(each.line)
-            position = {"new_path": each.path, "new_line": line, "line_range": {"start": {"new_line": start or line}}}
+            side = "old_line" if line < 0 else "new_line"
+            position = {"new_path": each.path, side: abs(line), "line_range": {"start": {side: start or abs(line)}}}
             yield note(each, each.text, position=position, resolved=each.resolved)
 
     def status(self, each):

@@ -9,7 +9,8 @@ import jsonschema_rs
 import pytest
 
 from oah.adapters.forge.pull_requests import HttpForge
-from oah.core.model.forge import ItemKind, ItemRef, Line
+from oah.core.model.forge import ItemKind, ItemRef
+from oah.core.model.review import DiffLine, LineComment
 from oah.core.parsing.git_url import parse_git_url
 from tests.support.github_description import load_description, load_graphql_schema
 from tests.support.mock_forge import FINE_GRAINED, TOKEN, MockForge, connect, in_process
@@ -30,7 +31,11 @@ def exercise(forge):
         project.edit_comment(change.ref, project.post_comment(change.ref, "Working"), "Done")
         project.is_writer(project.read_item(change.ref).author)
     project.read_log(project.list_checks("main")[0])
-    project.post_on_line(change.ref, Line("a.py", 3, pull.head), "Remark")
+    pull.files[("old.py", "new.py")] = "@@ -1 +1 @@\n-a\n+b\n"
+    project.read_diff(change.ref, pull.head)
+    lines = (DiffLine(None, 2, ""), DiffLine(None, 3, ""))
+    remark = LineComment(path="a.py", old_path="a.py", lines=lines, is_old=False, text="Remark", suggestion="")
+    assert project.post_review(change.ref, pull.head, "Summary", [remark])
     project.post_in_discussion(change.ref, str(pull.reviews[0].lines[0].id), "Reply")
     project.read_item(change.ref)
     project.request_review(change.ref, "ann")
@@ -91,7 +96,7 @@ def test_requests_and_mock_responses_match_the_published_description(monkeypatch
         if "content" in response:
             schema = response["content"]["application/json"]["schema"]
             assert find_unknown(description, schema, json.loads(content)) == set(), template
-    assert len(used) == 23, sorted(used)
+    assert len(used) == 24, sorted(used)
 
 
 @pytest.mark.timeout(900)

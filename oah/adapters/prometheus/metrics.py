@@ -447,6 +447,7 @@ _EXTERNAL_IO = (
         resource=None,
     ),
     counter("oah_watch_surveys_failed_total", "Failed surveys, after which each pull request is read (leader)"),
+    counter("oah_watch_reviews_unplaced_total", "Reviews whose comments on lines the forge refused (leader)"),
     counter("oah_watch_attachments_failed_total", "Attachments that a watched run did not get (leader)"),
     counter("oah_watch_polls_total", "Polls of watched repositories (leader)", outcome=of("ok", "failed")),
     counter(

@@ -97,15 +97,6 @@ class Attachment:
     is_guessable: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class Line:
-    """A line of a file in a commit."""
-
-    path: str
-    number: int
-    commit: str
-
-
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Comment:
     """A comment, a review's summary or a review's comment on a line.

@@ -8,9 +8,10 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any, Literal
 
-from oah.core.model.forge import Attachment, ItemKind, ItemRef, Line
+from oah.core.model.forge import Attachment, ItemKind, ItemRef
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.question import Question
+from oah.core.model.review import ReviewDraft
 from oah.core.model.run import RunStatus
 from oah.core.model.usage import UNKNOWN_USAGE, Usage
 
@@ -88,11 +89,14 @@ class Watch:
 
 @dataclass(frozen=True, slots=True)
 class Note:
-    """A comment to post. `key` goes into its hidden marker, by which a later poll finds it."""
+    """A comment to post. `key` goes into its hidden marker, by which a later poll finds it.
+
+    The `text` of a review has all of it, because earlier releases do not read `review`.
+    """
 
     key: str
     text: str
-    line: Line | None = None
+    review: ReviewDraft | None = None
     discussion: str | None = None
 
 
@@ -130,6 +134,15 @@ class Review:
 
     session_id: SessionId
     commit: str
+
+
+@dataclass(frozen=True, slots=True)
+class PastReviews:
+    """A pull request's finished reviews: the last one's session, the last commit that one completed, and all usage."""
+
+    session_id: SessionId
+    commit: str | None
+    usage: Usage
 
 
 @dataclass(frozen=True, slots=True)
@@ -220,6 +233,7 @@ class Thread:
     stopped_at: datetime | None = None
     lifted_stop: datetime | None = None
     review: Review | None = None
+    past_reviews: PastReviews | None = None
     reviewer: str | None = None
     seen: Seen | None = None
 

@@ -24,6 +24,7 @@ from oah.ports.telemetry import Telemetry
 from oah.services.watches.access import ForgeAccess
 from oah.services.watches.briefing import BriefingBuilder
 from oah.services.watches.observer import Observer
+from oah.services.watches.review_poster import post_review
 from oah.services.watches.sessions import WatchedSessions
 
 log = logging.getLogger(__name__)
@@ -165,10 +166,7 @@ class ThreadReconciler:
                 return None
             thread = replace(claimed, posting_until=None)
         try:
-            if isinstance(action, Post):
-                comment_id = _post(project, thread.ref, action)
-            else:
-                project.edit_comment(thread.ref, comment_id := action.comment_id, action.text)
+            comment_id = self._send(project, view.item, action)
         except AgentError as error:
             if error.code == "repository_unreachable":  # The claim stays, because the comment can still arrive.
                 raise
@@ -181,6 +179,17 @@ class ThreadReconciler:
         else:
             observer.item = _with_comment(observer.item, comment_id, action.text)
         return thread if thread == view.thread else self.threads.save_thread(watch, thread)
+
+    def _send(self, project: Project, item: Item, action: Post | Edit) -> int | None:
+        """Return the ID of the comment, unless it is part of a review."""
+        if isinstance(action, Edit):
+            project.edit_comment(item.ref, action.comment_id, action.text)
+            return action.comment_id
+        if action.review is not None:
+            return post_review(project, item, action.key, action.review, telemetry=self.telemetry)
+        if action.discussion is not None and project.post_in_discussion(item.ref, action.discussion, action.text):
+            return None
+        return project.post_comment(item.ref, action.text)
 
     def _forget(self, watch: Watch, project: Project, thread: Thread) -> None:
         """Stop following an item that was deleted."""
@@ -206,19 +215,10 @@ def _address(watch: Watch, project: Project, item: Item) -> Item:
     return requests.address(item, login, assignment, since=watch.mentions_since)
 
 
-def _post(project: Project, ref: ItemRef, post: Post) -> int | None:
-    """Post a comment in the diff if it belongs there and the forge accepts that. Otherwise, return its ID."""
-    if post.line is not None and project.post_on_line(ref, post.line, post.text):
-        return None
-    if post.discussion is not None and project.post_in_discussion(ref, post.discussion, post.text):
-        return None
-    return project.post_comment(ref, post.text)
-
-
 def _with_comment(item: Item, comment_id: int | None, text: str) -> Item:
     """Show a comment that OAH has just written in the item, without reading the forge again.
 
-    A comment in the diff gets a temporary, negative ID.
+    A part of a review gets a temporary, negative ID.
     """
     others = (each for each in item.comments if (each.kind, each.id) != ("comment", comment_id))
     own = Comment(

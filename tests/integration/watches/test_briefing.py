@@ -322,9 +322,9 @@ def test_review_posts_the_line_comments_of_an_earlier_message_once(world, repo):
     world.stream(fence, f"Two remarks.\n{first}\n{second}", StepKind.TOOL, f"\n\n{second}")
     world.finish(fence, reply=second, files=0, source="acp")
     world.poll()
-    assert sorted(each.lines[0].line for each in pull.reviews) == [3, 4]
-    [summary] = comments(pull, "review")
-    assert "Two remarks." in summary and "Too low" not in summary
+    [review] = pull.reviews
+    assert sorted(each.line for each in review.lines) == [3, 4]
+    assert "Two remarks." in review.text and "Too low" not in review.text
 
 
 @pytest.mark.parametrize("kind", ["github"])

@@ -174,8 +174,8 @@ class TestReview:
         world.finish(world.start(session), reply="\n".join(["Two problems.", *findings]))
         world.poll(2)
         assert [(each.path, each.line) for each in line_comments(pull)] == [("a.py", 3)]
-        outside, summary = comments(pull, "review")
-        assert "`b.py:3`" in outside and "Two problems." in summary and "never published" in summary
+        [summary] = [each.text for each in pull.reviews]
+        assert "`b.py:3`" in summary and "Two problems." in summary and "never published" in summary
         assert [each.state for each in world.sessions()] == [SessionState.CLOSED, SessionState.OPEN]
         assert "Off by one" in world.prompt()
 

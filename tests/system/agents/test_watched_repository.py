@@ -135,8 +135,10 @@ class Scene:
     def ask_for_a_review(self):
         reply = 'One remark.\n<line-comment path="price" line="1">Too low</line-comment>'
         self.say(2, f"/oah review {self.model.plan(*turn('git diff origin/main...HEAD | tee out.txt', reply))}")
-        assert "never published" in self.read(2, "One remark.") and self.model_saw("-1\\n+2")
-        [review] = self.call("GET", "pulls/2/reviews")
+        [review] = wait_for(
+            lambda: [each for each in self.call("GET", "pulls/2/reviews") if each["body"]], "the review"
+        )
+        assert "One remark." in review["body"] and "never published" in review["body"] and self.model_saw("-1\\n+2")
         assert (review["state"], review["comments_count"]) == ("COMMENT", 1)
 
     def fix_a_remark_a_check_and_a_conflict(self, session):

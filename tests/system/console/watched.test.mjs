@@ -36,4 +36,6 @@ test("a reply names the lines that it answers", () => {
   const reply = '<reply-to comment="14">Done</reply-to>\n<line-comment path="b.py" line="2">Low</line-comment>';
   assert.equal(untag(reviewed, reply), "\n**On `a.py:3`:**\nDone\n\n\n**On `b.py:2`:**\nLow\n");
   assert.equal(untag({}, reply), reply);
+  const ranged = '<line-comment line="2-3" path="b.py" severity="high">\nLow\n<suggestion>\nx = 1\n</suggestion>\n</line-comment>';
+  assert.equal(untag(reviewed, ranged), "\n**On `b.py:2-3`:**\n(high) Low\n\n```\nx = 1\n```\n");
 });

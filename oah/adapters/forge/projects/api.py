@@ -93,6 +93,14 @@ class ProjectApi:
         """Return the token's quotas as of its last response."""
         return self.client.list_quotas(self.token, self.url)
 
+    def read_file(self, path: str) -> bytes:
+        """Return a response that is not JSON."""
+        return self.client.send(self.token, "GET", self._locate(path)).body
+
+    def send_without_reply(self, method: str, path: str) -> None:
+        """Send a request whose response is empty."""
+        self.client.send(self.token, method, self._locate(path))
+
     def read_log(self, path: str) -> str:
         """Return a log. One that has expired, is too large or that the token may not read is empty."""
         return self._download_log(self.token, self._locate(path))

@@ -19,12 +19,14 @@ from oah.core.model.forge import (
     Item,
     ItemRef,
     Labelling,
-    Line,
     ProjectInfo,
     PullSummary,
     Revision,
 )
+from oah.core.model.review import FileDiff, LineComment
 from oah.core.model.watch import LABEL
+from oah.core.parsing.patch import split_patch
+from oah.core.policy.watches.findings import write_with_suggestion
 from oah.errors import AgentError
 
 _SUBMITTED = ("APPROVED", "COMMENT", "REQUEST_CHANGES")
@@ -132,19 +134,20 @@ class GiteaProject(HubProject):
         found = re.fullmatch(rf"(?:{re.escape(site)})?(?:/[\w.-]+)*/?attachments/([0-9a-f-]{{36}})", link)
         return None if found is None else Attachment(f"{site}/attachments/{found[1]}", found[1])
 
-    def post_on_line(self, ref: ItemRef, line: Line, text: str) -> bool:
-        """Submit a review with one comment."""
-        return self._post_review(ref, {"path": line.path, "new_position": line.number, "body": text}, line.commit)
+    def post_review(self, ref: ItemRef, commit: str, summary: str, comments: Sequence[LineComment]) -> bool:
+        """Submit a review. Gitea counts the lines in the current head, whatever commit the review names."""
+        described = [*map(_describe_comment, comments)]
+        return self._submit_review(ref, {"commit_id": commit, "body": summary, "comments": described})
 
     def post_in_discussion(self, ref: ItemRef, discussion: str, text: str) -> bool:
         """Comment on the same line, because Gitea shows the comments on one line as a thread."""
         new, old, path = discussion.split(":", 2)
-        return self._post_review(ref, {"path": path, "new_position": int(new), "old_position": int(old), "body": text})
+        comment = {"path": path, "new_position": int(new), "old_position": int(old), "body": text}
+        return self._submit_review(ref, {"comments": [comment]})
 
-    def _post_review(self, ref: ItemRef, comment: dict[str, object], commit: str = "") -> bool:
-        review = {"event": "COMMENT", "commit_id": commit, "comments": [comment]}
+    def _submit_review(self, ref: ItemRef, review: dict[str, object]) -> bool:
         try:
-            return self._api.offer(f"pulls/{ref.number}/reviews", review)
+            return self._api.offer(f"pulls/{ref.number}/reviews", {"event": "COMMENT", **review})
         except ForgeRefusal as error:
             if error.status != 500:  # A lasting error about one line must not hold up the later comments.
                 raise
@@ -163,6 +166,15 @@ class GiteaProject(HubProject):
             return frozenset()
         found = _VERSION.match((self._api.find("/version") or {}).get("version", ""))
         return _LITERAL_TAGS if found and (int(found[1]), int(found[2])) >= _LITERAL_SINCE else frozenset()
+
+    def _list_files(self, number: int) -> list[FileDiff]:
+        try:
+            files = split_patch(self._api.read_file(f"pulls/{number}.diff"))
+        except ForgeRefusal as error:
+            if error.status != 500:  # A lasting error about one diff must not hold up the review.
+                raise
+            return []
+        return [FileDiff(each.path, each.old_path or each.path, each.text.decode(errors="replace")) for each in files]
 
     def _list_comments(self, number: int) -> Iterable[Any]:
         return list(self._api.get(f"issues/{number}/comments") or ())
@@ -193,3 +205,9 @@ class GiteaProject(HubProject):
             return False
         is_draft = pull_request.get("draft") or pull_request["title"].casefold().startswith(_DRAFT_PREFIXES)
         return None if is_draft else True
+
+
+def _describe_comment(comment: LineComment) -> dict[str, object]:
+    """Describe a comment on its last line. Gitea has no ranges, and shows a suggestion as plain code."""
+    position = "old_position" if comment.is_old else "new_position"
+    return {"path": comment.path, position: comment.numbers[-1], "body": write_with_suggestion(comment, "suggestion")}

@@ -20,13 +20,14 @@ from oah.core.model.forge import (
     Item,
     ItemRef,
     Labelling,
-    Line,
     Person,
     ProjectInfo,
     PullSummary,
     Revision,
     TextRef,
 )
+from oah.core.model.review import FileDiff, LineComment
+from oah.core.policy.watches.findings import write_with_suggestion
 from oah.errors import AgentError
 
 _FILE = r"(?:assets/(?:\d+/)?(?P<image>[0-9a-f-]{36})|files/\d+/(?P<file>[\w%+-][\w%+.-]*))"
@@ -156,10 +157,12 @@ class GitHubProject(HubProject):
                 raise
         return self._api.client.download(None, address, max_bytes=max_bytes)
 
-    def post_on_line(self, ref: ItemRef, line: Line, text: str) -> bool:
-        """Comment on a line, which must be in the diff."""
-        comment = {"body": text, "commit_id": line.commit, "path": line.path, "line": line.number, "side": "RIGHT"}
-        return self._api.offer(f"pulls/{ref.number}/comments", comment)
+    def post_review(self, ref: ItemRef, commit: str, summary: str, comments: Sequence[LineComment]) -> bool:
+        """Submit a review. One comment outside the diff would make GitHub refuse it."""
+        review = {"event": "COMMENT", "commit_id": commit, "body": summary}
+        return self._api.offer(
+            f"pulls/{ref.number}/reviews", {**review, "comments": [*map(_describe_comment, comments)]}
+        )
 
     def post_in_discussion(self, ref: ItemRef, discussion: str, text: str) -> bool:
         """Reply to the first comment of a review thread."""
@@ -197,6 +200,14 @@ class GitHubProject(HubProject):
     def _list_literal_tags(self, texts: Iterable[str]) -> frozenset[str]:
         return _LITERAL_TAGS
 
+    def _list_files(self, number: int) -> list[FileDiff]:
+        return [
+            FileDiff(
+                str(each["filename"]), str(each.get("previous_filename") or each["filename"]), each.get("patch", "")
+            )
+            for each in self._api.pages(f"pulls/{number}/files")
+        ]
+
     def _list_comments(self, number: int) -> Iterable[Any]:
         return self._api.pages(f"issues/{number}/comments")
 
@@ -226,6 +237,13 @@ class GitHubProject(HubProject):
 
     def _read_conflict(self, pull_request: Any) -> bool | None:
         return None if pull_request["mergeable"] is None else not pull_request["mergeable"]
+
+
+def _describe_comment(comment: LineComment) -> dict[str, object]:
+    side, numbers = "LEFT" if comment.is_old else "RIGHT", comment.numbers
+    start = {"start_line": numbers[0], "start_side": side} if len(numbers) > 1 else {}
+    text = write_with_suggestion(comment, "suggestion")
+    return {"path": comment.path, "line": numbers[-1], "side": side, "body": text, **start}
 
 
 def _read_edits(issue: Any) -> list[Revision]:

@@ -21,7 +21,6 @@ from oah.core.model.forge import (
     ItemKind,
     ItemRef,
     Labelling,
-    Line,
     Person,
     ProjectInfo,
     PullSummary,
@@ -29,7 +28,10 @@ from oah.core.model.forge import (
     Revision,
     TextRef,
 )
+from oah.core.model.review import FileDiff, LineComment
 from oah.core.model.watch import LABEL, LABEL_COLOR, LABEL_DESCRIPTION
+from oah.core.policy.watches.findings import write_with_suggestion
+from oah.core.policy.watches.requests import has_marker
 
 _COLLECTIONS = {ItemKind.ISSUE: "issues", ItemKind.PULL_REQUEST: "merge_requests"}
 _LEFT_OUT = ("system", "internal", "confidential")
@@ -218,13 +220,36 @@ class GitLabProject:
         return self._api.client.download(None if anonymous else self._api.token, attachment.url, max_bytes=max_bytes)
 
     @checked
-    def post_on_line(self, ref: ItemRef, line: Line, text: str) -> bool:
-        """Open a thread on a line, which the merge request's current version must have added."""
-        commits = self._api.get(_locate(ref))["diff_refs"] or {}
-        if commits.get("head_sha") != line.commit:
+    def read_diff(self, ref: ItemRef, commit: str) -> list[FileDiff] | None:
+        """Read the diff and then the head, so that a push in between is noticed."""
+        listed = self._api.pages(f"{_locate(ref)}/diffs")
+        files = [FileDiff(str(each["new_path"]), str(each["old_path"]), str(each["diff"])) for each in listed]
+        return files if self._read_commits(ref).get("head_sha") == commit else None
+
+    @checked
+    def post_review(self, ref: ItemRef, commit: str, summary: str, comments: Sequence[LineComment]) -> bool:
+        """Publish drafts together. That publishes all of the account's, so a person's own drafts prevent it."""
+        path, commits = f"{_locate(ref)}/draft_notes", self._read_commits(ref)
+        if commits.get("head_sha") != commit or not self._delete_own_drafts(path):
             return False
-        place = {"position_type": "text", "old_path": line.path, "new_path": line.path, "new_line": line.number}
-        return self._api.offer(f"{_locate(ref)}/discussions", {"body": text, "position": commits | place})
+        drafts = [_describe_draft(each, commits) for each in comments]
+        drafts.append({"note": summary})
+        if not all(self._api.offer(path, each) for each in drafts):
+            self._delete_own_drafts(path)
+            return False
+        self._api.send_without_reply("POST", f"{path}/bulk_publish")
+        return True
+
+    def _read_commits(self, ref: ItemRef) -> dict[str, str]:
+        return dict(self._api.get(_locate(ref))["diff_refs"] or {})
+
+    def _delete_own_drafts(self, path: str) -> bool:
+        """Delete the drafts of an interrupted review, and return whether no other draft remains."""
+        drafts = self._api.find(path) or ()
+        own = [each for each in drafts if has_marker(each["note"])]
+        for each in own:
+            self._api.send_without_reply("DELETE", f"{path}/{int(each['id'])}")
+        return len(own) == len(drafts)
 
     def post_in_discussion(self, ref: ItemRef, discussion: str, text: str) -> bool:
         """Add a note to a thread."""
@@ -295,6 +320,15 @@ class GitLabProject:
 
 def _locate(ref: ItemRef) -> str:
     return f"{_COLLECTIONS[ref.kind]}/{ref.number}"
+
+
+def _describe_draft(comment: LineComment, commits: dict[str, str]) -> dict[str, object]:
+    """Describe a draft on a comment's last line. An unchanged line needs both of its numbers."""
+    line = comment.lines[-1]
+    numbers = {name: number for name, number in (("old_line", line.old), ("new_line", line.new)) if number}
+    place = {"position_type": "text", "old_path": comment.old_path, "new_path": comment.path, **numbers}
+    text = write_with_suggestion(comment, f"suggestion:-{len(comment.lines) - 1}+0")
+    return {"note": text, "position": {**commits, **place}}
 
 
 def _read_conflict(merge_request: Any) -> bool | None:

@@ -24,6 +24,7 @@ from oah.core.model.forge import (
     Revision,
     TextRef,
 )
+from oah.core.model.review import FileDiff
 from oah.core.model.watch import LABEL, LABEL_COLOR, LABEL_DESCRIPTION
 
 _STATES: Mapping[str, Literal["pending", "failed"]] = {"pending": "pending", "failure": "failed", "error": "failed"}
@@ -125,6 +126,12 @@ class HubProject(ABC):
         self._api.send("POST", f"pulls/{ref.number}/requested_reviewers", reviewers=[login])
 
     @checked
+    def read_diff(self, ref: ItemRef, commit: str) -> list[FileDiff] | None:
+        """Read the diff and then the head, so that a push in between is noticed."""
+        files = self._list_files(ref.number)
+        return files if self._api.get(f"pulls/{ref.number}")["head"]["sha"] == commit else None
+
+    @checked
     def post_comment(self, ref: ItemRef, text: str) -> int:
         """Add a comment."""
         return int(self._api.send("POST", f"issues/{ref.number}/comments", body=text)["id"])
@@ -179,6 +186,8 @@ class HubProject(ABC):
 
     @abstractmethod
     def _list_literal_tags(self, texts: Iterable[str]) -> frozenset[str]: ...
+    @abstractmethod
+    def _list_files(self, number: int) -> list[FileDiff]: ...
     @abstractmethod
     def _list_comments(self, number: int) -> Iterable[Any]: ...
     @abstractmethod

@@ -20,14 +20,17 @@ from oah.adapters.sql.schema.results import pull_requests
 from oah.adapters.sql.schema.runs import ACTIVE, runs, sessions
 from oah.adapters.sql.schema.watches import watch_threads, watches
 from oah.adapters.sql.workspace_usage import read_today
-from oah.core.model.forge import Attachment, ItemKind, ItemRef, Line
+from oah.core.model.forge import Attachment, ItemKind, ItemRef
 from oah.core.model.repository import Checkout, GitRepository, decode_repository, from_stored
+from oah.core.model.review import Finding, ReviewDraft
 from oah.core.model.session import Session
 from oah.core.model.session_file import Upload
+from oah.core.model.usage import Usage
 from oah.core.model.watch import (
     Description,
     Note,
     Order,
+    PastReviews,
     Proposal,
     Review,
     Seen,
@@ -158,7 +161,13 @@ def _encode_state(thread: Thread) -> Any:
 
 
 def _decode_note(note: Mapping[str, Any]) -> Note:
-    return Note(note["key"], note["text"], Line(**note["line"]) if note.get("line") else None, note.get("discussion"))
+    """Decode a note. Up to release 0.6.0, each finding was a note whose text names its line."""
+    review = note.get("review") and _decode_review(note["review"])
+    return Note(note["key"], note["text"], review, note.get("discussion"))
+
+
+def _decode_review(stored: Mapping[str, Any]) -> ReviewDraft:
+    return ReviewDraft(**{**stored, "findings": tuple(Finding(**each) for each in stored["findings"])})
 
 
 def _decode_description(stored: Mapping[str, Any]) -> Description:
@@ -178,6 +187,7 @@ _DECODERS: Mapping[str, Callable[[Any], object]] = {
     "unfinished": lambda stored: Unfinished(tuple(stored["causes"]), stored["state"]),
     "orders": lambda stored: tuple(Order(**each) for each in stored),
     "review": lambda stored: Review(**stored),
+    "past_reviews": lambda stored: PastReviews(stored["session_id"], stored["commit"], Usage(**stored["usage"])),
     "seen": lambda stored: Seen(**stored),
 }
 """The fields that can be null or missing. Release 0.4.0 drops those that it does not know."""

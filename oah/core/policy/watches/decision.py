@@ -162,7 +162,8 @@ def _collect_result(view: View) -> Action | None:
         return None
     notes = []
     if result is not None and thread.review is not None:
-        notes = reviews.list_notes(thread, result, thread.review.commit)
+        notes = [reviews.write_note(thread, result, thread.review.commit)]
+        thread = replace(thread, past_reviews=reviews.add_to_past(thread, thread.review, view.reviewer))
     elif result is not None and (thread.ended is None or result.reply):
         notes = line_replies.list_notes(thread, result)
     return Record(replace(thread, run_id=None, outbox=(*thread.outbox, *notes), unfinished=_conclude(thread, result)))
@@ -348,7 +349,7 @@ def _send_outbox(view: View) -> Action | None:
         return None
     if watch_requests.find_own(view.item, note.key) is not None:
         return Record(replace(thread, outbox=tuple(each for each in thread.outbox if each is not note)))
-    return _post(view, Post(note.key, watch_requests.mark(note.key, note.text), note.line, note.discussion))
+    return _post(view, Post(note.key, watch_requests.mark(note.key, note.text), note.review, note.discussion))
 
 
 def _show_status(view: View) -> Action | None:
@@ -409,6 +410,7 @@ def _restart(thread: Thread) -> Thread:
         linked=thread.linked,
         base=thread.base,
         approved=thread.approved,
+        past_reviews=thread.past_reviews,
     )
 
 

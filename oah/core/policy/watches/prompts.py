@@ -10,7 +10,7 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 
 from oah.core.model.forge import Attachment, Check, Item
-from oah.core.model.watch import LABEL
+from oah.core.model.watch import LABEL, PastReviews
 from oah.core.parsing.ci_log import excerpt_failure
 from oah.core.parsing.forge_text import fence, one_line, printable, quote, span
 from oah.core.policy.watches import line_replies
@@ -32,10 +32,27 @@ _PULL_REQUEST_RULES = (
     "Make the changes that are needed, and answer any questions. OAH pushes your work and posts your final reply on the"
     " pull request."
 )
-_REVIEW_RULES = (
-    "Review the pull request, whose changes `git diff origin/{base}...HEAD` shows. Nothing that you change is"
-    " published. OAH posts your final reply as the review. To comment on a changed line, add this to the reply on a"
-    ' line of its own: <line-comment path="PATH FROM THE TOP" line="NUMBER IN THE NEW FILE">TEXT</line-comment>'
+_REVIEW_RULES = """\
+Review commit {head} of the pull request, whose changes `git diff origin/{base}...HEAD` shows. Verify each finding by \
+running code where you can. Nothing that you change is published. OAH posts your final reply as the review. Write a \
+short summary, and then each finding in this form:
+
+<line-comment path="PATH FROM THE TOP" line="NUMBER or FIRST-LAST" severity="high, medium or low">
+TEXT
+<suggestion>
+CODE THAT REPLACES EXACTLY THESE LINES
+</suggestion>
+</line-comment>
+
+The suggestion is optional. Count lines in the new file. For a deleted line, count in the old file and add side="old".\
+"""
+_LATER_REVIEW_RULES = (
+    "The discussion has the earlier reviews. Repeat none of their findings, and accept a person's answer to one. Say in"
+    " your summary which of them are now fixed."
+)
+_SINCE_LAST_REVIEW = (
+    "The last review covered commit {commit}. If `git merge-base --is-ancestor {commit} HEAD` succeeds, concentrate on"
+    " `git diff {commit} HEAD`. Otherwise the branch was rewritten, so review all of it."
 )
 _FILES = f"`{THREAD_FILE}` has the whole discussion. Paths that start with `.git/` are at the top of the clone."
 _ATTACHMENT_RULES = (
@@ -177,12 +194,21 @@ def _fit(passages: Sequence[Passage], item: Item) -> list[Passage]:
 
 def _write_rules(item: Item, action: Submit) -> str:
     if action.is_review:
-        return _REVIEW_RULES.format(base=one_line(item.base))
+        return _write_review_rules(item, action.thread.past_reviews)
     if not item.ref.is_issue:
         return f"{_PULL_REQUEST_RULES} Its base branch is {span(one_line(item.base))}."
     if action.base is None:
         return _ISSUE_RULES
     return f"{_ISSUE_RULES} The clone starts from {span(one_line(action.base))}, which the pull request targets."
+
+
+def _write_review_rules(item: Item, past: PastReviews | None) -> str:
+    parts = [_REVIEW_RULES.format(head=one_line(item.head), base=one_line(item.base))]
+    if past is not None and past.commit not in (None, item.head):
+        parts.append(_SINCE_LAST_REVIEW.format(commit=one_line(past.commit or "")))
+    if past is not None:
+        parts.append(_LATER_REVIEW_RULES)
+    return "\n\n".join(parts)
 
 
 def _write_subject(item: Item, action: Submit, *, is_new: bool) -> str:

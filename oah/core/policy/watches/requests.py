@@ -98,6 +98,11 @@ def mark(key: str, text: str, digest: str = "") -> str:
     return f"<!-- oah:{key}{f' {digest}' if digest else ''} -->\n{text}"
 
 
+def has_marker(text: str) -> bool:
+    """Return whether a text starts with one of OAH's markers."""
+    return _MARKER.match(text) is not None
+
+
 def find_own(item: Item, key: str) -> Comment | None:
     """Return OAH's comment with this key."""
     return next((each for each in item.comments if read_own_key(each) == key), None)

@@ -6,20 +6,17 @@ does not publish, and the session is then closed. No later request can therefore
 
 from __future__ import annotations
 
-import re
 from dataclasses import replace
 
-from oah.core.model.forge import Line
-from oah.core.model.watch import Note, RunResult, Thread, Unfinished
-from oah.core.parsing.forge_text import defuse, one_line, span
-from oah.core.policy.watches import texts
+from oah.core.model.review import Finding, ReviewDraft
+from oah.core.model.run import RunStatus
+from oah.core.model.usage import UNKNOWN_USAGE
+from oah.core.model.watch import Note, PastReviews, Review, RunResult, SessionFacts, Thread, Unfinished
+from oah.core.parsing.findings import split_findings
+from oah.core.policy.watches import findings, texts
 from oah.core.policy.watches.view import Action, CloseSession, Record, Submit, View
 
-_MAX_FINDINGS = 20
-_FINDING = re.compile(
-    r'^<line-comment path="([^"\n]{1,500})" line="([1-9][0-9]{0,8})">((?:(?!^<line-comment ).)*?)</line-comment>',
-    re.DOTALL | re.MULTILINE,
-)
+_MAX_FINDINGS = 200
 
 
 def start(view: View) -> Action | None:
@@ -60,20 +57,27 @@ def is_posting(view: View) -> bool:
     return any(each.key.startswith("review-") and each.key not in view.refused for each in view.thread.outbox)
 
 
-def list_notes(thread: Thread, result: RunResult, commit: str) -> list[Note]:
-    """Split a review into its comments on lines and its summary. Each names its line, in case the forge refuses it."""
-    notes = []
-    final = _FINDING.findall(result.reply)[:_MAX_FINDINGS]
-    places = {each[:2] for each in final}
-    earlier = [found for each in result.earlier for found in _FINDING.findall(each) if found[:2] not in places]
-    findings = [*final, *dict.fromkeys(earlier)][:_MAX_FINDINGS]
-    for index, (path, number, text) in enumerate(findings):
-        line = Line(one_line(path, 500), int(number), commit)
-        place = span(f"{line.path}:{line.number}")
-        notes.append(Note(f"review-{thread.run_id}-{index}", f"{place}\n\n{defuse(text.strip())}", line=line))
-    summary = _FINDING.sub("", result.reply, count=_MAX_FINDINGS).strip()
-    if notes and not summary:
-        summary = "See the comments on the lines."
-    rest = (_FINDING.sub(lambda found: "" if found.groups() in findings else found[0], each) for each in result.earlier)
-    result = replace(result, reply=summary, earlier=tuple(filter(None, map(str.strip, rest))))
-    return [*notes, Note(f"review-{thread.run_id}", texts.write_reply(thread, result))]
+def write_note(thread: Thread, result: RunResult, commit: str) -> Note:
+    """Split a review into its summary and its findings. One in the reply replaces an earlier one about its lines."""
+    summary, final = split_findings(result.reply)
+    messages = [split_findings(each) for each in result.earlier]
+    places = {_locate(each) for each in final}
+    earlier = [each for _, found in messages for each in found if _locate(each) not in places]
+    unique = tuple(dict.fromkeys((*final, *earlier)))
+    if len(unique) > _MAX_FINDINGS:
+        summary = f"Only the session has all {len(unique)} findings.\n\n{summary}"
+    result = replace(result, reply=summary, earlier=tuple(text for text, _ in messages if text))
+    answer = texts.write_answer(result, may_be_empty=bool(unique))
+    draft = ReviewDraft(commit, answer, texts.write_outcome(thread, result), unique[:_MAX_FINDINGS])
+    return Note(f"review-{thread.run_id}", findings.write_whole(draft), draft)
+
+
+def add_to_past(thread: Thread, review: Review, reviewer: SessionFacts) -> PastReviews:
+    """Record a finished review. The next one starts from its commit only if it has completed."""
+    past = thread.past_reviews or PastReviews(review.session_id, None, UNKNOWN_USAGE)
+    is_complete = reviewer.run is not None and reviewer.run.status is RunStatus.COMPLETED
+    return PastReviews(review.session_id, review.commit if is_complete else past.commit, past.usage + reviewer.usage)
+
+
+def _locate(finding: Finding) -> tuple[object, ...]:
+    return finding.path, finding.first, finding.last, finding.is_old

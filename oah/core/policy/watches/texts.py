@@ -6,7 +6,7 @@ import re
 from dataclasses import replace
 
 from oah.core.model.run import RunStatus
-from oah.core.model.usage import UNKNOWN_USAGE
+from oah.core.model.usage import UNKNOWN_USAGE, Usage
 from oah.core.model.watch import MERGED, REOPENED, RunResult, SessionFacts, Thread
 from oah.core.parsing.forge_text import defuse, fence, one_line, printable, span
 from oah.core.policy.watches import answers
@@ -37,10 +37,20 @@ _SETUP_HINT = "If the setup needs a host that the agent may not reach, allow it 
 
 def write_reply(thread: Thread, result: RunResult) -> str:
     """Write the comment that reports a thread's finished run."""
-    is_complete = result.status is RunStatus.COMPLETED
+    return "\n\n".join(filter(None, (write_answer(result), write_outcome(thread, result))))
+
+
+def write_answer(result: RunResult, *, may_be_empty: bool = False) -> str:
+    """Write the agent's part of a reply."""
     reply = defuse(result.reply)
-    earlier = answers.write_earlier(result.earlier, reply)
-    parts = [earlier, reply or ("The agent gave no reply." if is_complete and not earlier else "")]
+    text = "\n\n".join(filter(None, (answers.write_earlier(result.earlier, reply), reply)))
+    return text if text or may_be_empty or result.status is not RunStatus.COMPLETED else "The agent gave no reply."
+
+
+def write_outcome(thread: Thread, result: RunResult) -> str:
+    """Write OAH's part of a reply: errors, warnings, what was pushed and how to continue."""
+    is_complete = result.status is RunStatus.COMPLETED
+    parts = []
     if not is_complete:
         parts.append(_describe_error(result.error or result.status))
     if result.warnings:
@@ -95,9 +105,9 @@ def write_status(view: View) -> str:
     thread = view.thread
     session = view.session
     session_id = thread.review.session_id if thread.review else thread.session_id
-    link = session_id and f"[open the session]({view.console_url.rstrip('/')}/console/#/sessions/{session_id})"
-    facts = (f"**OAH:** {_name_state(view)}", _describe_cost(session), _describe_base(view), link)
-    parts = [" · ".join(filter(None, facts))]
+    link = session_id and _link_session(view, "open the session", session_id)
+    facts = (f"**OAH:** {_name_state(view)}", _describe_cost(session.usage), _describe_base(view), link)
+    parts = [" · ".join(filter(None, facts)), _describe_past_reviews(view)]
     if thread.ref.is_issue and session.pull_request_url:
         parts.append(f"Pull request: {session.pull_request_url}")
     if thread.ended is None or thread.review:
@@ -205,8 +215,23 @@ def _describe_base(view: View) -> str:
     return f"base {span(one_line(base))}" if base else ""
 
 
-def _describe_cost(session: SessionFacts) -> str:
-    usage = session.usage
+def _link_session(view: View, text: str, session_id: str) -> str:
+    return f"[{text}]({view.console_url.rstrip('/')}/console/#/sessions/{session_id})"
+
+
+def _describe_past_reviews(view: View) -> str:
+    past = view.thread.past_reviews
+    if past is None:
+        return ""
+    facts = (
+        past.commit and f"up to {past.commit[:12]}",
+        _describe_cost(past.usage),
+        _link_session(view, "open the last one", past.session_id),
+    )
+    return f"Reviews: {' · '.join(filter(None, facts))}"
+
+
+def _describe_cost(usage: Usage) -> str:
     if usage.cost_usd is not None:
         return f"{usage.cost_usd:.2f} USD"
     return "" if usage.total_tokens is None else f"{usage.total_tokens:,} tokens"

@@ -7,8 +7,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 
-from oah.core.model.forge import Check, Item, Line, Person, Revision
+from oah.core.model.forge import Check, Item, Person, Revision
 from oah.core.model.ids import SessionId
+from oah.core.model.review import ReviewDraft
 from oah.core.model.watch import Note, Order, Proposal, SessionFacts, Thread
 from oah.core.policy.watches import requests as watch_requests
 from oah.core.policy.watches.requests import Request
@@ -133,7 +134,7 @@ class RequestReview:
 
 @dataclass(frozen=True, slots=True)
 class Post:
-    """Post a comment, on the `line` or in the `discussion` if the forge accepts that.
+    """Post a comment, as a `review` or in the `discussion` if the forge accepts that.
 
     The caller first saves the thread with a claim, which keeps other polls from posting for `POSTING_TIME`. It then
     posts the comment and clears the claim.
@@ -141,7 +142,7 @@ class Post:
 
     key: str
     text: str
-    line: Line | None = None
+    review: ReviewDraft | None = None
     discussion: str | None = None
 
 

@@ -42,11 +42,15 @@ export function untag(run, reply) {
   const requests = objects(recordOf(run).requests);
   const findPlace = (number) => requests.find(({ url }) => new RegExp(`\\D${number}$`).test(url))?.place;
   const section = (place, text) => `\n**On ${place ? `\`${place}\`` : "a line comment"}:**\n${text.trim()}\n`;
+  const finding = (_, attributes, text) => {
+    const read = (name) => new RegExp(`\\b${name}="([^"]*)"`).exec(attributes)?.[1];
+    const place = [read("path"), read("line")].filter(Boolean).join(":");
+    const body = text.replace(/<suggestion>\n?(.*?)\n?<\/suggestion>/s, (_, code) => `\n\`\`\`\n${code}\n\`\`\``);
+    return section(place, read("severity") ? `(${read("severity")}) ${body.trim()}` : body);
+  };
   return reply
     .replace(/^<reply-to comment="\D*(\d+)">(.*?)<\/reply-to>/gms, (_, number, text) => section(findPlace(number), text))
-    .replace(/^<line-comment path="([^"]+)" line="(\d+)">(.*?)<\/line-comment>/gms, (_, path, line, text) =>
-      section(`${path}:${line}`, text),
-    );
+    .replace(/(?<!`)<line-comment\s([^<>]*)>(.*?)<\/line-comment>/gs, finding);
 }
 
 export const issueName = ({ labels }) => labels[ISSUE_LABEL] && `Issue #${labels[ISSUE_LABEL]}`;

@@ -4,19 +4,19 @@ from dataclasses import replace
 
 import pytest
 
-from oah.core.model.forge import Line
+from oah.core.model.review import ReviewDraft
 from oah.core.model.watch import Note
 from oah.core.policy.watches.decision import REFUSAL_PATIENCE, decide, gives_up, note_refusal
 from oah.core.policy.watches.requests import mark, read_own_key
 from oah.core.policy.watches.view import STATUS_KEY, Post, RequestReview, digest, respond
 from tests.support.watch_views import BUSY, NOW, SECOND, comment, own, record, settle, view
 
-FIRST, NEXT = Note("first", "One", Line("a.py", 3, "h1"), "d1"), Note("next", "Two")
+FIRST, NEXT = Note("first", "One", ReviewDraft("h1", "One", "", ()), "d1"), Note("next", "Two")
 OUTBOX = {"outbox": (FIRST, NEXT)}
 
 
 def test_oldest_comment_is_posted_with_its_marker_and_place():
-    assert decide(own(thread=OUTBOX)) == Post("first", mark("first", "One"), FIRST.line, "d1")
+    assert decide(own(thread=OUTBOX)) == Post("first", mark("first", "One"), FIRST.review, "d1")
 
 
 def test_comment_leaves_the_outbox_once_the_forge_shows_it():

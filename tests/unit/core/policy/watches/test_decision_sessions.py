@@ -271,7 +271,7 @@ def test_reviews_result_is_posted_on_its_commit_and_is_repeated_only_on_request(
     )
     state = own(thread={"run_id": "r", "review": Review("v", "h0"), "unfinished": RUNNING}, reviewer=reviewer)
     thread = decide(state).thread
-    assert [each.line and each.line.commit for each in thread.outbox] == ["h0", None]
+    assert [each.review.commit for each in thread.outbox] == ["h0"]
     assert thread.unfinished.state == "failed"
 
 

@@ -4,7 +4,6 @@ from dataclasses import replace
 
 import pytest
 
-from oah.core.model.forge import Line
 from oah.core.model.run import RunStatus
 from oah.core.model.watch import Note, Review, RunResult, SessionFacts, Thread, Unfinished
 from oah.core.policy.watches import reviews, texts
@@ -68,32 +67,35 @@ def test_only_a_review_that_the_forge_may_accept_holds_up_the_next_run(key, refu
     assert reviews.is_posting(view(PULL, thread={"outbox": (Note(key, ""),)}, refused=frozenset(refused))) == is_posting
 
 
-def test_findings_become_comments_on_their_lines_and_the_rest_is_the_summary():
-    first, summary = reviews.list_notes(THREAD, result(f"Good\n{finding(3, ' Ask @all ')}\n"), "h1")
-    assert (first.key, first.line) == ("review-r-0", Line("a.py", 3, "h1"))
-    assert first.text.startswith("`a.py:3`\n\nAsk ") and "@all" not in first.text
-    assert summary == Note("review-r", texts.write_reply(THREAD, result("Good")))
+def test_note_has_the_findings_apart_from_the_summary_and_all_of_it_as_text():
+    note = reviews.write_note(THREAD, result(f"Good\n{finding(3, 'Wrong')}\n"), "h1")
+    draft = note.review
+    assert (note.key, draft.commit, draft.summary, [each.last for each in draft.findings]) == (
+        "review-r",
+        "h1",
+        "Good",
+        [3],
+    )
+    assert all(each in note.text for each in ("Good", "`a.py:3`\n\nWrong", "Nothing was pushed."))
 
 
-def test_review_with_only_findings_points_to_them():
-    assert "lines" in reviews.list_notes(THREAD, result(finding(3)), "h1")[-1].text
-    assert reviews.list_notes(THREAD, result(""), "h1") == [Note("review-r", texts.write_reply(THREAD, result("")))]
+@pytest.mark.parametrize(("reply", "summary"), [(finding(3), ""), ("", "The agent gave no reply.")])
+def test_findings_alone_are_a_reply(reply, summary):
+    assert reviews.write_note(THREAD, result(reply), "h1").review.summary == summary
 
 
 def test_earlier_finding_is_posted_once_unless_the_reply_has_one_for_its_line():
     earlier = (finding(2, "Early"), f"Notes\n{finding(2, 'Early')}", finding(1, "Draft"))
-    *found, summary = reviews.list_notes(THREAD, result(f"Good\n{finding(1, 'Final')}", *earlier), "h1")
-    assert [(each.line.number, each.text.split()[-1]) for each in found] == [(1, "Final"), (2, "Early")]
-    assert summary.text == texts.write_reply(THREAD, result("Good", "Notes", finding(1, "Draft")))
+    draft = reviews.write_note(THREAD, result(f"Good\n{finding(1, 'Final')}", *earlier), "h1").review
+    assert [(each.last, each.text) for each in draft.findings] == [(1, "Final"), (2, "Early")]
+    assert draft.summary == texts.write_answer(result("Good", "Notes"))
 
 
-def test_findings_beyond_twenty_stay_in_the_summary():
-    reply = "\n".join(finding(number) for number in range(1, 22))
-    *found, summary = reviews.list_notes(THREAD, result(reply, finding(99)), "h1")
-    assert [each.line.number for each in found] == list(range(1, 21))
-    assert summary.text == texts.write_reply(THREAD, result(finding(21), finding(99)))
+def test_summary_says_that_it_lacks_the_findings_beyond_two_hundred():
+    draft = reviews.write_note(THREAD, result("\n".join(map(finding, range(1, 202)))), "h1").review
+    assert (len(draft.findings), "all 201 findings" in draft.summary) == (200, True)
 
 
 def test_long_path_is_kept_whole():
     path = "d/" * 249 + "ab"
-    assert reviews.list_notes(THREAD, result(finding(1).replace("a.py", path)), "h1")[0].line.path == path
+    assert reviews.write_note(THREAD, result(finding(1).replace("a.py", path)), "h1").review.findings[0].path == path

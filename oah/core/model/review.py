@@ -1,0 +1,78 @@
+"""An agent's review of a pull request, and its place in the pull request's diff."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Literal
+
+Severity = Literal["high", "medium", "low"]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Finding:
+    """One remark about a file. Its place is the agent's claim, which may be wrong.
+
+    Attributes:
+        first: The number of the first line, or 0 if the remark names none. `last` is that of the last line.
+        is_old: Whether the lines are counted in the file before the change.
+        text: Markdown as the agent wrote it.
+        suggestion: The code that should replace the lines. An empty text deletes them.
+    """
+
+    path: str
+    first: int = 0
+    last: int = 0
+    is_old: bool = False
+    severity: Severity | None = None
+    text: str
+    suggestion: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class ReviewDraft:
+    """A review that is not yet posted. `summary` and `footer` are Markdown that is safe to post."""
+
+    commit: str
+    summary: str
+    footer: str
+    findings: tuple[Finding, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class FileDiff:
+    """One file of a pull request. `hunks` is a unified diff, which is empty if the forge shows none."""
+
+    path: str
+    old_path: str
+    hunks: str
+
+
+@dataclass(frozen=True, slots=True)
+class DiffLine:
+    """A line of a diff, with its number before and after the change. One is None for an added or a removed line."""
+
+    old: int | None
+    new: int | None
+    text: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LineComment:
+    """A comment on consecutive `lines` of a diff, which all exist on the same side.
+
+    Attributes:
+        text: Markdown that is safe to post.
+        suggestion: The code that replaces exactly these lines. It is set only on the new side.
+    """
+
+    path: str
+    old_path: str
+    lines: tuple[DiffLine, ...]
+    is_old: bool
+    text: str
+    suggestion: str | None = None
+
+    @property
+    def numbers(self) -> list[int]:
+        """The numbers of the lines on their side."""
+        return [(each.old if self.is_old else each.new) or 0 for each in self.lines]

@@ -1,0 +1,186 @@
+"""Decide where each finding of a review appears: on its lines of the diff, or in the review's summary.
+
+A forge may accept a place that is not in the diff and then hide the comment, or refuse the whole review for it. Every
+place is therefore checked against the diff of the reviewed commit.
+"""
+
+from __future__ import annotations
+
+import posixpath
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+
+from oah.core.model.forge import Item
+from oah.core.model.review import DiffLine, FileDiff, Finding, LineComment, ReviewDraft
+from oah.core.parsing.forge_text import defuse, fence, span
+from oah.core.policy.watches import requests
+from oah.core.policy.watches.view import digest
+
+_MAX_LINE_COMMENTS = 50
+_MAX_FINDING_CHARACTERS = 10_000
+_MAX_SUMMARY_CHARACTERS = 60_000
+"""GitHub's limit for a comment is 65,536."""
+_DISTINCTIVE_CHARACTERS = 12
+"""A shorter line, such as a closing brace, is recognized together with the line above it."""
+_HUNK_HEADER = re.compile(r"@@ -(\d{1,9})(?:,\d+)? \+(\d{1,9})(?:,\d+)? @@")
+_RANKS = {"high": 0, "medium": 1, None: 2, "low": 3}
+
+
+@dataclass(frozen=True, slots=True)
+class PlacedReview:
+    """A review as it is posted. Each comment has its marker, and the summary has none yet."""
+
+    summary: str
+    comments: tuple[LineComment, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class _Place:
+    file: FileDiff
+    lines: tuple[DiffLine, ...]
+    fingerprint: str
+    """Identifies the code, wherever later commits move it."""
+
+
+def place(draft: ReviewDraft, key: str, item: Item, diffs: Sequence[FileDiff]) -> PlacedReview:
+    """Divide a review between the diff and the summary. A line that has an earlier review's thread gets no second."""
+    files = {each.old_path: each for each in diffs} | {each.path: each for each in diffs}
+    known = {requests.read_digest(each) for each in item.comments if _is_own_finding(requests.read_own_key(each))}
+    comments: list[LineComment] = []
+    others: list[Finding] = []
+    repeated: list[Finding] = []
+    for finding in _sort(draft.findings):
+        found = _find_place(finding, files)
+        if found is not None and found.fingerprint in known:
+            repeated.append(finding)
+        elif found is None or len(comments) == _MAX_LINE_COMMENTS:
+            others.append(finding)
+        else:
+            comments.append(_build_comment(finding, found, f"{key}-{len(comments)}"))
+    return PlacedReview(_write_summary(draft, len(comments), others, repeated), tuple(comments))
+
+
+def write_whole(draft: ReviewDraft, *, is_outdated: bool = False) -> str:
+    """Write a review as one comment. It is outdated if the pull request has another latest commit."""
+    return _write_summary(draft, 0, _sort(draft.findings), (), is_outdated=is_outdated)
+
+
+def write_with_suggestion(comment: LineComment, language: str) -> str:
+    """Return a comment's text with its suggestion, in a code block of the language that the forge can apply."""
+    if comment.suggestion is None:
+        return comment.text
+    block = fence(comment.suggestion, language) if comment.suggestion else f"```{language}\n```"
+    return f"{comment.text}\n\n{block}"
+
+
+def _is_own_finding(key: str | None) -> bool:
+    return key is not None and key.startswith("review-")
+
+
+def _sort(findings: Sequence[Finding]) -> list[Finding]:
+    return sorted(findings, key=lambda each: _RANKS[each.severity])
+
+
+def _find_place(finding: Finding, files: Mapping[str, FileDiff]) -> _Place | None:
+    """Return those of a finding's lines that the last hunk with any of them shows."""
+    path = posixpath.normpath(finding.path).lstrip("/")
+    file = files.get(path) or (files.get(path[2:]) if path.startswith(("a/", "b/")) else None)
+    if file is None or not finding.last:
+        return None
+    hunks = list(_read_hunks(file.hunks))
+    is_old = finding.is_old or all(line.new is None for hunk in hunks for line in hunk)  # The file may be deleted.
+    for hunk in reversed(hunks):
+        side = [(number, line) for line in hunk if (number := line.old if is_old else line.new)]
+        if inside := [at for at, (number, _) in enumerate(side) if finding.first <= number <= finding.last]:
+            end = inside[-1]
+            is_distinctive = len(side[end][1].text.strip()) >= _DISTINCTIVE_CHARACTERS
+            code = [line.text.strip() for _, line in side[end if is_distinctive else max(end - 1, 0) : end + 1]]
+            return _Place(file, tuple(side[at][1] for at in inside), digest(file.path, is_old, *code))
+    return None
+
+
+def _read_hunks(text: str) -> Iterator[list[DiffLine]]:
+    for hunk in re.split(r"^(?=@@ )", text, flags=re.MULTILINE):
+        if (header := _HUNK_HEADER.match(hunk)) is None:
+            continue
+        old, new = int(header[1]), int(header[2])
+        lines = []
+        for line in hunk.split("\n")[1:]:
+            was_there, is_there = line.startswith((" ", "-")), line.startswith((" ", "+"))
+            if was_there or is_there:
+                lines.append(DiffLine(old if was_there else None, new if is_there else None, line[1:]))
+            old += was_there
+            new += is_there
+        yield lines
+
+
+def _build_comment(finding: Finding, found: _Place, key: str) -> LineComment:
+    """Build a comment. Its suggestion can be applied only if it replaces exactly the lines that the agent named."""
+    is_old = finding.is_old or found.lines[-1].new is None
+    code = finding.suggestion
+    is_whole = len(found.lines) == finding.last - finding.first + 1
+    can_apply = code is not None and is_whole and not is_old and _is_safe_as_written(code)
+    text = _write_finding(finding, shows_suggestion=not can_apply)
+    return LineComment(
+        path=found.file.path,
+        old_path=found.file.old_path,
+        lines=found.lines,
+        is_old=is_old,
+        text=requests.mark(key, text, found.fingerprint),
+        suggestion=code if can_apply else None,
+    )
+
+
+def _is_safe_as_written(code: str) -> bool:
+    """Return whether a code block can be posted unchanged. One that looks like a quick action must be indented."""
+    return not code or defuse(fence(code), _MAX_FINDING_CHARACTERS) == fence(code)
+
+
+def _write_finding(finding: Finding, *, shows_suggestion: bool = True) -> str:
+    lines = f"{finding.first}-{finding.last}" if finding.first != finding.last else finding.last
+    where = span(f"{finding.path}:{lines}" if finding.last else finding.path or "?")
+    severity = f"**{finding.severity.capitalize()}** " if finding.severity else ""
+    side = " before the change" if finding.is_old else ""
+    parts = [f"{severity}{where}{side}", defuse(finding.text, _MAX_FINDING_CHARACTERS)]
+    if shows_suggestion and finding.suggestion:
+        parts += ["Suggested code:", defuse(fence(finding.suggestion), _MAX_FINDING_CHARACTERS)]
+    elif shows_suggestion and finding.suggestion is not None:
+        parts.append("Suggestion: delete these lines.")
+    return "\n\n".join(filter(None, parts))
+
+
+def _write_summary(
+    draft: ReviewDraft,
+    placed: int,
+    others: Sequence[Finding],
+    repeated: Sequence[Finding],
+    *,
+    is_outdated: bool = False,
+) -> str:
+    heading = f"**Review of {draft.commit[:12]}**"
+    if is_outdated:
+        heading += " (The pull request has changed since. The line numbers are those of that commit.)"
+    parts = [heading, draft.summary, f"Findings on lines of the diff: {placed}." if placed else ""]
+    room = _MAX_SUMMARY_CHARACTERS - len(draft.summary) - len(draft.footer)
+    shown_others = _fit(others, room)
+    shown_repeated = _fit(repeated, room - sum(map(len, shown_others)))
+    if shown_others:
+        parts += ["Other findings:" if placed else "Findings:", *shown_others]
+    if shown_repeated:
+        title = f"Findings on lines that an earlier review commented on: {len(shown_repeated)}"
+        parts += [f"<details><summary>{title}</summary>", *shown_repeated, "</details>"]
+    if left_out := len(others) + len(repeated) - len(shown_others) - len(shown_repeated):
+        parts.append(f"Findings that did not fit here, and are only in the session: {left_out}.")
+    return "\n\n".join(filter(None, (*parts, draft.footer)))
+
+
+def _fit(findings: Sequence[Finding], room: int) -> list[str]:
+    shown = []
+    for finding in findings:
+        text = _write_finding(finding)
+        room -= len(text) + 2
+        if room < 0:
+            break
+        shown.append(text)
+    return shown
