@@ -13,9 +13,9 @@ ProjectConfig = Literal["checkout", "trusted_branch", "none"]
 AGENT_SESSION_OPTIONS = ("model", "effort", "instructions", "permissions", "mcp_servers")
 """The session options that a profile must support. A default for one agent does not apply to another."""
 AGENT_RUN_OPTIONS = ("attachments", "output_schema")
+"""The run options that a profile must support."""
 MAX_ATTACHMENT_BYTES = 20 * 1024 * 1024
 """The limit for all attachments of a run together."""
-"""The run options that a profile must support."""
 CHANGEABLE_OPTIONS = ("model", "effort", "permissions", "allowed_hosts")
 """The session options that can change between runs."""
 INHERITED_HOSTS = "inherited_hosts"

@@ -1,1 +1,1 @@
-"""Start, restart and stop the child processes of `oah up`."""
+"""Start, restart and stop the processes of a local server: those of `oah up`, or a project's private server."""
