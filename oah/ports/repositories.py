@@ -151,6 +151,9 @@ class Clone(Protocol):
     def list_tracked(self, patterns: Sequence[str]) -> frozenset[str]:
         """Return the tracked files that match these globs."""
 
+    def read_edit(self, path: str, *, limit: int) -> bytes | None:
+        """Return a file's content if it differs from the base's. A file above the limit is cut just after it."""
+
     def read_state(self) -> CloneState:
         """Return what a setup can change in git."""
 

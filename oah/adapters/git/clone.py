@@ -116,6 +116,13 @@ class GitClone:
         listing = self.shell('g ls-files -z --recurse-submodules -- "$@"', *(f":(glob){each}" for each in patterns))
         return frozenset(listing.split("\0")) - {""}
 
+    def read_edit(self, path: str, *, limit: int) -> bytes | None:
+        """Return a file's content if it differs from the base's. A file above the limit is cut just after it."""
+        if not os.path.lexists(self.top / path):
+            return None
+        text = self.call("read_edit", path, str(limit + 1))
+        return os.fsencode(text[:-1]) if text else None
+
     def read_state(self) -> CloneState:
         """Return what a setup can change in git."""
         config: dict[str, list[str]] = {}

@@ -21,9 +21,11 @@ def is_reserved_variable(name: str) -> bool:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EnvironmentFile:
-    """The content of a repository's file. `places` has the file's name and line for each field and `env.NAME`.
+    """The content of a repository's file.
 
-    `check_entries` is the list from which `check` was joined, if the file has one.
+    Attributes:
+        check_entries: The list from which `check` was joined, if the file has one.
+        places: The file's name and line for each field and `env.NAME`, if they were asked for.
     """
 
     setup: str | None = None

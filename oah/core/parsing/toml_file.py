@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import bisect
 import codecs
-import contextlib
 import json
 import re
 import tomllib
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import cached_property
 from typing import Any
 
 from oah.errors import InvalidRequest
@@ -33,9 +32,24 @@ _REMEDIES = (
 )
 _DEFAULT_REMEDY = 'write each entry once, as name = "value", and close all quotes and brackets'
 _BARE_KEY = re.compile(r"[A-Za-z0-9_-]+")
+_STRING_OR_COMMENT = re.compile(
+    r"""
+    "{3} (?: [^"\\]++ | \\. | "(?!"") )*+ "{0,5}
+    | '{3} (?: [^']++ | '(?!'') )*+ '{0,5}
+    | " (?: [^"\\\n]++ | \\. )*+ "?
+    | ' [^'\n]*+ '?
+    | \# [^\n]*+
+    """,
+    re.VERBOSE | re.DOTALL,
+)
+"""A string may lack its end, so that an invalid file is also scanned only once."""
+_STATEMENT = re.compile(r"[ \t]*+(?P<header>\[*+)(?P<key>[^=\]]+)")
+_KEY_PART = re.compile(r"[^.\s]+")
+_MAX_KEY_PARTS = 32
+_LONG_KEY = re.compile(rf"(?:\.[\w \t-]*+){{{_MAX_KEY_PARTS}}}")
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class TomlFile:
     """A parsed file. `name` is the one that messages show."""
 
@@ -45,18 +59,28 @@ class TomlFile:
 
     def find_line(self, path: KeyPath) -> int:
         """Return the line that sets a key, or else its nearest table. The parser does not report positions."""
-        lines = self.text.split("\n")
-        while path and not _has_key(self.data, path):
-            path = path[:-1]
-        keys = path[: next((number for number, part in enumerate(path) if isinstance(part, int)), len(path))]
+        keys = tuple(path)
+        while keys and keys not in self._lines:
+            keys = keys[:-1]
+        return self._lines.get(keys, 1)
 
-        def is_set_by(last: int) -> bool:
-            for end in range(last + 1, len(lines) + 1):  # A value may continue on further lines.
-                with contextlib.suppress(tomllib.TOMLDecodeError):
-                    return _has_key(tomllib.loads("\n".join(lines[:end])), keys)
-            return True
-
-        return bisect.bisect_left(range(len(lines)), x=True, key=is_set_by) + 1
+    @cached_property
+    def _lines(self) -> dict[tuple[str | int, ...], int]:
+        """The first line that names each key or table. Those inside an array or an inline table are missing."""
+        lines: dict[tuple[str | int, ...], int] = {}
+        masked = _mask_texts(self.text)
+        table: tuple[str, ...] = ()
+        number, counted = 1, 0
+        for statement in _find_statements(masked):
+            start, end = statement.span("key")
+            number += self.text.count("\n", counted, start)
+            counted = start
+            keys = tuple(_read_key(self.text[slice(*each.span())]) for each in _KEY_PART.finditer(masked, start, end))
+            path = keys if statement["header"] else table + keys
+            table = keys if statement["header"] else table
+            for length in range(1, len(path) + 1):
+                lines.setdefault(path[:length], number)
+        return lines
 
     def refuse(self, path: KeyPath, problem: str, remedy: str | None = None) -> InvalidRequest:
         """Return the error for a key."""
@@ -65,7 +89,8 @@ class TomlFile:
 
 def read_toml(name: str, text: str) -> TomlFile:
     """Parse a file with any kind of line ending. Raises InvalidRequest."""
-    text = re.sub(r"\r+\n|\r", "\n", text.removeprefix("\ufeff"))
+    text = re.sub(r"(?<!\r)\r++\n", "\n", text.removeprefix("\ufeff")).replace("\r", "\n")
+    _refuse_long_keys(name, text)
     try:
         return TomlFile(name, text, tomllib.loads(text))
     except RecursionError:
@@ -91,13 +116,30 @@ def decode_file(name: str, content: bytes) -> str:
     return text
 
 
-def _has_key(data: Any, path: KeyPath) -> bool:
-    try:
-        for part in path:
-            data = data[part]
-    except (LookupError, TypeError):
-        return False
-    return True
+def _mask_texts(text: str) -> str:
+    """Overwrite strings with letters and comments with spaces, so that all punctuation that is left is syntax."""
+    return _STRING_OR_COMMENT.sub(lambda found: (" " if found[0][0] == "#" else "x") * len(found[0]), text)
+
+
+def _find_statements(masked: str) -> Iterator[re.Match[str]]:
+    """Yield the beginning of each table header and each assignment of a valid file."""
+    depth = 0
+    for line in re.finditer(r"[^\n]+", masked):
+        if depth == 0 and (statement := _STATEMENT.match(masked, *line.span())):
+            yield statement
+        depth += sum(map(line[0].count, "[{")) - sum(map(line[0].count, "]}"))
+
+
+def _read_key(text: str) -> str:
+    return text if _BARE_KEY.fullmatch(text) else str(tomllib.loads(f"key = {text}")["key"])
+
+
+def _refuse_long_keys(name: str, text: str) -> None:
+    """The parser's time and memory grow with the square of a key's length."""
+    if found := _LONG_KEY.search(_mask_texts(text)):
+        number = text.count("\n", 0, found.start()) + 1
+        problem = f"a key has more than {_MAX_KEY_PARTS} parts"
+        raise InvalidRequest(f"{name}, line {number}: {problem}", hint="put a text that has dots in double quotes")
 
 
 def format_table(path: Sequence[str], table: Mapping[str, Any], *, inline_in: str) -> str:

@@ -15,6 +15,7 @@ from oah.core.specs.repository import RepositoryNames, RepositoryPath, Repositor
 from oah.core.specs.session import SessionSpec
 from oah.errors import InvalidRequest
 
+_MAX_INTEGER_BITS = 4096
 _STORED_ONLY = "only the stored repository can set it; remove it here, and use `oah repo set` or `oah apply`"
 
 
@@ -45,7 +46,7 @@ def read_file_text(name: str, content: bytes) -> str:
     return decode_file(name, content)
 
 
-def parse_environment_file(name: str, text: str) -> EnvironmentFile:
+def parse_environment_file(name: str, text: str, *, with_places: bool = False) -> EnvironmentFile:
     """Parse a file. Raises InvalidRequest with the file's name, the line and the remedy."""
     file, fields = read_toml(name, text), _FileSpec.model_fields.keys()
     for key in file.data:
@@ -56,7 +57,7 @@ def parse_environment_file(name: str, text: str) -> EnvironmentFile:
     for key, command in (("setup", spec.setup), ("check", spec.check)):
         if "\u00a0" in (command or ""):  # A shell would take it for part of a word.
             raise file.refuse([key], f"{key} has a no-break space", "replace it with an ordinary space")
-    paths = (*((key,) for key in file.data), *(("env", key) for key in spec.env))
+    paths = (*((key,) for key in file.data), *(("env", key) for key in spec.env)) if with_places else ()
     return EnvironmentFile(
         setup=spec.setup and spec.setup.strip(),
         setup_inputs=spec.setup_inputs,
@@ -83,7 +84,7 @@ def _read_variable(file: TomlFile, name: str, value: object) -> str:
         raise file.refuse(path, f"this file cannot set {name}", _STORED_ONLY)
     if isinstance(value, dict) and "secret" in value:
         raise file.refuse(path, f"this file cannot give {name} a secret", _STORED_ONLY)
-    if isinstance(value, int):
+    if isinstance(value, int) and value.bit_length() <= _MAX_INTEGER_BITS:
         return str(value).lower()
     if not isinstance(value, str) or "\0" in value:  # As a number, version 3.10 would become 3.1.
         raise file.refuse(path, f"the value of {name} is not a text", "put it in double quotes")

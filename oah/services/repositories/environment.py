@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from typing import Any
 
-from oah.core.model.environment import FILE_NAME, EnvironmentFile
+from oah.core.model.environment import FILE_NAME, MAX_FILE_BYTES, EnvironmentFile
 from oah.core.model.repository import FileCopy, GitRepository
 from oah.core.policy.repositories import commands
 from oah.core.policy.repositories import variables as policy
@@ -78,8 +78,10 @@ class SessionEnvironment:
         with _as_run_error():
             text = read_file_text(found.path, found.content)
         copy = FileCopy(path=found.path, ref=found.ref, commit=found.commit, text=text)
-        self.current = self._resolve(copy)
-        if copy != self._record.state.environment:
+        known = self._record.state.environment
+        if known is None or (known.path, known.text) != (copy.path, copy.text):
+            self.current = self._resolve(copy)
+        if copy != known:
             self._record.update(environment=copy)
 
     def open_trusted_branch(self) -> ServerBranch:
@@ -99,6 +101,16 @@ class SessionEnvironment:
             self._tools.warn(
                 f"{FILE_NAME}: {name} refers to ${unknown}, which the session lacks; write $$ for a dollar sign"
             )
+
+    def find_broken_edit(self) -> tuple[str, str] | None:
+        """Return the path and the mistake of a file that the session has changed, and that would stop all sessions."""
+        for path in list_file_paths(self._definition):
+            if (content := self._clone.read_edit(path, limit=MAX_FILE_BYTES)) is not None:
+                try:
+                    parse_environment_file(path, read_file_text(path, content))
+                except InvalidRequest as error:
+                    return path, self._tools.hide(f"{error.message}; {error.hint}" if error.hint else error.message)
+        return None
 
     def list_variables(self, *, with_exports: bool = True) -> dict[str, str]:
         """Return the file's variables and those that the setup has exported, apart from the forbidden ones."""
@@ -156,6 +168,8 @@ class SessionEnvironment:
         if copy is not None and copy.text:
             with _as_run_error():
                 file = parse_environment_file(copy.path, copy.text)
+            if set(file.reads).difference(self._stored.reads):  # The warning names the line.
+                file = parse_environment_file(copy.path, copy.text, with_places=True)
         environment = resolve_environment(
             self._stored, file, stored_env=self._tools.session_variables, defaults={}, watch={}
         )

@@ -16,7 +16,7 @@ from datetime import timedelta
 from typing import Any, TypeVar
 
 from oah.core.model.branches import PLACEHOLDER_COMMIT, Branches, PullRequestState
-from oah.core.model.repository import Checkout, CheckReport, FinishedTurn, GitRepository, Publication
+from oah.core.model.repository import Checkout, CheckReport, CheckStatus, FinishedTurn, GitRepository, Publication
 from oah.core.model.session import Session
 from oah.core.policy.repositories import commands
 from oah.core.policy.repositories import publishing as policy
@@ -90,6 +90,7 @@ class RepositoryWorkflow:
         self._has_begun_turn = False
         self._is_new_clone = False
         self._fix_turns = 0
+        self._has_asked_for_repair = False
         self._own_commit: str | None = None
 
     @property
@@ -267,6 +268,21 @@ class RepositoryWorkflow:
         if not (agent_can_fix and self.take_fix_turn()):
             raise self._check_failure()
         return policy.fix_prompt(self.repository.check or "", self.check.output if self.check else "")
+
+    def ask_to_repair_file(self, *, agent_can_fix: bool) -> str | None:
+        """Return a prompt, once, if the session has broken the environment file. If it stays broken, warn."""
+        try:
+            broken = self.environment.find_broken_edit()
+        except AgentError:  # The check or the commit reports a clone that git cannot read.
+            return None
+        if broken is None:
+            return None
+        _, mistake = broken
+        if agent_can_fix and not self._has_asked_for_repair and self.take_fix_turn():
+            self._has_asked_for_repair = True
+            return policy.file_fix_prompt(mistake)
+        self._record.warn(f"once merged, this change stops all sessions of the repository: {mistake}")
+        return None
 
     def take_fix_turn(self) -> bool:
         """Count a turn that fixes a failed check or hook. Return False if none is left."""
@@ -666,7 +682,7 @@ class RepositoryWorkflow:
                 code="pull_request_failed",
                 hint="give the repository an api_secret",
             )
-        status, hide = self.check.status if self.check else "not_run", self._tools.hide
+        status = self.check.status if self.check else "not_run"
         texts = self.descriptions.texts
         if self._from_forge:
             # The Markdown parser is slow to import, and only watched repositories need it.
@@ -692,7 +708,7 @@ class RepositoryWorkflow:
             base=self._remote.base_branch(),
             title=first_title.value,
             description="",
-            status=policy.status_line(repository.check, status, commit, [hide(each) for each in omitted]),
+            status=self._write_status(status, commit, omitted),
             draft=status == "failed",
             new_title=title,
             new_body=body,
@@ -713,6 +729,11 @@ class RepositoryWorkflow:
         description = policy.add_footer(text, self._session_id, notes, closes=self._closes)
         self._record.state = replace(self._state, draft=bool(request.draft))
         return self._forge.create(replace(pull_request, description=description))
+
+    def _write_status(self, status: CheckStatus, commit: str, omitted: Sequence[str]) -> str:
+        line = policy.status_line(self.repository.check, status, commit, list(map(self._tools.hide, omitted)))
+        broken = self.environment.find_broken_edit()
+        return line if broken is None else f"{line} {policy.describe_broken_file(broken[0])}"
 
     def _save_files(self, head: str) -> None:
         """Take a snapshot, unless there is one with this turn and this commit."""

@@ -334,7 +334,9 @@ class AttemptRepository:
             was_fixed = workflow.check is not None and workflow.check.fix_turns > 0
             must_pass = self.publishes or was_fixed or self._run.attempt > 1
             if workflow.run_check(repeat_failure=must_pass) or self.only_publishes:
-                return Done.CHECK
+                can_fix = self._profile.takes_messages and not self.only_publishes
+                prompt = workflow.ask_to_repair_file(agent_can_fix=can_fix)
+                return Done.CHECK if prompt is None else Refused(prompt)
             # An agent that takes no messages would execute the prompt.
             return Refused(workflow.next_fix_prompt(agent_can_fix=self._profile.takes_messages))
 

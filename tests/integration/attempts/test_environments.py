@@ -214,3 +214,19 @@ def test_hooks_get_the_files_variables_except_those_of_git(open_site):
     site.open_session(repository="shop")
     run(site, "echo > new", publish={"title": "Add a file"})
     assert git(site.server.path, "log", "-1", "--format=%an", BRANCH).strip() != "Other"
+
+
+@pytest.mark.journey
+def test_agent_is_told_that_it_broke_the_file_and_the_pull_request_warns_until_it_is_repaired(open_site):
+    site = open_shop(open_site, 'check = "true"\n')
+    publish = {"pull_request": True, "title": "Edit", "body": "Edit the file."}
+    site.open_session(repository="shop")
+    site.agent.will("echo 'chek = \"a\"' >> oah-env.toml", reply("It stays."))
+    [warning] = site.run(publish=publish)["warnings"]
+    assert "oah-env.toml, line 2: chek" in warning and "oah-env.toml, line 2: chek" in site.agent.texts[1]
+    assert "`oah-env.toml` is not valid" in site.server.open.status
+
+    site.agent.will("echo > new", "sed -i s/chek/instructions/ oah-env.toml")
+    result = site.run(publish=publish)
+    assert (result["warnings"], result["check"]["status"], len(site.agent.texts)) == ([], "passed", 4)
+    assert "not valid" not in site.server.open.status

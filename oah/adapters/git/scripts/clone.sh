@@ -60,6 +60,12 @@ refresh_index() {
   [ ! -e .gitmodules ] || g submodule -q foreach --recursive 'git update-index -q --unmerged --refresh || :' >/dev/null || :
 }
 
+# Print at most $2 bytes of the file $1 and then a dot, unless the base has the same file.
+read_edit() {
+  [ -f "$1" ] && [ ! -L "$1" ] || return 0
+  [ "$(g hash-object -- "$1")" = "$(g rev-parse -q --verify "$BASE_REF:$1")" ] || { head -c "$2" -- "$1" && echo .; }
+}
+
 has_nothing_to_commit() {
   [ ! -e .git/MERGE_HEAD ] && g diff --cached --quiet
 }

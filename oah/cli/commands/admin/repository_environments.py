@@ -93,7 +93,7 @@ def _resolve(name: str, entry: Entry, path: str, text: str, defaults: dict[str, 
 
     return resolve_environment(
         from_stored(GitRepository, {**entry, "name": name}),
-        parse_environment_file(path, text),
+        parse_environment_file(path, text, with_places=True),
         stored_env=entry.get("env", {}),
         defaults=defaults,
         watch=entry.get("watch", {}).get("session", {}),

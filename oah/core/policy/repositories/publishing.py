@@ -128,6 +128,19 @@ def fix_prompt(command: str, output: str) -> str:
     return f"{failure}\n\nFix the cause, and do not weaken the check."
 
 
+def file_fix_prompt(mistake: str) -> str:
+    """Ask the agent to repair its edit of the environment file."""
+    return (
+        f"Your change breaks this repository's environment file:\n\n```\n{mistake}\n```\n\nOnce it is merged, no"
+        " session of the repository can start. Correct the file, unless you were asked for exactly this content."
+    )
+
+
+def describe_broken_file(path: str) -> str:
+    """Warn the reviewer. The mistake is not quoted, because the agent controls its text."""
+    return f"**Warning:** `{path}` is not valid in this change. Merging it stops all sessions of this repository."
+
+
 def hook_fix_prompt(failure: str) -> str:
     """Ask the agent to satisfy a git hook."""
     return (

@@ -1,8 +1,10 @@
 """Test how a repository's file is read and combined with the stored definition."""
 
+import tomllib
+
 import pytest
 
-from oah.core.model.environment import FILE_NAME, EnvironmentFile
+from oah.core.model.environment import FILE_NAME, MAX_FILE_BYTES, EnvironmentFile
 from oah.core.model.repository import GitRepository
 from oah.core.policy.repositories.environment import (
     DEFAULTS,
@@ -33,7 +35,7 @@ B = true
 
 
 def parse(content):
-    return parse_environment_file("f.toml", read_file_text("f.toml", content))
+    return parse_environment_file("f.toml", read_file_text("f.toml", content), with_places=True)
 
 
 def resolve(defaults=None, stored_env=None, **fields):
@@ -65,6 +67,7 @@ def test_file_is_read_as_editors_save_it(encoding, ending):
         (b'setup_inputs = [\n"a",\n"../b"]', "below the top", "fields are"),
         (b'reads = ["https://a.test/b"]', "not its URL", "fields are"),
         (b'env.check = "a"', "among the variables", "above [env]"),
+        pytest.param(b"env.A = 0x" + b"f" * 9000, "not a text", "double quotes", id="long number"),
         (b"env.PYTHON = 3.10", "not a text", "double quotes"),
         (b'env.KEY = { secret = "A" }', "a secret", "oah repo set"),
         (b'env.https_proxy = "a"', "cannot set", "oah repo set"),
@@ -79,6 +82,56 @@ def test_mistake_names_the_file_the_line_and_the_remedy(line, problem, remedy):
         parse(b'setup = """\ncheck = x\n"""\n%b\ninstructions = "b"' % line)
     assert refused.value.message.startswith("f.toml, line 4: ")
     assert (problem in refused.value.message, remedy in refused.value.hint) == (True, True)
+
+
+def fill(line, *, start="", end=""):
+    """Return the largest allowed file that repeats a line, in which `{}` is its number."""
+    count = (MAX_FILE_BYTES - len(start + end) - 20) // len(line.format("00000"))
+    return start + "".join(line.format(f"{number:05}") for number in range(count)) + end
+
+
+@pytest.mark.parametrize("mistake", ["", "X = 3.10\n"], ids=["valid", "invalid"])
+@pytest.mark.parametrize(
+    "text",
+    [
+        fill("a = [{}\n", start='[env]\nTEXT = """\n', end='"""\nA = 1\n'),
+        fill('"[", # "\n', start="check = [\n", end="]\n[env]\n"),
+        fill("A{} = 1\n", start="[env]\n"),
+    ],
+    ids=["text", "list", "variables"],
+)
+def test_largest_file_is_parsed_once(text, mistake, monkeypatch):
+    parsed, loads = [], tomllib.loads
+    monkeypatch.setattr(tomllib, "loads", lambda text: parsed.append(text) or loads(text))
+    try:
+        place = max(parse((text + mistake).encode()).places.values(), key=lambda each: int(each.split()[-1]))
+    except InvalidRequest as error:
+        place = error.message.partition(":")[0]
+    assert (place, len(parsed)) == (f"f.toml, line {(text + mistake).count(chr(10))}", 1)
+
+
+@pytest.mark.parametrize("form", ["{} = 1", "[{}]", "[[{}]]", "env = {{ {} = 1 }}"])
+@pytest.mark.parametrize("part", ["a.", "'a' . ", '"".'])
+def test_long_dotted_key_is_refused_before_the_parser(form, part, monkeypatch):
+    monkeypatch.delattr(tomllib, "loads")
+    with pytest.raises(InvalidRequest, match="line 2: a key has more than 32 parts"):
+        parse(f"# a.b\n{form.format(part * 4000 + 'a')}".encode())
+
+
+def test_dots_quotes_and_brackets_in_texts_do_not_disturb_the_places():
+    dots = "a." * 40
+    lines = [
+        f"# {dots} it's [",
+        f"check = '{dots} \\'",
+        'setup = """[',
+        '\\""" #"""""',
+        "",
+        "[ 'env' ] # ]",
+        '"\\u0041" = 1',
+    ]
+    assert parse("\n".join(lines).encode()).places == {
+        name: f"f.toml, line {number}" for name, number in (("check", 2), ("setup", 3), ("env", 6), ("env.A", 7))
+    }
 
 
 def test_stored_values_win_and_each_value_has_its_source():
