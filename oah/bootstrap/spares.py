@@ -33,9 +33,7 @@ def build_spares(resources: ProcessResources, worker_id: str) -> SpareDirectorie
     return SpareDirectories(
         {WORK: SpareStorage(roots.work, worker_id), HOME: SpareStorage(roots.own, worker_id)},
         resources.blobs,
-        git=GitSpareCheckouts(
-            caches=checkouts.caches, allowed=checkouts.allowed, user=roots.user, search_path=checkouts.search_path
-        ),
+        git=GitSpareCheckouts(caches=checkouts.caches, allowed=checkouts.allowed, search_path=checkouts.search_path),
         user=roots.user,
         limits=SpareLimits(max_bytes=find_max_bytes, has_room=has_room),
         telemetry=resources.telemetry,

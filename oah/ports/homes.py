@@ -126,14 +126,12 @@ class Homes(Protocol):
         rules: HomeRules,
         url: str,
         compare: CompareCommits | None,
-        on_stamped: Callable[[int], None],
-    ) -> None:
+    ) -> int | None:
         """Store a new clone where the workspace's other sessions can refer to it. Nothing may have run in it yet.
 
-        With `compare`, only the files that a stored checkout lacks are read. All files first get one timestamp.
-        `on_stamped` is then called with it in nanoseconds, and git may update its index from then on. Nothing happens
-        if snapshots do not cover the clone. Raises AgentError `home_unavailable`, and the session's snapshots then have
-        their own copy.
+        With `compare`, only the files that a stored checkout lacks are read. All files get one timestamp, which is
+        returned in nanoseconds. Nothing happens if snapshots do not cover the clone. Raises AgentError
+        `home_unavailable`, and the session's snapshots then have their own copy.
         """
         ...
 

@@ -19,9 +19,10 @@ from oah.core.model.session import Session
 from oah.core.parsing.git_url import GitUrl
 from oah.core.policy.repositories.change_texts import ChangeSummary, Text
 from oah.core.policy.storage.checkout_changes import CheckoutChanges
+from oah.core.policy.storage.spares import SeedUse
 from oah.errors import AgentError
 from oah.ports.homes import CheckoutSource, PreparedHome
-from oah.ports.spares import HeadStart
+from oah.ports.spares import Seed
 
 SecretScanner = Callable[[Iterable[bytes]], str | None]
 """Returns the name of a known secret that a stream contains."""
@@ -71,21 +72,19 @@ ReportAdditions = Callable[[Collection[str]], None]
 
 
 class SetupCache(Protocol):
-    """Shares the result of a setup between new sessions."""
+    """Shares the result of a setup between new sessions. A fault of the cache is a warning."""
 
-    def run(
-        self,
-        setup: Callable[[], tuple[bool, str]],
-        *,
-        base: str,
-        may_save: Callable[[], bool],
-        report_additions: ReportAdditions,
-    ) -> tuple[bool, str]:
-        """Restore a result into a new clone, or else call `setup`. Return whether that succeeded, and its output.
+    def find(self) -> str | None:
+        """Return the entry that suits the session, if there is one."""
 
-        Only sessions with the same base branch share results. A restore that replaces no file reports its additions.
-        `may_save` is asked before `setup` is called.
+    def restore(self, entry: str, unpacked: Mapping[str, Path] | None, report_additions: ReportAdditions) -> bool:
+        """Restore an entry into a new clone, and return whether that succeeded. A failure changes no file.
+
+        `unpacked` has the entry's trees if they are on disk. A restore that replaces no file reports its additions.
         """
+
+    def run(self, setup: Callable[[], tuple[bool, str]]) -> tuple[bool, str]:
+        """Call `setup`, which returns its success and its output, and save the result of one that succeeds."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -284,11 +283,11 @@ class ServerFile:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class NewClone:
-    """How a new session's clone is created. With `is_shared`, the caller must call `Clone.finish_sharing` next."""
+class CheckedOut:
+    """A new clone's base commit, and what became of its seed."""
 
-    head_start: HeadStart | None = None
-    is_shared: bool = False
+    base: str
+    seed_use: SeedUse
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -354,10 +353,13 @@ class Remote(Protocol):
     def accept_move(self) -> None:
         """Record the current URL in the clone."""
 
-    def check_out(self, base: str | None, *, continues: bool, new: NewClone | None = None) -> str:
-        """Create the clone at `base` if the server has it, or else at the repository's ref. Return its base commit.
+    def check_out(
+        self, base: str | None, *, continues: bool, seed: Seed | None = None, is_shared: bool = False
+    ) -> CheckedOut:
+        """Create the clone at `base` if the server has it, or else at the repository's ref.
 
-        With `continues`, it starts at the session's branch instead, if the server has that.
+        With `continues`, it starts at the session's branch instead, if the server has that. It takes the files of a
+        `seed` that suits the commit. With `is_shared`, the caller must call `Clone.finish_sharing` next.
         """
 
     def compare_commits(self, old: str, new: str) -> CheckoutChanges | None:
@@ -463,14 +465,14 @@ class SetupCaches(Protocol):
         hosts: Sequence[str] | None,
         proxy_url: str | None,
         *,
-        shares: bool = False,
-        head_start: HeadStart | None = None,
+        base: str,
+        shares: bool,
     ) -> SetupCache | None:
         """Return the cache for a session in whose directories no agent has run, if its setup may be cached.
 
         `hosts` is the list that the setup runs under, or None for any host. `proxy_url` is the worker's proxy, if the
         setup's variables name it. With `shares`, snapshots refer to the cached files instead of copying them.
-        `head_start` may have the result unpacked, and is closed before the setup runs.
+        Only sessions with the same `base` branch share results.
         """
 
 

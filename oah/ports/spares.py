@@ -7,10 +7,12 @@ files.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
+from contextlib import AbstractContextManager
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal, Protocol
 
-from oah.core.policy.storage.spares import SpareKey
+from oah.core.policy.storage.spares import SeedUse, SpareKey
 
 Proceed = Callable[[], None]
 """Called between the steps of a long operation. It may wait, and it raises to end the operation."""
@@ -21,37 +23,36 @@ class Abandoned(Exception):
     """The files that an operation is preparing are no longer wanted."""
 
 
-class HeadStart(Protocol):
-    """One new session's claim on prepared files. Its attempt's thread calls the methods in this order."""
+@dataclass(frozen=True, slots=True)
+class Seed:
+    """A spare's checkout of a commit, which a new clone takes by renaming it. Its `.git` holds only the index."""
 
-    def take_checkout(self, into: Path, *, can_move: Callable[[str], bool]) -> bool:
-        """Rename the spare's checkout to `into`, and return whether that was done. Its `.git` holds only the index.
+    path: Path
+    commit: str
 
-        Call this once the server has accepted the session's credential. `can_move` gets the spare's commit. Without a
-        spare, this starts to unpack the likely setup in the background.
-        """
 
-    def report_failure(self, problem: str) -> None:
-        """Record that the session could not use the checkout that it took."""
+class Claim(Protocol):
+    """The prepared files that one new session holds."""
 
-    def take_setup(self, entry: str, into: Mapping[str, Path], proceed: Proceed) -> bool:
-        """Rename the unpacked trees of this cache entry to the named paths, and return whether that was done."""
+    @property
+    def seed(self) -> Seed | None:
+        """The checkout, if there is a current spare."""
 
-    def reject_setup(self) -> None:
-        """Record that the session runs its setup, whatever it has taken."""
+    def find_setup(self, entry: str, proceed: Proceed) -> Mapping[str, Path] | None:
+        """Return the trees of a cache entry by name, if they were unpacked in advance."""
 
-    def close(self) -> None:
-        """Give up the files that were not taken. This can be repeated.
-
-        Raises AgentError `home_unavailable` if they must be gone before the session's programs start, and are not.
-        """
+    def record(self, seed_use: SeedUse, entry: str | None, *, is_restored: bool) -> None:
+        """Count the claim, and remember the cache entry that its session needed."""
 
 
 class Spares(Protocol):
     """A worker's spare directories. Thread-safe, but only one thread may build."""
 
-    def open(self, key: SpareKey, top: Path, *, may_cache: bool, on_close: Callable[[], None]) -> HeadStart:
-        """Return the claim of a new session that works in `top`. `may_cache` is false if no setup can be cached."""
+    def claim(self, key: SpareKey, *, may_cache: bool) -> AbstractContextManager[Claim]:
+        """Hold a repository's spare, and give up the files that the block has not taken.
+
+        Without a spare, the likely setup is unpacked in the background, unless `may_cache` is false.
+        """
 
     def build(self, key: SpareKey, proceed: Proceed) -> BuildOutcome:
         """Build a repository's spare unless it has a current one. Raises only the errors of `proceed`."""

@@ -128,7 +128,7 @@ class World:
         self.server.versions.append(dict(self.upstream))
         self.server.clone(moving.place.cwd, str(len(self.server.versions) - 1))
         with contextlib.suppress(AgentError):
-            moving.homes("a").share_checkout(moving.session, moving.rules, "https://git.test/shop", None, bool)
+            moving.homes("a").share_checkout(moving.session, moving.rules, "https://git.test/shop", None)
         self.live[moving] = []
         return moving
 

@@ -7,17 +7,17 @@ clone is built where the agent cannot reach it. Later, commits travel as packs t
 from __future__ import annotations
 
 import contextlib
+import logging
 import os
 import re
 import shutil
 import tempfile
 from collections.abc import Collection, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 
 from oah.adapters.git.cache import RepositoryCache
-from oah.adapters.git.checkout_times import stamp_checkout
 from oah.adapters.git.clone import GitClone, outdate_files
 from oah.adapters.git.command import BASE_REF, OBJECT_ID, UPSTREAM_REF
 from oah.adapters.git.history import read_branches
@@ -27,18 +27,21 @@ from oah.adapters.git.signing import sign_unpushed
 from oah.adapters.git.transport import GitTransport
 from oah.adapters.git.tree_reader import read_files
 from oah.adapters.homes.layout import staging
+from oah.adapters.homes.snapshots.index import index_path
 from oah.core.model.branches import EMPTY_TREE, PLACEHOLDER_COMMIT, PLACEHOLDER_TEXT, Branches
 from oah.core.model.environment import MAX_FILE_BYTES
 from oah.core.parsing.git_url import parse_git_url
 from oah.core.policy.storage.checkout_changes import CheckoutChanges, summarize_changes
+from oah.core.policy.storage.spares import SeedUse
 from oah.errors import AgentError
-from oah.ports.repositories import NewClone, Salvaged, SecretScanner, ServerBranch, ServerFile
-from oah.ports.spares import HeadStart
+from oah.ports.repositories import CheckedOut, Salvaged, SecretScanner, ServerBranch, ServerFile
+from oah.ports.spares import Seed
 
 _LFS_POINTER = re.compile(r"\nversion https://git-lfs\S+\noid sha256:([0-9a-f]{64})\nsize \d+\n")
 _SUBMODULE_ENTRY = re.compile(r"(?:^|\0)160000 commit (\w+)\t([^\0]+)")
 _CHANGE = re.compile(r":(\d+) (\d+) [^\0]+\0([^\0]+)\0")
 _BARE_USER = re.compile(r"(?:(?<=^http://)|(?<=^https://))[^/:@]+@")
+log = logging.getLogger(__name__)
 _TRACKING = "refs/remotes/origin"
 _MAX_POINTER_BYTES = 200
 _MAX_SUBMODULE_DEPTH = 8
@@ -56,7 +59,7 @@ def require_allowed(url: str, prefixes: tuple[str, ...]) -> None:
     )
 
 
-class _SpareFailed(Exception):
+class _SeedFailed(Exception):
     """A spare's files could not be moved to the session's commit."""
 
 
@@ -206,20 +209,22 @@ class GitRemote:
         """Record the current URL in the clone."""
         self.clone.shell('g config --replace-all remote.origin.url "$1"', self.git.repository.url)
 
-    def check_out(self, base: str | None, *, continues: bool, new: NewClone | None = None) -> str:
-        """Create the clone, at the session's branch if it `continues` one, and return its base commit."""
-        new = new or NewClone()
-        self.cache.update()
-        self._read_heads()
+    def check_out(
+        self, base: str | None, *, continues: bool, seed: Seed | None = None, is_shared: bool = False
+    ) -> CheckedOut:
+        """Create the clone, at the session's branch if it `continues` one."""
+        self.ensure_fetched()
         self.clone.user.make_directory(self.clone.top)
         try:
-            base = self._create_clone(base, new.head_start, continues=continues, is_shared=new.is_shared)
-        except _SpareFailed:
-            base = self._create_clone(base, None, continues=continues, is_shared=new.is_shared)
+            result = self._create_clone(base, seed, continues=continues, is_shared=is_shared)
+        except _SeedFailed as error:
+            log.warning("a new session of %s starts without its prepared files: %s", self.git.repository.url, error)
+            result = self._create_clone(base, None, continues=continues, is_shared=is_shared)
+            result = replace(result, seed_use="failed")
         # The index also records each file's owner. Before a clone is shared, only a merge needs a current index.
-        if self.clone.user.uid is not None and (self.has_branch() or not new.is_shared):
+        if self.clone.user.uid is not None and (self.has_branch() or not is_shared):
             self.clone.refresh_index()
-        return base
+        return result
 
     def compare_commits(self, old: str, new: str) -> CheckoutChanges | None:
         """Return how the checkouts of two fetched commits differ, or None if that is unknown."""
@@ -288,7 +293,7 @@ class GitRemote:
         self._push(commit, self.clone.branch, base=base, replaces=replaces, find_secret=find_secret)
         self.clone.mark_synced(commit)
 
-    def _create_clone(self, base: str | None, head_start: HeadStart | None, *, continues: bool, is_shared: bool) -> str:
+    def _create_clone(self, base: str | None, seed: Seed | None, *, continues: bool, is_shared: bool) -> CheckedOut:
         git = self.git
         with staging(self.clone.top) as directory:
             with self.cache.locked():
@@ -305,33 +310,33 @@ class GitRemote:
             git.local(tree, "config", "oah.branch", self.clone.branch)
             git.local(tree, "update-ref", BASE_REF, base)
             git.local(tree, "update-ref", UPSTREAM_REF, self.base_head() or base)
-            if head_start is None or not self._move_spare(head_start, tree, start):
+            seed_use = "missing" if seed is None else self._move_seed(seed, tree, start)
+            if seed_use != "used":
                 git.local(tree, "checkout", "-q", "-B", self.clone.branch, start)
-                if is_shared:
-                    stamp_checkout(git, tree, self.clone.user, git_dir=tree / ".git")
             self._populate(tree, git.repository.url, _MAX_SUBMODULE_DEPTH)
             if not is_shared:
                 outdate_files(tree / ".git/index")
             self._hand_over(tree)
-        return base
+        return CheckedOut(base=base, seed_use=seed_use)
 
-    def _move_spare(self, head_start: HeadStart, tree: Path, start: str) -> bool:
-        """Give a clone without files those of a spare, and move them to a commit. Return False if there is no spare.
+    def _move_seed(self, seed: Seed, tree: Path, start: str) -> SeedUse:
+        """Give a clone without files those of a spare, and move them to a commit.
 
         Only git's index comes with the files, so the refs, objects and settings are those of any new clone.
         """
-        files = tree.with_name("spare")
-        if not head_start.take_checkout(files, can_move=lambda commit: bool(self.compare_commits(commit, start))):
-            return False
+        if not self.compare_commits(seed.commit, start):
+            return "outdated"
         try:
+            files = seed.path.rename(tree.with_name("spare"))
             (files / ".git/index").rename(tree / ".git/index")
             (tree / ".git").rename(files / ".git")
             files.rename(tree)
             self.git.local(tree, "checkout", "-q", "--force", "-B", self.clone.branch, start)
         except (AgentError, OSError) as error:
-            head_start.report_failure(str(error))
-            raise _SpareFailed from error
-        return True
+            raise _SeedFailed(str(error)) from error
+        with contextlib.suppress(OSError):  # The snapshots' index only saves reading the files.
+            index_path(seed.path).rename(index_path(self.clone.top))
+        return "used"
 
     def _default_branch(self) -> str:
         if "HEAD" not in self._symbolic_refs:

@@ -10,11 +10,9 @@ from datetime import timedelta
 from pathlib import Path
 
 from oah.adapters.git.cache import locate_cache
-from oah.adapters.git.checkout_times import stamp_checkout
 from oah.adapters.git.command import OBJECT_ID
 from oah.adapters.git.remote import require_allowed
 from oah.adapters.git.transport import GitTransport
-from oah.adapters.homes.workdir.agent_user import AgentUser
 from oah.core.model.repository import GitRepository
 from oah.core.policy.storage.spares import SpareKey
 from oah.errors import AgentError
@@ -43,7 +41,6 @@ class GitSpareCheckouts:
 
     caches: Path
     allowed: tuple[str, ...]
-    user: AgentUser
     search_path: str
 
     def has_commit(self, key: SpareKey, commit: str, scratch: Path) -> bool:
@@ -80,8 +77,6 @@ class GitSpareCheckouts:
         places = (f"--git-dir={repository}", f"--work-tree={top}")
         proceed()
         git.local(top, *places, "read-tree", "--reset", "-u", commit)
-        proceed()
-        stamp_checkout(git, top, self.user, git_dir=repository)
         proceed()
         finish()
         git.local(top, *places, "update-index", "-q", "--refresh")

@@ -202,17 +202,14 @@ class DirectoryHomes:
         rules: HomeRules,
         url: str,
         compare: CompareCommits | None,
-        on_stamped: Callable[[int], None],
-    ) -> None:
+    ) -> int | None:
         """See ports.homes.Homes."""
         trees = SessionTrees(self._directories, self._blobs, session, rules)
         if WORK not in trees.paths or trees.worktree is not None:
-            return
+            return None
         top, tree_rules = trees.paths[WORK], trees.tree_rules(WORK)
         try:
-            self._checkouts.share(
-                top, tree_rules, workspace_id=session.workspace_id, url=url, compare=compare, on_stamped=on_stamped
-            )
+            return self._checkouts.share(top, tree_rules, workspace_id=session.workspace_id, url=url, compare=compare)
         except (*_FAILURES, TreeTooLarge) as error:
             self._telemetry.count("oah_checkout_share_failures_total")
             raise AgentError(str(error), code="home_unavailable") from error

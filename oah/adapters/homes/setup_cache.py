@@ -38,7 +38,6 @@ from oah.errors import AgentError, Unavailable
 from oah.ports.blobs import Blobs
 from oah.ports.homes import PreparedHome
 from oah.ports.repositories import Clone, CloneState, ReportAdditions, SetupTools
-from oah.ports.spares import HeadStart
 
 _FORMAT = 1
 _SHARED_FORMAT = 2
@@ -49,6 +48,8 @@ _SKIPPED = {
     HOME: (".npm/_cacache", ".npm/_logs", ".cache/pip", ".cache/uv"),  # Downloads of packages that are now installed.
 }
 _SAVED_IN_GIT = (".git/hooks/", ".git/info/")
+_NOT_USED = "the setup cache was not used"
+_NOT_SAVED = "the setup's result was not cached"
 _FAILURES = (AgentError, Unavailable, OSError, SnapshotDamaged, TreeTooLarge)
 
 
@@ -80,11 +81,11 @@ class BlobSetupCaches:
         hosts: Sequence[str] | None,
         proxy_url: str | None,
         *,
-        shares: bool = False,
-        head_start: HeadStart | None = None,
+        base: str,
+        shares: bool,
     ) -> BlobSetupCache | None:
         """Return the cache if the repository names the setup's inputs."""
-        if not (self.limit and repository.setup_inputs):
+        if not (self.limit and repository.setup and repository.setup_inputs):
             return None
         return BlobSetupCache(
             host=self,
@@ -95,9 +96,9 @@ class BlobSetupCaches:
             tools=tools,
             hosts=hosts,
             proxy_url=proxy_url,
+            base=base,
             shares=shares,
-            head_start=head_start,
-        )
+        ).with_key()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -112,36 +113,42 @@ class BlobSetupCache:
     tools: SetupTools
     hosts: Sequence[str] | None
     proxy_url: str | None
+    base: str
     shares: bool
-    head_start: HeadStart | None
+    key: str = ""
+    inputs: frozenset[str] = frozenset()
 
-    def run(
-        self,
-        setup: Callable[[], tuple[bool, str]],
-        *,
-        base: str,
-        may_save: Callable[[], bool],
-        report_additions: ReportAdditions,
-    ) -> tuple[bool, str]:
-        """Restore a setup's result, or else run the setup and save its result. A fault of the cache is a warning."""
-        before, key, inputs = None, "", frozenset[str]()
-        with self._warning("the setup cache was not used"):
+    def with_key(self) -> BlobSetupCache | None:
+        """Return the cache for the clone's current inputs, or None with a warning."""
+        with self._warning(_NOT_USED):
             patterns = self.repository.setup_inputs
             if not (inputs := self.clone.list_tracked(patterns)):
                 raise FileNotFoundError(f"no file matches {', '.join(patterns)} from the top of the repository")
-            key = self._build_key(base)
-            if self._restore(key, report_additions):
-                return True, "restored from the cache"
-        if self.head_start is not None:
-            self.head_start.reject_setup()
-            self.head_start.close()  # The setup must not find another setup's result.
-        if key and may_save():
-            with self._warning("the setup's result was not cached"):
-                before = self._read_state()
+            return replace(self, key=self._build_key(), inputs=inputs)
+        return None
+
+    def find(self) -> str | None:
+        """See ports.repositories.SetupCache."""
+        with self._warning(_NOT_USED):
+            return policy.choose_entry(list_entries(self.host.blobs, self.key), now=time.time())
+        return None
+
+    def restore(self, entry: str, unpacked: Mapping[str, Path] | None, report_additions: ReportAdditions) -> bool:
+        """See ports.repositories.SetupCache."""
+        with self._warning(_NOT_USED):
+            self._restore(entry, unpacked, report_additions)
+            return True
+        return False
+
+    def run(self, setup: Callable[[], tuple[bool, str]]) -> tuple[bool, str]:
+        """See ports.repositories.SetupCache."""
+        before = None
+        with self._warning(_NOT_SAVED):
+            before = self._read_state()
         passed, output = setup()
         if passed and before is not None:
-            with self._warning("the setup's result was not cached"):
-                self._save(key, before, inputs)
+            with self._warning(_NOT_SAVED):
+                self._save(before)
         return passed, output
 
     @contextlib.contextmanager
@@ -170,11 +177,11 @@ class BlobSetupCache:
         path = self.session.env.get("PATH")
         return path if isinstance(path, str) else self.tools.caller_path or self.host.search_path
 
-    def _build_key(self, base: str) -> str:
+    def _build_key(self) -> str:
         repository = self.repository
         conditions = {
             "format": _SHARED_FORMAT if self.shares else _FORMAT,
-            "setup": [repository.setup, repository.directory, base, *describe_setup_context(repository)],
+            "setup": [repository.setup, repository.directory, self.base, *describe_setup_context(repository)],
             "inputs": self.clone.digest_files(repository.setup_inputs),
             "variables": dict(self.session.env),  # It has the names of secrets, not their values.
             "hosts": None if self.hosts is None else sorted(self.hosts),  # A setup may skip what it cannot download.
@@ -189,18 +196,14 @@ class BlobSetupCache:
 
     # Restoring
 
-    def _restore(self, key: str, report_additions: ReportAdditions) -> bool:
-        """Restore the key's cache entry, and return whether it has one. A failure leaves all files as they were."""
-        name = policy.choose_entry(list_entries(self.host.blobs, key), now=time.time())
-        if name is None:
-            return False
+    def _restore(self, name: str, unpacked: Mapping[str, Path] | None, report_additions: ReportAdditions) -> None:
         entry = SetupEntry.read(self.host.blobs, name)
         if len(entry.paths) != len(self._paths):
             raise SnapshotDamaged(f"the record of {name} is not valid")
         moves = dict(zip(entry.paths, self._paths, strict=True))
         with contextlib.ExitStack() as stack:
             scratch = {tree: stack.enter_context(staging(self._roots[tree])) / "setup" for tree in entry.snapshot.trees}
-            self._unpack(name, entry, scratch)
+            self._unpack(entry, unpacked, scratch)
             renames = [each for tree in scratch for each in self._plan_renames(entry, tree, scratch[tree], moves)]
             added = os.listdir(overlay.locate_root(scratch[WORK]))
             self.tools.raise_if_stopped()
@@ -211,12 +214,14 @@ class BlobSetupCache:
                     merge_index(overlay.locate_root(directory), self._roots[tree], offers[0].checkout_ns)
         if not entry.replaced[WORK]:
             report_additions(added)
-        return True
 
-    def _unpack(self, name: str, entry: SetupEntry, scratch: Mapping[str, Path]) -> None:
+    def _unpack(self, entry: SetupEntry, unpacked: Mapping[str, Path] | None, scratch: Mapping[str, Path]) -> None:
         """Take the entry's trees if they were unpacked in advance, or else unpack them now."""
-        if self.head_start is not None and self.head_start.take_setup(name, scratch, self.tools.raise_if_stopped):
-            return
+        if unpacked is not None:
+            with contextlib.suppress(OSError):
+                for tree, directory in scratch.items():
+                    unpacked[tree].rename(directory)
+                return
         for directory in scratch.values():
             discard(directory)
         entry.unpack(scratch, self.host.user, self.tools.raise_if_stopped)
@@ -254,9 +259,9 @@ class BlobSetupCache:
 
     # Saving
 
-    def _save(self, key: str, before: _State, inputs: frozenset[str]) -> None:
+    def _save(self, before: _State) -> None:
         after = self._read_state()
-        replaced, written = _compare(before, after, inputs)
+        replaced, written = _compare(before, after, self.inputs)
         names = before.git.config.keys() | after.git.config.keys()
         config = {
             name: after.git.config.get(name, [])
@@ -276,7 +281,7 @@ class BlobSetupCache:
         if secret := self._find_secret(os.fsencode(f"{name} {each}") for name in config for each in config[name]):
             raise PermissionError(f".git/config contains the secret {secret}")
         mentions = {name: writer.mentions for name, writer in writers.items()}
-        self._upload(key, writers, {"paths": self._paths, "mentions": mentions, "replaced": replaced, "config": config})
+        self._upload(writers, {"paths": self._paths, "mentions": mentions, "replaced": replaced, "config": config})
 
     def _find_secret(self, content: Iterator[bytes]) -> str | None:
         """Return the name of a secret or placeholder in the content. If there is none, the iterator is used up."""
@@ -286,8 +291,8 @@ class BlobSetupCache:
             self.tools.raise_if_stopped()
         return None
 
-    def _upload(self, key: str, writers: Mapping[str, overlay.OverlayWriter], record: dict[str, Any]) -> None:
-        entry = policy.name_entry(key, now=time.time(), nonce=secrets.token_hex(4))
+    def _upload(self, writers: Mapping[str, overlay.OverlayWriter], record: dict[str, Any]) -> None:
+        entry = policy.name_entry(self.key, now=time.time(), nonce=secrets.token_hex(4))
         store = SnapshotStore(self.host.blobs, entry)
         packs: PackStore = store
         if self.shares:

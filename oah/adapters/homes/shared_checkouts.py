@@ -10,7 +10,7 @@ import os
 import re
 import stat
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -76,18 +76,16 @@ class SharedCheckouts:
         workspace_id: str,
         url: str,
         compare: CompareCommits | None,
-        on_stamped: Callable[[int], None],
-    ) -> None:
-        """Give the files one timestamp, report it to `on_stamped`, and upload the content that the base lacks.
+    ) -> int | None:
+        """Give the files one timestamp, upload the content that the base lacks, and return that timestamp.
 
         Does nothing if the clone is too large for a snapshot. Raises the errors of `save_tree`.
         """
         rules = select_shared_files(top, rules)
         entries = list(walk(top, names=rules.exclude, paths=set(rules.ignore)))
         if sum(weigh(entry) for entry in entries if not entry.skipped) > rules.limit:
-            return
+            return None
         checkout_ns = _unify_timestamps(top, entries)
-        on_stamped(checkout_ns)
         checkout = Tree(str(top), {}, [], [], [], checkout_ns, _read_head(top))
         subject = policy.name_subject(workspace_id, url)
         with self._locks.setdefault(subject, threading.Lock()):
@@ -103,6 +101,7 @@ class SharedCheckouts:
                     base.add_checkout(tree)
                 index.commit()
         offer_base(top, tree)
+        return checkout_ns
 
     def _open_base(self, subject: str) -> tuple[BaseStore, list[Tree]]:
         """Return the base to add to, with its checkouts. Listing those may retire a base."""

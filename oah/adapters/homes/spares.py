@@ -10,7 +10,7 @@ import contextlib
 import logging
 import threading
 import time
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -19,17 +19,16 @@ from oah.adapters.homes.layout import discard, trash_path
 from oah.adapters.homes.setup_entries import SetupEntry, list_entries
 from oah.adapters.homes.shared_checkouts import SharedCheckouts, StoredCheckout
 from oah.adapters.homes.snapshots.format import HOME, WORK, Node, SnapshotDamaged, Tree
-from oah.adapters.homes.snapshots.index import index_path
 from oah.adapters.homes.snapshots.scan import TreeTooLarge
 from oah.adapters.homes.snapshots.store import PackStore
 from oah.adapters.homes.spare_storage import SpareStorage
 from oah.adapters.homes.workdir.agent_user import AgentUser
 from oah.core.policy.storage import spares as policy
 from oah.core.policy.storage.setup_cache import name_repository
-from oah.core.policy.storage.spares import SetupChoice, SpareKey
+from oah.core.policy.storage.spares import SeedUse, SetupChoice, SpareKey
 from oah.errors import OahError, Unavailable
 from oah.ports.blobs import Blobs
-from oah.ports.spares import Abandoned, BuildOutcome, Proceed, SpareCheckouts
+from oah.ports.spares import Abandoned, BuildOutcome, Proceed, Seed, SpareCheckouts
 from oah.ports.telemetry import Telemetry
 
 log = logging.getLogger(__name__)
@@ -102,9 +101,16 @@ class SpareDirectories:
         telemetry.count(CLAIMS, 0, outcome="failed")  # lets increase() see the first failure
         telemetry.count(BUILDS, 0, outcome="failed")
 
-    def open(self, key: SpareKey, top: Path, *, may_cache: bool, on_close: Callable[[], None]) -> SpareClaim:
+    @contextlib.contextmanager
+    def claim(self, key: SpareKey, *, may_cache: bool) -> Iterator[SpareClaim]:
         """See ports.spares.Spares."""
-        return SpareClaim(self, key, top, may_cache=may_cache, on_close=on_close)
+        with contextlib.ExitStack() as cleanup:
+            claim = SpareClaim(self, key)
+            try:
+                claim.fill(cleanup, may_cache=may_cache)
+            except _FAILURES as error:
+                claim.fail(str(error))
+            yield claim
 
     def build(self, key: SpareKey, proceed: Proceed) -> BuildOutcome:
         """See ports.spares.Spares."""
@@ -287,12 +293,15 @@ class _Prefetch:
             spares.release(self.files)
             raise
 
-    def wait(self, proceed: Proceed) -> bool:
-        """Return whether the entry was unpacked."""
+    def wait_for(self, entry: str, proceed: Proceed) -> Mapping[str, Path] | None:
+        """Return the entry's trees once they are unpacked. Another entry's are deleted, to make room."""
+        if entry != self.entry:
+            self.close()
+            return None
         while self._thread.is_alive():
             proceed()
             self._thread.join(_POLL_SECONDS)
-        return self._is_complete
+        return self.files.setups if self._is_complete else None
 
     def close(self) -> None:
         """Stop, and delete the files that were not taken."""
@@ -316,105 +325,56 @@ class _Prefetch:
 
 
 class SpareClaim:
-    """Implements `HeadStart`."""
+    """Implements `Claim`."""
 
-    def __init__(
-        self, spares: SpareDirectories, key: SpareKey, top: Path, *, may_cache: bool, on_close: Callable[[], None]
-    ) -> None:
+    def __init__(self, spares: SpareDirectories, key: SpareKey) -> None:
         self._spares = spares
         self._key = key
-        self._top = top
-        self._may_cache = may_cache
-        self._on_close = on_close
-        self._outcome: str | None = None
-        """The metric's label, once the server has accepted the session."""
         self._known: frozenset[str] | None = None
-        self._needed: str | None = None
         self._spare: _Spare | None = None
         self._prefetch: _Prefetch | None = None
-        self._is_closed = False
+        self._fault: SeedUse | None = None
 
-    def take_checkout(self, into: Path, *, can_move: Callable[[str], bool]) -> bool:
-        """See ports.spares.HeadStart."""
-        if self._outcome is not None:  # The checkout is being repeated.
-            return False
-        self._outcome = "missing"
-        try:
-            spare = self._take_current_spare()
-            if spare is None:
-                return False
-            if not can_move(spare.commit):
-                self._outcome = "outdated"
-                return False
-            spare.files.checkout.rename(into)
-        except _FAILURES as error:
-            self.report_failure(str(error))
-            return False
-        with contextlib.suppress(OSError):
-            index_path(spare.files.checkout).rename(index_path(self._top))
-        self._outcome = "used"
-        return True
-
-    def report_failure(self, problem: str) -> None:
-        """See ports.spares.HeadStart."""
-        log.warning("a new session of %s starts without its prepared files: %s", self._key.url, problem)
-        self._outcome = "failed"
-
-    def take_setup(self, entry: str, into: Mapping[str, Path], proceed: Proceed) -> bool:
-        """See ports.spares.HeadStart."""
-        self._needed = entry
-        if self._spare is not None and self._spare.setup.entry == entry:
-            files = self._spare.files
-        elif self._prefetch is not None and self._prefetch.entry == entry and self._prefetch.wait(proceed):
-            files = self._prefetch.files
-        else:
-            self._stop_prefetch()
-            return False
-        try:
-            for name, path in into.items():
-                files.setups[name].rename(path)
-        except OSError as error:
-            self.report_failure(str(error))
-            return False
-        return True
-
-    def reject_setup(self) -> None:
-        """See ports.spares.HeadStart."""
-        if self._outcome == "used" and self._needed is not None:
-            self._outcome = "checkout_only"
-
-    def close(self) -> None:
-        """See ports.spares.HeadStart."""
-        if self._is_closed:
-            return
-        self._is_closed = True
-        self._stop_prefetch()
-        if self._spare is not None:
-            self._spares.release(self._spare.files)
-            if self._outcome == "used" and self._spare.setup.entry != self._needed:
-                self._outcome = "checkout_only"
-        if self._outcome is not None:
-            setup = None if self._known is None else SetupChoice(self._needed, self._known)
-            self._spares.record_claim(self._key, self._outcome, setup)
-        self._on_close()
-
-    def _take_current_spare(self) -> _Spare | None:
-        """Return the repository's spare, or else start to unpack its likely setup."""
+    def fill(self, cleanup: contextlib.ExitStack, *, may_cache: bool) -> None:
+        """Take the repository's spare, or else start to unpack its likely setup. `cleanup` gives either up."""
         setup = self._spares.choose_setup(self._key)
         self._known = setup.known
-        self._spare = self._spares.take(self._key)
-        if self._spare is not None and policy.is_outdated(self._spare.setup, setup.known):
-            self._spares.release(self._spare.files)
-            self._spare = None
-            self._outcome = "outdated"
-        if self._spare is None and self._may_cache and setup.entry is not None:
+        if (spare := self._spares.take(self._key)) is not None:
+            cleanup.callback(self._spares.release, spare.files)
+            if not policy.is_outdated(spare.setup, setup.known):
+                self._spare = spare
+                return
+            self._fault = "outdated"
+        if may_cache and setup.entry is not None:
             self._prefetch = _Prefetch(self._spares, setup.entry)
-        return self._spare
+            cleanup.callback(self._prefetch.close)
 
-    def _stop_prefetch(self) -> None:
+    def fail(self, problem: str) -> None:
+        """Record that the prepared files are of no use."""
+        log.warning("a new session of %s starts without its prepared files: %s", self._key.url, problem)
+        self._fault = "failed"
+
+    @property
+    def seed(self) -> Seed | None:
+        """See ports.spares.Claim."""
+        return self._spare and Seed(self._spare.files.checkout, self._spare.commit)
+
+    def find_setup(self, entry: str, proceed: Proceed) -> Mapping[str, Path] | None:
+        """See ports.spares.Claim."""
         if self._prefetch is not None:
-            self._prefetch.close()
-            self._prefetch = None
+            return self._prefetch.wait_for(entry, proceed)
+        if self._spare is None or self._spare.setup.entry != entry:
+            return None
+        if all(path.is_dir() for path in self._spare.files.setups.values()):
+            return self._spare.files.setups
+        self.fail("its unpacked setup is gone")
+        return None
+
+    def record(self, seed_use: SeedUse, entry: str | None, *, is_restored: bool) -> None:
+        """See ports.spares.Claim."""
+        held = self._spare.setup.entry if self._spare else None
+        outcome = policy.classify_claim(self._fault or seed_use, held=held, needed=entry, is_restored=is_restored)
+        self._spares.record_claim(self._key, outcome, None if self._known is None else SetupChoice(entry, self._known))
 
 
 def _measure(store: PackStore, tree: Tree, proceed: Proceed) -> int:

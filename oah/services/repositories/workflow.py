@@ -24,7 +24,17 @@ from oah.core.policy.repositories.branches import Proceed, find_rejected, list_n
 from oah.core.policy.repositories.change_texts import Text, enclose
 from oah.core.policy.repositories.environment import describe_setup_context
 from oah.errors import AgentError
-from oah.ports.repositories import Clone, Forge, NewClone, PullRequest, Remote, SessionShell, SetupCache
+from oah.ports.repositories import (
+    CheckedOut,
+    Clone,
+    Forge,
+    PullRequest,
+    Remote,
+    ReportAdditions,
+    SessionShell,
+    SetupCache,
+)
+from oah.ports.spares import Seed
 from oah.services.repositories.attempt import AttemptTools, CheckoutRecord, read_token, retry
 from oah.services.repositories.branch_sync import BranchSync
 from oah.services.repositories.descriptions import Descriptions, PublishRequest
@@ -88,7 +98,6 @@ class RepositoryWorkflow:
         self._saved_head: str | None = None
         self._had_check_result = self._state.check != "not_run"
         self._has_begun_turn = False
-        self._is_new_clone = False
         self._fix_turns = 0
         self._has_asked_for_repair = False
         self._own_commit: str | None = None
@@ -111,7 +120,6 @@ class RepositoryWorkflow:
         may_resume: bool,
         mid_turn: bool,
         complete_files: Callable[[], None],
-        new: NewClone | None = None,
     ) -> tuple[FinishedTurn, str] | None:
         """Create the clone if it is missing, or else follow the server.
 
@@ -128,9 +136,9 @@ class RepositoryWorkflow:
         self._has_begun_turn = mid_turn or finished is not None
         self._follow_check()
         if not self._clone.exists():
-            self._create_clone(new)
-            self._is_new_clone = new is not None and new.is_shared  # Only a clone without other files is shared.
-            self._read_environment()
+            with self._tools.step("checkout", self.repository.url) as data:
+                data["output"] = self.create_clone().base
+            self.read_environment()
             complete_files()
         else:
             self._reopen_clone(omitted)
@@ -145,10 +153,43 @@ class RepositoryWorkflow:
                 elif self._has_run_start and self._state.run_start == self._identify_files():
                     self._update(run_start=None)  # The run has changed nothing yet, and the pull must not count.
                 self._pull()
-        if finished is None:
+        self.brief_agent(has_turn=finished is None)
+        return finished
+
+    def create_clone(self, *, seed: Seed | None = None, is_shared: bool = False) -> CheckedOut:
+        """Check out the session's start, and follow its branch. See `Remote.check_out` for the arguments."""
+        base, is_new = self._state.base_commit or None, not self._state.pushes
+        result = self._retry(lambda: self._remote.check_out(base, continues=is_new, seed=seed, is_shared=is_shared))
+        self._update(base_commit=result.base)
+        if base and base not in (result.base, PLACEHOLDER_COMMIT) and not self._clone.contains(base, base):
+            self._record.warn(policy.describe_new_base(base, result.base))
+        if self.repository.author:
+            self._clone.set_author(self.repository.author)
+        if not is_new or self._remote.has_branch():
+            self._retry(lambda: self._sync.run(pushing=False))
+        return result
+
+    def read_environment(self) -> None:
+        """Read the repository's file from the server."""
+        self._retry(self.environment.refresh)
+        self._apply_environment()
+
+    def brief_agent(self, *, has_turn: bool = True) -> None:
+        """Give a turn the pull request's comments, and warn about the parts of the file that have no effect."""
+        if has_turn:
             self._copy_review()
         self.environment.report_mistakes()
-        return finished
+
+    def restore_setup(self, restore: Callable[[ReportAdditions], bool], *, is_untouched: bool) -> bool:
+        """Let `restore` supply the setup's files, and return whether it did. The setup then counts as done."""
+        self.start_directory()
+        generated = self._clone.ignoring_generated(setup=True, is_untouched=is_untouched)
+        with self._tools.step("setup", self.repository.setup or "") as data, generated as report_additions:
+            is_restored = restore(report_additions)
+            data["output"] = "restored from the cache" if is_restored else "the cached result was not usable"
+        if is_restored:
+            self._clone.mark_set_up(self._build_setup_key())
+        return is_restored
 
     def find_base_branch(self) -> str | None:
         """Return the branch that the work is for. It may be unknown if this attempt has not reached the server."""
@@ -355,10 +396,6 @@ class RepositoryWorkflow:
         check = "\0".join(self.repository.check_entries) or self.repository.check or ""
         self._record.state = policy.follow_check(self._state, _digest(check))
 
-    def _read_environment(self) -> None:
-        self._retry(self.environment.refresh)
-        self._apply_environment()
-
     def _apply_environment(self) -> None:
         self._follow_check()
         self.check = (self.check or CheckReport(fix_turns=self._fix_turns)) if self.repository.check else None
@@ -373,18 +410,6 @@ class RepositoryWorkflow:
             if self._remote.has_fetched():  # The pull reports a server that cannot be reached.
                 self._record.warn(f"the run started without the current environment file: {error.message}")
         self._apply_environment()
-
-    def _create_clone(self, new: NewClone | None) -> None:
-        base, is_new = self._state.base_commit or None, not self._state.pushes
-        with self._tools.step("checkout", self.repository.url) as data:
-            data["output"] = self._retry(lambda: self._remote.check_out(base, continues=is_new, new=new))
-            self._update(base_commit=data["output"])
-            if base and base not in (data["output"], PLACEHOLDER_COMMIT) and not self._clone.contains(base, base):
-                self._record.warn(policy.describe_new_base(base, data["output"]))
-            if self.repository.author:
-                self._clone.set_author(self.repository.author)
-            if not is_new or self._remote.has_branch():
-                self._retry(lambda: self._sync.run(pushing=False))
 
     def _follow_move(self) -> None:
         """Keep the link to the pull request only if its number means the same at the repository's new URL."""
@@ -492,18 +517,13 @@ class RepositoryWorkflow:
         return None
 
     def _set_up_if_needed(self, *, force: bool = False, cache: SetupCache | None = None) -> None:
-        command, inputs = self.repository.setup, self.repository.setup_inputs
+        command = self.repository.setup
         if not command:
             return
-
-        def build_key() -> str:
-            context = (json.dumps(each, sort_keys=True) for each in describe_setup_context(self.repository))
-            return _digest("\0".join((command, self._clone.digest_files(inputs), *context)))
-
         if not force and (known := self._clone.read_setup()) is not None:
             if not known:  # Release 0.3.0 did not record which setup it ran.
-                self._clone.mark_set_up(build_key())
-            if not known or known == build_key():
+                self._clone.mark_set_up(self._build_setup_key())
+            if not known or known == self._build_setup_key():
                 return
         self._clone.mark_set_up(None)
         passed, output = self._run_command("setup", command, self.start_directory(), cache)
@@ -511,7 +531,12 @@ class RepositoryWorkflow:
             excerpt = policy.keep_both_ends(output, _MAX_ERROR_CHARACTERS)
             hint = "allow the hosts that it needs with --setup-host" if self._tools.has_refused_hosts() else None
             raise AgentError(f"the setup `{command}` failed: {excerpt}", code="setup_failed", hint=hint)
-        self._clone.mark_set_up(build_key())  # The setup may have rewritten its own inputs.
+        self._clone.mark_set_up(self._build_setup_key())  # The setup may have rewritten its own inputs.
+
+    def _build_setup_key(self) -> str:
+        repository = self.repository
+        context = (json.dumps(each, sort_keys=True) for each in describe_setup_context(repository))
+        return _digest("\0".join((repository.setup or "", self._clone.digest_files(repository.setup_inputs), *context)))
 
     def _run_command(
         self, name: str, command: str, directory: str | None = None, cache: SetupCache | None = None
@@ -521,13 +546,10 @@ class RepositoryWorkflow:
         run = functools.partial(self._tools.run_command, script, timeout, setup=name == "setup")
         if name == "setup":
             run = functools.partial(self.environment.run_setup, run)
-        restore = None
-        if cache is not None:
-            restore = functools.partial(cache.run, run, base=self._remote.base_branch(), may_save=self._is_reviewed)
-        is_untouched = cache is not None and self._is_new_clone
-        generated = self._clone.ignoring_generated(setup=name == "setup", is_untouched=is_untouched)
-        with self._tools.step(name, command) as data, generated as report_additions:
-            passed, output = run() if restore is None else restore(report_additions=report_additions)
+        if cache is not None and self._is_reviewed():
+            run = functools.partial(cache.run, run)
+        with self._tools.step(name, command) as data, self._clone.ignoring_generated(setup=name == "setup"):
+            passed, output = run()
             data["output" if passed else "error"] = output[-_MAX_ERROR_CHARACTERS:]
         for text in commands.describe_ignored_failures(name, command, output) if passed else ():
             self._record.warn(text)
@@ -582,7 +604,7 @@ class RepositoryWorkflow:
         """Follow the server, and leave the head at a signed commit with exactly the files that the check has seen."""
         branches, effect = self._sync.run(pushing=True)
         if self.environment.is_unread:  # The server was unavailable when the run began.
-            self._read_environment()
+            self.read_environment()
         secret = self.repository.signing_secret
         key = None if secret is None else self._tools.secret(secret)
         self._set_up_if_needed()

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import logging
 import threading
-from collections.abc import Callable, Sequence
-from functools import partial
-from pathlib import Path
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 
 from oah.core.model.home import HomeMode
 from oah.core.model.repository import GitRepository
@@ -15,7 +14,7 @@ from oah.core.policy.storage import spares as policy
 from oah.core.policy.storage.spares import SpareKey
 from oah.errors import AgentError, Unavailable
 from oah.ports.homes import PreparedHome
-from oah.ports.spares import Abandoned, HeadStart, Spares
+from oah.ports.spares import Abandoned, Claim, Spares
 from oah.worker.context import WorkerContext
 from oah.worker.state.assignments import Assignment
 
@@ -27,7 +26,7 @@ _POD_RETRY_SECONDS = 600
 
 
 class SpareKeeper:
-    """One loop calls it, and `wake` wakes that loop. Slot threads call `admit`, `open` and `require_gone`."""
+    """One loop calls it, and `wake` wakes that loop. Slot threads call `admit`, `claim` and `require_gone`."""
 
     def __init__(
         self,
@@ -78,23 +77,29 @@ class SpareKeeper:
         if self._is_single_use:
             self._clear_pod([])
 
-    def open(
-        self, session: Session, repository: GitRepository, place: PreparedHome, *, shares: bool
-    ) -> HeadStart | None:
-        """Return a new session's claim. There is none on a shared volume, to which no spare can be renamed."""
-        if place.state.mode is HomeMode.SHARED:
-            return None
+    @contextmanager
+    def claim(
+        self, session: Session, repository: GitRepository, place: PreparedHome, *, is_vacant: bool, shares: bool
+    ) -> Iterator[Claim | None]:
+        """Hold a new session's spare for the block. A pod then deletes the rest, or raises `home_unavailable`.
+
+        There is no claim on a shared volume, to which no spare can be renamed.
+        """
+        if not is_vacant or place.state.mode is HomeMode.SHARED:
+            self.require_gone()
+            yield None
+            return
         key = _build_key(session, repository)
         may_cache = bool(repository.setup_inputs or repository.name or repository.environment_file)
-        on_close = partial(self._end_claim, key, shares=shares)
-        return self._spares.open(key, Path(place.cwd), may_cache=may_cache, on_close=on_close)
-
-    def _end_claim(self, key: SpareKey, *, shares: bool) -> None:
-        self.require_gone()
-        if shares:
-            with self._lock:
-                self._used_at[key] = self._context.clock.monotonic()
-        self._wake()
+        try:
+            with self._spares.claim(key, may_cache=may_cache) as claim:
+                yield claim
+        finally:
+            self.require_gone()
+            if shares:
+                with self._lock:
+                    self._used_at[key] = self._context.clock.monotonic()
+            self._wake()
 
     def _clear_pod(self, kept: Sequence[SpareKey]) -> None:
         """Wait for a build to notice the pod's session, and delete the files. The pod may have no sandbox."""

@@ -234,7 +234,7 @@ class Attempt:
 
     def _check_out(self) -> TurnResult | None:
         """Clone or update the repository. Return the result of the turn if an earlier attempt has finished it."""
-        return None if self._repository is None else self._repository.check_out()
+        return None if self._repository is None else self._repository.check_out(self._timer)
 
     def _set_up(self) -> None:
         """Run the repository's setup and write the uploads. The run's diff starts after them."""

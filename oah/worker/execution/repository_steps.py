@@ -4,28 +4,26 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from collections.abc import Callable, Iterator
-from concurrent.futures import Future, ThreadPoolExecutor
+from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from functools import cached_property, partial
 
 from oah.core.model.ids import SessionId
-from oah.core.model.repository import FinishedTurn, GitRepository
+from oah.core.model.repository import FinishedTurn
 from oah.core.model.result_source import ResultSource
 from oah.core.model.session import Session
 from oah.core.model.turn import Continue, Describe, Prompt
 from oah.core.model.watch import RUN_METADATA_KEY, read_issue_number
 from oah.core.options import PublishOptions
-from oah.core.policy.providers.proxy_routes import PROXY_URL_VARIABLE
 from oah.core.policy.repositories.publishing import add_setup_failure, hook_fix_prompt
 from oah.core.policy.runs.attempt import Done, Refused
 from oah.core.policy.runs.continuation import has_begun_turn
 from oah.core.policy.runs.sleep import find_answer
 from oah.errors import AgentError, LeaseError, OahError
 from oah.ports.agent import TurnResult, TurnStatus
-from oah.ports.homes import CheckoutSource, CompareCommits
-from oah.ports.repositories import Clone, NewClone, Remote, SetupCache
+from oah.ports.homes import CheckoutSource
+from oah.ports.repositories import Clone
 from oah.ports.telemetry import Telemetry
 from oah.services.repositories.continuation import resolve_pull_request
 from oah.services.repositories.definitions import read_grants, read_repository
@@ -36,6 +34,8 @@ from oah.worker.context import ProfileRules, RepositoryAdapters
 from oah.worker.execution.agent_launcher import AgentLauncher, AttemptAgent, ProjectLaunch
 from oah.worker.execution.checkout_source import AttemptCheckoutSource
 from oah.worker.execution.endings import StepFailed, describe_error
+from oah.worker.execution.first_start import FirstStart
+from oah.worker.execution.phase_timer import PhaseTimer
 from oah.worker.execution.project import MIRROR_FAILURES, AttemptProject
 from oah.worker.execution.reporter import AttemptReport
 from oah.worker.execution.repository_tools import RepositoryTools
@@ -47,15 +47,6 @@ log = logging.getLogger(__name__)
 _MIN_TIME_TO_DESCRIBE = timedelta(seconds=30)
 """Minimum time for the extra turn in which the agent describes its change. With less, fallback texts are used."""
 _MAX_TIME_TO_DESCRIBE = timedelta(minutes=3)
-
-
-@dataclass(frozen=True, slots=True)
-class FirstStart:
-    """The stored results that a new session can use, because no program has run in its directories."""
-
-    clone: NewClone
-    open_cache: Callable[[GitRepository], SetupCache | None]
-    compare_commits: CompareCommits
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -124,11 +115,6 @@ class Repositories:
         shell, mirrors = adapters.checkouts.open_support(session, files.home, tools)
         if (files.home.restored or files.home.cwd_is_older) and clone.exists():
             clone.refresh_index()
-        start = None
-        if is_new and not clone.exists():
-            start = self._plan_start(session, repository, tools, clone=clone, remote=remote)
-        if self.spares is not None and (start is None or start.clone.head_start is None):
-            self.spares.require_gone()
         workflow = RepositoryWorkflow(
             session,
             run.id,
@@ -145,30 +131,14 @@ class Repositories:
         project = AttemptProject(
             grants, mirrors=mirrors, shell=shell, tools=tools, profile=profile, telemetry=self.telemetry
         )
+        start = None
+        if is_new and not clone.exists():
+            start = FirstStart(
+                workflow=workflow, clone=clone, remote=remote, project=project, tools=tools, spares=self.spares
+            )
+        elif self.spares is not None:
+            self.spares.require_gone()
         return AttemptRepository(workflow, clone, start, project, tools, profile)
-
-    def _plan_start(
-        self, session: Session, repository: GitRepository, tools: RepositoryTools, *, clone: Clone, remote: Remote
-    ) -> FirstStart:
-        access, home = tools.access, tools.files.home
-        is_vacant = clone.is_vacant()
-        shares = is_vacant and tools.control.store.retention.shares_bases()
-        head_start = None
-        if self.spares is not None and is_vacant:
-            head_start = self.spares.open(session, repository, home, shares=shares)
-        networks = access.networks
-        open_cache = partial(
-            tools.adapters.setups.open,
-            session,
-            home,
-            clone=clone,
-            tools=tools,
-            hosts=None if networks is None else networks.setup_hosts,
-            proxy_url=access.env.get(PROXY_URL_VARIABLE) if networks is None else networks.setup.proxy.url,
-            shares=shares,
-            head_start=head_start,
-        )
-        return FirstStart(NewClone(head_start=head_start, is_shared=shares), open_cache, remote.compare_commits)
 
 
 class AttemptRepository:
@@ -218,24 +188,19 @@ class AttemptRepository:
 
     # --- before the turns ---
 
-    def check_out(self) -> TurnResult | None:
+    def check_out(self, timer: PhaseTimer) -> TurnResult | None:
         """Clone or update the repository. Return the result of the turn if an earlier attempt has finished it."""
-        start = self._start
-        try:
-            finished = self.workflow.check_out(
-                omitted=self._files.home.omitted,
-                requeues=self._requeues,
-                # Writing an upload again would undo the finished turn's edits of that file.
-                may_resume=not self._lacks_uploads(),
-                mid_turn=self._is_mid_turn(),
-                complete_files=self._complete_files,
-                new=None if start is None else start.clone,
-            )
-            if start is not None and start.clone.is_shared:
-                self._share_checkout(start)
-        except BaseException:
-            self._end_head_start()
-            raise
+        if self._start is not None:
+            self._start.run(timer)
+            return None
+        finished = self.workflow.check_out(
+            omitted=self._files.home.omitted,
+            requeues=self._requeues,
+            # Writing an upload again would undo the finished turn's edits of that file.
+            may_resume=not self._lacks_uploads(),
+            mid_turn=self._is_mid_turn(),
+            complete_files=self._complete_files,
+        )
         if finished is None:
             return None
         turn, reply = finished
@@ -251,35 +216,13 @@ class AttemptRepository:
         )
 
     def set_up(self) -> None:
-        """Run the setup if it is needed, or restore its result from the cache."""
-        try:
-            cache = None if self._start is None else self._start.open_cache(self.workflow.repository)
-            if cache is None:
-                self._end_head_start()
-            self.workflow.set_up(cache, lost_directories=self._lacks_directories)
-        finally:
-            self._end_head_start()
+        """Run the setup if it is needed. A first start has already done that."""
+        if self._start is None:
+            self.workflow.set_up(None, lost_directories=self._lacks_directories)
 
     def plan_launch(self) -> ProjectLaunch:
         """Return the instructions and variables for the agent's next start."""
         return self._project.plan_launch(self.workflow)
-
-    def _share_checkout(self, start: FirstStart) -> None:
-        """Store the new clone in its base, while git updates its index."""
-        updates: list[Future[None]] = []
-        with ThreadPoolExecutor(1, "git-index") as pool:
-
-            def update_index(checkout_ns: int | None) -> None:
-                updates.append(pool.submit(self._clone.finish_sharing, checkout_ns))
-
-            self._files.share_checkout(self.workflow.repository.url, start.compare_commits, update_index)
-            if not updates:
-                update_index(None)
-        updates[0].result()
-
-    def _end_head_start(self) -> None:
-        if self._start is not None and self._start.clone.head_start is not None:
-            self._start.clone.head_start.close()
 
     def _complete_files(self) -> None:
         """Copy the other repositories, and run the setup that replaces a damaged base if the files await one."""

@@ -155,12 +155,13 @@ class AttemptFiles:
             waiting_store.record_files(self._fence, home.state, home.warnings)
         self.home = home
 
-    def share_checkout(self, url: str, compare: CompareCommits, on_stamped: Callable[[int], None]) -> None:
+    def share_checkout(self, url: str, compare: CompareCommits) -> int | None:
         """Store a new clone once for the workspace. A failure is a warning. See `Homes.share_checkout`."""
         try:
-            self._homes.share_checkout(self.session, self._rules, url, compare, on_stamped)
+            return self._homes.share_checkout(self.session, self._rules, url, compare)
         except AgentError as error:
             self._report.warn(f"the session stores its own copy of the repository: {error.message}")
+            return None
 
     def copy_history(self, url: str, into: Path) -> str:
         """Write the git packs that the workspace has stored of a repository, and return their refs."""

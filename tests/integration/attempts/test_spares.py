@@ -199,18 +199,6 @@ def test_claim_adds_the_lfs_files_of_its_own_commit(shop):
     assert (result["code"], result["file_warnings"]) == (None, [])
 
 
-def test_gits_index_has_the_shared_timestamp_before_it_is_refreshed(open_site, monkeypatch):
-    """A refresh reads each file whose timestamp differs from the recorded one."""
-    shop = Shop(open_site(FILES | {f"src/{number}": b"1" for number in range(300)}), monkeypatch)
-    counts = shop.site.root / "counts"
-    count = f"ls-files --debug | grep mtime | sort -u | wc -l >> {counts}"
-    shop.wrap_git("*update-index*--refresh", f"[ -d .git ] || export GIT_DIR=../repository.git; git {count}")
-    shop.start_worker()
-    shop.run('echo 2 > app; test "$(git status --porcelain app)" = " M app"')
-    shop.await_builds(1)
-    assert counts.read_text().split() == ["1", "1"]  # The second is that of the spare.
-
-
 def test_failed_update_of_gits_index_fails_the_run(shop):
     shop.wrap_git("*--unmerged*--refresh", "kill -9 $PPID")
     shop.start_worker()

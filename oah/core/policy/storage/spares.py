@@ -9,10 +9,14 @@ from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import timedelta
+from typing import Literal
 
 from oah.core.policy.fleet.pressure import Usage
 from oah.core.policy.storage.setup_cache import choose_entry
 from oah.core.policy.storage.snapshots import needs_disk_space
+
+SeedUse = Literal["used", "missing", "outdated", "failed"]
+"""What became of a spare's checkout in a new session."""
 
 MAX_SPARES = 4
 MAX_IDLE = timedelta(hours=24)
@@ -53,6 +57,12 @@ def is_outdated(held: SetupChoice, entries: Collection[str]) -> bool:
     Its output would be newer than the spare's sources, so build tools would take it for the result of those.
     """
     return not held.known.issuperset(entries)
+
+
+def classify_claim(seed_use: SeedUse, *, held: str | None, needed: str | None, is_restored: bool) -> str:
+    """Return a claim's outcome. `held` is the spare's cache entry, and `needed` that of the session."""
+    has_setup = held == needed and (needed is None or is_restored)
+    return "checkout_only" if seed_use == "used" and not has_setup else seed_use
 
 
 def choose_recent(used_at: Mapping[SpareKey, float], *, now: float) -> list[SpareKey]:

@@ -95,3 +95,18 @@ def test_changed_paths_and_those_in_git_are_uncertain():
 @pytest.mark.parametrize("path", [".gitattributes", "docs/.gitattributes", ".gitmodules", ".lfsconfig"])
 def test_changed_rules_may_change_any_file(path):
     assert summarize_changes({path: FILE}) is None
+
+
+@pytest.mark.parametrize(
+    ("seed_use", "held", "needed", "is_restored", "outcome"),
+    [
+        ("used", "a", "a", True, "used"),
+        ("used", None, None, False, "used"),
+        ("used", "a", "a", False, "checkout_only"),
+        ("used", "a", "b", True, "checkout_only"),
+        ("used", "a", None, False, "checkout_only"),
+        ("outdated", "a", "b", True, "outdated"),
+    ],
+)
+def test_claim_counts_as_used_only_with_its_setup(seed_use, held, needed, is_restored, outcome):
+    assert spares.classify_claim(seed_use, held=held, needed=needed, is_restored=is_restored) == outcome

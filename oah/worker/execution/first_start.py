@@ -1,0 +1,86 @@
+"""Start a new repository session from stored results: a spare directory, a shared base and a cached setup."""
+
+from __future__ import annotations
+
+from contextlib import AbstractContextManager, ExitStack, nullcontext
+from dataclasses import dataclass
+from functools import partial
+
+from oah.core.policy.providers.proxy_routes import PROXY_URL_VARIABLE
+from oah.ports.repositories import Clone, Remote, SetupCache
+from oah.ports.spares import Claim
+from oah.services.repositories.attempt import retry
+from oah.services.repositories.workflow import RepositoryWorkflow
+from oah.worker.capacity.spare_keeper import SpareKeeper
+from oah.worker.execution.phase_timer import PhaseTimer
+from oah.worker.execution.project import AttemptProject
+from oah.worker.execution.repository_tools import RepositoryTools
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FirstStart:
+    """The checkout and the setup of a session in whose directories no program has run."""
+
+    workflow: RepositoryWorkflow
+    clone: Clone
+    remote: Remote
+    project: AttemptProject
+    tools: RepositoryTools
+    spares: SpareKeeper | None
+
+    def run(self, timer: PhaseTimer) -> None:
+        """Run the steps in order. Raises AgentError, LeaseError or StepFailed.
+
+        A spare holds another setup's result. The session gets it only once the server has accepted its credential.
+        None of the repository's commands runs inside the claim's block, whose end removes whatever was not taken.
+        """
+        workflow, tools = self.workflow, self.tools
+        is_vacant = self.clone.is_vacant()  # Only a clone without other files can use a spare, or be shared.
+        shares = is_vacant and tools.control.store.retention.shares_bases()
+        with ExitStack() as checkout_step:
+            step = checkout_step.enter_context(tools.step("checkout", tools.repository.url))
+            retry(tools, self.remote.ensure_fetched)
+            with self._claim(is_vacant=is_vacant, shares=shares) as claim:
+                checkout = workflow.create_clone(seed=claim and claim.seed, is_shared=shares)
+                step["output"] = checkout.base
+                checkout_step.close()
+                if shares:
+                    checkout_ns = tools.files.share_checkout(tools.repository.url, self.remote.compare_commits)
+                    self.clone.finish_sharing(checkout_ns)
+                workflow.read_environment()
+                self.project.copy_repositories()
+                workflow.brief_agent()
+
+                timer.enter("setup")
+                cache = self._open_cache(shares=shares)
+                entry = cache and cache.find()
+                is_restored = False
+                if cache and entry:
+                    unpacked = claim and claim.find_setup(entry, tools.raise_if_stopped)
+                    is_restored = workflow.restore_setup(partial(cache.restore, entry, unpacked), is_untouched=shares)
+                if claim:
+                    claim.record(checkout.seed_use, entry, is_restored=is_restored)
+        workflow.set_up(cache, lost_directories=False)
+
+    def _claim(self, *, is_vacant: bool, shares: bool) -> AbstractContextManager[Claim | None]:
+        if self.spares is None:
+            return nullcontext()
+        tools = self.tools
+        return self.spares.claim(
+            tools.access.session, tools.repository, tools.files.home, is_vacant=is_vacant, shares=shares
+        )
+
+    def _open_cache(self, *, shares: bool) -> SetupCache | None:
+        tools = self.tools
+        networks = tools.access.networks
+        return tools.adapters.setups.open(
+            tools.access.session,
+            tools.files.home,
+            self.workflow.repository,
+            self.clone,
+            tools,
+            hosts=None if networks is None else networks.setup_hosts,
+            proxy_url=tools.access.env.get(PROXY_URL_VARIABLE) if networks is None else networks.setup.proxy.url,
+            base=self.remote.base_branch(),
+            shares=shares,
+        )
