@@ -112,6 +112,7 @@ SESSION_OPTIONS = (
         multiple=True,
         metavar="HOST",
     ),
+    SpecOption("--fresh-setup", "repository.fresh_setup", "Run the setup and replace its cached result.", is_flag=True),
     SpecOption("--check", "repository.check", "Run this in --repo after each change.", metavar="COMMAND"),
     SpecOption(
         "--auto-publish", "auto_publish", "Publish after each run.", type=click.Choice(["branch", "pull_request"])

@@ -79,6 +79,7 @@ class RepositoryOptions(RepositoryFields):
     name: NotRequired[Annotated[str, "Name of a stored repository."]]
     pull_request: NotRequired[Annotated[int, "Number of the pull request that the session continues."]]
     environment_file: NotRequired[Annotated[str, "Text that replaces the server's environment file."]]
+    fresh_setup: NotRequired[Annotated[bool, "Whether the session runs its setup although it is cached."]]
 
 
 class PublishOptions(TypedDict):

@@ -150,6 +150,9 @@ class Clone(Protocol):
     def list_tracked(self, patterns: Sequence[str]) -> frozenset[str]:
         """Return the tracked files that match these globs."""
 
+    def list_unmatched(self, patterns: Sequence[str]) -> list[str]:
+        """Return the globs that match no tracked file."""
+
     def read_edit(self, path: str, *, limit: int) -> bytes | None:
         """Return a file's content if it differs from the base's. A file above the limit is cut just after it."""
 
@@ -420,6 +423,15 @@ class Mirrors(Protocol):
     def update_team(self, repository: GitRepository, credential: Credential) -> str:
         """Copy the files at a team repository's ref, and return its instructions."""
 
+    def watch_reads(self) -> None:
+        """Forget which copies have been read so far."""
+
+    def list_read(self) -> list[str]:
+        """Return the names of the copies that any program may have read since then."""
+
+    def read_refs(self, name: str) -> dict[str, str]:
+        """Return the branches and tags of a copy, which has none if it is missing."""
+
     def link_skills(self, directory: str) -> None:
         """Link the teams' skills into a directory below the home."""
 
@@ -465,6 +477,7 @@ class SetupCaches(Protocol):
         hosts: Sequence[str] | None,
         proxy_url: str | None,
         *,
+        mirrors: Mirrors,
         base: str,
         shares: bool,
     ) -> SetupCache | None:

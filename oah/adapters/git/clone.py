@@ -116,6 +116,10 @@ class GitClone:
         listing = self.shell('g ls-files -z --recurse-submodules -- "$@"', *(f":(glob){each}" for each in patterns))
         return frozenset(listing.split("\0")) - {""}
 
+    def list_unmatched(self, patterns: Sequence[str]) -> list[str]:
+        """Return the globs that match no tracked file."""
+        return self.call("list_unmatched", *patterns).split("\0")[:-1]
+
     def read_edit(self, path: str, *, limit: int) -> bytes | None:
         """Return a file's content if it differs from the base's. A file above the limit is cut just after it."""
         if not os.path.lexists(self.top / path):

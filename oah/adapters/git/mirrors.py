@@ -23,6 +23,7 @@ from oah.ports.repositories import Credential
 
 _MIRRORS = f"{SUPPORT_DIRECTORY}/repositories"
 _TEAM = f"{SUPPORT_DIRECTORY}/team"
+_PROBE = f"{SUPPORT_DIRECTORY}/access-probe"
 _INSTRUCTIONS_FILE = "AGENTS.md"
 _MAX_INSTRUCTIONS_BYTES = 32 * 1024
 _NAME_CHARACTERS = string.ascii_letters + string.digits + "-_."
@@ -32,6 +33,16 @@ mkdir -p "$1" && cd "$1" && export GIT_DIR=. && g init -q --bare --template= --o
   g config receive.hideRefs refs && g config uploadpack.allowAnySHA1InWant true &&
   g config uploadpack.allowFilter true && g symbolic-ref HEAD "$2" && g index-pack --stdin"""
 """A hidden ref cannot be pushed to."""
+_WATCH_READS = f"""\
+mkdir -p {SUPPORT_DIRECTORY} && echo > {_PROBE} && touch -a -t 200001010000 {_PROBE} && cat {_PROBE} || exit
+for file in {_MIRRORS}/*/config; do [ ! -f "$file" ] || touch -a -t 200001010000 "$file" || exit; done"""
+"""Git and its libraries read a repository's `config` first. The probe shows whether the disk records access times."""
+_LIST_READ = f"""\
+was_read() {{ [ -z "$(find "$1" -atime +3650)" ]; }}
+for copy in {_MIRRORS}/*; do
+  [ -d "$copy" ] || continue
+  if was_read "$copy/config" || ! was_read {_PROBE}; then echo "${{copy##*/}}"; fi
+done"""
 _KEEP_ONLY = """\
 cd "$1" 2>/dev/null || exit 0; shift
 for entry in *; do case " $* " in *" $entry "*) ;; *) rm -rf -- "./$entry";; esac; done"""
@@ -87,6 +98,18 @@ class GitMirrors:
             message = f"its {_INSTRUCTIONS_FILE} has more than {_MAX_INSTRUCTIONS_BYTES} bytes"
             raise AgentError(message, code="repository_failed", hint="move the details into skills")
         return content.decode("utf-8-sig", errors="replace").replace("\0", "").strip()
+
+    def watch_reads(self) -> None:
+        """Forget which copies have been read so far."""
+        self.run(_WATCH_READS)
+
+    def list_read(self) -> list[str]:
+        """Return the names of the copies that any program may have read since then."""
+        return self.run(_LIST_READ).split()
+
+    def read_refs(self, name: str) -> dict[str, str]:
+        """Return the branches and tags of a copy, which has none if it is missing."""
+        return _parse_refs(self.run(_LIST_REFS, f"{_MIRRORS}/{name}"))
 
     def link_skills(self, directory: str) -> None:
         """Link the teams' skills into a directory below the home. A skill of the session's own keeps its name."""

@@ -37,7 +37,7 @@ from oah.core.policy.storage import setup_cache as policy
 from oah.errors import AgentError, Unavailable
 from oah.ports.blobs import Blobs
 from oah.ports.homes import PreparedHome
-from oah.ports.repositories import Clone, CloneState, ReportAdditions, SetupTools
+from oah.ports.repositories import Clone, CloneState, Mirrors, ReportAdditions, SetupTools
 
 _FORMAT = 1
 _SHARED_FORMAT = 2
@@ -81,6 +81,7 @@ class BlobSetupCaches:
         hosts: Sequence[str] | None,
         proxy_url: str | None,
         *,
+        mirrors: Mirrors,
         base: str,
         shares: bool,
     ) -> BlobSetupCache | None:
@@ -96,6 +97,7 @@ class BlobSetupCaches:
             tools=tools,
             hosts=hosts,
             proxy_url=proxy_url,
+            mirrors=mirrors,
             base=base,
             shares=shares,
         ).with_key()
@@ -113,6 +115,7 @@ class BlobSetupCache:
     tools: SetupTools
     hosts: Sequence[str] | None
     proxy_url: str | None
+    mirrors: Mirrors
     base: str
     shares: bool
     key: str = ""
@@ -124,13 +127,19 @@ class BlobSetupCache:
             patterns = self.repository.setup_inputs
             if not (inputs := self.clone.list_tracked(patterns)):
                 raise FileNotFoundError(f"no file matches {', '.join(patterns)} from the top of the repository")
+            self._warn_of_wrong_inputs(inputs)
             return replace(self, key=self._build_key(), inputs=inputs)
         return None
 
     def find(self) -> str | None:
         """See ports.repositories.SetupCache."""
+        if self.repository.fresh_setup:
+            return None
         with self._warning(_NOT_USED):
-            return policy.choose_entry(list_entries(self.host.blobs, self.key), now=time.time())
+            entry = policy.choose_entry(list_entries(self.host.blobs, self.key), now=time.time())
+            if entry is None or not (moved := self._list_moved_grants(entry)):
+                return entry
+            self.tools.show(f"the cached setup may predate changes of {', '.join(moved)}, so it runs again\n")
         return None
 
     def restore(self, entry: str, unpacked: Mapping[str, Path] | None, report_additions: ReportAdditions) -> bool:
@@ -144,12 +153,31 @@ class BlobSetupCache:
         """See ports.repositories.SetupCache."""
         before = None
         with self._warning(_NOT_SAVED):
+            if self.repository.reads:
+                self.mirrors.watch_reads()
             before = self._read_state()
         passed, output = setup()
         if passed and before is not None:
             with self._warning(_NOT_SAVED):
                 self._save(before)
         return passed, output
+
+    def _warn_of_wrong_inputs(self, inputs: frozenset[str]) -> None:
+        patterns, directory = self.repository.setup_inputs, self.repository.directory
+        for pattern in self.clone.list_unmatched(patterns) if len(patterns) > 1 else ():
+            self.tools.warn(f"the setup input {pattern} matches no file, so it cannot renew the cached setup")
+        if directory and (others := self.clone.list_tracked([f"{directory}/{each}" for each in patterns]) - inputs):
+            self.tools.warn(
+                f"a change of {min(others)} does not renew the cached setup,"
+                " because setup inputs start at the top of the repository"
+            )
+
+    def _list_moved_grants(self, entry: str) -> list[str]:
+        if not self.repository.reads:
+            return []
+        if (reads := SetupEntry.read(self.host.blobs, entry).reads) is None:
+            return list(self.repository.reads)
+        return [name for name, refs in reads.items() if policy.has_moved(refs, self.mirrors.read_refs(name))]
 
     @contextlib.contextmanager
     def _warning(self, text: str) -> Iterator[None]:
@@ -281,7 +309,9 @@ class BlobSetupCache:
         if secret := self._find_secret(os.fsencode(f"{name} {each}") for name in config for each in config[name]):
             raise PermissionError(f".git/config contains the secret {secret}")
         mentions = {name: writer.mentions for name, writer in writers.items()}
-        self._upload(writers, {"paths": self._paths, "mentions": mentions, "replaced": replaced, "config": config})
+        record = {"paths": self._paths, "mentions": mentions, "replaced": replaced, "config": config}
+        read = self.mirrors.list_read() if self.repository.reads else []
+        self._upload(writers, record | {"reads": {name: self.mirrors.read_refs(name) for name in read}})
 
     def _find_secret(self, content: Iterator[bytes]) -> str | None:
         """Return the name of a secret or placeholder in the content. If there is none, the iterator is used up."""

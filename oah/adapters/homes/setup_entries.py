@@ -33,6 +33,7 @@ class SetupEntry:
         mentions: For each tree, the files and links that contain one of them.
         replaced: For each tree, the files that existed before the setup changed them.
         config: The git settings that the setup changed.
+        reads: The refs of each granted repository that the setup read. Releases up to 0.6.0 did not record them.
     """
 
     store: SnapshotStore
@@ -41,6 +42,7 @@ class SetupEntry:
     mentions: Mapping[str, Sequence[str]]
     replaced: Mapping[str, Sequence[str]]
     config: Mapping[str, Sequence[str]]
+    reads: Mapping[str, Mapping[str, str]] | None
 
     @classmethod
     def read(cls, blobs: Blobs, entry: str) -> SetupEntry:
@@ -49,7 +51,8 @@ class SetupEntry:
         try:
             record = json.loads(store.read_pack(policy.RECORD))
             fields = {name: record[name] for name in ("paths", "mentions", "replaced", "config")}
-            return cls(store=store, snapshot=Snapshot.decode(record["snapshot"].encode()), **fields)
+            snapshot = Snapshot.decode(record["snapshot"].encode())
+            return cls(store=store, snapshot=snapshot, reads=record.get("reads"), **fields)
         except (ValueError, KeyError, TypeError) as error:
             raise SnapshotDamaged(f"the record of {entry} is not valid") from error
 

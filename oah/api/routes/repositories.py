@@ -43,6 +43,8 @@ def set_repository(
         )
     if body.environment_file is not None:
         raise InvalidRequest("only a session can have an environment_file", hint="commit the file to the repository")
+    if body.fresh_setup is not None:
+        raise InvalidRequest("only a session can have fresh_setup", hint="without setup_inputs, no setup is cached")
     if body.env:
         admission.validate_environment(fields["env"], state.context.rules)
         stored = {**store.repositories.list_repositories(workspace_id), name: {"name": name, **fields}}

@@ -50,6 +50,7 @@ class GitRepository:
     reads: Sequence[str] = ()
     team_skills: bool = False
     environment_file: str | None = None
+    fresh_setup: bool = False
     check_entries: Sequence[str] = ()
     variables: Mapping[str, str] = field(default_factory=dict, hash=False)
 

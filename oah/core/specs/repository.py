@@ -160,6 +160,9 @@ class RepositorySpec(Body):
     environment_file: Annotated[str, Field(max_length=MAX_FILE_BYTES, pattern=r"^[^\x00]*$")] | None = Field(
         default=None, description=f"Text that a session uses in place of the server's `{FILE_NAME}`."
     )
+    fresh_setup: bool | None = Field(
+        default=None, description="Run a new session's setup although it is cached, and replace the cached result."
+    )
 
     @model_validator(mode="after")
     def _check_source(self) -> Self:

@@ -23,6 +23,7 @@ from oah.core.policy.repositories import publishing as policy
 from oah.core.policy.repositories.branches import Proceed, find_rejected, list_new_roots, list_repeated, protect
 from oah.core.policy.repositories.change_texts import Text, enclose
 from oah.core.policy.repositories.environment import describe_setup_context
+from oah.core.policy.storage.setup_cache import RESTORED
 from oah.errors import AgentError
 from oah.ports.repositories import (
     CheckedOut,
@@ -186,7 +187,7 @@ class RepositoryWorkflow:
         generated = self._clone.ignoring_generated(setup=True, is_untouched=is_untouched)
         with self._tools.step("setup", self.repository.setup or "") as data, generated as report_additions:
             is_restored = restore(report_additions)
-            data["output"] = "restored from the cache" if is_restored else "the cached result was not usable"
+            data["output"] = RESTORED if is_restored else "the cached result was not usable"
         if is_restored:
             self._clone.mark_set_up(self._build_setup_key())
         return is_restored

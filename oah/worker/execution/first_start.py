@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from oah.core.policy.providers.proxy_routes import PROXY_URL_VARIABLE
-from oah.ports.repositories import Clone, Remote, SetupCache
+from oah.ports.repositories import Clone, Mirrors, Remote, SetupCache
 from oah.ports.spares import Claim
 from oah.services.repositories.attempt import retry
 from oah.services.repositories.workflow import RepositoryWorkflow
@@ -24,6 +24,7 @@ class FirstStart:
     workflow: RepositoryWorkflow
     clone: Clone
     remote: Remote
+    mirrors: Mirrors
     project: AttemptProject
     tools: RepositoryTools
     spares: SpareKeeper | None
@@ -81,6 +82,7 @@ class FirstStart:
             tools,
             hosts=None if networks is None else networks.setup_hosts,
             proxy_url=tools.access.env.get(PROXY_URL_VARIABLE) if networks is None else networks.setup.proxy.url,
+            mirrors=self.mirrors,
             base=self.remote.base_branch(),
             shares=shares,
         )

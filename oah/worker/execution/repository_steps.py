@@ -134,7 +134,13 @@ class Repositories:
         start = None
         if is_new and not clone.exists():
             start = FirstStart(
-                workflow=workflow, clone=clone, remote=remote, project=project, tools=tools, spares=self.spares
+                workflow=workflow,
+                clone=clone,
+                remote=remote,
+                mirrors=mirrors,
+                project=project,
+                tools=tools,
+                spares=self.spares,
             )
         elif self.spares is not None:
             self.spares.require_gone()

@@ -4,6 +4,7 @@ from pathlib import Path
 
 import pytest
 
+from oah.errors import InvalidRequest
 from tests.support.git_repos import create_repository, git
 from tests.support.git_server import BRANCH
 from tests.support.scripted_agent import reply
@@ -230,3 +231,52 @@ def test_agent_is_told_that_it_broke_the_file_and_the_pull_request_warns_until_i
     result = site.run(publish=publish)
     assert (result["warnings"], result["check"]["status"], len(site.agent.texts)) == ([], "passed", 4)
     assert "not valid" not in site.server.open.status
+
+
+def start_session(site, script="true", **fields):
+    """Return the warnings of a new session's first run, and whether it ran the setup."""
+    commands = len(site.commands.turns)
+    site.open_session(repository={"name": "shop", **fields})
+    site.agent.will(script)
+    result = site.run()
+    assert result["error"] is None
+    return result["warnings"], len(site.commands.turns) > commands
+
+
+@pytest.mark.journey
+def test_cached_setup_follows_only_the_granted_repositories_that_it_has_read(open_site):
+    site = open_shop(open_site, "")
+    paths = {name: store_other(site, name, {"version": b"1\n"}) for name in ("protos", "docs")}
+    setup = f"git clone -q ssh://127.0.0.1{paths['protos']} node_modules"
+    site.client.set_repository("shop", **site.repository(setup=setup, setup_inputs=["lock"], reads=list(paths)))
+
+    def push(name):
+        (paths[name] / "version").write_text("2\n")
+        git(paths[name], "commit", "-qam", "Release 2")
+
+    assert start_session(site) == ([], True)
+    push("docs")
+    git(paths["protos"], "branch", "other")
+    assert start_session(site, "grep 1 node_modules/version") == ([], False)
+    push("protos")
+    assert start_session(site, "grep 2 node_modules/version") == ([], True)
+    assert start_session(site, "grep 2 node_modules/version") == ([], False)
+
+
+def test_fresh_setup_replaces_the_cached_result(open_site):
+    site = open_shop(open_site, 'setup = "cp script installed"\nsetup_inputs = "lock"')
+    site.server.on("main", "echo old > script")
+    start_session(site)
+    site.server.on("main", "echo new > script")
+    assert start_session(site, "grep old installed") == ([], False)
+    assert start_session(site, "grep new installed", fresh_setup=True) == ([], True)
+    assert start_session(site, "grep new installed") == ([], False)
+    with pytest.raises(InvalidRequest, match="only a session can have fresh_setup"):
+        site.client.set_repository("shop", **site.repository(fresh_setup=True))
+
+
+def test_input_that_matches_nothing_or_misses_the_subdirectorys_file_gives_a_warning(open_site):
+    site = open_shop(open_site, 'setup = "true"\nsetup_inputs = ["lock", "poetry.lok", "**/*.txt"]')
+    site.server.on("main", "mkdir svc; echo 1 | tee svc/lock svc/a.txt")
+    unmatched, missed = start_session(site, directory="svc")[0]
+    assert "poetry.lok matches no file" in unmatched and "a change of svc/lock does not renew" in missed

@@ -100,6 +100,12 @@ digest_files() {
     xargs -0r sh -c 'for path; do [ ! -f "$path" ] || sha256sum "./$path"; done' sh
 }
 
+list_unmatched() {
+  for pattern; do
+    [ -n "$(g ls-files --recurse-submodules -- ":(glob)$pattern")" ] || printf '%s\0' "$pattern"
+  done
+}
+
 # Replace the values of setting $1 with the other arguments.
 configure() {
   name=$1; shift

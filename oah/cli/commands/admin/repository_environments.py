@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Any
 
@@ -12,14 +11,12 @@ from oah.cli.arguments import INPUT_FILE, read_bytes, workspace_option
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.errors import Exit, print_error, print_run_warnings, print_warning
 from oah.cli.output import emit_json, format_cell, json_option, print_table, write_text
-from oah.cli.waiting import report_waiting
 from oah.core.model.environment import FILE_NAME, MAX_FILE_BYTES
 from oah.errors import NotFound
 
 if TYPE_CHECKING:
     from oah.client import Client
     from oah.core import documents
-    from oah.core.model.repository import GitRepository
     from oah.core.policy.repositories.environment import Environment, Setting
     from oah.core.policy.repositories.manifest import Entry
 
@@ -122,42 +119,29 @@ def try_(
     """Run the setup and the check of an uncommitted environment file in a fresh sandbox.
 
     FILE defaults to oah-env.toml. A worker checks out the server's copy of the repository, with the hosts and variables
-    of its watch. Nothing is published. The exit status is 1 if a command fails.
+    of its watch. The setup always runs. If it has inputs, its result replaces the cached one, and the check runs in a
+    second session that restores it. Nothing is published. The exit status is 1 if a command fails.
     """
     from oah.cli.repository_entries import RepositoryEntries
+    from oah.cli.repository_trial import Trial
 
     client, text = connection.client, _read_local_file(file)
     entry = RepositoryEntries(client, workspace).read(name)
     effective = _resolve(name, entry, file, text, {}).repository
     options = {key: value for key, value in entry.get("watch", {}).get("session", {}).items() if key in _TRIAL_FIELDS}
-    repository: Any = {"name": name, "environment_file": text, "check": "", **({"ref": ref} if ref else {})}
-    session = client.create_session(agent, workspace=workspace, title=f"Try {name}", repository=repository, **options)
-    try:
-        result = _run_check(client, session["id"], effective, shows_output=not as_json)
-    finally:
-        with suppress(NotFound):
-            client.close_session(session["id"], cancel=True)
+    trial = Trial(
+        client=client,
+        session={"agent": agent, "workspace": workspace, "title": f"Try {name}", **options},
+        repository={"name": name, "environment_file": text, "check": "", **({"ref": ref} if ref else {})},
+        shows_output=not as_json,
+    )
+    result = trial.run(effective)
     if as_json:
         emit_json(result)
     else:
         _print_outcome(result, has_check=bool(effective.check))
     if result["status"] != "completed":
         raise click.exceptions.Exit(Exit.FAILED)
-
-
-def _run_check(
-    client: Client, session_id: str, repository: GitRepository, *, shows_output: bool
-) -> documents.RunResult:
-    from oah.core.policy.repositories.commands import guard_lines, start_script
-
-    check = repository.check or ""
-    script = start_script(check, f"export CI=true\n{guard_lines(check, repository.check_entries)}")
-    run_id = client.submit(session_id, script, max_retries=0)["id"]
-    with report_waiting(client, run_id):
-        for event in client.stream(run_id):
-            if shows_output and event.type == "run.output":
-                write_text(event.data["text"])
-    return client.result(run_id)
 
 
 def _print_outcome(result: documents.RunResult, *, has_check: bool) -> None:

@@ -19,7 +19,7 @@ from oah.core.specs.watch import WatchSpec
 
 Entry = dict[str, Any]
 WATCH = "watch"
-_SESSION_FIELDS = ("name", "pull_request", "environment_file")
+_SESSION_FIELDS = ("name", "pull_request", "environment_file", "fresh_setup")
 _FIELDS = (*(name for name in RepositorySpec.model_fields if name not in _SESSION_FIELDS), WATCH)
 _LAYOUT = "write [repositories.NAME] above each repository's fields, and [defaults] above the shared ones"
 _REMEDY = "the fields are those of the HTTP API; `oah repo export` prints an example"

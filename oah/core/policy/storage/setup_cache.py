@@ -9,13 +9,15 @@ from __future__ import annotations
 import hashlib
 import json
 from collections import defaultdict
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 from datetime import timedelta
 
 ROOT = "setups"
 MAX_AGE = timedelta(days=7)
 RECORD = "record"
 """Name of the blob that describes an entry. It is written last, so an entry without it is incomplete."""
+RESTORED = "restored from the cache"
+"""The output of a `setup` step that has used an entry."""
 _MAX_AGE_SECONDS = MAX_AGE.total_seconds()
 _ENTRIES_PER_REPOSITORY = 10
 
@@ -41,6 +43,18 @@ def name_entry(key: str, *, now: float, nonce: str) -> str:
 def choose_entry(entries: Iterable[str], *, now: float) -> str | None:
     """Return the newest entry, unless it is too old."""
     return max((each for each in entries if now - _saved_at(each) < _MAX_AGE_SECONDS), key=_saved_at, default=None)
+
+
+def has_moved(recorded: Mapping[str, str], current: Mapping[str, str]) -> bool:
+    """Return whether a setup might get other files from a repository that it has read. Both arguments map refs.
+
+    A new tag can satisfy a version range, but a new or deleted branch changes nothing that the setup has installed.
+    """
+    return any(recorded.get(ref) != commit for ref, commit in current.items() if ref in recorded or _is_tag(ref))
+
+
+def _is_tag(ref: str) -> bool:
+    return ref.startswith("refs/tags/")
 
 
 def find_expired_entries(entries: Iterable[str], *, now: float) -> set[str]:

@@ -1,6 +1,15 @@
 """Name, choose and expire the entries of the setup cache."""
 
-from oah.core.policy.storage.setup_cache import choose_entry, find_expired_entries, list_untouched, name_entry, name_key
+import pytest
+
+from oah.core.policy.storage.setup_cache import (
+    choose_entry,
+    find_expired_entries,
+    has_moved,
+    list_untouched,
+    name_entry,
+    name_key,
+)
 
 WEEK = 7 * 24 * 3600
 
@@ -45,3 +54,18 @@ def test_entry_with_another_kind_of_name_is_expired():
 
 def test_parents_of_a_deeply_nested_file_stay():
     assert list_untouched(["a", "a/b", "a/b/c", "a/b/d", "e"], ["a/b/c"]) == ("a/b/d", "e")
+
+
+@pytest.mark.parametrize(
+    ("current", "moved"),
+    [
+        ({"refs/heads/main": "a", "refs/tags/v1": "a"}, False),
+        ({"refs/heads/main": "b", "refs/tags/v1": "a"}, True),
+        ({"refs/heads/main": "a", "refs/tags/v1": "b"}, True),
+        ({"refs/heads/main": "a", "refs/tags/v1": "a", "refs/tags/v2": "b"}, True),
+        ({"refs/heads/main": "a", "refs/tags/v1": "a", "refs/heads/other": "b"}, False),
+        ({}, False),
+    ],
+)
+def test_moved_branch_or_changed_tag_outdates_a_setup_that_read_it(current, moved):
+    assert has_moved({"refs/heads/main": "a", "refs/tags/v1": "a"}, current) is moved
