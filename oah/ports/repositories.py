@@ -395,6 +395,9 @@ class SessionShell(Protocol):
     def load_command(self, variables: Mapping[str, str]) -> str:
         """Return a command that sets the variables, until the next call."""
 
+    def report_processes(self, command: str) -> str:
+        """Return a script that runs a command, and then names the processes that it has left running."""
+
     def record_variables(self, command: str) -> str:
         """Return a script that runs a command, and records the variables before and after it."""
 

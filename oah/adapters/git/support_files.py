@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
 from oah.adapters.homes.layout import resolve_path
+from oah.core.policy.repositories.commands import LEFT_RUNNING
 from oah.core.policy.repositories.variables import format_exports
 from oah.ports.homes import PreparedHome
 
@@ -20,13 +21,30 @@ _MAX_DUMP_BYTES = 1_000_000
 _WRITE = f'mkdir -p {SUPPORT_DIRECTORY} && cd {SUPPORT_DIRECTORY} && umask 077 && cat > "$1.new" && mv "$1.new" "$1"'
 _RECORDING = """\
 __oah_dump() {{ (umask 077; command -p env -0 > {directory}/"$1"); }}
-mkdir -p {directory}; __oah_dump before; trap '__oah_dump after' EXIT
+mkdir -p {directory}; __oah_dump before; trap '__oah_dump after; __oah_list_processes' EXIT
 command -v source >/dev/null || source() {{ . "$@"; }}
 {command}
 
 __oah_status=$?; __oah_dump after; exit "$__oah_status"
 """
 """The command may replace the trap, or exit before the last line."""
+_LIST_PROCESSES = f"""\
+__oah_list_processes() (
+  set +eux; unset IFS
+  tag=$(command -p grep '^Max file locks  *[0-9]' /proc/self/limits) || exit 0
+  read -r pid _ < /proc/self/stat; own=
+  while read -r stat < "/proc/$pid/stat"; do own="$own $pid "; set -- ${{stat##*) }}; pid=$2; done
+  for file in $(set +f; command -p grep -lsxF "$tag" /proc/[0-9]*/limits); do
+    pid=${{file#/proc/}}; pid=${{pid%/*}}
+    case $own in *" $pid "*) continue; esac
+    read -r stat < "/proc/$pid/stat" || continue
+    name=${{stat#*(}}
+    case ${{stat##*) }} in [ZX]*) ;; *) printf '\\n{LEFT_RUNNING}%s\\n' "${{name%)*}}"; esac
+  done
+  exit 0
+) 2>/dev/null
+trap __oah_list_processes EXIT"""
+"""The PTY host tags a command's processes with this limit, which a daemon keeps. The shell's ancestors have it too."""
 _BASH_HOOK = f"""\
 if [ -n "${{BASH_EXECUTION_STRING-}}" ] && [ -z "${{OAH_VARIABLES_SET-}}" ]; then
   export OAH_VARIABLES_SET=1; . "${_SCRIPT_VARIABLE}"
@@ -65,6 +83,10 @@ class VariableFiles:
     def load_command(self, variables: Mapping[str, str]) -> str:
         """Return a command that sets the variables. A command line would show their values to other users."""
         return f". {shlex.quote(self._write('command.sh', format_exports(variables)))}"
+
+    def report_processes(self, command: str) -> str:
+        """Return a script that runs a command, and then names the processes that it has left running."""
+        return f"{_LIST_PROCESSES}\n{command}"
 
     def record_variables(self, command: str) -> str:
         """Return a script that runs a command, and records the variables before and after it."""

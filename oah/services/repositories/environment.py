@@ -136,6 +136,8 @@ class SessionEnvironment:
             lines.append(self._shell.load_command(variables))
         if step == "setup" and self.current.repository.setup_exports:
             script = self._shell.record_variables(script)
+        if step == "setup":
+            script = self._shell.report_processes(script)
         return commands.start_script(command, "\n".join((*lines, script)))
 
     def run_setup(self, run: Callable[[], tuple[bool, str]]) -> tuple[bool, str]:

@@ -532,6 +532,8 @@ class RepositoryWorkflow:
             excerpt = policy.keep_both_ends(output, _MAX_ERROR_CHARACTERS)
             hint = "allow the hosts that it needs with --setup-host" if self._tools.has_refused_hosts() else None
             raise AgentError(f"the setup `{command}` failed: {excerpt}", code="setup_failed", hint=hint)
+        for text in commands.describe_ended_processes(output):
+            self._record.warn(text)
         self._clone.mark_set_up(self._build_setup_key())  # The setup may have rewritten its own inputs.
 
     def _build_setup_key(self) -> str:

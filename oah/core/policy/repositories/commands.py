@@ -19,6 +19,9 @@ _Action = Literal["none", "report", "fail"]
 _BASH_LINE = re.compile(r"#![ \t]*(?:\S*/env[ \t]+(?:-S[ \t]*)?)?(?:\S*/)?bash(?P<options>[ \t][^\n]*)?(?=\n|$)")
 _SET_OPTIONS = re.compile(r"(?<!\S)-(?:[aeEfuvx]*o \w+|[aeEfuvx]+)(?!\S)")
 _REPORT = re.compile(r"^oah: line (\d{1,9}) ended with status (\d+)\r?$", re.MULTILINE)
+LEFT_RUNNING = "oah: left running: "
+"""Starts a line of a setup's output that names a process."""
+_PROCESS = re.compile(rf"^{LEFT_RUNNING}([^\r\n]{{1,32}})", re.MULTILINE)
 _MAX_WARNINGS = 5
 _MAX_QUOTED_CHARACTERS = 200
 
@@ -86,6 +89,14 @@ def describe_ignored_failures(step: str, command: str, output: str) -> list[str]
         f" `{lines[number].strip()[:_MAX_QUOTED_CHARACTERS]}`; add `|| exit` to stop there, or `|| true` to allow it"
         for number, status in list(failures.items())[:_MAX_WARNINGS]
     ]
+
+
+def describe_ended_processes(output: str) -> list[str]:
+    """Return a warning if a setup has left processes running."""
+    if not (names := sorted(set(_PROCESS.findall(output)))[:_MAX_WARNINGS]):
+        return []
+    remedy = "let the check and the agent start a server when they need it"
+    return [f"OAH ended the processes that the setup left running: {', '.join(names)}; {remedy}"]
 
 
 def _choose_actions(lines: Sequence[str], entries: Sequence[str]) -> list[_Action]:
