@@ -150,6 +150,9 @@ class Clone(Protocol):
     def list_tracked(self, patterns: Sequence[str]) -> frozenset[str]:
         """Return the tracked files that match these globs."""
 
+    def list_changed(self, patterns: Sequence[str], *, text: str = "") -> list[str]:
+        """Return the matching files that differ from the base's, or only those in which `text` was added or removed."""
+
     def list_unmatched(self, patterns: Sequence[str]) -> list[str]:
         """Return the globs that match no tracked file."""
 
@@ -177,8 +180,12 @@ class Clone(Protocol):
     def read_exports(self) -> str:
         """Return that text, or an empty string."""
 
-    def ignoring_generated(self, *, setup: bool, is_untouched: bool = False) -> AbstractContextManager[ReportAdditions]:
+    def ignoring_generated(
+        self, *, setup: bool, is_untouched: bool = False, kept: Collection[str] = ()
+    ) -> AbstractContextManager[ReportAdditions]:
         """Leave the files that the block creates out of diffs and commits. `setup` includes files that it changes.
+
+        Its edits of the `kept` files count as the session's work.
 
         `is_untouched` saves an inspection if the clone has only the files that git has just checked out. The block
         can then save the other one by reporting its additions.

@@ -116,6 +116,12 @@ class GitClone:
         listing = self.shell('g ls-files -z --recurse-submodules -- "$@"', *(f":(glob){each}" for each in patterns))
         return frozenset(listing.split("\0")) - {""}
 
+    def list_changed(self, patterns: Sequence[str], *, text: str = "") -> list[str]:
+        """Return the matching files that differ from the base's, or only those in which `text` was added or removed."""
+        globs = (f":(glob){each}" for each in patterns)
+        listing = self.call("list_changed", self.tree(), text, *globs)
+        return listing.split("\0")[:-1]
+
     def list_unmatched(self, patterns: Sequence[str]) -> list[str]:
         """Return the globs that match no tracked file."""
         return self.call("list_unmatched", *patterns).split("\0")[:-1]
@@ -164,13 +170,15 @@ class GitClone:
         return self._read(_EXPORTS)
 
     @contextlib.contextmanager
-    def ignoring_generated(self, *, setup: bool, is_untouched: bool = False) -> Iterator[ReportAdditions]:
+    def ignoring_generated(
+        self, *, setup: bool, is_untouched: bool = False, kept: Collection[str] = ()
+    ) -> Iterator[ReportAdditions]:
         """Leave the block's new files out of commits for as long as they are unchanged and not staged."""
         changed: set[str] = set()
         untracked: set[str] = set()
         if not is_untouched:
             before = self._inspect()
-            changed = {*before.added, *before.modified}
+            changed = {*before.added, *before.modified, *kept}
             untracked = self._untracked()
         self._write(_COMMAND_NOTE, json.dumps([sorted(untracked), sorted(changed), setup]))
         self._inspections.clear()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager
 from dataclasses import replace
@@ -36,7 +37,7 @@ class AttemptTools(SetupTools, Protocol):
         """Run an input of the `exec` profile in the session's sandbox. Return whether it succeeded, and its output."""
 
     def has_refused_hosts(self) -> bool:
-        """Return whether the session's host list has refused a connection during this attempt."""
+        """Return whether the session's host list has refused a connection since the last setup began."""
 
     def is_out_of_time(self) -> bool:
         """Return whether the run has passed a time limit, without being cancelled."""
@@ -94,6 +95,11 @@ def retry(tools: AttemptTools, operation: Callable[[], T]) -> T:
                 raise
             tools.show(f"{error.message}; trying again in {seconds:.0f} s\n")
         tools.pause(seconds)
+
+
+def digest_text(text: str) -> str:
+    """Identify a note or a command."""
+    return hashlib.sha256(text.encode(errors="replace")).hexdigest()
 
 
 def read_token(tools: AttemptTools, secret: str) -> str:

@@ -7,23 +7,18 @@ that follows a lost one therefore resumes after the turn, with the same commit.
 from __future__ import annotations
 
 import contextlib
-import functools
-import hashlib
 import json
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
-from datetime import timedelta
 from typing import Any, TypeVar
 
 from oah.core.model.branches import PLACEHOLDER_COMMIT, Branches, PullRequestState
 from oah.core.model.repository import Checkout, CheckReport, CheckStatus, FinishedTurn, GitRepository, Publication
 from oah.core.model.session import Session
-from oah.core.policy.repositories import commands
+from oah.core.policy.repositories import dependencies
 from oah.core.policy.repositories import publishing as policy
 from oah.core.policy.repositories.branches import Proceed, find_rejected, list_new_roots, list_repeated, protect
 from oah.core.policy.repositories.change_texts import Text, enclose
-from oah.core.policy.repositories.environment import describe_setup_context
-from oah.core.policy.storage.setup_cache import RESTORED
 from oah.errors import AgentError
 from oah.ports.repositories import (
     CheckedOut,
@@ -31,23 +26,22 @@ from oah.ports.repositories import (
     Forge,
     PullRequest,
     Remote,
-    ReportAdditions,
     SessionShell,
     SetupCache,
 )
 from oah.ports.spares import Seed
-from oah.services.repositories.attempt import AttemptTools, CheckoutRecord, read_token, retry
+from oah.services.repositories.attempt import AttemptTools, CheckoutRecord, digest_text, read_token, retry
 from oah.services.repositories.branch_sync import BranchSync
+from oah.services.repositories.commands import RepositoryCommands
 from oah.services.repositories.descriptions import Descriptions, PublishRequest
 from oah.services.repositories.environment import SessionEnvironment
 
 T = TypeVar("T")
-_MAX_OUTPUT_CHARACTERS = 8_000
-_MAX_ERROR_CHARACTERS = 1_500
 _FAULTS_OF_THE_TURN = (
     "check_failed",
     "hook_failed",
     "publish_conflict",
+    "publish_contains_proxy",
     "publish_contains_secret",
     "publish_incomplete",
 )
@@ -85,6 +79,9 @@ class RepositoryWorkflow:
         self._record = CheckoutRecord(session.checkout or Checkout(base_commit=""), tools)
         self.environment = SessionEnvironment(
             repository, definition, record=self._record, clone=clone, remote=remote, shell=shell, tools=tools
+        )
+        self.commands = RepositoryCommands(
+            self.environment, record=self._record, clone=clone, remote=remote, tools=tools
         )
         self.check = CheckReport() if self.repository.check else None
         self._sync = BranchSync(
@@ -181,17 +178,6 @@ class RepositoryWorkflow:
             self._copy_review()
         self.environment.report_mistakes()
 
-    def restore_setup(self, restore: Callable[[ReportAdditions], bool], *, is_untouched: bool) -> bool:
-        """Let `restore` supply the setup's files, and return whether it did. The setup then counts as done."""
-        self.start_directory()
-        generated = self._clone.ignoring_generated(setup=True, is_untouched=is_untouched)
-        with self._tools.step("setup", self.repository.setup or "") as data, generated as report_additions:
-            is_restored = restore(report_additions)
-            data["output"] = RESTORED if is_restored else "the cached result was not usable"
-        if is_restored:
-            self._clone.mark_set_up(self._build_setup_key())
-        return is_restored
-
     def find_base_branch(self) -> str | None:
         """Return the branch that the work is for. It may be unknown if this attempt has not reached the server."""
         if self._remote.has_fetched():
@@ -216,7 +202,7 @@ class RepositoryWorkflow:
         may_change = bool(self.repository.setup_inputs) or self.environment.has_setup_from_file
         is_repeated = may_change and self._clone.was_set_up()
         try:
-            self._set_up_if_needed(force=force, cache=cache)
+            self.commands.set_up_if_needed(force=force, cache=cache)
         except AgentError as error:
             if error.code != "setup_failed" or not (is_repeated or self._is_forges_branch()):
                 raise
@@ -227,14 +213,6 @@ class RepositoryWorkflow:
         """Return whether a watch has asked to continue a branch, or to review a commit that is not on its base."""
         is_review = self.repository.base is not None and self.repository.ref == self._state.base_commit
         return self._from_forge and (is_review or self._remote.has_branch())
-
-    def start_directory(self) -> str | None:
-        """Return the subdirectory in which the agent and the commands start, after making sure that it exists."""
-        path, state = self.repository.directory, self._state
-        may_create = bool(state.pushes) or state.base_commit == PLACEHOLDER_COMMIT
-        if path is not None and not self._clone.ensure_directory(path, create=may_create):
-            raise AgentError(f"the repository has no directory {path}", code="repository_ref_not_found")
-        return path
 
     def finish_answer(self) -> bool:
         """End a run from a forge that has only answered, and return whether this is such a run.
@@ -263,7 +241,7 @@ class RepositoryWorkflow:
         note = json.dumps(fields)
         self._clone.write_turn_note(note)
         self._record.state = replace(
-            self._state, finished_turn=replace(turn, digest=_digest(note), fix_turns=fix_turns)
+            self._state, finished_turn=replace(turn, digest=digest_text(note), fix_turns=fix_turns)
         )
         self._tools.save(replace(self._state, check="not_run", checked_tree=None))
         self._saved_head = None
@@ -295,8 +273,8 @@ class RepositoryWorkflow:
         if self._saved_head is None:
             self._save_files(self._clone.head())
         if self.repository.setup_inputs or self._from_forge:
-            self._set_up_if_needed()
-        passed, output = self._run_command("check", command, self.start_directory())
+            self.commands.set_up_if_needed()
+        passed, output = self.commands.run("check", command, self.commands.start_directory())
         self._update(check="passed" if passed else "failed", checked_tree=self._clone.tree())
         self.check = replace(self.check, status=self._state.check, output=output)
         return passed
@@ -307,7 +285,7 @@ class RepositoryWorkflow:
 
     def next_fix_prompt(self, *, agent_can_fix: bool) -> str:
         """Return the prompt for another turn after a failed check. Raises `check_failed` if no turn is left."""
-        if not (agent_can_fix and self.take_fix_turn()):
+        if not (agent_can_fix and self._take_fix_turn()):
             raise self._check_failure()
         return policy.fix_prompt(self.repository.check or "", self.check.output if self.check else "")
 
@@ -320,14 +298,21 @@ class RepositoryWorkflow:
         if broken is None:
             return None
         _, mistake = broken
-        if agent_can_fix and not self._has_asked_for_repair and self.take_fix_turn():
+        if agent_can_fix and not self._has_asked_for_repair and self._take_fix_turn():
             self._has_asked_for_repair = True
             return policy.file_fix_prompt(mistake)
         self._record.warn(f"once merged, this change stops all sessions of the repository: {mistake}")
         return None
 
-    def take_fix_turn(self) -> bool:
-        """Count a turn that fixes a failed check or hook. Return False if none is left."""
+    def ask_to_fix(self, error: AgentError) -> str | None:
+        """Return the prompt for another turn if the agent's work has caused an error, and a turn is left."""
+        prompts = {"hook_failed": policy.hook_fix_prompt, "publish_contains_proxy": dependencies.proxy_fix_prompt}
+        if error.code == "setup_failed" and self.commands.has_edited_inputs():
+            prompts[error.code] = dependencies.setup_fix_prompt
+        return prompts[error.code](error.message) if error.code in prompts and self._take_fix_turn() else None
+
+    def _take_fix_turn(self) -> bool:
+        """Count a turn that fixes the work. Return False if none is left."""
         if self._fix_turns >= self.repository.fix_turns:
             return False
         self._count_fix_turns(self._fix_turns + 1)
@@ -395,7 +380,7 @@ class RepositoryWorkflow:
 
     def _follow_check(self) -> None:
         check = "\0".join(self.repository.check_entries) or self.repository.check or ""
-        self._record.state = policy.follow_check(self._state, _digest(check))
+        self._record.state = policy.follow_check(self._state, digest_text(check))
 
     def _apply_environment(self) -> None:
         self._follow_check()
@@ -435,7 +420,7 @@ class RepositoryWorkflow:
             return None
         is_current = (turn.run_id, turn.requeues) == (self._run_id, requeues)
         note = self._clone.read_turn_note() if may_resume and is_current and self._clone.exists() else ""
-        if _digest(note) != turn.digest or (omitted and self._lacks_files(note)):
+        if digest_text(note) != turn.digest or (omitted and self._lacks_files(note)):
             self._record.state = replace(self._state, finished_turn=None)
             if is_current:  # The next attempt on this disk could not tell that the files are incomplete.
                 self._update()
@@ -517,53 +502,8 @@ class RepositoryWorkflow:
                 return self._forge.read(repository.web_address, read_token(self._tools, repository.token_secret), url)
         return None
 
-    def _set_up_if_needed(self, *, force: bool = False, cache: SetupCache | None = None) -> None:
-        command = self.repository.setup
-        if not command:
-            return
-        if not force and (known := self._clone.read_setup()) is not None:
-            if not known:  # Release 0.3.0 did not record which setup it ran.
-                self._clone.mark_set_up(self._build_setup_key())
-            if not known or known == self._build_setup_key():
-                return
-        self._clone.mark_set_up(None)
-        passed, output = self._run_command("setup", command, self.start_directory(), cache)
-        if not passed:
-            excerpt = policy.keep_both_ends(output, _MAX_ERROR_CHARACTERS)
-            hint = "allow the hosts that it needs with --setup-host" if self._tools.has_refused_hosts() else None
-            raise AgentError(f"the setup `{command}` failed: {excerpt}", code="setup_failed", hint=hint)
-        for text in commands.describe_ended_processes(output):
-            self._record.warn(text)
-        self._clone.mark_set_up(self._build_setup_key())  # The setup may have rewritten its own inputs.
-
-    def _build_setup_key(self) -> str:
-        repository = self.repository
-        context = (json.dumps(each, sort_keys=True) for each in describe_setup_context(repository))
-        return _digest("\0".join((repository.setup or "", self._clone.digest_files(repository.setup_inputs), *context)))
-
-    def _run_command(
-        self, name: str, command: str, directory: str | None = None, cache: SetupCache | None = None
-    ) -> tuple[bool, str]:
-        script = self.environment.prepare_command(name, command, directory)
-        timeout = timedelta(seconds=self.repository.timeout_seconds)
-        run = functools.partial(self._tools.run_command, script, timeout, setup=name == "setup")
-        if name == "setup":
-            run = functools.partial(self.environment.run_setup, run)
-        if cache is not None and self._is_reviewed():
-            run = functools.partial(cache.run, run)
-        with self._tools.step(name, command) as data, self._clone.ignoring_generated(setup=name == "setup"):
-            passed, output = run()
-            data["output" if passed else "error"] = output[-_MAX_ERROR_CHARACTERS:]
-        for text in commands.describe_ignored_failures(name, command, output) if passed else ():
-            self._record.warn(text)
-        return passed, (output if name == "setup" else output[-_MAX_OUTPUT_CHARACTERS:]).strip()
-
-    def _is_reviewed(self) -> bool:
-        """Return whether the clone is at the base's head. Other commits may run code that nobody has reviewed."""
-        return self._clone.head() == self._remote.base_head()
-
     def _check_failure(self) -> AgentError:
-        output = self.check.output[-_MAX_ERROR_CHARACTERS:] if self.check else ""
+        output = self.check.output[-policy.MAX_ERROR_CHARACTERS :] if self.check else ""
         return AgentError(f"the check `{self.repository.check}` failed: {output}", code="check_failed")
 
     def _push(self, request: PublishRequest) -> tuple[Branches, str | None]:
@@ -573,6 +513,9 @@ class RepositoryWorkflow:
         message = policy.add_trailer(text, trailer)
         if request.title:  # The server may have refused an earlier subject.
             clone.undo_unpushed(trailer, " ".join(request.title.split()))
+        if self.check is None and self.repository.setup_inputs:  # Otherwise, the check has done this.
+            self.commands.set_up_if_needed()
+        self.commands.refuse_proxy_address()
         before = clone.head()
         try:
             committed = self._commit(message)
@@ -595,10 +538,10 @@ class RepositoryWorkflow:
             return clone.commit(message, tree)
         if command := clone.stage(message, tree):
             files = clone.tree()
-            passed, output = self._run_command("hooks", command)
+            passed, output = self.commands.run("hooks", command)
             # A formatter's hook corrects the files and then fails.
             if not passed and clone.tree() != files and (command := clone.stage(message)):
-                passed, output = self._run_command("hooks", command)
+                passed, output = self.commands.run("hooks", command)
             if not passed and command:
                 raise _hook_failure("commit", output)
         return clone.head()
@@ -610,7 +553,7 @@ class RepositoryWorkflow:
             self.read_environment()
         secret = self.repository.signing_secret
         key = None if secret is None else self._tools.secret(secret)
-        self._set_up_if_needed()
+        self.commands.set_up_if_needed()
         if not self.run_check(repeat_failure=False) and not request.explicit:  # A merge changes the checked files.
             raise self._check_failure()
         checked = self._state.checked_tree if self.check else None
@@ -632,7 +575,7 @@ class RepositoryWorkflow:
 
     def _run_pre_push_hook(self, head: str, replaces: str | None) -> None:
         if self.repository.hooks and (command := self._clone.pre_push_command(head, replaces)):
-            passed, output = self._run_command("hooks", command)
+            passed, output = self.commands.run("hooks", command)
             if not passed:
                 raise _hook_failure("push", output)
 
@@ -774,8 +717,4 @@ class RepositoryWorkflow:
 
 
 def _hook_failure(action: str, output: str) -> AgentError:
-    return AgentError(f"a git hook refused the {action}: {output[-_MAX_ERROR_CHARACTERS:]}", code="hook_failed")
-
-
-def _digest(note: str) -> str:
-    return hashlib.sha256(note.encode(errors="replace")).hexdigest()
+    return AgentError(f"a git hook refused the {action}: {output[-policy.MAX_ERROR_CHARACTERS :]}", code="hook_failed")

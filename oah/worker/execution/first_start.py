@@ -58,7 +58,8 @@ class FirstStart:
                 is_restored = False
                 if cache and entry:
                     unpacked = claim and claim.find_setup(entry, tools.raise_if_stopped)
-                    is_restored = workflow.restore_setup(partial(cache.restore, entry, unpacked), is_untouched=shares)
+                    restore = partial(cache.restore, entry, unpacked)
+                    is_restored = workflow.commands.restore_setup(restore, is_untouched=shares)
                 if claim:
                     claim.record(checkout.seed_use, entry, is_restored=is_restored)
         workflow.set_up(cache, lost_directories=False)

@@ -87,7 +87,7 @@ class AttemptProject:
             instructions=join_instructions(git, situation, *rules),
             env=self._deliver(variables, workflow.repository) if variables else {},
             trusted_config=trusted.config,
-            find_subdirectory=workflow.start_directory,
+            find_subdirectory=workflow.commands.start_directory,
             settings=(variables, trusted.config),
         )
 

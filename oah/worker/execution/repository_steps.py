@@ -16,7 +16,7 @@ from oah.core.model.session import Session
 from oah.core.model.turn import Continue, Describe, Prompt
 from oah.core.model.watch import RUN_METADATA_KEY, read_issue_number
 from oah.core.options import PublishOptions
-from oah.core.policy.repositories.publishing import add_setup_failure, hook_fix_prompt
+from oah.core.policy.repositories.publishing import add_setup_failure
 from oah.core.policy.runs.attempt import Done, Refused
 from oah.core.policy.runs.continuation import has_begun_turn
 from oah.core.policy.runs.sleep import find_answer
@@ -282,12 +282,14 @@ class AttemptRepository:
                 workflow.finish_turn(self._summarize_turn(work), work.output)
             was_fixed = workflow.check is not None and workflow.check.fix_turns > 0
             must_pass = self.publishes or was_fixed or self._run.attempt > 1
-            if workflow.run_check(repeat_failure=must_pass) or self.only_publishes:
-                can_fix = self._profile.takes_messages and not self.only_publishes
-                prompt = workflow.ask_to_repair_file(agent_can_fix=can_fix)
+            try:
+                passed = workflow.run_check(repeat_failure=must_pass)
+            except AgentError as error:
+                return self._ask_to_fix(error)
+            if passed or self.only_publishes:
+                prompt = workflow.ask_to_repair_file(agent_can_fix=self._can_fix)
                 return Done.CHECK if prompt is None else Refused(prompt)
-            # An agent that takes no messages would execute the prompt.
-            return Refused(workflow.next_fix_prompt(agent_can_fix=self._profile.takes_messages))
+            return Refused(workflow.next_fix_prompt(agent_can_fix=self._can_fix))
 
     def ask_for_texts(self, work: TurnResult) -> Describe | None:
         """Return the turn that describes the change, if one is needed. It leaves half the run's time for the push."""
@@ -311,11 +313,19 @@ class AttemptRepository:
             try:
                 self.workflow.publish(self._build_request(work))
             except AgentError as error:
-                can_fix = error.code == "hook_failed" and self._profile.takes_messages and not self.only_publishes
-                if can_fix and self.workflow.take_fix_turn():
-                    return Refused(hook_fix_prompt(error.message))
-                raise
+                return self._ask_to_fix(error)
         return Done.PUBLICATION
+
+    @property
+    def _can_fix(self) -> bool:
+        """An agent that takes no messages would execute the prompt."""
+        return self._profile.takes_messages and not self.only_publishes
+
+    def _ask_to_fix(self, error: AgentError) -> Refused:
+        """Give the agent a turn to remove an error's cause, or else raise the error."""
+        if self._can_fix and (prompt := self.workflow.ask_to_fix(error)):
+            return Refused(prompt)
+        raise error
 
     @contextlib.contextmanager
     def _keeping_reply(self) -> Iterator[None]:

@@ -114,6 +114,9 @@ class RepositoryTools:
 
     def run_command(self, command: str, timeout: timedelta, *, setup: bool = False) -> tuple[bool, str]:
         access = self.access
+        if setup and access.network is not None:  # The refusals that remain are then the setup's own.
+            for text in access.network.take_warnings():
+                self.warn(access.mask.text(text))
         result = self._run_process(command, timeout, access.setup_network if setup else access.network)
         if result.error_code == "host_lost":
             raise Unavailable("the PTY host was lost", code="host_lost")

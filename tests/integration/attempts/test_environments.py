@@ -280,3 +280,53 @@ def test_input_that_matches_nothing_or_misses_the_subdirectorys_file_gives_a_war
     site.server.on("main", "mkdir svc; echo 1 | tee svc/lock svc/a.txt")
     unmatched, missed = start_session(site, directory="svc")[0]
     assert "poetry.lok matches no file" in unmatched and "a change of svc/lock does not renew" in missed
+
+
+LOCKING = 'setup = "! grep unknown manifest && cp manifest uv.lock"\nsetup_inputs = "manifest"\n'
+PUBLISH = {"title": "Add a dependency"}
+
+
+@pytest.mark.parametrize("check", [pytest.param('check = "cmp manifest uv.lock"', marks=pytest.mark.journey), ""])
+def test_setup_that_the_agent_broke_gives_a_fix_turn_and_its_lock_file_is_committed(open_site, check):
+    site = open_shop(open_site, LOCKING + check)
+    site.server.on("main", "echo old | tee manifest uv.lock")
+    site.open_session(repository="shop", allowed_hosts=[])
+    site.agent.will("echo unknown > manifest", "echo new > manifest")
+    result = site.run(publish=PUBLISH)
+    assert (result["error"], result["warnings"]) == (None, [])
+    assert "edit manifest and end your turn" in site.agent.turns[0].spec.options["instructions"]
+    assert "You changed an input" in site.agent.texts[1] and "unknown" in site.agent.texts[1]
+    assert git(site.server.path, "show", f"{BRANCH}:uv.lock") == "new\n"
+
+
+def test_lock_file_stays_out_if_only_the_base_has_changed_an_input(open_site):
+    site = open_shop(open_site, LOCKING)
+    site.server.on("main", "echo old | tee manifest uv.lock")
+    site.open_session(repository="shop")
+    run(site, "true")
+    site.server.on("main", "echo new > manifest")
+    site.agent.will("git merge -q origin/main; echo > app")
+    assert site.run(publish=PUBLISH)["error"] is None
+    assert git(site.server.path, "show", f"{BRANCH}:uv.lock") == "old\n"
+
+
+def test_agents_refused_host_is_not_blamed_on_the_setup(open_site):
+    site = open_shop(open_site, f'{LOCKING}check = "true"', fix_turns=0)
+    site.server.on("main", "echo old | tee manifest uv.lock")
+    site.open_session(repository="shop", allowed_hosts=[])
+    site.agent.will(
+        [lambda turn: turn.spec.network.record_refusal("a.test", 443, "not listed"), "echo unknown > manifest"]
+    )
+    result = site.run()
+    assert (result["code"], result["warnings"]) == ("setup_failed", ["refused a connection to a.test: not listed"])
+    assert "--setup-host" not in result["error"]["message"]
+
+
+def test_lock_file_with_the_proxys_address_is_not_published(open_site):
+    site = open_shop(open_site, "", fix_turns=1)
+    site.client.set_secret("REGISTRY", "registry-token-1234", origin="https://packages.example.test")
+    site.open_session(repository="shop", env={"REGISTRY": {"secret": "REGISTRY"}})
+    site.agent.will('mkdir api; echo "$OAH_PROXY_URL/simple" > api/uv.lock', reply("It stays."))
+    assert (site.run(publish=PUBLISH)["code"], site.server.head()) == ("publish_contains_proxy", None)
+    assert "is in api/uv.lock" in site.agent.texts[1].replace("`", "")
+    run(site, "echo https://packages.example.test/simple > api/uv.lock", publish=PUBLISH)

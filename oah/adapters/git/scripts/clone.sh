@@ -100,6 +100,14 @@ digest_files() {
     xargs -0r sh -c 'for path; do [ ! -f "$path" ] || sha256sum "./$path"; done' sh
 }
 
+# Print the paths of the tree $1 that the session itself has changed, if the text $2 is empty or among their changes.
+# The other arguments are pathspecs.
+list_changed() {
+  tree=$1 text=$2; shift 2
+  base=$(g merge-base HEAD "$UPSTREAM_REF") || base=$BASE_REF
+  g diff-tree -r -z --name-only ${text:+"-S$text"} "$base" "$tree" -- "$@"
+}
+
 list_unmatched() {
   for pattern; do
     [ -n "$(g ls-files --recurse-submodules -- ":(glob)$pattern")" ] || printf '%s\0' "$pattern"

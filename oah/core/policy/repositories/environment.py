@@ -12,6 +12,7 @@ from typing import Any
 
 from oah.core.model.environment import FILE_NAME, EnvironmentFile
 from oah.core.model.repository import GitRepository
+from oah.core.policy.repositories.dependencies import describe_inputs
 
 STORED = "stored repository"
 WATCH = "watch"
@@ -158,6 +159,8 @@ def describe_situation(
     if hosts is not None:
         reach = f"only these hosts: {', '.join(hosts)}" if hosts else "no host"
         lines.append(f"The network reaches {reach}. Other downloads fail, so use the installed tools.")
+        if repository.setup and repository.setup_inputs:
+            lines.append(describe_inputs(repository.setup_inputs))
     if other_repositories:
         lines.append(f"Git can clone and fetch read-only copies of these repositories: {', '.join(other_repositories)}")
     return "\n".join(lines)

@@ -13,6 +13,7 @@ from oah.errors import Forbidden
 
 _REMEMBERED_PUSHES = 20
 _STATUS_LINE = re.compile(r"^\*\*OAH check:\*\* [^\r\n]*", re.MULTILINE)
+MAX_ERROR_CHARACTERS = 1_500
 MAX_DESCRIPTION_CHARACTERS = 10_000
 _MAX_NAMED = 100
 _MAX_REVIEW_CHARACTERS = 200_000

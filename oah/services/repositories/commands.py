@@ -1,0 +1,136 @@
+"""Run a repository's setup, check and hooks, and keep the files that they write out of the session's change."""
+
+from __future__ import annotations
+
+import functools
+import json
+from collections.abc import Callable, Collection
+from datetime import timedelta
+
+from oah.core.model.branches import PLACEHOLDER_COMMIT
+from oah.core.model.repository import GitRepository
+from oah.core.policy.providers.proxy_routes import PROXY_HOST_VARIABLE
+from oah.core.policy.repositories import commands, dependencies
+from oah.core.policy.repositories import publishing as policy
+from oah.core.policy.repositories.environment import describe_setup_context
+from oah.core.policy.storage.setup_cache import RESTORED
+from oah.errors import AgentError
+from oah.ports.repositories import Clone, Remote, ReportAdditions, SetupCache
+from oah.services.repositories.attempt import AttemptTools, CheckoutRecord, digest_text
+from oah.services.repositories.environment import SessionEnvironment
+
+_MAX_OUTPUT_CHARACTERS = 8_000
+
+
+class RepositoryCommands:
+    """The commands of one attempt. Methods raise AgentError."""
+
+    def __init__(
+        self,
+        environment: SessionEnvironment,
+        *,
+        record: CheckoutRecord,
+        clone: Clone,
+        remote: Remote,
+        tools: AttemptTools,
+    ) -> None:
+        self._environment = environment
+        self._record = record
+        self._clone = clone
+        self._remote = remote
+        self._tools = tools
+
+    @property
+    def _repository(self) -> GitRepository:
+        return self._environment.current.repository
+
+    def start_directory(self) -> str | None:
+        """Return the subdirectory in which the agent and the commands start, after making sure that it exists."""
+        path, state = self._repository.directory, self._record.state
+        may_create = bool(state.pushes) or state.base_commit == PLACEHOLDER_COMMIT
+        if path is not None and not self._clone.ensure_directory(path, create=may_create):
+            raise AgentError(f"the repository has no directory {path}", code="repository_ref_not_found")
+        return path
+
+    def restore_setup(self, restore: Callable[[ReportAdditions], bool], *, is_untouched: bool) -> bool:
+        """Let `restore` supply the setup's files, and return whether it did. The setup then counts as done."""
+        self.start_directory()
+        generated = self._clone.ignoring_generated(setup=True, is_untouched=is_untouched)
+        with self._tools.step("setup", self._repository.setup or "") as data, generated as report_additions:
+            is_restored = restore(report_additions)
+            data["output"] = RESTORED if is_restored else "the cached result was not usable"
+        if is_restored:
+            self._clone.mark_set_up(self._build_setup_key())
+        return is_restored
+
+    def set_up_if_needed(self, *, force: bool = False, cache: SetupCache | None = None) -> None:
+        """Run the setup unless it has succeeded with the current inputs. Raises `setup_failed`."""
+        command = self._repository.setup
+        if not command:
+            return
+        if not force and (known := self._clone.read_setup()) is not None:
+            if not known:  # Release 0.3.0 did not record which setup it ran.
+                self._clone.mark_set_up(self._build_setup_key())
+            if not known or known == self._build_setup_key():
+                return
+        kept: Collection[str] = ()
+        if self.has_edited_inputs():
+            kept = self._clone.list_tracked(dependencies.list_dependency_globs(self._repository.setup_inputs))
+        self._clone.mark_set_up(None)
+        passed, output = self.run("setup", command, self.start_directory(), cache, kept=kept)
+        if not passed:
+            excerpt = policy.keep_both_ends(output, policy.MAX_ERROR_CHARACTERS)
+            hint = "allow the hosts that it needs with --setup-host" if self._tools.has_refused_hosts() else None
+            raise AgentError(f"the setup `{command}` failed: {excerpt}", code="setup_failed", hint=hint)
+        for text in commands.describe_ended_processes(output):
+            self._record.warn(text)
+        self._clone.mark_set_up(self._build_setup_key())  # The setup may have rewritten its own inputs.
+
+    def has_edited_inputs(self) -> bool:
+        """Return whether the session has changed an input of a setup that once succeeded."""
+        inputs = self._repository.setup_inputs
+        return bool(inputs and self._clone.was_set_up() and self._clone.list_changed(inputs))
+
+    def run(
+        self,
+        name: str,
+        command: str,
+        directory: str | None = None,
+        cache: SetupCache | None = None,
+        *,
+        kept: Collection[str] = (),
+    ) -> tuple[bool, str]:
+        """Run a command as the step `name`, and return its success and output. Its edits of `kept` are published."""
+        script = self._environment.prepare_command(name, command, directory)
+        timeout = timedelta(seconds=self._repository.timeout_seconds)
+        run = functools.partial(self._tools.run_command, script, timeout, setup=name == "setup")
+        if name == "setup":
+            run = functools.partial(self._environment.run_setup, run)
+        if cache is not None and self._is_reviewed():
+            run = functools.partial(cache.run, run)
+        generated = self._clone.ignoring_generated(setup=name == "setup", kept=kept)
+        with self._tools.step(name, command) as data, generated:
+            passed, output = run()
+            data["output" if passed else "error"] = output[-policy.MAX_ERROR_CHARACTERS :]
+        for text in commands.describe_ignored_failures(name, command, output) if passed else ():
+            self._record.warn(text)
+        return passed, (output if name == "setup" else output[-_MAX_OUTPUT_CHARACTERS:]).strip()
+
+    def refuse_proxy_address(self) -> None:
+        """Raise `publish_contains_proxy` for a lock file that would install only through this worker's proxy."""
+        address = self._tools.session_variables.get(PROXY_HOST_VARIABLE)
+        globs = dependencies.list_dependency_globs(self._repository.setup_inputs)
+        if address and (paths := self._clone.list_changed(globs, text=address)):
+            message = f"the address of this worker's proxy, {address}, is in {policy.name_files(paths)}"
+            raise AgentError(message, code="publish_contains_proxy")
+
+    def _build_setup_key(self) -> str:
+        repository = self._repository
+        context = (json.dumps(each, sort_keys=True) for each in describe_setup_context(repository))
+        return digest_text(
+            "\0".join((repository.setup or "", self._clone.digest_files(repository.setup_inputs), *context))
+        )
+
+    def _is_reviewed(self) -> bool:
+        """Return whether the clone is at the base's head. Other commits may run code that nobody has reviewed."""
+        return self._clone.head() == self._remote.base_head()
