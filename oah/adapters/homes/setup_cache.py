@@ -123,13 +123,14 @@ class BlobSetupCache:
 
     def with_key(self) -> BlobSetupCache | None:
         """Return the cache for the clone's current inputs, or None with a warning."""
+        cache = None
         with self._warning(_NOT_USED):
             patterns = self.repository.setup_inputs
             if not (inputs := self.clone.list_tracked(patterns)):
                 raise FileNotFoundError(f"no file matches {', '.join(patterns)} from the top of the repository")
             self._warn_of_wrong_inputs(inputs)
-            return replace(self, key=self._build_key(), inputs=inputs)
-        return None
+            cache = replace(self, key=self._build_key(), inputs=inputs)
+        return cache
 
     def find(self) -> str | None:
         """See ports.repositories.SetupCache."""
@@ -144,10 +145,11 @@ class BlobSetupCache:
 
     def restore(self, entry: str, unpacked: Mapping[str, Path] | None, report_additions: ReportAdditions) -> bool:
         """See ports.repositories.SetupCache."""
+        is_restored = False
         with self._warning(_NOT_USED):
             self._restore(entry, unpacked, report_additions)
-            return True
-        return False
+            is_restored = True
+        return is_restored
 
     def run(self, setup: Callable[[], tuple[bool, str]]) -> tuple[bool, str]:
         """See ports.repositories.SetupCache."""

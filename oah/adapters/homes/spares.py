@@ -357,7 +357,7 @@ class SpareClaim:
     @property
     def seed(self) -> Seed | None:
         """See ports.spares.Claim."""
-        return self._spare and Seed(self._spare.files.checkout, self._spare.commit)
+        return Seed(self._spare.files.checkout, self._spare.commit) if self._spare else None
 
     def find_setup(self, entry: str, proceed: Proceed) -> Mapping[str, Path] | None:
         """See ports.spares.Claim."""

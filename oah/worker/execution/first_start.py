@@ -42,7 +42,7 @@ class FirstStart:
             step = checkout_step.enter_context(tools.step("checkout", tools.repository.url))
             retry(tools, self.remote.ensure_fetched)
             with self._claim(is_vacant=is_vacant, shares=shares) as claim:
-                checkout = workflow.create_clone(seed=claim and claim.seed, is_shared=shares)
+                checkout = workflow.create_clone(seed=claim.seed if claim else None, is_shared=shares)
                 step["output"] = checkout.base
                 checkout_step.close()
                 if shares:
@@ -54,10 +54,10 @@ class FirstStart:
 
                 timer.enter("setup")
                 cache = self._open_cache(shares=shares)
-                entry = cache and cache.find()
+                entry = cache.find() if cache else None
                 is_restored = False
                 if cache and entry:
-                    unpacked = claim and claim.find_setup(entry, tools.raise_if_stopped)
+                    unpacked = claim.find_setup(entry, tools.raise_if_stopped) if claim else None
                     restore = partial(cache.restore, entry, unpacked)
                     is_restored = workflow.commands.restore_setup(restore, is_untouched=shares)
                 if claim:
