@@ -38,6 +38,9 @@ class Claim(Protocol):
     def seed(self) -> Seed | None:
         """The checkout, if there is a current spare."""
 
+    def move_index(self, top: Path) -> None:
+        """Give the clone that has taken the seed its index for snapshots, which saves reading its files."""
+
     def find_setup(self, entry: str, proceed: Proceed) -> Mapping[str, Path] | None:
         """Return the trees of a cache entry by name, if they were unpacked in advance."""
 

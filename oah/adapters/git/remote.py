@@ -27,7 +27,6 @@ from oah.adapters.git.signing import sign_unpushed
 from oah.adapters.git.transport import GitTransport
 from oah.adapters.git.tree_reader import read_files
 from oah.adapters.homes.layout import staging
-from oah.adapters.homes.snapshots.index import index_path
 from oah.core.model.branches import EMPTY_TREE, PLACEHOLDER_COMMIT, PLACEHOLDER_TEXT, Branches
 from oah.core.model.environment import MAX_FILE_BYTES
 from oah.core.parsing.git_url import parse_git_url
@@ -334,8 +333,6 @@ class GitRemote:
             self.git.local(tree, "checkout", "-q", "--force", "-B", self.clone.branch, start)
         except (AgentError, OSError) as error:
             raise _SeedFailed(str(error)) from error
-        with contextlib.suppress(OSError):  # The snapshots' index only saves reading the files.
-            index_path(seed.path).rename(index_path(self.clone.top))
         return "used"
 
     def _default_branch(self) -> str:

@@ -123,45 +123,54 @@ class BlobSetupCache:
 
     def with_key(self) -> BlobSetupCache | None:
         """Return the cache for the clone's current inputs, or None with a warning."""
-        cache = None
-        with self._warning(_NOT_USED):
+        try:
             patterns = self.repository.setup_inputs
             if not (inputs := self.clone.list_tracked(patterns)):
-                raise FileNotFoundError(f"no file matches {', '.join(patterns)} from the top of the repository")
+                self._warn(_NOT_USED, f"no file matches {', '.join(patterns)} from the top of the repository")
+                return None
             self._warn_of_wrong_inputs(inputs)
-            cache = replace(self, key=self._build_key(), inputs=inputs)
-        return cache
+            return replace(self, key=self._build_key(), inputs=inputs)
+        except _FAILURES as error:
+            self._warn(_NOT_USED, error)
+        return None
 
     def find(self) -> str | None:
         """See ports.repositories.SetupCache."""
         if self.repository.fresh_setup:
             return None
-        with self._warning(_NOT_USED):
+        try:
             entry = policy.choose_entry(list_entries(self.host.blobs, self.key), now=time.time())
             if entry is None or not (moved := self._list_moved_grants(entry)):
                 return entry
             self.tools.show(f"the cached setup may predate changes of {', '.join(moved)}, so it runs again\n")
+        except _FAILURES as error:
+            self._warn(_NOT_USED, error)
         return None
 
     def restore(self, entry: str, unpacked: Mapping[str, Path] | None, report_additions: ReportAdditions) -> bool:
         """See ports.repositories.SetupCache."""
-        is_restored = False
-        with self._warning(_NOT_USED):
+        try:
             self._restore(entry, unpacked, report_additions)
-            is_restored = True
-        return is_restored
+        except _FAILURES as error:
+            self._warn(_NOT_USED, error)
+            return False
+        return True
 
     def run(self, setup: Callable[[], tuple[bool, str]]) -> tuple[bool, str]:
         """See ports.repositories.SetupCache."""
         before = None
-        with self._warning(_NOT_SAVED):
+        try:
             if self.repository.reads:
                 self.mirrors.watch_reads()
             before = self._read_state()
+        except _FAILURES as error:
+            self._warn(_NOT_SAVED, error)
         passed, output = setup()
         if passed and before is not None:
-            with self._warning(_NOT_SAVED):
+            try:
                 self._save(before)
+            except _FAILURES as error:
+                self._warn(_NOT_SAVED, error)
         return passed, output
 
     def _warn_of_wrong_inputs(self, inputs: frozenset[str]) -> None:
@@ -181,12 +190,8 @@ class BlobSetupCache:
             return list(self.repository.reads)
         return [name for name, refs in reads.items() if policy.has_moved(refs, self.mirrors.read_refs(name))]
 
-    @contextlib.contextmanager
-    def _warning(self, text: str) -> Iterator[None]:
-        try:
-            yield
-        except _FAILURES as error:
-            self.tools.warn(self.tools.hide(f"{text}: {error}"))
+    def _warn(self, text: str, error: Exception | str) -> None:
+        self.tools.warn(self.tools.hide(f"{text}: {error}"))
 
     @property
     def _roots(self) -> dict[str, Path]:

@@ -19,6 +19,7 @@ from oah.adapters.homes.layout import discard, trash_path
 from oah.adapters.homes.setup_entries import SetupEntry, list_entries
 from oah.adapters.homes.shared_checkouts import SharedCheckouts, StoredCheckout
 from oah.adapters.homes.snapshots.format import HOME, WORK, Node, SnapshotDamaged, Tree
+from oah.adapters.homes.snapshots.index import index_path
 from oah.adapters.homes.snapshots.scan import TreeTooLarge
 from oah.adapters.homes.snapshots.store import PackStore
 from oah.adapters.homes.spare_storage import SpareStorage
@@ -358,6 +359,12 @@ class SpareClaim:
     def seed(self) -> Seed | None:
         """See ports.spares.Claim."""
         return Seed(self._spare.files.checkout, self._spare.commit) if self._spare else None
+
+    def move_index(self, top: Path) -> None:
+        """See ports.spares.Claim."""
+        if (seed := self.seed) is not None:
+            with contextlib.suppress(OSError):
+                index_path(seed.path).rename(index_path(top))
 
     def find_setup(self, entry: str, proceed: Proceed) -> Mapping[str, Path] | None:
         """See ports.spares.Claim."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from contextlib import AbstractContextManager, ExitStack, nullcontext
 from dataclasses import dataclass
 from functools import partial
+from pathlib import Path
 
 from oah.core.policy.providers.proxy_routes import PROXY_URL_VARIABLE
 from oah.ports.repositories import Clone, Mirrors, Remote, SetupCache
@@ -45,6 +46,8 @@ class FirstStart:
                 checkout = workflow.create_clone(seed=claim.seed if claim else None, is_shared=shares)
                 step["output"] = checkout.base
                 checkout_step.close()
+                if claim and checkout.seed_use == "used":
+                    claim.move_index(Path(tools.files.home.cwd))
                 if shares:
                     checkout_ns = tools.files.share_checkout(tools.repository.url, self.remote.compare_commits)
                     self.clone.finish_sharing(checkout_ns)
