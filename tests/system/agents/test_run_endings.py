@@ -2,6 +2,7 @@
 
 import copy
 import json
+import os
 import subprocess
 from dataclasses import replace
 
@@ -71,7 +72,10 @@ def compare(stack, agent, write_prompt, files, *arguments):
 
 def delegate(agent, model, *, wait=0):
     work = replace(shell(agent, "touch part"), wait=wait)
-    return PROGRAMS[program_of(agent)].call_subagent(f"do it {model.plan(work, 'Part done.')}")
+    call = PROGRAMS[program_of(agent)].call_subagent(f"do it {model.plan(work, 'Part done.')}")
+    if not is_codex(agent):
+        call.arguments["run_in_background"] = True  # The oldest version would otherwise wait for it.
+    return call
 
 
 def verify_subagent_before_reply(stack, agent):
@@ -85,7 +89,7 @@ def verify_subagent_before_reply(stack, agent):
 def verify_subagent_during_reply(stack, agent):
     def write_prompt(model):
         rest = replace(shell(agent, "touch whole"), wait=3), "All done."
-        return model.plan(delegate(agent, model), Response("Started.", wait=5), *rest)
+        return model.plan(delegate(agent, model, wait=2), Response("Started.", wait=6), *rest)
 
     if is_codex(agent):  # Whether the report still reaches the parent's turn is up to the program.
         session = stack.new_session(agent, options={"permissions": "all"})
@@ -217,7 +221,9 @@ def verify_changed_instructions(stack, agent):
     stack.model.let_go()
     change(third)
     heard = hear(session)
-    assert [heard.count(each) for each in (first, second, third)] == [1, 1, 1], "the cached start must not change"
+    # The start of the conversation stays as it is cached. Only the oldest Claude Code takes a new system prompt.
+    is_replaced = agent.startswith("claude") and "acp" not in agent and os.environ.get("OAH_TEST_VERSIONS") == "oldest"
+    assert [heard.count(each) for each in (first, second, third)] == ([0, 1, 2] if is_replaced else [1, 1, 1])
 
     fork = copy.copy(session)
     fork.id = session.client.fork_session(session.id)["id"]
