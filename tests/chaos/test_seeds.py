@@ -1,7 +1,7 @@
 """Run one minute of chaos with a fixed seed.
 
-`make chaos` runs more and longer scenarios. A failure prints the seed, plan, actions and location of the logs and
-ledger.
+`make chaos-stores` runs more and longer scenarios. A failure prints the seed, plan, actions and location of the logs
+and ledger.
 """
 
 import os

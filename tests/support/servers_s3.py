@@ -61,7 +61,7 @@ def reserved_ports(count):
 
 
 @contextlib.contextmanager
-def seaweedfs():
+def seaweedfs(*, bind="127.0.0.1", log=None):
     """Yield the endpoint of a server that has the empty bucket BUCKET."""
     names = [f"{part}.port{kind}" for part in ("s3", "master", "volume", "filer") for kind in ("", ".grpc")]
     with tempfile.TemporaryDirectory(prefix="oah-s3-") as directory, reserved_ports(len(names)) as ports:
@@ -72,13 +72,13 @@ def seaweedfs():
         }
         Path(directory, "s3.json").write_text(json.dumps({"identities": [identity]}))
         options = (
-            f"-dir={directory} -ip=127.0.0.1 -ip.bind=127.0.0.1 -master.telemetry=false -master.peers=none -s3 "
+            f"-dir={directory} -ip=127.0.0.1 -ip.bind={bind} -master.telemetry=false -master.peers=none -s3 "
             "-s3.port.iceberg=0 -s3.config=s3.json -master.volumeSizeLimitMB=64 -volume.max=100 "
             f"-volume.minFreeSpace=100MiB -filer.localSocket={directory}/f.sock -s3.localSocket={directory}/s.sock"
         ).split() + [f"-{name}={port}" for name, port in zip(names, ports, strict=True)]
         endpoint = f"http://127.0.0.1:{ports[0]}"
         with subprocess.Popen(
-            [conda_bin("seaweedfs") / "weed", "server", *options], cwd=directory, env={"TMPDIR": directory}
+            [conda_bin("seaweedfs") / "weed", "server", *options], cwd=directory, env={"TMPDIR": directory}, stderr=log
         ) as server:
             try:
                 client = s3_client(endpoint)

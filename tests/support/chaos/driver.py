@@ -43,7 +43,7 @@ class ChaosResult:
     def __str__(self) -> str:
         """Format the violations, the plan and the command to reproduce them."""
         wrong = [f"{v.kind} {v.session} {v.detail}" for v in self.violations]
-        again = f"again: make chaos SEED={self.plan.seed} SECONDS={self.plan.seconds:g}"
+        again = f"again: make chaos-stores SEED={self.plan.seed} SECONDS={self.plan.seconds:g}"
         kept = [f"kept in {self.kept}"] if self.kept else []
         return "\n".join([f"{len(wrong)} violations", *wrong[:40], *self.details, str(self.plan), *kept, again])
 

@@ -1,0 +1,89 @@
+"""Shell runs that keep a ledger, from which order, overlap and files are checked without trusting OAH."""
+
+from __future__ import annotations
+
+import itertools
+import random
+import threading
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+
+from oah.client import Client
+from oah.errors import Unavailable
+
+BUSY_SESSIONS = 4
+_SCRIPT = (
+    "found=$(cat state 2>/dev/null || echo 0); for tick in $(seq {ticks}); do "
+    'echo "{session} {number} $OAH_ATTEMPT $found $(hostname)" >> {ledger}; {pause}; done; echo {number} > state'
+)
+
+
+class Line(NamedTuple):
+    """A sign of life. `found` is the number of the run that last wrote the session's file."""
+
+    session: str
+    number: int
+    attempt: int
+    found: int
+    host: str
+
+
+class Workload:
+    """Numbers each session's runs, and repeats a request until it is answered."""
+
+    def __init__(self, url: str, key: str, ledger: Path) -> None:
+        self._ledger = ledger
+        self._ledger.touch()
+        self.submitted: Counter[str] = Counter()
+        self.stopping = threading.Event()
+        self._client = Client(url, key, timeout=10)
+
+    def open_session(self) -> str:
+        return str(self._client.create_session("shell")["id"])
+
+    def submit(self, session: str, *, ticks: int = 1, pause: str = "sleep 0.25") -> tuple[str, int]:
+        """Return the session and the number of the new run."""
+        number = self.submitted[session] + 1
+        script = _SCRIPT.format(session=session, number=number, ticks=ticks, pause=pause, ledger=self._ledger)
+        while True:
+            with suppress(Unavailable):
+                self._client.submit(session, script, idempotency_key=f"{session}-{number}")
+                self.submitted[session] = number
+                return session, number
+            self.stopping.wait(0.5)
+
+    def keep_busy(self, sessions: list[str], chance: random.Random) -> None:
+        """Submit about one run a second until `stopping` is set."""
+        while not self.stopping.wait(chance.uniform(0.3, 1.7)):
+            self.submit(chance.choice(sessions), ticks=chance.choice((1, 1, 2, 4, 16)))
+
+    def read(self) -> list[Line]:
+        rows = (row.split() for row in self._ledger.read_text().split("\n")[:-1])
+        return [
+            Line(session, int(number), int(attempt), int(found), host) for session, number, attempt, found, host in rows
+        ]
+
+    def find_attempts(self, run: tuple[str, int]) -> list[Line]:
+        """Return one line for each attempt of a run that has reached its agent."""
+        return list(dict.fromkeys(line for line in self.read() if line[:2] == run))
+
+
+def find_violations(lines: Iterable[Line], submitted: Counter[str]) -> Iterator[str]:
+    """Yield each breach of order, exclusion or file continuity, and each run that never reached an agent."""
+    by_session = defaultdict(list)
+    for line in lines:
+        by_session[line.session].append(line)
+    for session, count in submitted.items():
+        turns = [line for line, _ in itertools.groupby(by_session[session])]
+        for before, after in itertools.pairwise(turns):
+            if (after.number, after.attempt) <= (before.number, before.attempt):
+                yield f"order or overlap: {after} follows {before}"
+        for line in turns:
+            # An interrupted attempt may have written the file on the same disk.
+            if line.found != line.number - 1 and not (line.attempt > 1 and line.found == line.number):
+                yield f"files: {line}"
+        if missing := set(range(1, count + 1)) - {line.number for line in turns}:
+            yield f"lost: runs {sorted(missing)} of {session}"
