@@ -365,6 +365,7 @@ def build_profile_rules(settings: Settings, catalogue: Mapping[str, Profile]) ->
     home_mode = HomeMode(settings.homes_mode)
     # A blob directory may be on this host alone. A deployment that sets a mode or a wait has chosen its placement.
     movable = bool(settings.blobs_url) and not settings.model_fields_set & {"homes_mode", "home_wait_seconds"}
+    agent_files = tuple({each for profile in catalogue.values() for each in profile.options.project_files})
     rules = {
         name: ProfileRules(
             slot_weight=profile.slot_weight,
@@ -382,6 +383,7 @@ def build_profile_rules(settings: Settings, catalogue: Mapping[str, Profile]) ->
             has_own_sandbox=bool(profile.mount_points),
             program=profile.argv[0] if profile.argv else "",
             shell_script_variables=_list_script_variables(profile),
+            agent_files=agent_files,
             settings_layout=profile.user_settings,
             skills_directory=f"{profile.user_settings.directory}/skills" if profile.user_settings else None,
         )

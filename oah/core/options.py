@@ -20,6 +20,8 @@ CHANGEABLE_OPTIONS = ("model", "effort", "permissions", "allowed_hosts")
 """The session options that can change between runs."""
 INHERITED_HOSTS = "inherited_hosts"
 """A stored session option that is not part of the API. It is true if a parent's list limited `allowed_hosts`."""
+NEEDS_RELEASE = "needs_release"
+"""A stored session option that is not part of the API. It is true if the session works on an outsider's issue."""
 OWN_PERMISSIONS = "own_permissions"
 """A stored session option that only an update can set. It is true while `oah exec --permissions own` lasts."""
 
@@ -69,6 +71,7 @@ class RepositoryFields(TypedDict):
     env: NotRequired[Annotated[dict[str, str | dict[str, str]], "Variables of new sessions."]]
     reads: NotRequired[Annotated[list[str], "Other stored repositories that the sessions may read."]]
     environment_branches: NotRequired[Annotated[list[str], "Base branches that supply their own environment file."]]
+    sensitive_files: NotRequired[Annotated[list[str], "Further patterns of files whose change is reported."]]
     team_skills: NotRequired[Annotated[bool, "Whether all stored repositories get its skills and instructions."]]
 
 

@@ -315,6 +315,14 @@ class ServerBranch:
     find: Callable[[Collection[str]], list[str]]
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TouchedFiles:
+    """The paths that any of a push's new commits changes, and those that any commit of its pull request does."""
+
+    unpushed: Collection[str]
+    proposed: Collection[str]
+
+
 class Remote(Protocol):
     """Moves commits between the server and a session's clone, through repositories that the agent cannot reach."""
 
@@ -383,6 +391,14 @@ class Remote(Protocol):
 
     def sign(self, key: str) -> str:
         """Replace the head's unpushed commits with signed copies that have the same files, and return the head."""
+
+    def list_touched(self, commit: str, *, base: str, replaces: str | None) -> TouchedFiles:
+        """Return the files that such a `push` would change. A renamed file has both its names."""
+
+    def format_patch(
+        self, commit: str, paths: Sequence[str], *, base: str, replaces: str | None, limit: int
+    ) -> tuple[bytes, bool]:
+        """Return up to `limit` bytes of what such a `push` would change in some files, and whether that is all."""
 
     def push(self, commit: str, *, base: str, replaces: str | None, find_secret: SecretScanner) -> None:
         """Set the session's branch to a commit of the clone, if the branch is still at `replaces`."""

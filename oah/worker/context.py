@@ -139,6 +139,8 @@ class ProfileRules:
     """The directory below the home in which its program finds the user's skills."""
     settings_layout: SettingsLayout | None = None
     """How its program stores settings."""
+    agent_files: tuple[str, ...] = ()
+    """The patterns of the files that configure any profile's program in a repository."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -24,6 +24,7 @@ from oah.adapters.git.history import read_branches
 from oah.adapters.git.salvage import Salvage
 from oah.adapters.git.secret_scan import scan_commits, scan_file
 from oah.adapters.git.signing import sign_unpushed
+from oah.adapters.git.touched_files import PendingPush
 from oah.adapters.git.transport import GitTransport
 from oah.adapters.git.tree_reader import read_files
 from oah.adapters.homes.layout import staging
@@ -33,7 +34,7 @@ from oah.core.parsing.git_url import parse_git_url
 from oah.core.policy.storage.checkout_changes import CheckoutChanges, summarize_changes
 from oah.core.policy.storage.spares import SeedUse
 from oah.errors import AgentError
-from oah.ports.repositories import CheckedOut, Salvaged, SecretScanner, ServerBranch, ServerFile
+from oah.ports.repositories import CheckedOut, Salvaged, SecretScanner, ServerBranch, ServerFile, TouchedFiles
 from oah.ports.spares import Seed
 
 _LFS_POINTER = re.compile(r"\nversion https://git-lfs\S+\noid sha256:([0-9a-f]{64})\nsize \d+\n")
@@ -286,6 +287,39 @@ class GitRemote:
         """Replace the head's unpushed commits with signed copies that have the same files, and return the head."""
         return self.clone.replace_head(lambda head: sign_unpushed(self.clone, self.git, key, head))
 
+    def list_touched(self, commit: str, *, base: str, replaces: str | None) -> TouchedFiles:
+        """Return the files that such a `push` would change. A renamed file has both its names."""
+        with self._inspecting(commit, base, replaces, "--filter=blob:none") as pending:
+            return pending.list_touched()
+
+    def format_patch(
+        self, commit: str, paths: Sequence[str], *, base: str, replaces: str | None, limit: int
+    ) -> tuple[bytes, bool]:
+        """Return up to `limit` bytes of what such a `push` would change in some files, and whether that is all."""
+        with self._inspecting(commit, base, replaces) as pending:
+            return pending.format_patch(paths, limit=limit)
+
+    @contextlib.contextmanager
+    def _inspecting(self, commit: str, base: str, replaces: str | None, *options: str) -> Iterator[PendingPush]:
+        with self._exchange() as exchange:
+            self._receive(exchange, commit, base, *options)
+            yield PendingPush(
+                git=self.git,
+                repository=exchange,
+                commit=commit,
+                start=base,
+                base_head=self.base_head(),
+                replaces=replaces,
+            )
+
+    def _receive(self, exchange: Path, commit: str, base: str, *options: str) -> None:
+        """Copy the clone's commits since `base`."""
+        path = exchange / "objects/pack/incoming.pack"
+        with path.open("wb") as pack:
+            wanted = self._range(exchange, [commit], [base])
+            self.clone.shell('g pack-objects -q --revs --stdout "$@"', *options, stdin=wanted, into=pack)
+        self.git.local(exchange, "index-pack", str(path))
+
     def push(self, commit: str, *, base: str, replaces: str | None, find_secret: SecretScanner) -> None:
         """Set the session's branch to a commit of the clone, if the branch is still at `replaces`."""
         self._refuse_shared_branch()
@@ -374,12 +408,7 @@ class GitRemote:
     def _push(self, commit: str, branch: str, *, base: str, replaces: str | None, find_secret: SecretScanner) -> None:
         git, ref = self.git, f"refs/heads/{branch}"
         with self._exchange() as exchange:
-            path = exchange / "objects/pack/incoming.pack"
-            with path.open("wb") as pack:
-                self.clone.shell(
-                    "g pack-objects -q --revs --stdout", stdin=self._range(exchange, [commit], [base]), into=pack
-                )
-            git.local(exchange, "index-pack", str(path))
+            self._receive(exchange, commit, base)
             on_server = git.local(self.cache.path, "rev-parse", "--all").split()
             revisions = self._range(exchange, [commit], [base, *on_server])
             objects = self._list_objects(exchange, revisions)

@@ -7,13 +7,15 @@ from typing import Any, cast
 
 from oah.core.model.repository import decode_repository
 from oah.core.model.run import Run, RunStatus
-from oah.core.options import INHERITED_HOSTS, RepositoryOptions, RunOptions, SessionOptions
+from oah.core.options import INHERITED_HOSTS, NEEDS_RELEASE, RepositoryOptions, RunOptions, SessionOptions
+
+_INTERNAL = frozenset({INHERITED_HOSTS, NEEDS_RELEASE})
 
 
 def session_option_fields(options: SessionOptions) -> SessionOptions:
     """Omit internal options, decode the repository, and mask the variables and headers of MCP servers."""
-    if INHERITED_HOSTS in options:
-        options = cast(SessionOptions, {name: value for name, value in options.items() if name != INHERITED_HOSTS})
+    if not _INTERNAL.isdisjoint(options):
+        options = cast(SessionOptions, {name: value for name, value in options.items() if name not in _INTERNAL})
     if isinstance(repository := options.get("repository"), dict):
         options = {**options, "repository": cast(RepositoryOptions, decode_repository(repository))}
     if "mcp_servers" not in options:

@@ -46,7 +46,8 @@ class BranchConfig:
 
 def name_instruction_files(layout: SettingsLayout) -> tuple[str, ...]:
     """Return the names of a directory's instruction files. The program reads the first one that exists."""
-    return ("AGENTS.override.md", "AGENTS.md") if layout.format == "prefix_rules" else ("CLAUDE.md", "AGENTS.md")
+    stem = "AGENTS.override" if layout.format == "prefix_rules" else layout.directory.lstrip(".").upper()
+    return f"{stem}.md", "AGENTS.md"
 
 
 class BranchReader:

@@ -49,6 +49,7 @@ class GitRepository:
     setup_exports: bool = False
     reads: Sequence[str] = ()
     team_skills: bool = False
+    sensitive_files: Sequence[str] = ()
     environment_file: str | None = None
     fresh_setup: bool = False
     check_entries: Sequence[str] = ()
@@ -128,6 +129,21 @@ class FileCopy:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Hold:
+    """A commit that waits for a writer before it is pushed.
+
+    Attributes:
+        files: The names of its sensitive files, as one line.
+        patch: Their changes. Unless `is_complete`, it is only the start.
+    """
+
+    commit: str
+    files: str = ""
+    patch: str = ""
+    is_complete: bool = True
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Checkout:
     """The facts about a session's checkout that must survive the loss of its files, out of the agent's reach.
 
@@ -145,6 +161,7 @@ class Checkout:
             `RUN unpublished` if that run repeats a failed publication.
         unpublished_tree: The files of the latest publication, if it failed through no fault of theirs.
         environment: The environment file that a run has read last.
+        hold: The work that the latest publication has held back.
     """
 
     base_commit: str
@@ -163,6 +180,7 @@ class Checkout:
     run_start: str | None = None
     unpublished_tree: str | None = None
     environment: FileCopy | None = None
+    hold: Hold | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -183,7 +201,9 @@ class Publication:
     pull_request_url: str | None = None
 
 
-_Stored = TypeVar("_Stored", GitRepository, ChangeTexts, Checkout, CheckReport, FileCopy, FinishedTurn, Publication)
+_Stored = TypeVar(
+    "_Stored", GitRepository, ChangeTexts, Checkout, CheckReport, FileCopy, FinishedTurn, Hold, Publication
+)
 
 
 def from_stored(kind: type[_Stored], document: Mapping[str, Any]) -> _Stored:
@@ -195,6 +215,8 @@ def from_stored(kind: type[_Stored], document: Mapping[str, Any]) -> _Stored:
         known["texts"] = from_stored(ChangeTexts, known["texts"])
     if known.get("environment"):
         known["environment"] = from_stored(FileCopy, known["environment"])
+    if known.get("hold"):
+        known["hold"] = from_stored(Hold, known["hold"])
     return kind(**known)
 
 

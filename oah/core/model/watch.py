@@ -11,8 +11,9 @@ from typing import Any, Literal
 from oah.core.model.forge import Attachment, ItemKind, ItemRef
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.question import Question
+from oah.core.model.repository import Hold
 from oah.core.model.review import ReviewDraft
-from oah.core.model.run import RunStatus
+from oah.core.model.run import Run, RunStatus
 from oah.core.model.usage import UNKNOWN_USAGE, Usage
 
 LABEL = "oah"
@@ -41,6 +42,12 @@ def read_requester(actor: str | None) -> str | None:
     """Return the login in an actor of the form `watch:REPOSITORY:LOGIN`."""
     parts = (actor or "").split(":")
     return parts[-1] if parts[0] == "watch" and len(parts) > 2 else None
+
+
+def read_released_commit(run: Run) -> str | None:
+    """Return the commit that a writer has released with a run. Any caller can set metadata, but not the actor."""
+    record = run.metadata.get(RUN_METADATA_KEY)
+    return record.get("releases") if isinstance(record, dict) and read_requester(run.actor) else None
 
 
 def read_issue_number(labels: Mapping[str, str]) -> int | None:
@@ -282,6 +289,8 @@ class RunResult:
     Attributes:
         earlier: The agent's messages before the `reply`.
         pushed: The commit that this run has pushed.
+        hold: The work that this run has held back instead.
+        is_release: Whether the run only pushes held work.
     """
 
     status: RunStatus
@@ -293,6 +302,8 @@ class RunResult:
     pull_request_url: str | None = None
     warnings: tuple[str, ...] = ()
     reached_agent: bool = True
+    hold: Hold | None = None
+    is_release: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -319,6 +330,7 @@ class SessionFacts:
         base: The branch that its pull request targets, if anything names one.
         superseded: Commits that OAH pushed before its latest push. A forge can show one as the head for a while.
         unpushed: Whether the last run that started may have left changes that it did not push.
+        hold: The work that waits for a writer's release.
     """
 
     is_open: bool = False
@@ -334,3 +346,4 @@ class SessionFacts:
     pull_request_url: str | None = None
     superseded: frozenset[str] = frozenset()
     unpushed: bool = False
+    hold: Hold | None = None

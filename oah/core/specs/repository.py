@@ -78,7 +78,7 @@ RepositoryPath = Annotated[str, Field(max_length=1000), AfterValidator(_check_pa
 SecretName = Annotated[str, AfterValidator(_check_secret)]
 Text = Annotated[str, Field(max_length=20_000, pattern=r"^[^\x00]*$")]
 RepositoryNames = Annotated[list[Annotated[str, AfterValidator(_check_name)]], Field(max_length=50)]
-STORED_FIELDS = ("env", "reads", "environment_branches", "team_skills")
+STORED_FIELDS = ("env", "reads", "environment_branches", "team_skills", "sensitive_files")
 """Only a stored repository can have these fields, because they grant something."""
 
 
@@ -154,6 +154,9 @@ class RepositorySpec(Body):
     environment_branches: Annotated[list[Annotated[Text, Field(max_length=255)]], Field(max_length=50)] | None = Field(
         default=None, description=f"Names or globs of the base branches that supply their own `{FILE_NAME}`."
     )
+    sensitive_files: (
+        Annotated[list[Annotated[Text, Field(min_length=1, max_length=255)]], Field(max_length=50)] | None
+    ) = Field(default=None, description="Globs of sensitive files, besides those of CI, code owners and agents.")
     team_skills: bool | None = Field(
         default=None, description="Give this repository's skills and instructions to all stored repositories' sessions."
     )

@@ -19,6 +19,7 @@ from oah.core.policy.repositories import dependencies
 from oah.core.policy.repositories import publishing as policy
 from oah.core.policy.repositories.branches import Proceed, find_rejected, list_new_roots, list_repeated, protect
 from oah.core.policy.repositories.change_texts import Text, enclose
+from oah.core.policy.repositories.sensitive_files import add_to_status
 from oah.errors import AgentError
 from oah.ports.repositories import (
     CheckedOut,
@@ -35,6 +36,7 @@ from oah.services.repositories.branch_sync import BranchSync
 from oah.services.repositories.commands import RepositoryCommands
 from oah.services.repositories.descriptions import Descriptions, PublishRequest
 from oah.services.repositories.environment import SessionEnvironment
+from oah.services.repositories.sensitive_changes import SensitiveChanges
 
 T = TypeVar("T")
 _FAULTS_OF_THE_TURN = (
@@ -69,8 +71,10 @@ class RepositoryWorkflow:
         definition: Mapping[str, Any],
         from_forge: bool = False,
         closes: int | None = None,
+        sensitive: SensitiveChanges,
     ) -> None:
         self._from_forge, self._closes = from_forge, closes
+        self._sensitive = sensitive
         self.publication: Publication | None = None
         self.setup_failure: str | None = None
         self._session_id, self._run_id = session.id, run_id
@@ -324,6 +328,8 @@ class RepositoryWorkflow:
             before = self._state
             branches, commit = self._retry(lambda: self._push(request))
             self.publication = Publication(branch=self.branch, commit=commit)
+            if self._state.hold is not None:
+                self._update(hold=None)
             if omitted := self._clone.list_omitted():
                 self._record.warn(
                     f"not published: {policy.name_files(omitted)}; the agent can include a file with `git add -f`"
@@ -591,6 +597,8 @@ class RepositoryWorkflow:
         self._report_effects(request, branches, effect, rejected)
         if head != branches.remote:
             self._save_files(head)
+        self._sensitive.inspect(branches, self.repository, remote=self._remote, record=self._record, tools=self._tools)
+        if head != branches.remote:
             self._run_pre_push_hook(head, branches.remote)
             state = policy.remember_push(self._state, head, self._run_id)
             was_merged = branches.pull_request is not None and branches.pull_request.status == "merged"
@@ -669,6 +677,7 @@ class RepositoryWorkflow:
             Text(request.body, by_caller=True) if request.body is not None else Text(texts.body) if texts.body else None
         )
         first_title = title or Text(policy.subject(request.prompt if known or branches.retired else request.topic))
+        sensitive = map(self._tools.hide, self._sensitive.proposed)
         pull_request = PullRequest(
             repository=repository.web_address,
             token=read_token(self._tools, secret),
@@ -676,7 +685,7 @@ class RepositoryWorkflow:
             base=self._remote.base_branch(),
             title=first_title.value,
             description="",
-            status=self._write_status(status, commit, omitted),
+            status=add_to_status(self._write_status(status, commit, omitted), sensitive),
             draft=status == "failed",
             new_title=title,
             new_body=body,

@@ -37,6 +37,7 @@ class Briefing:
         action: The decision to submit, whose thread now records the approved description and the omissions.
         quotes: The first and the last line of each passage's text in the prompt, by its key in the run's item.
         sent: What the conversation has after this run: each passage's fingerprint and each attachment's path.
+        is_from_outsider: Whether an issue by a person who is not a writer instructs the agent.
     """
 
     action: Submit
@@ -45,6 +46,7 @@ class Briefing:
     files: Sequence[Upload]
     sent: Mapping[str, str]
     failed_downloads: int
+    is_from_outsider: bool = False
 
 
 class BriefingBuilder:
@@ -72,6 +74,10 @@ class BriefingBuilder:
 
     def build(self, action: Submit, linked: Thread | None) -> Briefing:
         """Read everything that the run's agent may know about the item, its linked item and their references."""
+        if action.releases is not None:  # The agent gets no turn.
+            action = replace(action, thread=replace(action.thread, omissions=()))
+            prompt = f"Push the released commit {action.releases}"
+            return Briefing(action=action, prompt=prompt, quotes={}, files=(), sent=self._received, failed_downloads=0)
         item = self._observer.item
         asked_at = max((each.created_at for each in action.requests), default=None)
         thread = replace(action.thread, approved=self._approve(item, action.thread.approved, asked_at))
@@ -98,6 +104,7 @@ class BriefingBuilder:
             files=self._files,
             sent=sent,
             failed_downloads=len(self._failed_downloads),
+            is_from_outsider=any(each.origin == "approved" for each in passages),
         )
 
     def _is_news(self, passage: Passage) -> bool:

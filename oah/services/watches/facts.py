@@ -22,9 +22,11 @@ from oah.core.model.watch import (
     SessionMark,
     Thread,
     read_issue_number,
+    read_released_commit,
 )
 from oah.core.policy.monitoring.wait_reasons import WaitCode
 from oah.core.policy.repositories.publishing import pushed_commits, was_pushed_by
+from oah.core.policy.repositories.sensitive_files import HELD
 from oah.core.policy.watches import answers, reading
 from oah.errors import NotFound
 from oah.ports.store.protocol import RunFilter, Store
@@ -66,6 +68,7 @@ class SessionReader:
             base=checkout.base_branch or (session.repository.base if session.repository else None),
             pull_request_url=checkout.pull_request_url,
             superseded=_list_superseded(checkout),
+            hold=checkout.hold,
         )
         if facts.busy or (run is not None and not run.status.terminal):
             return self._add_open_runs(facts, session_id)
@@ -176,6 +179,8 @@ def _summarize(run: Run, checkout: Checkout) -> RunResult:
         pull_request_url=report.publication.pull_request_url if report.publication else None,
         warnings=report.warnings,
         reached_agent=bool(report.usage.output_tokens or (report.diff and report.diff.files)),
+        hold=checkout.hold if run.error and run.error.code == HELD else None,
+        is_release=read_released_commit(run) is not None,
     )
 
 

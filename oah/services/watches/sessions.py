@@ -6,6 +6,7 @@ import contextlib
 import json
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from typing import cast
 
 from oah.core.model.forge import Item
 from oah.core.model.ids import EpochId, SessionId
@@ -22,6 +23,7 @@ from oah.core.model.watch import (
     Thread,
     Watch,
 )
+from oah.core.options import NEEDS_RELEASE, SessionOptions
 from oah.core.parsing.forge_text import one_line
 from oah.core.policy.access import admission
 from oah.core.policy.sessions.project_config import add_watch_default
@@ -78,6 +80,8 @@ class WatchedSessions:
         thread = action.thread
         if thread.session_id is None or action.is_review:
             session = self._prepare_session(watch, item, action)
+            if briefing.is_from_outsider:
+                session = replace(session, options=cast(SessionOptions, {**session.options, NEEDS_RELEASE: True}))
             session_id = session.id
             access: str | None = _digest_access(session)
         else:
@@ -86,10 +90,14 @@ class WatchedSessions:
             access = self._update_access(watch, item, action, session_id) if thread.created else None
         record = _describe_causes(watch, item, briefing) | {"retry": action.is_retry, "access": access}
         record["sent"] = _keep_newest(briefing.sent, self.rules.document_bytes // 2)
+        publish = {"pull_request": True}
+        if action.releases is not None:
+            record["releases"] = action.releases
+            publish["skip_agent"] = True
         fields = {
             "input": briefing.prompt,
             "class": RunClass.INTERACTIVE if action.requests else RunClass.BACKGROUND,
-            **({} if action.is_review else {"publish": {"pull_request": True}}),
+            **({} if action.is_review else {"publish": publish}),
             **_RETRIES,
             **watch.run,
             "metadata": {RUN_METADATA_KEY: record},

@@ -14,8 +14,8 @@ from oah.core.model.repository import FinishedTurn
 from oah.core.model.result_source import ResultSource
 from oah.core.model.session import Session
 from oah.core.model.turn import Continue, Describe, Prompt
-from oah.core.model.watch import RUN_METADATA_KEY, read_issue_number
-from oah.core.options import PublishOptions
+from oah.core.model.watch import RUN_METADATA_KEY, read_issue_number, read_released_commit
+from oah.core.options import NEEDS_RELEASE, PublishOptions
 from oah.core.policy.repositories.publishing import add_setup_failure
 from oah.core.policy.runs.attempt import Done, Refused
 from oah.core.policy.runs.continuation import has_begun_turn
@@ -28,6 +28,7 @@ from oah.ports.telemetry import Telemetry
 from oah.services.repositories.continuation import resolve_pull_request
 from oah.services.repositories.definitions import read_grants, read_repository
 from oah.services.repositories.descriptions import PublishRequest
+from oah.services.repositories.sensitive_changes import SensitiveChanges
 from oah.services.repositories.workflow import RepositoryWorkflow
 from oah.worker.capacity.spare_keeper import SpareKeeper
 from oah.worker.context import ProfileRules, RepositoryAdapters
@@ -127,6 +128,9 @@ class Repositories:
             definition=grants.definition,
             from_forge=from_forge,
             closes=read_issue_number(session.labels),
+            sensitive=SensitiveChanges(
+                profile.agent_files, needs_release=NEEDS_RELEASE in session.options, released=read_released_commit(run)
+            ),
         )
         project = AttemptProject(
             grants, mirrors=mirrors, shell=shell, tools=tools, profile=profile, telemetry=self.telemetry

@@ -5,7 +5,9 @@ The token's account also plays the person, so OAH must tell its own comments fro
 
 import base64
 import json
+import shutil
 
+import httpx
 import pytest
 
 from oah.adapters.forge.client import ForgeClient
@@ -198,3 +200,63 @@ def test_issue_reaches_a_merged_pull_request(gitea, fleet, tmp_path, kind):
     assert len(scene.comments(1, "oah:question")) == len(scene.comments(2, "OAH is cancelling")) == 1
     assert [each["error"] for each in client.watches()] == [None]
     assert len(client.runs()) == 7
+
+
+def add_reader(gitea, path, login):
+    """Return the headers of a new user who can read the repository."""
+    form = {
+        "user_name": login,
+        "email": f"{login}@example.test",
+        "password": "test-password",
+        "retype": "test-password",
+    }
+    httpx.post(f"{gitea.url}/user/sign_up", data=form, trust_env=False, timeout=120)
+    gitea.http.put(f"{path}/collaborators/{login}", json={"permission": "read"}).raise_for_status()
+    token = {"name": "test", "scopes": ["all"]}
+    created = gitea.http.post(f"/users/{login}/tokens", json=token, auth=(login, "test-password")).raise_for_status()
+    return {"Authorization": f"token {created.json()['sha1']}"}
+
+
+@pytest.mark.parametrize("has_faults", [False, pytest.param(True, marks=pytest.mark.release)])
+def test_outsiders_workflow_reaches_no_branch_until_a_writer_releases_it(gitea, fleet, tmp_path, has_faults):
+    def post_as_outsider(path, **body):
+        gitea.http.post(f"{scene.path}/{path}", json=body, headers=outsider).raise_for_status()
+
+    def read_held_commit(count):
+        shown = wait_for(lambda: scene.comments(1, "oah:hold")[count - 1 :], "the held work")[0]
+        assert "+on: push" in shown and [each["name"] for each in scene.call("GET", "branches")] == ["main"]
+        return shown.partition("`/oah push ")[2][:40]
+
+    client = fleet.client
+    with mock_model() as model:
+        scene = Scene(gitea, fleet, model)
+        outsider = add_reader(gitea, scene.path, f"eve-{scene.repo.name}")
+        client.set_repository("shop", scene.repo.url, secret="GIT")
+        env = real_agents.environment(AGENT, model.url, tmp_path)
+        client.watch_repository("shop", session={"agent": AGENT, "permissions": "all", "env": env})
+        edit = "mkdir -p .gitea/workflows; echo 'on: push' > .gitea/workflows/x.yml"
+        post_as_outsider("issues", title="Add CI", body=model.plan(*turn(edit, "Added.")))
+        scene.call("POST", "issues/1/labels", labels=[scene.call("POST", "labels", name="oah", color="#000000")["id"]])
+        commit = read_held_commit(1)
+        post_as_outsider("issues/1/comments", body=f"/oah push {commit}")
+        if has_faults:
+            worker = fleet.worker_of(client.attempts(client.runs()[0]["id"])[0]["worker_id"])
+            for name in (worker, "controller"):
+                fleet.kill(name)
+            shutil.move(fleet.data_dir.with_name(worker), fleet.data_dir.with_name("lost"))
+            for name in (worker, "controller"):
+                fleet.restart(name)
+            scene.say(1, f"/oah {model.plan(*turn('echo 2 > price', 'Priced.'))}")
+            scene.say(1, f"/oah push {read_held_commit(2)[:12]}")
+            scene.read(1, "not the full ID")
+            commit = read_held_commit(2)
+        scene.say(1, f"/oah push {commit}")
+        assert "**Sensitive files:** `.gitea/workflows/x.yml`" in scene.read(1, f"Pushed {commit[:12]}")
+    [pull], [session] = scene.repo.pull_requests(), client.sessions()
+    assert (pull["head"]["sha"], pull["title"], session["project_config"]) == (
+        commit,
+        "Set the price",
+        "trusted_branch",
+    )
+    assert "**Sensitive files:** `.gitea/workflows/x.yml`" in pull["body"] and "Closes #1" in pull["body"]
+    assert len(client.runs()) == 2 + has_faults

@@ -50,6 +50,13 @@ def repo() -> None:
     multiple=True,
     help="Let this base branch supply its own oah-env.toml. Repeatable.",
 )
+@click.option(
+    "--sensitive-file",
+    "sensitive_files",
+    metavar="GLOB",
+    multiple=True,
+    help="Treat these files like CI definitions when they are pushed. Repeatable.",
+)
 @click.option("--fix-turns", type=click.IntRange(0, 10), help="Further turns after a failed check. Default: 2.")
 @click.option("--timeout", "timeout_seconds", type=DURATION, help="Limit for the setup and each check. Default: 30m.")
 @click.option("--known-hosts", type=click.File(encoding="utf-8-sig", errors="replace"), help="File with SSH host keys.")
@@ -130,7 +137,7 @@ def add(
         **{name: fields[name] or None for name in ("hooks", "setup_exports", "team_skills")},
         **{
             name: list(fields[name]) or None
-            for name in ("setup_inputs", "setup_hosts", "reads", "environment_branches")
+            for name in ("setup_inputs", "setup_hosts", "reads", "environment_branches", "sensitive_files")
         },
     }
     # This also reports after a refused watch, because the repository has been replaced by then.

@@ -137,6 +137,8 @@ class OptionsTable(Schema):
     """Makes the program ignore the checkout's settings. `{json}` is a table that marks its directories as untrusted."""
     ignore_skills: LaunchTable | None = None
     """Hides the checkout's skills, if `ignore_project` does not. `{json}` lists each `path` with `enabled = false`."""
+    project_files: Strings = ()
+    """The files that configure the program in a repository. They are [sensitive](trust.md#sensitive-files)."""
     title: LaunchTable | None = None
     """Names the conversation, so that the program does not ask a model for a title."""
 
@@ -144,7 +146,7 @@ class OptionsTable(Schema):
     def supported(self) -> frozenset[str]:
         """The names of the mapped options, with each permission level as `permissions=LEVEL`."""
         internal = {"permissions", "tool_hook", "deny_rules", "user_rules", "user_environment", "title"}
-        internal |= {"own_permissions", "ignore_project", "ignore_skills"}
+        internal |= {"own_permissions", "ignore_project", "ignore_skills", "project_files"}
         names = {name for name, value in self if value} - internal
         names |= {"project_config"} if self.ignore_project else set()
         return frozenset(names | {f"permissions={level}" for level, value in self.permissions if value})

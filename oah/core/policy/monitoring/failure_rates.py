@@ -25,6 +25,7 @@ _TASK_OUTCOMES = frozenset(
         "provider_context_too_long",
         "publish_conflict",
         "publish_contains_secret",
+        "publish_held",
         "run_timeout",
         "step_timeout",
         "usage_limit",

@@ -33,7 +33,7 @@ from oah.core.model.watch import (
     read_pull_request_number,
     read_requester,
 )
-from oah.core.policy.watches import base_branch, line_replies, questions, reviews, steering, texts
+from oah.core.policy.watches import base_branch, holds, line_replies, questions, reviews, steering, texts
 from oah.core.policy.watches import requests as watch_requests
 from oah.core.policy.watches.requests import Request
 from oah.core.policy.watches.view import (
@@ -82,6 +82,7 @@ def decide(view: View) -> Action | None:
         questions.ask,
         steering.repeat,
         _track_conflict,
+        holds.release,
         base_branch.change,
         reviews.start,
         _start_run,

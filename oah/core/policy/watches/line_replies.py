@@ -54,4 +54,7 @@ def list_notes(thread: Thread, result: RunResult) -> list[Note]:
     if notes and not rest:
         rest = "See the replies in the review threads."
     result = replace(result, reply=rest, earlier=tuple(filter(None, earlier)))
-    return [*notes, Note(f"reply-{thread.run_id}", texts.write_reply(thread, result), discussion=thread.reply_in)]
+    notes.append(Note(f"reply-{thread.run_id}", texts.write_reply(thread, result), discussion=thread.reply_in))
+    if result.hold is not None:
+        notes.append(Note(f"hold-{thread.run_id}", texts.write_hold(result.hold), discussion=thread.reply_in))
+    return notes

@@ -22,6 +22,7 @@ _CONTROL = re.compile(
     rf"{_PREFIX}[\s,:]+(?:(stop|retry|yes|no)[.!\s]*$|(review|answer)(?:[\s,:.!]|$))", re.IGNORECASE | re.ASCII
 )
 _BASE = re.compile(rf"{_PREFIX}[\s,:]+base\s+`?([^\s`]{{1,255}}?)`?\.?", re.IGNORECASE | re.ASCII)
+_RELEASE = re.compile(rf"{_PREFIX}[\s,:]+push\s+`?([0-9a-f]{{7,64}})`?\.?", re.IGNORECASE | re.ASCII)
 _CODE_SPAN = re.compile(r"`+[^`]*`+")
 _MARKER = re.compile(r"<!-- oah:(?P<key>[\w.-]+)(?: (?P<digest>\w+))? -->")
 _CLOCK_STEP = timedelta(seconds=1)
@@ -51,6 +52,12 @@ class Request:
         """The branch of a line `/oah base BRANCH`. Such a comment is also a prompt."""
         lines = _list_command_lines(self.comment.text, self.comment) if self.comment else []
         return next((found[1] for found in map(_BASE.fullmatch, lines) if found), None)
+
+    @property
+    def released_commit(self) -> str | None:
+        """The commit of a line `/oah push COMMIT`."""
+        lines = _list_command_lines(self.comment.text, self.comment) if self.comment else []
+        return next((found[1].lower() for found in map(_RELEASE.fullmatch, lines) if found), None)
 
     @property
     def is_label(self) -> bool:

@@ -3,17 +3,21 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
 from dataclasses import replace
 
+from oah.core.model.repository import Hold
 from oah.core.model.run import RunStatus
 from oah.core.model.usage import UNKNOWN_USAGE, Usage
 from oah.core.model.watch import MERGED, REOPENED, RunResult, SessionFacts, Thread
 from oah.core.parsing.forge_text import defuse, fence, one_line, printable, span
+from oah.core.policy.repositories.sensitive_files import HELD, WARNING
 from oah.core.policy.watches import answers
 from oah.core.policy.watches.view import View, digest
 
 _MAX_WARNINGS = 10
 _MAX_QUOTED_CHARACTERS = 2_000
+_MAX_NAMES_CHARACTERS = 4_000
 
 EDITED = (
     "OAH did not start, because this issue changed after the request, possibly by a person who may not instruct OAH."
@@ -44,18 +48,17 @@ def write_answer(result: RunResult, *, may_be_empty: bool = False) -> str:
     """Write the agent's part of a reply."""
     reply = defuse(result.reply)
     text = "\n\n".join(filter(None, (answers.write_earlier(result.earlier, reply), reply)))
-    return text if text or may_be_empty or result.status is not RunStatus.COMPLETED else "The agent gave no reply."
+    expects_text = result.status is RunStatus.COMPLETED and not (may_be_empty or result.is_release)
+    return text or ("The agent gave no reply." if expects_text else "")
 
 
 def write_outcome(thread: Thread, result: RunResult) -> str:
     """Write OAH's part of a reply: errors, warnings, what was pushed and how to continue."""
     is_complete = result.status is RunStatus.COMPLETED
     parts = []
-    if not is_complete:
+    if not (is_complete or result.hold):
         parts.append(_describe_error(result.error or result.status))
-    if result.warnings:
-        lines = "\n".join(one_line(each, 500) for each in result.warnings[:_MAX_WARNINGS])
-        parts.append(f"Warnings:\n\n{_show(lines)}")
+    parts += _describe_warnings(result.warnings)
     if result.error.startswith("setup_failed"):
         parts.append(_SETUP_HINT)
     if result.error.startswith("repository_ref_not_found") and thread.ref.is_issue:
@@ -64,11 +67,44 @@ def write_outcome(thread: Thread, result: RunResult) -> str:
     parts.append(_describe_push(thread, result))
     if thread.ref.is_issue and result.pull_request_url:
         parts.append(f"Pull request: {result.pull_request_url}")
-    if not is_complete:
-        parts.append("Comment `/oah retry` to repeat the request, or `/oah` with other instructions.")
-    elif result.pushed is None and thread.ended is None:
-        parts.append(_HOW_TO_ANSWER)
+    parts.append(_describe_choices(thread, result))
     return "\n\n".join(filter(None, parts))
+
+
+def _describe_warnings(warnings: Sequence[str]) -> list[str]:
+    """Quote a run's warnings. The one about sensitive files comes first, and has its names in code spans."""
+    sensitive = [each for each in warnings if each.startswith(WARNING)]
+    others = [each for each in warnings if each not in sensitive]
+    lines = "\n".join(one_line(each, 500) for each in others[:_MAX_WARNINGS])
+    named = [f"**Sensitive files:** {defuse(each.removeprefix(WARNING), _MAX_NAMES_CHARACTERS)}" for each in sensitive]
+    return [*named, f"Warnings:\n\n{_show(lines)}" if others else ""]
+
+
+def _describe_choices(thread: Thread, result: RunResult) -> str:
+    if result.hold is not None:
+        return "The work waits for a writer, as OAH's next comment explains."
+    if result.status is not RunStatus.COMPLETED:
+        return "Comment `/oah retry` to repeat the request, or `/oah` with other instructions."
+    return _HOW_TO_ANSWER if result.pushed is None and thread.ended is None else ""
+
+
+def write_hold(hold: Hold) -> str:
+    """Write the comment that shows held work. It is apart from the reply, so that both fit a forge's limit."""
+    files = defuse(hold.files, _MAX_NAMES_CHARACTERS)
+    reason = f"it changes sensitive files: {files}" if files else "it has changed since its release"
+    patch = fence(hold.patch, "diff")
+    parts = (
+        f"The work is saved, but not pushed, because it comes from an issue by a non-writer and {reason}",
+        defuse(patch, len(patch)) if hold.patch else files and "The last commit undoes those changes.",
+        "" if hold.is_complete else "**This is only the start.** `oah session diff` shows the whole change.",
+        f"A push starts CI. To allow it, comment `/oah push {hold.commit}`. Or comment `/oah` with instructions.",
+    )
+    return "\n\n".join(filter(None, parts))
+
+
+def write_other_commit(hold: Hold) -> str:
+    """Write the comment that refuses to release another commit than the held one."""
+    return f"OAH pushed nothing, because that is not the full ID of the held commit.\n\n{write_hold(hold)}"
 
 
 def write_refusal(reason: str) -> str:
@@ -159,7 +195,7 @@ def _describe_obstacle(thread: Thread, session: SessionFacts) -> str:
         return f"The agent asks this. Answer it {where}.\n\n{_show(session.question.question.text)}"
     if session.busy:
         return _show(session.wait) if session.wait else ""
-    if not session.failure:
+    if not session.failure or _is_held(session):
         return ""
     return _describe_error(one_line(session.failure.partition("\n")[0]) if thread.unfinished else session.failure)
 
@@ -185,10 +221,14 @@ def _name_state(view: View) -> str:
     if view.is_stopped:
         return "stopped until the next request"
     if session.failure:
-        return "failed"
+        return "waiting for a writer to allow the push" if _is_held(session) else "failed"
     if thread.stalled:
         return "waiting for a person"
     return "waiting for a review" if _awaits_review(view) else "idle"
+
+
+def _is_held(session: SessionFacts) -> bool:
+    return (session.failure or "").startswith(HELD)
 
 
 def _awaits_review(view: View) -> bool:
@@ -203,6 +243,8 @@ def _describe_next_step(view: View) -> str:
     if session.busy:
         then = "posts the review" if view.thread.review else "checks and pushes any change, and replies"
         return f"When the agent has finished, OAH {then}. `/oah stop` cancels the run."
+    if _is_held(session):
+        return "The work changes sensitive files. OAH's comment about them has the command that pushes them."
     if view.is_stopped or session.failure:
         return "Comment `/oah retry` to continue, or `/oah` with other instructions."
     if view.thread.stalled or not _awaits_review(view):

@@ -92,6 +92,7 @@ class Submit:
         continues: The pull request that a new session continues.
         base: The branch that a writer has chosen for an issue's work.
         is_review: Whether the run gets a session of its own, which publishes nothing.
+        releases: The held commit that the run pushes, without a turn of the agent.
     """
 
     thread: Thread
@@ -102,6 +103,7 @@ class Submit:
     continues: int | None = None
     base: str | None = None
     is_review: bool = False
+    releases: str | None = None
 
     @property
     def is_retry(self) -> bool:

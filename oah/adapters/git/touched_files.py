@@ -1,0 +1,71 @@
+"""Find the files that a push changes. The repository must be one whose settings the agent cannot edit."""
+
+from __future__ import annotations
+
+import tempfile
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from oah.adapters.git.transport import GitTransport
+from oah.ports.repositories import TouchedFiles
+
+_NAMES = ("-r", "-z", "--name-only", "--no-renames", "--ignore-submodules=none")
+_MAX_PATHS = 200
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PendingPush:
+    """A push of `commit` over `replaces`. The session began at `start`, and its base branch is at `base_head`."""
+
+    git: GitTransport
+    repository: Path
+    commit: str
+    start: str
+    base_head: str | None
+    replaces: str | None
+
+    def list_touched(self) -> TouchedFiles:
+        """Return what each commit changes, and what the commits change together. This reads no file's content."""
+        known = self._keep_existing((self.base_head, self.replaces, self.start))
+        fork = self._find_fork_point()
+        # Commits that start from an older base bring back its files, although none of them changes those.
+        is_newer = fork is not None and self.git.query(self.repository, "merge-base", self.start, fork) == self.start
+        differences = [self._compare(each) for each in {*known, *([fork] if fork and is_newer else ())}]
+        unpushed = self._list_per_commit(known) | (set.intersection(*differences) if differences else set())
+        proposed = self._list_per_commit(self._keep_existing((self.base_head or self.start,)))
+        return TouchedFiles(unpushed=unpushed, proposed=proposed | unpushed | (self._compare(fork) if fork else set()))
+
+    def format_patch(self, paths: Sequence[str], *, limit: int) -> tuple[bytes, bool]:
+        """Return how the files differ from the server's, and whether that text is complete."""
+        candidates = self._keep_existing((self.replaces, self.start, self.base_head))
+        fork = self._find_fork_point()
+        if not self.replaces and fork and self.git.query(self.repository, "merge-base", self.start, fork) == self.start:
+            candidates.insert(0, fork)
+        old = candidates[0] if candidates else self.git.local(self.repository, "mktree")
+        options = ("--literal-pathspecs", "diff-tree", "-r", "-p", "--text", "--no-renames", "--ignore-submodules=none")
+        with tempfile.TemporaryFile(dir=self.repository) as patch:
+            self.git.local(self.repository, *options, old, self.commit, "--", *paths[:_MAX_PATHS], into=patch)
+            patch.seek(0)
+            return patch.read(limit), not patch.read(1) and len(paths) <= _MAX_PATHS
+
+    def _find_fork_point(self) -> str | None:
+        return self.base_head and (self.git.query(self.repository, "merge-base", self.base_head, self.commit) or None)
+
+    def _keep_existing(self, commits: Iterable[str | None]) -> list[str]:
+        names = "\n".join(filter(None, commits)).encode()
+        found = self.git.local(self.repository, "cat-file", "--batch-check=%(objectname)", stdin=names)
+        return [each for each in found.splitlines() if each.isalnum()]
+
+    def _list_per_commit(self, excluded: Sequence[str]) -> set[str]:
+        """Return the paths that any commit changes. A merge changes those that differ from all its parents."""
+        commits = self.git.local(self.repository, "rev-list", self.commit, "--not", *excluded)
+        options = ("--stdin", "-c", "--root", "--no-commit-id", *_NAMES)
+        return _split(self.git.local(self.repository, "diff-tree", *options, stdin=f"{commits}\n".encode()))
+
+    def _compare(self, old: str) -> set[str]:
+        return _split(self.git.local(self.repository, "diff-tree", *_NAMES, old, self.commit))
+
+
+def _split(listing: str) -> set[str]:
+    return set(filter(None, listing.split("\0")))

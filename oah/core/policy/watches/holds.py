@@ -1,0 +1,29 @@
+"""Let a writer release the work on an outsider's issue that changes sensitive files."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from oah.core.model.watch import Unfinished
+from oah.core.policy.watches import texts
+from oah.core.policy.watches.view import Action, Submit, View, respond
+
+
+def release(view: View) -> Action | None:
+    """Start the run that pushes the held commit, if a writer has named exactly that commit.
+
+    Without held work, such a comment is an ordinary prompt.
+    """
+    thread, hold = view.thread, view.session.hold
+    if hold is None or not thread.is_live or thread.run_id is not None or view.session.busy:
+        return None
+    requests = [each for each in view.requests if each.released_commit is not None]
+    if others := tuple(each.key for each in requests if each.released_commit != hold.commit):
+        return respond(thread, others, texts.write_other_commit(hold))
+    if not requests:
+        return None
+    causes = tuple(each.key for each in requests)
+    thread = replace(
+        thread, handled=thread.handled + causes, unfinished=Unfinished(causes, "running"), reply_in=None, discussions={}
+    )
+    return Submit(thread=thread, causes=causes, requests=requests, releases=hold.commit)

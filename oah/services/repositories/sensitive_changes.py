@@ -1,0 +1,65 @@
+"""Name the sensitive files in a push, and hold the push back if it needs a writer's release."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from oah.core.model.branches import Branches
+from oah.core.model.repository import GitRepository, Hold
+from oah.core.policy.repositories import sensitive_files as policy
+from oah.core.policy.repositories.publishing import name_files
+from oah.errors import AgentError
+from oah.ports.repositories import Remote
+from oah.services.repositories.attempt import AttemptTools, CheckoutRecord
+
+_MASK_MARGIN_BYTES = 100_000
+"""The patch is cut only after its secrets are hidden, because half of a secret would not be recognized."""
+
+
+class SensitiveChanges:
+    """Inspects the pushes of one attempt. `proposed` has the sensitive files of the whole pull request.
+
+    `agent_files` has the patterns of all profiles. `released` is the commit that a writer has told the run to push.
+    """
+
+    def __init__(self, agent_files: Sequence[str], *, needs_release: bool, released: str | None) -> None:
+        self.proposed: list[str] = []
+        self._agent_files = agent_files
+        self._needs_release = needs_release
+        self._released = released
+
+    def inspect(
+        self,
+        branches: Branches,
+        repository: GitRepository,
+        *,
+        remote: Remote,
+        record: CheckoutRecord,
+        tools: AttemptTools,
+    ) -> None:
+        """Warn about the head's unpushed sensitive changes. Raises AgentError `publish_held` if they must wait."""
+        head, base = branches.head, record.state.base_commit
+        touched = remote.list_touched(head, base=base, replaces=branches.remote)
+        patterns = (*self._agent_files, *repository.sensitive_files)
+        self.proposed = policy.select_sensitive(touched.proposed, patterns)
+        if head == branches.remote:
+            return
+        paths = policy.select_sensitive(touched.unpushed, patterns)
+        if not policy.must_wait(head, paths, needs_release=self._needs_release, released=self._released):
+            if paths:
+                record.warn(policy.WARNING + name_files(paths))
+            return
+        limit = policy.MAX_PATCH_CHARACTERS
+        data, is_complete = remote.format_patch(
+            head, paths, base=base, replaces=branches.remote, limit=limit + _MASK_MARGIN_BYTES
+        )
+        patch = policy.reveal(tools.hide(data.decode(errors="replace")))
+        hold = Hold(
+            commit=head,
+            files=name_files([tools.hide(each) for each in paths]),
+            patch=patch[:limit],
+            is_complete=is_complete and len(patch) <= limit,
+        )
+        record.update(hold=hold)
+        hint = f"a writer can comment `/oah push {head}` on the issue or its pull request"
+        raise AgentError(policy.describe_hold(hold), code="publish_held", hint=hint)

@@ -1,0 +1,44 @@
+"""Which files are sensitive, and when their push waits for a writer."""
+
+import pytest
+
+from oah.core.policy.repositories.sensitive_files import must_wait, select_sensitive
+
+
+@pytest.mark.parametrize(
+    ("path", "added", "expected"),
+    [
+        (".github/workflows/ci.yml", [], True),
+        (".github", [], True),
+        (".github/ISSUE_TEMPLATE/bug.md", [], False),
+        (".gitlab-ci.yml", [], True),
+        ("docs/CODEOWNERS", [], True),
+        ("app/oah-env.toml", [], True),
+        ("app/.claude/settings.json", [".claude"], True),
+        (".claude", [".claude"], True),
+        ("lib/agents.md", [], True),
+        ("my.claude/notes", [".claude"], False),
+        ("src/main.py", [], False),
+        ("src/main.py", ["*"], True),
+        ("app/deploy/a/b", ["deploy/"], True),
+        ("app/Makefile", ["/Makefile"], False),
+        ("Makefile", ["/Makefile"], True),
+    ],
+)
+def test_pattern_matches_a_file_or_directory_at_any_depth(path, added, expected):
+    assert select_sensitive([path], added) == [path] * expected
+
+
+@pytest.mark.parametrize(
+    ("sensitive", "needs_release", "released", "expected"),
+    [
+        (["CODEOWNERS"], True, None, True),
+        (["CODEOWNERS"], False, None, False),
+        ([], True, None, False),
+        (["CODEOWNERS"], True, "head", False),
+        (["CODEOWNERS"], True, "older", True),
+        ([], True, "older", True),
+    ],
+)
+def test_only_the_released_commit_passes_a_hold(sensitive, needs_release, released, expected):
+    assert must_wait("head", sensitive, needs_release=needs_release, released=released) is expected
