@@ -62,7 +62,7 @@ class LineComment:
 
     Attributes:
         text: Markdown that is safe to post.
-        suggestion: The code that replaces exactly these lines. It is set only on the new side.
+        suggestion: The code that replaces exactly these lines. It is set only on the new side, and has no code fence.
     """
 
     path: str
@@ -76,3 +76,10 @@ class LineComment:
     def numbers(self) -> list[int]:
         """The numbers of the lines on their side."""
         return [(each.old if self.is_old else each.new) or 0 for each in self.lines]
+
+    def write(self, language: str) -> str:
+        """Return the text with the suggestion, in a code block of the language that the forge can apply."""
+        if self.suggestion is None:
+            return self.text
+        code = f"{self.suggestion}\n" if self.suggestion else ""
+        return f"{self.text}\n\n```{language}\n{code}```"

@@ -26,7 +26,6 @@ from oah.core.model.forge import (
 from oah.core.model.review import FileDiff, LineComment
 from oah.core.model.watch import LABEL
 from oah.core.parsing.patch import split_patch
-from oah.core.policy.watches.findings import write_with_suggestion
 from oah.errors import AgentError
 
 _SUBMITTED = ("APPROVED", "COMMENT", "REQUEST_CHANGES")
@@ -210,4 +209,4 @@ class GiteaProject(HubProject):
 def _describe_comment(comment: LineComment) -> dict[str, object]:
     """Describe a comment on its last line. Gitea has no ranges, and shows a suggestion as plain code."""
     position = "old_position" if comment.is_old else "new_position"
-    return {"path": comment.path, position: comment.numbers[-1], "body": write_with_suggestion(comment, "suggestion")}
+    return {"path": comment.path, position: comment.numbers[-1], "body": comment.write("suggestion")}

@@ -27,7 +27,6 @@ from oah.core.model.forge import (
     TextRef,
 )
 from oah.core.model.review import FileDiff, LineComment
-from oah.core.policy.watches.findings import write_with_suggestion
 from oah.errors import AgentError
 
 _FILE = r"(?:assets/(?:\d+/)?(?P<image>[0-9a-f-]{36})|files/\d+/(?P<file>[\w%+-][\w%+.-]*))"
@@ -242,7 +241,7 @@ class GitHubProject(HubProject):
 def _describe_comment(comment: LineComment) -> dict[str, object]:
     side, numbers = "LEFT" if comment.is_old else "RIGHT", comment.numbers
     start = {"start_line": numbers[0], "start_side": side} if len(numbers) > 1 else {}
-    text = write_with_suggestion(comment, "suggestion")
+    text = comment.write("suggestion")
     return {"path": comment.path, "line": numbers[-1], "side": side, "body": text, **start}
 
 

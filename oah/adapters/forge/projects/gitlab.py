@@ -29,9 +29,7 @@ from oah.core.model.forge import (
     TextRef,
 )
 from oah.core.model.review import FileDiff, LineComment
-from oah.core.model.watch import LABEL, LABEL_COLOR, LABEL_DESCRIPTION
-from oah.core.policy.watches.findings import write_with_suggestion
-from oah.core.policy.watches.requests import has_marker
+from oah.core.model.watch import LABEL, LABEL_COLOR, LABEL_DESCRIPTION, MARKER_START
 
 _COLLECTIONS = {ItemKind.ISSUE: "issues", ItemKind.PULL_REQUEST: "merge_requests"}
 _LEFT_OUT = ("system", "internal", "confidential")
@@ -246,7 +244,7 @@ class GitLabProject:
     def _delete_own_drafts(self, path: str) -> bool:
         """Delete the drafts of an interrupted review, and return whether no other draft remains."""
         drafts = self._api.find(path) or ()
-        own = [each for each in drafts if has_marker(each["note"])]
+        own = [each for each in drafts if each["note"].startswith(MARKER_START)]
         for each in own:
             self._api.send_without_reply("DELETE", f"{path}/{int(each['id'])}")
         return len(own) == len(drafts)
@@ -327,7 +325,7 @@ def _describe_draft(comment: LineComment, commits: dict[str, str]) -> dict[str, 
     line = comment.lines[-1]
     numbers = {name: number for name, number in (("old_line", line.old), ("new_line", line.new)) if number}
     place = {"position_type": "text", "old_path": comment.old_path, "new_path": comment.path, **numbers}
-    text = write_with_suggestion(comment, f"suggestion:-{len(comment.lines) - 1}+0")
+    text = comment.write(f"suggestion:-{len(comment.lines) - 1}+0")
     return {"note": text, "position": {**commits, **place}}
 
 

@@ -66,14 +66,6 @@ def write_whole(draft: ReviewDraft, *, is_outdated: bool = False) -> str:
     return _write_summary(draft, 0, _sort(draft.findings), (), is_outdated=is_outdated)
 
 
-def write_with_suggestion(comment: LineComment, language: str) -> str:
-    """Return a comment's text with its suggestion, in a code block of the language that the forge can apply."""
-    if comment.suggestion is None:
-        return comment.text
-    block = fence(comment.suggestion, language) if comment.suggestion else f"```{language}\n```"
-    return f"{comment.text}\n\n{block}"
-
-
 def _is_own_finding(key: str | None) -> bool:
     return key is not None and key.startswith("review-")
 
@@ -133,8 +125,8 @@ def _build_comment(finding: Finding, found: _Place, key: str) -> LineComment:
 
 
 def _is_safe_as_written(code: str) -> bool:
-    """Return whether a code block can be posted unchanged. One that looks like a quick action must be indented."""
-    return not code or defuse(fence(code), _MAX_FINDING_CHARACTERS) == fence(code)
+    """Return whether code fits a plain code block. A line that looks like a quick action must be indented."""
+    return not code or defuse(fence(code), _MAX_FINDING_CHARACTERS) == f"```\n{code}\n```"
 
 
 def _write_finding(finding: Finding, *, shows_suggestion: bool = True) -> str:

@@ -12,7 +12,7 @@ from datetime import datetime, timedelta
 from typing import Literal, cast
 
 from oah.core.model.forge import Comment, Item, Labelling, Person, Revision
-from oah.core.model.watch import Thread
+from oah.core.model.watch import MARKER_START, Thread
 from oah.core.parsing.forge_text import prose_lines, visible_text
 
 _COMMAND = re.compile(r"^ {0,3}/oah(?:[\s,:]|$)", re.IGNORECASE | re.MULTILINE)
@@ -24,7 +24,7 @@ _CONTROL = re.compile(
 _BASE = re.compile(rf"{_PREFIX}[\s,:]+base\s+`?([^\s`]{{1,255}}?)`?\.?", re.IGNORECASE | re.ASCII)
 _RELEASE = re.compile(rf"{_PREFIX}[\s,:]+push\s+`?([0-9a-f]{{7,64}})`?\.?", re.IGNORECASE | re.ASCII)
 _CODE_SPAN = re.compile(r"`+[^`]*`+")
-_MARKER = re.compile(r"<!-- oah:(?P<key>[\w.-]+)(?: (?P<digest>\w+))? -->")
+_MARKER = re.compile(MARKER_START + r"(?P<key>[\w.-]+)(?: (?P<digest>\w+))? -->")
 _CLOCK_STEP = timedelta(seconds=1)
 """A forge can record a request and the update that it causes in consecutive seconds."""
 DESCRIPTION_KEY = "description"
@@ -102,12 +102,7 @@ def read_answer(comment: Comment) -> str:
 
 def mark(key: str, text: str, digest: str = "") -> str:
     """Start a comment with the hidden marker that identifies it as OAH's."""
-    return f"<!-- oah:{key}{f' {digest}' if digest else ''} -->\n{text}"
-
-
-def has_marker(text: str) -> bool:
-    """Return whether a text starts with one of OAH's markers."""
-    return _MARKER.match(text) is not None
+    return f"{MARKER_START}{key}{f' {digest}' if digest else ''} -->\n{text}"
 
 
 def find_own(item: Item, key: str) -> Comment | None:

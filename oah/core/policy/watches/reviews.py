@@ -12,8 +12,8 @@ from oah.core.model.review import Finding, ReviewDraft
 from oah.core.model.run import RunStatus
 from oah.core.model.usage import UNKNOWN_USAGE
 from oah.core.model.watch import Note, PastReviews, Review, RunResult, SessionFacts, Thread, Unfinished
-from oah.core.parsing.findings import split_findings
 from oah.core.policy.watches import findings, texts
+from oah.core.policy.watches.finding_tags import split_findings
 from oah.core.policy.watches.view import Action, CloseSession, Record, Submit, View
 
 _MAX_FINDINGS = 200

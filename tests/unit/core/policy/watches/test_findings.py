@@ -63,12 +63,13 @@ def test_any_other_finding_goes_into_the_summary(found):
         ({"last": 9, "suggestion": "x = 1"}, False),
         ({"is_old": True, "suggestion": "x = 1"}, False),
         ({"suggestion": "/close"}, False),
+        ({"suggestion": "```\n@all"}, False),
         ({"suggestion": "x" * 20_000}, False),
     ],
 )
 def test_suggestion_can_be_applied_only_if_it_replaces_the_named_lines_unchanged(fields, can_apply):
     [only] = place(finding(**fields)).comments
-    text = findings.write_with_suggestion(only, "suggestion")
+    text = only.write("suggestion")
     assert ("```suggestion" in text, "Suggested code" in text, "\n/close" in text) == (can_apply, not can_apply, False)
     assert fields["suggestion"] or text.endswith("```suggestion\n```"), "an empty line would replace the deleted ones"
 

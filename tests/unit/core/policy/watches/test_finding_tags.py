@@ -3,7 +3,7 @@
 import pytest
 
 from oah.core.model.review import Finding
-from oah.core.parsing.findings import split_findings
+from oah.core.policy.watches.finding_tags import split_findings
 
 
 @pytest.mark.parametrize(
