@@ -223,13 +223,14 @@ def test_agent_is_told_that_it_broke_the_file_and_the_pull_request_warns_until_i
     publish = {"pull_request": True, "title": "Edit", "body": "Edit the file."}
     site.open_session(repository="shop")
     site.agent.will("echo 'chek = \"a\"' >> oah-env.toml", reply("It stays."))
-    [warning] = site.run(publish=publish)["warnings"]
+    sensitive = "the push changes sensitive files: `oah-env.toml`"
+    [warning] = [each for each in site.run(publish=publish)["warnings"] if each != sensitive]
     assert "oah-env.toml, line 2: chek" in warning and "oah-env.toml, line 2: chek" in site.agent.texts[1]
     assert "`oah-env.toml` is not valid" in site.server.open.status
 
     site.agent.will("echo > new", "sed -i s/chek/instructions/ oah-env.toml")
     result = site.run(publish=publish)
-    assert (result["warnings"], result["check"]["status"], len(site.agent.texts)) == ([], "passed", 4)
+    assert (result["warnings"], result["check"]["status"], len(site.agent.texts)) == ([sensitive], "passed", 4)
     assert "not valid" not in site.server.open.status
 
 
