@@ -112,7 +112,10 @@ class RepositoryCommands:
         with self._tools.step(name, command) as data, generated:
             passed, output = run()
             data["output" if passed else "error"] = output[-policy.MAX_ERROR_CHARACTERS :]
-        for text in commands.describe_ignored_failures(name, command, output) if passed else ():
+        warnings = commands.describe_ignored_failures(name, command, output)
+        if name == "check":
+            warnings += commands.describe_skipped_entries(self._repository.check_entries, output)
+        for text in warnings if passed else ():
             self._record.warn(text)
         return passed, (output if name == "setup" else output[-_MAX_OUTPUT_CHARACTERS:]).strip()
 

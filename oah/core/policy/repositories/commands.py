@@ -19,6 +19,8 @@ _Action = Literal["none", "report", "fail"]
 _BASH_LINE = re.compile(r"#![ \t]*(?:\S*/env[ \t]+(?:-S[ \t]*)?)?(?:\S*/)?bash(?P<options>[ \t][^\n]*)?(?=\n|$)")
 _SET_OPTIONS = re.compile(r"(?<!\S)-(?:[aeEfuvx]*o \w+|[aeEfuvx]+)(?!\S)")
 _REPORT = re.compile(r"^oah: line (\d{1,9}) ended with status (\d+)\r?$", re.MULTILINE)
+_EXIT_WITH_SUCCESS = re.compile(r"\bexec +[^\s\d<>&]|\bexit +0\b|(?<!\|\| )\bexit\b(?! +[1-9])")
+_ALL_ENTRIES_RAN = "oah: all entries ran"
 LEFT_RUNNING = "oah: left running: "
 """Starts a line of a setup's output that names a process."""
 _PROCESS = re.compile(rf"^{LEFT_RUNNING}([^\r\n]{{1,32}})", re.MULTILINE)
@@ -74,10 +76,20 @@ def guard_lines(command: str, entries: Sequence[str] = ()) -> str:
         options = _SET_OPTIONS.findall(bash["options"] or "")
         lines[0] = f"set {' '.join(options)}" if options else lines[0]
     actions = _choose_actions(lines, entries)
-    if set(actions) == {"none"}:
-        return "\n".join(lines)
-    arguments = shlex.join((" ".join(actions), *lines))
-    return f'{_FUNCTIONS}__oah_script=$(__oah_plan {arguments})\neval "$__oah_script"'
+    script = "\n".join(lines)
+    if set(actions) != {"none"}:
+        arguments = shlex.join((" ".join(actions), *lines))
+        script = f'{_FUNCTIONS}__oah_script=$(__oah_plan {arguments})\neval "$__oah_script"'
+    if _may_end_early(entries):
+        script += f'\n__oah_status=$?; echo {_ALL_ENTRIES_RAN} >&2; exit "$__oah_status"'
+    return script
+
+
+def describe_skipped_entries(entries: Sequence[str], output: str) -> list[str]:
+    """Return a warning if a check has passed without reaching the end of its list."""
+    if not _may_end_early(entries) or _ALL_ENTRIES_RAN in output:
+        return []
+    return ["the check passed without running all its entries, because one ended the shell with `exit` or `exec`"]
 
 
 def describe_ignored_failures(step: str, command: str, output: str) -> list[str]:
@@ -97,6 +109,12 @@ def describe_ended_processes(output: str) -> list[str]:
         return []
     remedy = "let the check and the agent start a server when they need it"
     return [f"OAH ended the processes that the setup left running: {', '.join(names)}; {remedy}"]
+
+
+def _may_end_early(entries: Sequence[str]) -> bool:
+    """Return whether an entry may end the shell with success, and the last one does not, which would look the same."""
+    exits = [_EXIT_WITH_SUCCESS.search(each) is not None for each in entries]
+    return any(exits) and not exits[-1]
 
 
 def _choose_actions(lines: Sequence[str], entries: Sequence[str]) -> list[_Action]:

@@ -5,7 +5,12 @@ import subprocess
 
 import pytest
 
-from oah.core.policy.repositories.commands import describe_ignored_failures, guard_lines, start_script
+from oah.core.policy.repositories.commands import (
+    describe_ignored_failures,
+    describe_skipped_entries,
+    guard_lines,
+    start_script,
+)
 from oah.core.specs.environment_file import parse_environment_file
 
 BASH = "#!/usr/bin/env bash"
@@ -21,7 +26,9 @@ def run(tmp_path):
         shell = "bash" if script.startswith(BASH) else "sh"
         done = subprocess.run([shell, "-c", script], cwd=tmp_path, capture_output=True, text=True)
         passed = done.returncode == 0
-        return passed, done.stdout, describe_ignored_failures(step, command, done.stderr) if passed else []
+        warnings = describe_ignored_failures(step, command, done.stderr)
+        warnings += describe_skipped_entries(file.check_entries, done.stderr)
+        return passed, done.stdout, warnings if passed else []
 
     return run
 
@@ -67,7 +74,7 @@ def test_entry_that_ends_with_a_failure_stops_the_check(run, first, entries):
         (["has()", "{", "test -e $1", "}", "if has file; then echo a; fi", "has file || echo b"], "b\n"),
         (["case b in", "a) echo a ;;", "b)", "echo b", ";;", "esac"], "b\n"),
         (["false | cat", "echo $#"], "0\n"),
-        (["sleep 0 &", "wait $!", "exit", "false"], ""),
+        (["sleep 0 &", "wait $!", "exit"], ""),
     ],
 )
 def test_entries_share_one_shell_and_constructs_span_them(run, step, first, entries, output):
@@ -90,6 +97,25 @@ def test_failure_that_set_e_ignores_in_a_script_gives_a_warning(run, step, value
         "continued\n",
         [f"{problem}; add `|| exit` to stop there, or `|| true` to allow it"],
     )
+
+
+@pytest.mark.parametrize("first", [[], [BASH]], ids=["sh", "bash"])
+@pytest.mark.parametrize(
+    ("entries", "passes", "warns"),
+    [
+        (["exec true", "false"], True, True),
+        (["true", "exit", "false"], True, True),
+        (["test -d web || exit 0", "false || exit 1"], True, True),
+        (["test -d . || exit 0", "true"], True, False),
+        (["test -d . || exit 0", "exec true"], True, False),
+        (["exec 2>/dev/null", "true"], True, False),
+        (["test -d . || exit 0", "false && true"], False, False),
+        (["set +e", "test -d . || exit 0", "false"], False, False),
+    ],
+)
+def test_entry_that_ends_the_check_early_gives_a_warning(run, first, entries, passes, warns):
+    passed, _, warnings = run("check", [*first, *entries])
+    assert (passed, ["without running all its entries" in each for each in warnings]) == (passes, [True] * warns)
 
 
 def test_script_that_reads_a_status_gets_it_without_a_warning(run):
