@@ -43,6 +43,19 @@ def test_only_a_writers_command_for_the_shown_commit_starts_the_push(world, repo
     assert world.runs()[-1].options["publish"]["skip_agent"]
 
 
+@pytest.mark.parametrize("has_ended", [False, True])
+def test_release_without_held_work_is_declined(world, repo, has_ended):
+    issue, session = start_issue(world, repo, by="eve")
+    world.finish(world.start(session), reply="Done.")
+    if has_ended:
+        world.sessions_service.close(world.store.watches.list_watches(None)[0], session.id)
+    world.poll(2)
+    world.say(repo, issue, f"/oah push {HOLD.commit}")
+    world.poll(2)
+    [declined] = comments(issue, "declined")
+    assert (len(world.runs()), len(world.sessions()), "no work is held" in declined) == (1, 1, True)
+
+
 def test_reply_names_sensitive_files_however_many_warnings_there_are(world, repo):
     issue, session = start_issue(world, repo)
     world.work(repo, session, warnings=(*map(str, range(20)), "the push changes sensitive files: `CODEOWNERS`"))

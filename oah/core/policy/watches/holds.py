@@ -8,16 +8,21 @@ from oah.core.model.watch import Unfinished
 from oah.core.policy.watches import texts
 from oah.core.policy.watches.view import Action, Submit, View, respond
 
+_FULL_ID_LENGTH = 40
+
 
 def release(view: View) -> Action | None:
     """Start the run that pushes the held commit, if a writer has named exactly that commit.
 
-    Without held work, such a comment is an ordinary prompt.
+    Without held work, a comment with a full ID is declined, and one with a short ID is an ordinary prompt.
     """
     thread, hold = view.thread, view.session.hold
-    if hold is None or not thread.is_live or thread.run_id is not None or view.session.busy:
+    if thread.run_id is not None or (thread.is_live and view.session.busy):
         return None
     requests = [each for each in view.requests if each.released_commit is not None]
+    if hold is None or not thread.is_live:
+        late = tuple(each.key for each in requests if len(each.released_commit or "") >= _FULL_ID_LENGTH)
+        return respond(thread, late, texts.NOTHING_HELD) if late else None
     if others := tuple(each.key for each in requests if each.released_commit != hold.commit):
         return respond(thread, others, texts.write_other_commit(hold))
     if not requests:

@@ -24,6 +24,7 @@ EDITED = (
     " Read it again, then comment `/oah`."
 )
 UNLABELLED = "OAH dropped the requests that were waiting, because the label was removed. Comment `/oah` to start again."
+NOTHING_HELD = "OAH pushed nothing, because no work is held here. It is already pushed, or its session has ended."
 STOPPED = (
     "OAH is cancelling the active run and the waiting requests. Checks and conflicts start no run until the next"
     " request. Comment `/oah retry` to continue."
