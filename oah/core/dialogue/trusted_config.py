@@ -104,7 +104,7 @@ class BranchReader:
                 text = self._get_text(path)
                 merged = add_beneath(merged, dict(parse(text)) if text.strip() else {}, "")
             except (ValueError, TypeError, RecursionError) as error:
-                self._problems.append(f"{path} cannot be parsed: {error}")
+                self._problems.append(f"{path} cannot be parsed, so none of its settings and rules apply: {error}")
         return merged
 
     def _collect(self, places: Mapping[str, str]) -> dict[str, ProjectFile]:

@@ -20,6 +20,7 @@ from oah.core.policy.access import admission
 from oah.core.policy.isolation.hosts import require_within
 from oah.core.policy.runs import children
 from oah.core.policy.sessions.agent_options import child_permissions
+from oah.core.policy.sessions.project_config import inherit_source
 from oah.core.specs.run import RunSpec
 from oah.core.specs.session import SessionSpec
 from oah.errors import Forbidden, NotFound
@@ -126,7 +127,11 @@ class ParentScope:
         children.validate_child_session(secret_names(session), worktree, self.own, wake=spec.wake)
         if session.worktree is not None and not children.has_repository(session.worktree, self.own):
             session = replace(session, worktree=None)  # drop the workspace's default worktree
-        session = replace(session, parent_run_id=self.fence.run_id)
+        agent = session.lane.profile
+        with_source = inherit_source(
+            session, self.own, rules.agent_options.get(agent), has_model=agent in rules.providers
+        )
+        session = replace(session, parent_run_id=self.fence.run_id, options=with_source)
         if inherited is not None:
             options = {"allowed_hosts": inherited, **session.options, INHERITED_HOSTS: True}
             session = replace(session, options=cast(SessionOptions, options))

@@ -5,8 +5,10 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from oah.core.model.project_config import ConfigSource
-from oah.core.options import SessionOptions
-from oah.errors import InvalidRequest
+from oah.core.model.session import Session
+from oah.core.model.watch import REPOSITORY_LABEL
+from oah.core.options import ProjectConfig, SessionOptions
+from oah.errors import Forbidden, InvalidRequest
 
 OPTION = "project_config"
 """Also the name under which a profile lists its support."""
@@ -42,3 +44,27 @@ def require_source(agent: str, options: SessionOptions, supported: Collection[st
 def add_watch_default(options: SessionOptions, supported: Collection[str]) -> SessionOptions:
     """Return the options of a watch's new session. An agent that cannot ignore the checkout keeps working as before."""
     return {"project_config": "trusted_branch", **options} if OPTION in supported else options
+
+
+def inherit_source(
+    child: Session, parent: Session, supported: Collection[str] | None, *, has_model: bool
+) -> SessionOptions:
+    """Return the options of a child session, which must not load a checkout that its parent ignores.
+
+    Raises Forbidden if the child asks for that, or InvalidRequest if its agent cannot ignore a checkout.
+    Under a watch, such an agent keeps working, as it does in the watch's own sessions.
+    """
+    limit = ConfigSource(parent.options.get("project_config", ConfigSource.CHECKOUT))
+    if not limit.ignores_checkout:
+        return child.options
+    if requested := child.options.get("project_config"):
+        if not ConfigSource(requested).ignores_checkout:
+            raise Forbidden("the parent's session ignores the checkout's configuration", code="child_permissions")
+        return child.options
+    if has_model and OPTION not in (supported or ()) and REPOSITORY_LABEL in parent.labels:
+        return child.options
+    is_stored = child.repository is not None and child.repository.name is not None
+    source: ProjectConfig = "trusted_branch" if limit is ConfigSource.TRUSTED_BRANCH and is_stored else "none"
+    options: SessionOptions = {**child.options, "project_config": source}
+    require_source(child.lane.profile, options, supported, has_model=has_model)
+    return options

@@ -84,7 +84,9 @@ def test_claudes_settings_gain_nothing_at_the_users_level():
     denied = ["Bash(rm *)", "WebFetch", "Edit(//work/a/**)", "Read(//etc/**)"]
     assert add_permissions({"deny": ["Bash(rm *)"]}, found.config, "/work", allows=False) == {"deny": denied}
     assert add_permissions({}, found.config, "/work", allows=True)["allow"] == ["Bash"]
-    assert [each.partition(":")[0] for each in found.problems] == [".mcp.json cannot be parsed"]
+    assert [each.partition(":")[0] for each in found.problems] == [
+        ".mcp.json cannot be parsed, so none of its settings and rules apply"
+    ]
 
 
 def test_codexs_settings_gain_nothing_at_the_users_level():
