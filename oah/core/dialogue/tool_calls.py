@@ -114,24 +114,31 @@ class ToolCalls:
     def end(self, signal: Signal) -> list[StepReport]:
         """Close an open call."""
         call = self.open.pop(signal.text("id"))
+        unlogged = self._list_own_calls(call) if call.script and signal.values.get("nested_failed") else []
         self._requests = [each for each in self._requests if each.identity != call.identity]
-        outcome = StepOutcome.FAILED if signal.values.get("failed") else StepOutcome.COMPLETED
+        outcome = StepOutcome.FAILED if signal.values.get("failed") or unlogged else StepOutcome.COMPLETED
         outcome = StepOutcome.DENIED if signal.values.get("denied") else outcome
         self.denied = call.name if outcome is StepOutcome.DENIED else None
         failed = outcome is not StepOutcome.COMPLETED
         text = signal.text()  # The worker shortens the output after masking it.
         data = {"error": text[:MAX_ERROR_CHARACTERS]} if failed else {"output": text} if text else {}
         ended = [call]
-        if call.script:
+        if unlogged:
+            ended = [self.open.pop(each.id) for each in unlogged]
+        elif call.script:
             ended = self._end_failed_script(call) if failed else []
         self._nested_failed = failed and call.nested
         return [StepReport(each.id, StepKind.TOOL, each.name, outcome, data) for each in ended]
 
     def _end_failed_script(self, script: ToolCall) -> list[ToolCall]:
         """Return the call that made a script fail, if it is still open. A refused call has no result."""
-        source = fold_text(script.text.replace("\\n", "").replace("\\t", ""))
         nested = [call for call in self.open.values() if call.nested]
-        own = [call for call in nested if fold_text(call.text) in source]
+        own = self._list_own_calls(script)
         if not own and not self._nested_failed:
             return [self.open.pop(nested[-1].id)] if nested else [script]
         return [self.open.pop(max(own, key=lambda call: len(call.text)).id)] if own else []
+
+    def _list_own_calls(self, script: ToolCall) -> list[ToolCall]:
+        """Return the open calls whose input is in a script's source."""
+        source = fold_text(script.text.replace("\\n", "").replace("\\t", ""))
+        return [call for call in self.open.values() if call.nested and fold_text(call.text) in source]

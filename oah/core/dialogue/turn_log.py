@@ -43,6 +43,7 @@ class TurnLog:
         last_message: The model's last message, joined with those that it continues.
         warnings: Problems that the program logged and went on with.
         begins: How often the program has started to work.
+        is_recurring: The latest turn only answers a recurring event, such as a monitor's line.
         fallback_model: The model that has replaced the chosen one.
     """
 
@@ -52,6 +53,7 @@ class TurnLog:
         self.prompt = self.last_message = ""
         self.prompt_count = 0
         self.begins = 0
+        self.is_recurring = False
         self.has_compacted = False
         self.fallback_model = ""
         self.exits_with_turn = False
@@ -177,8 +179,9 @@ class TurnLog:
         self._commentary, self._reply = "".join(self._reply) or self._commentary, []
         self.ended = self._cut = self._provisional = self._woken = False
 
-    def _on_begin(self, _: Signal) -> None:
+    def _on_begin(self, signal: Signal) -> None:
         self.begins += 1
+        self.is_recurring = bool(signal.values.get("recurring"))
         self._woken = self.ended
         self.ended = False
 
@@ -193,6 +196,7 @@ class TurnLog:
             return
         self._prompts.add(key)
         self.prompt_count += 1
+        self.is_recurring = False
         self.prompt = self.prompt or signal.text()
         if (self.ended or self._woken) and self._reply:
             self._earlier_replies.append("".join(self._reply))
@@ -276,6 +280,7 @@ class TurnLog:
 
     def _on_task_start(self, signal: Signal) -> None:
         if key := signal.text("id"):
+            self.is_recurring = False
             (self._background if signal.values.get("background") else self._subagents).add(key)
 
     def _on_task_end(self, signal: Signal) -> None:

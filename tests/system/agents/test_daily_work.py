@@ -103,7 +103,8 @@ def verify_background(stack, agent):
     run = session.complete(model.plan(shell(session, "sleep 600", background=True), "Serving."))
     assert (run["output"], run["warnings"]) == ("Serving.", [BACKGROUND_WARNING])
     assert "sleep" not in processes_in(session.repository)
-    assert session.complete("next [[say:Next.]]")["output"] == "Next."
+    run = session.complete("next [[say:Next.]]")
+    assert (run["output"], run["warnings"]) == ("Next.", [])
 
 
 def verify_tall_command(stack, agent):

@@ -8,6 +8,7 @@ from dataclasses import replace
 
 import pytest
 
+from oah.adapters.agents.drivers.coding_agent import BACKGROUND_WARNING
 from oah.adapters.agents.drivers.stray_turns import STRAY_TURN_WARNING
 from oah.adapters.mock_model import TOKENS, Response, mock_model
 from tests.support import eventually
@@ -126,6 +127,30 @@ def verify_monitor(stack, agent):
     assert compare(stack, agent, write_prompt, ["built", "tested"])["output"] == "Tested."
 
 
+def verify_subagent_command(stack, agent):
+    model, session = stack.model, stack.new_session(agent, options={"permissions": "all"}, OAH_BACKGROUND_WAIT="20s")
+    start = shell(agent, "sleep 9; touch built", background=True)
+    work = model.plan(start, "Started.", replace(shell(agent, "touch tested"), wait=3), "Tested.")
+    call = PROGRAMS["claude-code"].call_subagent(f"do it {work}")
+    call.arguments["run_in_background"] = True
+    run = session.complete(model.plan(call, "Delegated.", "Waiting.", "All done."))
+    if agent == "claude-code-headless":  # The program stops the command.
+        assert (list_files(session.repository), run["warnings"]) == ([], [BACKGROUND_WARNING])
+    elif os.environ.get("OAH_TEST_VERSIONS") == "oldest":  # It never reports the command's end to the subagent.
+        assert (list_files(session.repository), run["warnings"]) == (["built"], [BACKGROUND_WARNING])
+    else:
+        assert (list_files(session.repository), run["warnings"]) == (["built", "tested"], [])
+        assert (run["output"], run["diff"]["files"]) == ("All done.", 2)
+
+
+def verify_endless_monitor(stack, agent):
+    model, session = stack.model, stack.new_session(agent, options={"permissions": "all"}, OAH_BACKGROUND_WAIT="12s")
+    watch = {"command": "while sleep 8; do echo tick; done", "description": "ticks", "timeout_ms": 600_000}
+    run = session.complete(model.plan(Response(tool="Monitor", arguments=watch | {"persistent": False}), "Watching."))
+    assert run["warnings"] == [BACKGROUND_WARNING]
+    assert session.complete("next [[say:Next.]]")["warnings"] == []
+
+
 def verify_goal(stack, agent):
     def write_prompt(model):
         goal = Response(tool="exec", arguments='text(await tools.create_goal({objective: "Write files."}))')
@@ -169,8 +194,9 @@ def verify_failed_server(stack, agent):
     session = stack.new_session(agent)
     session.write(".mcp.json", {"mcpServers": {"notes": {"command": "no-such-server"}}})
     session.write(".codex/config.toml", 'mcp_servers.notes.command = "no-such-server"')
-    warnings = session.complete(stack.model.plan(Response("Hi.", wait=2)))["warnings"]
-    assert [each.partition(":")[0] for each in warnings] == ["the MCP server notes did not start"], warnings
+    for _ in range(2 if agent == "claude-code-direct" else 1):  # The other drivers learn of it only once.
+        warnings = session.complete(stack.model.plan(Response("Hi.", wait=2)))["warnings"]
+        assert [each.partition(":")[0] for each in warnings] == ["the MCP server notes did not start"], warnings
 
 
 def verify_fallback_model(stack, agent):

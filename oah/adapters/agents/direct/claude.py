@@ -25,6 +25,7 @@ class ClaudeClient(DirectClient):
 
     One prompt can produce several `result` messages, because each subagent's report wakes the model. The response is
     the last result before the program says that it is idle. It says so only with `STATE_EVENTS_ENV`.
+    That state misses a subagent which a background command has woken, and in old versions every background subagent.
     """
 
     def __init__(
@@ -42,6 +43,7 @@ class ClaudeClient(DirectClient):
         self._queued_inputs: set[str] = set()
         self._state = ""
         """The program's latest state, or empty if it has reported none."""
+        self._subagents: set[str] = set()
         self._result: Json | RpcError | None = None
         self._has_compacted = False
 
@@ -96,7 +98,8 @@ class ClaudeClient(DirectClient):
         def end_turn(_: object) -> None:
             if turn is self._turn and self._state:  # No `result` follows if the model only waited for subagents.
                 self._result = {"stopReason": "cancelled"}
-                self._respond_if_idle()
+                self._subagents.clear()
+                self._follow_state()
 
         self._queued_inputs.clear()
         self._control("interrupt", {"cancel_queued": True}, end_turn)
@@ -197,16 +200,28 @@ class ClaudeClient(DirectClient):
             case {"subtype": "init", "session_id": str(session_id)}:  # `/clear` starts another conversation.
                 self.session_id = session_id
                 self._introduce(model=get_text(message, "model"), version=get_text(message, "claude_code_version"))
+                for name in claude.list_failed_servers(message):
+                    self._warn(f"the MCP server {name} did not start")
             case {"subtype": "compact_boundary"}:
                 self._has_compacted = True
             case {"subtype": "informational", "content": str(text)}:
                 self._update("notice", {"title": text})
+            case _:
+                self._handle_activity(message)
+
+    def _handle_activity(self, message: Json) -> None:
+        match message:
             case {"subtype": "session_state_changed", "state": str(state)}:
                 self._state = state
-                self._report_activity(is_working=state != "idle")
-                self._respond_if_idle()
+                self._follow_state()
             case {"subtype": "task_started"} if not self._state:
                 self._warn(_NO_STATE_WARNING)
+            case {"subtype": "task_started", "task_type": "local_agent" | "local_workflow", "task_id": str(task)}:
+                self._subagents.add(task)
+                self._follow_state()
+            case {"subtype": "task_notification", "task_id": str(task)}:
+                self._subagents.discard(task)
+                self._follow_state()
             case _:
                 pass
 
@@ -222,9 +237,17 @@ class ClaudeClient(DirectClient):
             self._result = claude.convert_result(result)
             self._respond_if_idle()
 
+    @property
+    def _is_working(self) -> bool:
+        return self._state not in ("idle", "") or bool(self._subagents)
+
+    def _follow_state(self) -> None:
+        self._report_activity(is_working=self._is_working)
+        self._respond_if_idle()
+
     def _respond_if_idle(self) -> None:
         """Respond with the latest result. That of a turn which a background command starts replaces the earlier one."""
-        if self._state in ("idle", "") and self._result is not None and not self._queued_inputs:
+        if not self._is_working and self._result is not None and not self._queued_inputs:
             self._turn.response = self._result
 
     def _fail_startup(self, reason: str) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import jmespath
-from jmespath.functions import Functions
+from jmespath.functions import Functions, signature
 
 from oah.adapters.agents.terminal.matching import compile_re2
 from oah.core.dialogue.config.profile import Profile
@@ -20,6 +20,12 @@ class _LenientFunctions(Functions):
             return super().call_function(function_name, resolved_args)
         except jmespath.exceptions.JMESPathTypeError:
             return None
+
+    @signature({"types": ["string"]}, {"types": ["string"]})
+    def _func_capture(self, text: str, pattern: str) -> str | None:
+        """Implement `capture(text, pattern)`, which returns the first group of the first match."""
+        found = compile_re2(pattern).search(text)
+        return next(iter(found.groups()), None) if found else None
 
 
 _OPTIONS = jmespath.Options(custom_functions=_LenientFunctions())

@@ -53,7 +53,7 @@ class SignalReader:
         self.log = TurnLog()
         self._hook = hook
         self._background_wait = parse_background_wait(spec)
-        self.changed_at = self._next_poll = time.monotonic()
+        self.changed_at = self._waits_since = self._next_poll = time.monotonic()
         self._source = (
             DatabaseSource(files, rules, prompt)
             if rules.database
@@ -75,7 +75,7 @@ class SignalReader:
         """Whether the turn must wait for that work. Background commands may never end, so their time is limited."""
         if self.log.error is not None or not self.has_unfinished_work:
             return False
-        return self.log.awaits_subagent or time.monotonic() - self.changed_at < (self._background_wait or 0)
+        return self.log.awaits_subagent or time.monotonic() - self._waits_since < (self._background_wait or 0)
 
     def poll(self, control: TurnControl, *, force: bool = False) -> bool:
         """Read new events if a poll is due, and report their steps. Return whether there were any."""
@@ -96,6 +96,8 @@ class SignalReader:
         signals = self._source.read()
         for signal in signals:
             self.log.apply(signal)
+            if not self.log.is_recurring:
+                self._waits_since = time.monotonic()
         now = time.monotonic()
         self._next_poll = now + max(_POLL_SECONDS, (now - started_at) * _PAUSE_RATIO)
         if signals:

@@ -241,7 +241,8 @@ class ProtocolAgent(CodingAgent):
             if self._activity.starts > self._known_starts:
                 self._interrupt()
                 self._known_starts = self._activity.starts
-                self.stray_turns.record()
+                if self._prompted:  # A resumed program is briefly busy with the commands that its predecessor left.
+                    self.stray_turns.record()
             elif not has_messages:
                 return
 
@@ -356,7 +357,9 @@ class ProtocolAgent(CodingAgent):
         if monitor.cancelled and (turn.state.steps.has_open_tools or control.kill_after() is not None):
             monitor.kill()  # Some programs confirm a cancel and leave their commands running.
         used_tools = turn.state.steps.tool_count > 0
-        warnings = (*self.collect_warnings(turn.signals, used_tools=used_tools), *self._warnings)
+        warnings = self.collect_warnings(turn.signals, used_tools=used_tools)
+        # The log may have the same warning with its reason.
+        warnings += tuple(text for text in self._warnings if not any(each.startswith(text) for each in warnings))
         self._warnings.clear()
         self._follow_conversation()
         result = self._end_turn(turn, monitor, fault)

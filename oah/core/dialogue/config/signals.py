@@ -23,7 +23,7 @@ Expression = Callable[[Any], Any]
 EVENTS = {
     "directory": ("text", "The working directory, to tell conversations in a shared `root` apart."),
     "foreign": ("", "This log is a subagent's, so no turn follows it."),
-    "begin": ("", "The program starts to work, possibly without a prompt."),
+    "begin": ("recurring", "The program starts to work. A `recurring` turn does not extend `OAH_BACKGROUND_WAIT`."),
     "prompt": ("id text", "Required. The program accepted a prompt."),
     "blocked": ("text", "The program refused the prompt."),
     "message": (
@@ -44,7 +44,10 @@ EVENTS = {
     "saved_cost": ("total_cost", "US dollars spent before the turn, which are subtracted from `usage.total_cost`."),
     "request": ("name input", "A call that needs permission, if its `tool_start` may be logged only later."),
     "tool_start": ("id name input script nested", "A tool call. A `script` or subagent makes `nested` calls."),
-    "tool_end": ("id name input nested failed denied text", "Its result or error. With `name`, no start is needed."),
+    "tool_end": (
+        "id name input nested failed denied text nested_failed",
+        "Its result or error. With `name`, no start is needed. `nested_failed` ends a script's open calls as failed.",
+    ),
     "subagent": ("id", "A subagent whose `subagent_files` belong to the turn."),
     "task_start": ("id background", "A subagent or `background` command, for which the run waits."),
     "task_end": ("text subagents", "Ends the tasks whose ID is in `text`, or all `subagents`."),

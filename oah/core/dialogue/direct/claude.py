@@ -117,6 +117,11 @@ def answer_questions(request: Json, answer: Json) -> Json:
     return {"behavior": "allow", "updatedInput": {**get_object(request, "input"), "answers": answers}}
 
 
+def list_failed_servers(init: Json) -> list[str]:
+    """Return the MCP servers that the `init` message of a turn lists as failed."""
+    return [get_text(each, "name") for each in get_list(init, "mcp_servers") if get_text(each, "status") == "failed"]
+
+
 def read_error(result: Json) -> str:
     """Return the text of a `result` message that reports an error."""
     return get_text(result, "result") or " ".join(map(str, get_list(result, "errors"))) or get_text(result, "subtype")

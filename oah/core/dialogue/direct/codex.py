@@ -62,6 +62,8 @@ _HARMLESS_WARNING = re.compile(
     r"will use the bundled bubblewrap"
     r"|^Model metadata for .* not found"  # Every turn with a gateway's own model name has this one.
     r"|disabled in the following folders until the project is trusted"  # It precedes the thread, which decides trust.
+    r"|^This session was recorded with model"  # The user has chosen another model.
+    r"|^Heads up: Long threads"  # It follows every compaction.
 )
 _REVIEW = re.compile(r"/review(?:\s+(.*))?", re.DOTALL)
 

@@ -166,6 +166,21 @@ def test_claude_turn_ends_with_the_last_result_before_the_program_is_idle(claude
         assert (turn.response, claude.warnings) == ({"stopReason": "max_tokens"}, [])
 
 
+def test_claude_turn_waits_for_a_subagent_that_the_state_misses(claude):
+    for _ in range(2):
+        turn = claude.client.prompt("work")
+        claude.send(RUNNING, TASK, RESULT, IDLE)
+        assert turn.response is None
+        claude.send(RUNNING, TASK | {"subtype": "task_notification"}, RESULT | {"stop_reason": "max_tokens"}, IDLE)
+        assert turn.response == {"stopReason": "max_tokens"}
+
+
+def test_claude_warns_of_a_failed_server(claude):
+    servers = [{"name": name, "status": name} for name in ("connected", "pending", "failed")]
+    claude.send({"type": "system", "subtype": "init", "session_id": "s", "mcp_servers": servers})
+    assert claude.warnings == ["the MCP server failed did not start"]
+
+
 def test_claude_turn_waits_for_steering(claude):
     turn = claude.client.prompt("work")
     claude.send(RUNNING)
@@ -306,6 +321,8 @@ def test_codex_works_until_its_last_thread_has_ended_and_a_cancel_reaches_that_t
         ("configWarning", {"summary": "Bad rules.", "details": None}, ["Bad rules."]),
         ("configWarning", {"summary": "Codex will use the bundled bubblewrap in the meantime."}, []),
         ("warning", {"message": "Model metadata for `own` not found. Defaulting to fallback metadata."}, []),
+        ("warning", {"message": "This session was recorded with model `a` but is resuming with `b`."}, []),
+        ("warning", {"message": "Heads up: Long threads and multiple compactions can cause problems."}, []),
         ("model/rerouted", {"threadId": "own", "toModel": "b"}, ["the program switched to the fallback model b"]),
     ],
 )
