@@ -44,6 +44,8 @@ class ClaudeClient(DirectClient):
         self._state = ""
         """The program's latest state, or empty if it has reported none."""
         self._subagents: set[str] = set()
+        self._ended_tasks: set[str] = set()
+        """Old versions send no `task_notification` for a report that joins the parent's next request."""
         self._result: Json | RpcError | None = None
         self._has_compacted = False
 
@@ -172,6 +174,8 @@ class ClaudeClient(DirectClient):
     def _handle_event(self, event: Json, *, is_own: bool) -> None:
         if is_own and event.get("type") == "message_start":
             self._streamed_message = get_text(event, "message", "id")
+            self._subagents -= self._ended_tasks
+            self._ended_tasks.clear()
         elif is_own and (text := get_text(event, "delta", "text")):
             self._say(text, self._streamed_message)
         elif event.get("type") == "content_block_delta":
@@ -218,7 +222,10 @@ class ClaudeClient(DirectClient):
                 self._warn(_NO_STATE_WARNING)
             case {"subtype": "task_started", "task_type": "local_agent" | "local_workflow", "task_id": str(task)}:
                 self._subagents.add(task)
+                self._ended_tasks.discard(task)
                 self._follow_state()
+            case {"subtype": "task_updated", "task_id": str(task), "patch": {"end_time": _}}:
+                self._ended_tasks.add(task)
             case {"subtype": "task_notification", "task_id": str(task)}:
                 self._subagents.discard(task)
                 self._follow_state()

@@ -175,6 +175,15 @@ def test_claude_turn_waits_for_a_subagent_that_the_state_misses(claude):
         assert turn.response == {"stopReason": "max_tokens"}
 
 
+@pytest.mark.parametrize("is_reported", [False, True])
+def test_subagent_without_a_notification_counts_until_its_parents_next_request(claude, is_reported):
+    turn = claude.client.prompt("work")
+    request = {"type": "stream_event", "event": {"type": "message_start"}}
+    ended = TASK | {"subtype": "task_updated", "patch": {"status": "completed", "end_time": 1}}
+    claude.send(RUNNING, TASK, request, ended, *[request] * is_reported, RESULT, IDLE)
+    assert (turn.response is not None) is is_reported
+
+
 def test_claude_warns_of_a_failed_server(claude):
     servers = [{"name": name, "status": name} for name in ("connected", "pending", "failed")]
     claude.send({"type": "system", "subtype": "init", "session_id": "s", "mcp_servers": servers})
