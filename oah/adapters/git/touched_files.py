@@ -30,17 +30,21 @@ class PendingPush:
         known = self._keep_existing((self.base_head, self.replaces, self.start))
         fork = self._find_fork_point()
         # Commits that start from an older base bring back its files, although none of them changes those.
-        is_newer = fork is not None and self.git.query(self.repository, "merge-base", self.start, fork) == self.start
-        differences = [self._compare(each) for each in {*known, *([fork] if fork and is_newer else ())}]
-        unpushed = self._list_per_commit(known) | (set.intersection(*differences) if differences else set())
-        proposed = self._list_per_commit(self._keep_existing((self.base_head or self.start,)))
-        return TouchedFiles(unpushed=unpushed, proposed=proposed | unpushed | (self._compare(fork) if fork else set()))
+        origins = {*known, *([fork] if fork and self._contains_start(fork) else ())}
+        differences = {each: self._compare(each) for each in origins}
+        unpushed = self._list_per_commit(known) | (set.intersection(*differences.values()) if origins else set())
+        proposed = set(unpushed)
+        if set(known) != (base := {self.base_head or self.start} & set(known)):
+            proposed |= self._list_per_commit(list(base))
+        if fork:
+            proposed |= differences[fork] if fork in differences else self._compare(fork)
+        return TouchedFiles(unpushed=unpushed, proposed=proposed)
 
     def format_patch(self, paths: Sequence[str], *, limit: int) -> tuple[bytes, bool]:
         """Return how the files differ from the server's, and whether that text is complete."""
         candidates = self._keep_existing((self.replaces, self.start, self.base_head))
         fork = self._find_fork_point()
-        if not self.replaces and fork and self.git.query(self.repository, "merge-base", self.start, fork) == self.start:
+        if not self.replaces and fork and self._contains_start(fork):
             candidates.insert(0, fork)
         old = candidates[0] if candidates else self.git.local(self.repository, "mktree")
         options = ("--literal-pathspecs", "diff-tree", "-r", "-p", "--text", "--no-renames", "--ignore-submodules=none")
@@ -51,6 +55,9 @@ class PendingPush:
 
     def _find_fork_point(self) -> str | None:
         return self.base_head and (self.git.query(self.repository, "merge-base", self.base_head, self.commit) or None)
+
+    def _contains_start(self, commit: str) -> bool:
+        return commit == self.start or self.git.query(self.repository, "merge-base", self.start, commit) == self.start
 
     def _keep_existing(self, commits: Iterable[str | None]) -> list[str]:
         names = "\n".join(filter(None, commits)).encode()

@@ -14,7 +14,7 @@ pytestmark = pytest.mark.expensive
 BUDGETS = {
     "unchanged": {"subprocesses": 16, "stagings": 2, "saves": 1},
     "checked": {"subprocesses": 26, "stagings": 4, "saves": 2},
-    "pushed": {"subprocesses": 55, "stagings": 5, "saves": 3},
+    "pushed": {"subprocesses": 65, "stagings": 5, "saves": 3},  # Ten of them look for sensitive files.
 }
 TEXTS = reply("<commit-message>Change the app</commit-message>")
 
