@@ -2,6 +2,9 @@ site_name: OAH
 docs_dir: ..
 site_dir: ../../build/site
 exclude_docs: /site/
+not_in_nav: |
+  /explanation/kubernetes.md
+  /explanation/scaling.md
 hooks: [hooks.py]
 strict: true
 validation:
