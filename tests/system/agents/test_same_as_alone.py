@@ -184,6 +184,7 @@ def test_agent_has_the_tools_and_instructions_that_it_has_alone(laptop, model, a
     assert {"from-instructions", "from-further-instructions", "from-skill", "from-server"} <= alone["instructions"]
     assert program == "codex" or {"from-signature", "from-stored"} <= alone["instructions"]
     assert alone["tools"] and alone["effort"]
+    alone["tools"] -= {"ScheduleWakeup"}  # No model works between runs.
     own_files = read_files(laptop.home / ".claude", laptop.home / ".codex")
     if agent in PROGRAMS:  # The screen profiles take no settings and no memory.
         alone |= {"instructions": alone["instructions"] - {"from-signature", "from-stored"}, "effort": ANY}
