@@ -56,12 +56,17 @@ class Stack:
         requests = list(self.model.requests)
         sessions = filter(None, (self.shared, *self.temporary))
         runs = [run for session in sessions for run in self.fleet.client.runs(session=session.id) if run["started_at"]]
-        periods = [(_parse_time(run["started_at"]), _parse_time(run["ended_at"])) for run in runs]
+        periods = [(self._find_first_start(run), _parse_time(run["ended_at"])) for run in runs]
         return [
             (each.received_at, each.last[-200:])
             for each in requests
             if not any(start <= each.received_at <= end for start, end in periods)
         ]
+
+    def _find_first_start(self, run) -> float:
+        """Return the start of a run's first attempt. The run's own `started_at` is that of its last."""
+        attempts = self.fleet.client.attempts(run["id"]) if run["attempt"] > 1 else [run]
+        return min(_parse_time(each["started_at"]) for each in attempts)
 
     def verify(self, agent, behaviour, check) -> None:
         """Run one cell of the matrix and record its result."""
