@@ -33,6 +33,7 @@ from oah.ports.blobs import Blobs
 from oah.ports.broker.protocol import Broker, BrokerOptions
 from oah.ports.clock import Ids
 from oah.ports.store.protocol import Store
+from oah.runtime.exec_records import ExecRecords
 from oah.runtime.gc_tuning import freeze_gc
 from oah.runtime.group import ComponentGroup
 from oah.runtime.logging import configure
@@ -89,6 +90,7 @@ class ProcessResources:
     def build_recovery(self) -> RecoverOwners:
         """Build the recovery service from the deployment's policy and local profile overrides."""
         rules, profiles = build_recovery_rules(self.settings), self.recovery_overrides()
+        has_default = self.settings.stale_run_recovery_strategy is None and not self.settings.in_process
         return RecoverOwners(
             self.store.owners,
             self.store.recovery,
@@ -98,6 +100,7 @@ class ProcessResources:
             rules,
             self.decisions,
             profiles,
+            is_attended=ExecRecords(self.settings.data_dir).is_attended if has_default else None,
         )
 
     def recovery_overrides(self) -> dict[str, lost_runs.Override]:

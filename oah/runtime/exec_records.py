@@ -7,6 +7,7 @@ the user can write to the data directory.
 from __future__ import annotations
 
 import json
+import os
 from dataclasses import asdict
 from pathlib import Path
 
@@ -54,6 +55,15 @@ class ExecRecords:
     def locate_file(self, session_id: str, digest: str) -> Path:
         """Return the link that `add_file` creates."""
         return self._directory / f"{session_id}.{digest}"
+
+    def mark_attended(self, session_id: str) -> None:
+        """Record that a person has started a session in a terminal. Raises OSError."""
+        self._directory.mkdir(mode=0o700, exist_ok=True)
+        write_atomic(self._directory / f"{session_id}.attended", "")
+
+    def is_attended(self, session_id: str) -> bool:
+        """Return whether a person has started a session in a terminal."""
+        return os.path.exists(self._directory / f"{session_id}.attended")
 
     def exist(self) -> bool:
         """Return whether any session was recorded."""

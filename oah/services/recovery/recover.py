@@ -6,10 +6,10 @@ killing its leftover processes. An error for one run does not stop the rest of t
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
-from oah.core.model.ids import WorkerId
+from oah.core.model.ids import SessionId, WorkerId
 from oah.core.model.run import RunError
 from oah.core.policy.recovery import lost_runs
 from oah.core.policy.recovery.lost_runs import Cancel, DropOwner, Fail, Quarantine, Requeue
@@ -59,7 +59,8 @@ class RecoveryResult:
 class RecoverOwners:
     """Recovers a batch of orphaned sessions. Compare-and-set writes make retrying after `Unavailable` safe.
 
-    `rules` holds the deployment defaults, and `profiles` the overrides by profile name.
+    `rules` holds the deployment defaults, and `profiles` the overrides by profile name. `is_attended` selects the
+    sessions whose default strategy is `requeue_all`.
     """
 
     owner_store: OwnerStore
@@ -70,6 +71,7 @@ class RecoverOwners:
     rules: lost_runs.Rules
     decisions: DecisionLog
     profiles: Mapping[str, lost_runs.Override] = field(default_factory=dict)
+    is_attended: Callable[[SessionId], bool] | None = None
 
     def __call__(self, orphans: Sequence[OwnerRow], *, cause: str, by: str) -> list[RecoveryResult]:
         """Recover the sessions and release their leases. `cause` is a reason such as `worker_lost`."""
@@ -114,6 +116,7 @@ class RecoverOwners:
             run=owner.run_policy,
             profile=self.profiles.get(owner.lane.profile, lost_runs.NO_OVERRIDE),
             workspace=owner.workspace_policy,
+            is_attended=self.is_attended is not None and self.is_attended(owner.session_id),
         )
 
     def _find_workers_to_isolate(self, workers: Collection[WorkerId], draining: Collection[WorkerId]) -> set[WorkerId]:

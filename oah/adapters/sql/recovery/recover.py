@@ -263,10 +263,12 @@ def _recover_run(transaction: Transaction, run: Run, write: RecoveryWrite, actio
         change = transitions.Change(run, {"reason": write.reason, "position": run.position, "recovered": True})
         columns.update(error_code=None, error_message=None, queued_at=now(), dispatched_epoch="")
         return transitions.requeue(transaction, [change], StartReason.RECOVERED, **columns)[0]
+    message = f"its worker {write.owner.worker_id} was lost ({write.reason})"
     if action is RecoveryAction.QUARANTINE:
+        message += f"; resume it with `oah requeue {run.id}`"
         append_run_event(transaction, run, EventType.RUN_QUARANTINED, data)
         dead_letter_run(transaction, run, code=WORKER_LOST, reason=write.reason, recovery=record)
-    error = write.error or RunError(WORKER_LOST, f"its worker {write.owner.worker_id} was lost ({write.reason})")
+    error = write.error or RunError(WORKER_LOST, message)
     summary = error.message if write.error else "its worker was lost"
     change = transitions.Change(run, {"error": {"code": error.code, "message": summary}, **data})
     columns.update(error_code=error.code, error_message=error.message)

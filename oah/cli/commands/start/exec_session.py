@@ -28,12 +28,7 @@ if TYPE_CHECKING:
 def open_session(server: ExecServer, options: ExecOptions) -> tuple[documents.Session, bool]:
     """Return an open session, and whether to close it afterwards. A session that was open stays open."""
     if not options.resume and options.session is None:
-        session = _create(server, options)
-        with ExitStack() as undo:
-            undo.callback(_close_again, server.client, session["id"])
-            server.choose_environment(session, options, is_new=True)
-            session = _choose_permissions(server, session, options)
-            undo.pop_all()
+        session = _begin(server, options)
         server.conversations.remember(session)
         return session, not (options.keep or "repository" in session)  # Only an open session can publish its work.
     session = find_session(server, options)
@@ -57,6 +52,19 @@ def open_session(server: ExecServer, options: ExecOptions) -> tuple[documents.Se
         undo.pop_all()
     server.conversations.remember(session)
     return session, not (options.keep or was_open)
+
+
+def _begin(server: ExecServer, options: ExecOptions) -> documents.Session:
+    """Create a session, and record the choices that last for the whole conversation."""
+    session = _create(server, options)
+    with ExitStack() as undo:
+        undo.callback(_close_again, server.client, session["id"])
+        server.choose_environment(session, options, is_new=True)
+        session = _choose_permissions(server, session, options)
+        if options.is_typed:
+            server.mark_attended(session)
+        undo.pop_all()
+    return session
 
 
 def find_session(server: ExecServer, options: ExecOptions) -> documents.Session:

@@ -47,6 +47,8 @@ class Source(StrEnum):
     PROFILE = "profile"
     WORKSPACE = "workspace"
     DEPLOYMENT = "deployment"
+    CONVERSATION = "conversation"
+    """A person has started the session in a terminal, and no other source sets a strategy."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,14 +88,20 @@ def resolve(
     run: Override = NO_OVERRIDE,
     profile: Override = NO_OVERRIDE,
     workspace: Override = NO_OVERRIDE,
+    is_attended: bool = False,
 ) -> ResolvedRecoveryRules:
     """Resolve each setting from the run, profile, workspace and deployment, in that order.
 
     A profile unknown to this process contributes no overrides. A requeued run stays in its lane, so only workers that
     have the profile can claim it.
+
+    `is_attended` replaces the deployment's strategy with `requeue_all`, so that a crash does not fail the tasks that
+    wait for a person. The caller passes it only if that strategy is a default.
     """
     layers = ((Source.RUN, run), (Source.PROFILE, profile), (Source.WORKSPACE, workspace))
     strategy, strategy_from = deployment.strategy, Source.DEPLOYMENT
+    if is_attended:
+        strategy, strategy_from = Strategy.REQUEUE_ALL, Source.CONVERSATION
     attempts, attempts_from = deployment.max_attempts, Source.DEPLOYMENT
     for source, layer in reversed(layers):
         if layer.strategy is not None:

@@ -117,6 +117,15 @@ def test_most_specific_override_wins_per_field(
     assert found.sources == {"strategy": found.strategy_from, "max_attempts": found.max_attempts_from}
 
 
+@pytest.mark.parametrize("source", [Source.RUN, Source.PROFILE, Source.WORKSPACE, Source.CONVERSATION])
+def test_attended_conversation_requeues_all_unless_a_strategy_is_set(source: Source) -> None:
+    is_set = source is not Source.CONVERSATION
+    overrides = {source.value: Override(Strategy.REQUEUE_RUNNING)} if is_set else {"run": Override(max_attempts=3)}
+    found = resolve(Rules(Strategy.REQUEUE_RUNNING), is_attended=True, **overrides)
+    assert found.rules == Rules(Strategy.REQUEUE_RUNNING if is_set else Strategy.REQUEUE_ALL)
+    assert found.strategy_from is source
+
+
 def test_empty_or_unknown_override_is_ignored() -> None:
     deployment = Rules(Strategy.REQUEUE_RUNNING, 3)
     assert resolve(deployment).rules == deployment
