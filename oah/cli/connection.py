@@ -141,6 +141,7 @@ class Connection:
     ) -> None:
         self.start_private_server: Callable[[Connection], Client | None] | None = None
         self.is_private = False
+        self._resume: Callable[[str], None] | None = None
         self._url = url
         self._open_client = open_client or _open_client
 
@@ -149,10 +150,16 @@ class Connection:
         if url is not None:
             self._url = url
 
-    def use_private_server(self, url: str) -> None:
-        """Record that `client` belongs to a private server."""
+    def use_private_server(self, url: str, resume: Callable[[str], None]) -> None:
+        """Record that `client` belongs to a private server, on which `resume` gives a session a worker."""
         self.is_private = True
         self.url = url
+        self._resume = resume
+
+    def resume_session(self, session_id: str) -> None:
+        """Let a session's runs continue on a private server. Any other server has workers of its own."""
+        if self._resume is not None:
+            self._resume(session_id)
 
     @property
     def has_server(self) -> bool:

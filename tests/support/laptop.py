@@ -71,6 +71,14 @@ class Laptop:
         return [each["cmdline"] for each in found if str(self.home) in f"{each['cwd']} {each['cmdline']}"]
 
 
+def find_servers(laptop):
+    """A server's new child has the same command line until it executes its program, so it is left out."""
+    found = psutil.process_iter(["cmdline", "ppid"])
+    command = ["oah.cli.supervisor.private_main", str(laptop.repository)]
+    matching = {each.pid: each for each in found if (each.info["cmdline"] or [])[-2:] == command}
+    return [each for each in matching.values() if each.info["ppid"] not in matching]
+
+
 @contextmanager
 def laptop(parent=None):
     with tempfile.TemporaryDirectory(prefix="oah-l-", dir=parent, ignore_cleanup_errors=True) as home:

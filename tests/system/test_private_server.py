@@ -7,10 +7,9 @@ import subprocess
 from contextlib import ExitStack
 from importlib import resources
 
-import psutil
-
 from oah.core.dialogue import profiles
 from tests.support import eventually
+from tests.support.laptop import find_servers
 from tests.support.laptop import laptop as open_laptop
 from tests.support.up import Up
 
@@ -36,14 +35,6 @@ def become(laptop, name):
 def await_start(laptop, name, count):
     file = laptop.repository / f"{name}.starts"
     eventually(lambda: file.exists() and len(file.read_text().split()) >= count, within=200, every=0.2)
-
-
-def find_servers(laptop):
-    """A server's new child has the same command line until it executes its program, so it is left out."""
-    found = psutil.process_iter(["cmdline", "ppid"])
-    command = ["oah.cli.supervisor.private_main", str(laptop.repository)]
-    matching = {each.pid: each for each in found if (each.info["cmdline"] or [])[-2:] == command}
-    return [each for each in matching.values() if each.info["ppid"] not in matching]
 
 
 def test_two_scripts_share_one_server_and_keep_their_own_keys_through_its_kill():
@@ -156,6 +147,22 @@ def test_failed_run_is_requeued_and_followed_without_a_server():
         run = re.search(r"run (run_\w+) failed", laptop.exec("--agent", "shell", "cat note", code=1).stderr)[1]
         (laptop.repository / "note").write_text("repaired\n")
         assert (laptop.oah("requeue", run), laptop.processes()) == ("repaired\n", [])
+
+
+def test_down_stops_a_replaced_server_and_several_runs_are_requeued():
+    with open_laptop() as laptop, ExitStack() as cleanup:
+        cleanup.callback(laptop.oah, "down")
+        laptop.exec("--agent", "shell", "--detach", become(laptop, "ann"))
+        await_start(laptop, "ann", 1)
+        laptop.env["NO_PROXY"] = "intranet.example"
+        failed = [json.loads(laptop.exec("--agent", "shell", "--json", "cat note", code=1).stdout) for _ in range(2)]
+        laptop.oah("down")
+        assert laptop.processes() == []
+
+        laptop.write("repo/note", "repaired")
+        laptop.oah("requeue", *(run["id"] for run in failed))
+        for run in failed:
+            assert json.loads(laptop.oah("run", "wait", run["id"], "--json"))["status"] == "completed"
 
 
 def test_answer_rules_can_be_set_before_the_first_run():

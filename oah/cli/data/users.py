@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import fcntl
 import os
+from collections.abc import Callable
 from pathlib import Path
 
 import click
 
 from oah.cli.errors import print_warning
-from oah.cli.supervisor.control import SupervisorLink
+from oah.cli.supervisor.control import SupervisorLink, revoke_token
 from oah.cli.supervisor.instance_lock import LOCK_FILENAME
 from oah.errors import Conflict
 from oah.files import locks
@@ -23,7 +24,9 @@ def vacate(data_dir: Path) -> None:
     in_use = Conflict(f"a server is using {data_dir}", hint="stop it first, for example with `oah down`")
     if locks.is_locked(data_dir / LOCK_FILENAME):
         raise in_use
-    _stop_private_servers(data_dir)
+    if _list_server_logs(data_dir):
+        click.echo("stopping the private server, once the commands that use it have ended", err=True)
+    stop_servers(data_dir)
     has_database_open = _has_database_open(data_dir)
     if has_database_open or any(map(locks.is_locked, data_dir.glob("workers/*/lock"))) or not stop_if_unused(data_dir):
         raise in_use
@@ -31,21 +34,34 @@ def vacate(data_dir: Path) -> None:
         raise failure
 
 
-def stop_server(link: SupervisorLink) -> None:
-    """Stop a supervisor, and wait until it has exited."""
-    if link.stop(wait=True):
-        print_warning("unfinished runs have returned to their queues; continue with `oah exec --follow` or `oah up`")
+def stop_servers(data_dir: Path, announce: Callable[[str], object] = str) -> bool:
+    """Stop `oah up` and all private servers on the directory, and wait for their exit. Return whether any was running.
 
-
-def _stop_private_servers(data_dir: Path) -> None:
-    logs = list(filter(locks.is_locked, data_dir.glob("exec-*.log")))  # Each private server locks its log.
-    if logs:
-        click.echo("stopping the private server, once the commands that use it have ended", err=True)
-    if (link := SupervisorLink.connect(data_dir)) is not None:
-        stop_server(link)
+    `announce` gets a description of each step.
+    """
+    link = SupervisorLink.connect(data_dir)
+    logs = _list_server_logs(data_dir)
+    # Only the newest server has the socket. An earlier one lives only while it has commands or runs.
+    earlier = len(logs) - (link is not None and link.fingerprint is not None)
+    interrupted = False
+    if link is not None:
+        announce(f"stopping the server at {link.url}")
+        interrupted = link.stop(wait=True)
+    if earlier > 0 and not locks.is_locked(data_dir / LOCK_FILENAME):
+        announce(f"stopping {earlier} earlier server(s)")
+        revoke_token(data_dir)
     for log in logs:
         with log.open("rb") as file:
             locks.lock(file, shared=True)
+    if interrupted or earlier > 0:
+        runs = "unfinished runs" if interrupted else "any unfinished runs"
+        print_warning(f"{runs} have returned to their queues; continue with `oah exec --follow` or `oah up`")
+    return link is not None or bool(logs)
+
+
+def _list_server_logs(data_dir: Path) -> list[Path]:
+    """Return the log of each running private server, which locks it."""
+    return list(filter(locks.is_locked, data_dir.glob("exec-*.log")))
 
 
 def _has_database_open(data_dir: Path) -> bool:

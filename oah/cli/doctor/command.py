@@ -46,6 +46,7 @@ from oah.cli.doctor.stuck import check_diagnosis
 from oah.cli.doctor.watches import examine_watches
 from oah.cli.doctor.work_health import check_connections, check_work_health
 from oah.cli.errors import Exit
+from oah.cli.needs import Need, needs
 from oah.cli.output import STATUS_COLOURS, emit_json, json_option
 from oah.core.model.worker import describe_pressure
 from oah.core.parsing.masking import mask_text, mask_url
@@ -63,6 +64,7 @@ if TYPE_CHECKING:
 @direct_option
 @click.option("--probe", is_flag=True, help="Also send a real run through each pool, the blob store and the bus.")
 @json_option
+@needs(Need.STATUS)
 @pass_connection
 @click.pass_context
 def doctor(ctx: click.Context, connection: Connection, /, *, direct: bool, probe: bool, as_json: bool) -> None:

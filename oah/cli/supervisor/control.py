@@ -2,7 +2,8 @@
 
 A caller's keys leave a process only through this socket, and only for a process of the same user. A peer also proves
 that it can read the data directory, because some sandboxes hide files but not sockets. Each message is one line of
-JSON. Commands, workers and supervisors of earlier releases use the same messages.
+JSON. Commands, workers and supervisors of earlier releases use the same messages. For that reason, `attend` names two
+requests: `detach` with a session, and `serve_all` with null.
 """
 
 from __future__ import annotations
@@ -117,6 +118,11 @@ def listen(data_dir: Path) -> tuple[socket.socket, str]:
     return listener, token
 
 
+def revoke_token(data_dir: Path) -> None:
+    """Make every private server on the directory stop at its next poll, including those that were replaced."""
+    (data_dir / _TOKEN_FILE).unlink(missing_ok=True)
+
+
 def read_token(data_dir: Path) -> str:
     """Return the token of the latest supervisor, or an empty text if there is none."""
     try:
@@ -184,7 +190,7 @@ class SupervisorLink:
         """Make a private server finish a session's runs after `close`. Raises Unavailable."""
         self._request(attend=session_id)
 
-    def open(self, shell: Mapping[str, str], session_id: str | None) -> None:
+    def serve_all(self, shell: Mapping[str, str], session_id: str | None) -> None:
         """Make a private server run the work of all sessions. Raises Unavailable.
 
         `shell` has the variables for sessions that no `oah exec` has given any, first of all the named one.

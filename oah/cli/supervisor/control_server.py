@@ -82,7 +82,7 @@ class ControlServer:
                 case {"stay": _}:
                     supervisor.stay()
                 case {"attend": None}:
-                    supervisor.open(message.get("shell"), message.get("session"))
+                    supervisor.serve_all(message.get("shell"), message.get("session"))
                 case {"attend": session_id}:
                     supervisor.detach(session_id)
                 case {"stop": _}:

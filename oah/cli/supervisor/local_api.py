@@ -40,6 +40,11 @@ class LocalApi:
         """Return whether any run is unfinished. Unlike the pools' load, this is never out of date."""
         return bool(self._get("/v1/runs?status=queued&status=running&status=waiting_tool&limit=1")["items"])
 
+    def has_executing_runs(self) -> bool:
+        """Return whether any run is recorded as having an agent, which a sleeping one has not."""
+        runs = self._get("/v1/runs?status=running&status=waiting_tool")["items"]
+        return any(not (each.get("wait_reason") or {}).get("asleep") for each in runs)
+
     def _get(self, path: str) -> Any:
         body = fetch_page(self._plan, path, key=read_admin_key(self._plan.data_dir))
         if body is None:

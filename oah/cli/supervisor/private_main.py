@@ -20,6 +20,8 @@ from oah.errors import OahError
 from oah.runtime.gc_tuning import pause_gc
 
 if TYPE_CHECKING:
+    from oah.bootstrap.private_server import EmbeddedServer
+    from oah.cli.supervisor.local_api import LocalApi
     from oah.ports.store.protocol import Store
     from oah.settings import Settings
 
@@ -112,6 +114,8 @@ def _run(settings: Settings, config: Mapping[str, Any], connection: socket.socke
         grants = Grants(GrantReader(data_dir, dict(os.environ), api.get_session))
         supervisor = Supervisor(WithCommand(), data_dir=data_dir, token=token, api=api, grants=grants, worker=server)
         control = ControlServer(supervisor, lambda: {"url": settings.api_url, "fingerprint": config["fingerprint"]})
+        if not config["with_worker"]:
+            _recover_runs(server, api)
         control.adopt(connection)
         if listener is not None and token is not None:
             control.accept(listener, token)
@@ -125,6 +129,14 @@ def _run(settings: Settings, config: Mapping[str, Any], connection: socket.socke
             return not interrupts.count and server.is_alive()
 
         supervisor.run(is_healthy)
+
+
+def _recover_runs(server: EmbeddedServer, api: LocalApi) -> None:
+    """Start the worker if a killed server may have left runs. It recovers them, so the command sees their state."""
+    with suppress(OahError):  # A command that needs the worker gets the error.
+        if api.has_executing_runs():
+            server.start_worker()
+            server.wait_ready()
 
 
 def _has_directory() -> bool:

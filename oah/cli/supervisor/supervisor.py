@@ -43,20 +43,36 @@ class WorkerHost(Protocol):
         """Wait until the worker accepts runs. Raises Unavailable."""
 
 
-@dataclass(slots=True, eq=False)
 class Visit:
-    """A connected command, with the pool of each session that it follows."""
-
-    sessions: dict[str, str] = field(default_factory=dict)
+    """A connected command."""
 
 
-@dataclass(frozen=True, slots=True, eq=False)
-class _Needs:
-    """What a session needs from the worker."""
+@dataclass(slots=True, eq=False)
+class _Session:
+    """The record of a session that is wanted, or whose pool is still served.
+
+    Attributes:
+        repositories: The directories in which its worker may create a worktree.
+        followers: The connected commands that follow it.
+        detachment: Stands for the latest request to serve it until it has no unfinished run.
+        is_adoptable: Whether `oah exec` has created its pool, which had work at the last poll.
+    """
 
     pool: str
-    path: str
     repositories: tuple[str, ...]
+    followers: set[Visit] = field(default_factory=set)
+    detachment: object | None = None
+    is_adoptable: bool = False
+
+    @property
+    def has_caller(self) -> bool:
+        """Whether a command follows it or has detached it."""
+        return bool(self.followers) or self.detachment is not None
+
+    @property
+    def is_wanted(self) -> bool:
+        """Whether the supervisor may have to serve it."""
+        return self.has_caller or self.is_adoptable
 
 
 class Supervisor:
@@ -85,10 +101,8 @@ class Supervisor:
         self._over = threading.Event()
         self._ending: Ending | None = None
         self._visits: list[Visit] = []
-        self._needs: dict[str, _Needs] = {}
-        self._detached: dict[str, _Needs] = {}
+        self._sessions: dict[str, _Session] = {}
         self._busy: Mapping[str, documents.Pool] = {}
-        self._adoptable: Mapping[str, _Needs] = {}
         self._needed: frozenset[str] = frozenset()
         self._needed_at: dict[str, float] = {}
         self._used_at = clock()
@@ -107,7 +121,7 @@ class Supervisor:
     def list_sessions(self) -> list[str]:
         """Return the sessions that a command follows or has detached."""
         with self._lock:
-            return sorted({*self._detached, *(session for visit in self._visits for session in visit.sessions)})
+            return sorted(name for name, each in self._sessions.items() if each.has_caller)
 
     # --- requests of commands ---
 
@@ -125,8 +139,7 @@ class Supervisor:
         (self._data_dir / EXEC_LOCK_FILE).touch()
         self._grants.remember(handover)
         with self._lock:
-            visit.sessions[session["id"]] = session["pool"]
-            self._needs[session["id"]] = self._describe(session)
+            self._track(session).followers.add(visit)
             self._step(refresh=True)  # A program may have been installed since the last command.
             is_served = session["pool"] in self._duty.pools
         if is_served:
@@ -141,12 +154,12 @@ class Supervisor:
     def detach(self, session_id: str) -> None:
         """Serve a session until it has no unfinished run. Raises Unavailable."""
         self._require_socket()
-        needs = self._describe(self._api.get_session(session_id))
+        session = self._api.get_session(session_id)
         with self._lock:
-            self._needs[session_id] = self._detached[session_id] = needs
+            self._track(session).detachment = object()
             self._step()
 
-    def open(self, shell: Mapping[str, str] | None, session_id: str | None) -> None:
+    def serve_all(self, shell: Mapping[str, str] | None, session_id: str | None) -> None:
         """Run the work of all sessions from now on. See `Grants.offer` for the arguments. Raises Unavailable."""
         self._require_socket()
         if shell is not None:
@@ -157,8 +170,7 @@ class Supervisor:
         """Accept no further commands. Return whether that interrupts runs that no command follows."""
         with self._lock:
             needed = self._needed
-            if self._ending is not Ending.STOPPED:
-                self._ending = ending
+            self._record_ending(ending)
             self._step()
             interrupts = bool(needed - self._needed)
         with suppress(Unavailable):  # The pools' load may be a second old.
@@ -171,13 +183,14 @@ class Supervisor:
             was_over = self.is_over
             self._visits.remove(visit)
             self._used_at = self._clock()
-            for session_id, pool in visit.sessions.items():
+            for session in [each for each in self._sessions.values() if visit in each.followers]:
+                session.followers.remove(visit)
                 if supervision.serves_all(self._lifetime):
-                    self._detached[session_id] = _Needs(pool, "", ())
+                    session.detachment = object()
                 elif finished:
-                    self._needed_at[pool] = self._clock()
+                    self._needed_at[session.pool] = self._clock()
                 else:
-                    self._needed_at.pop(pool, None)
+                    self._needed_at.pop(session.pool, None)
             with suppress(OahError, OSError):
                 self._step()
             return self.is_over and not was_over
@@ -208,10 +221,15 @@ class Supervisor:
         """Read the load and decide again. No pool is given up while its load is unknown."""
         with suppress(Unavailable, OSError, ValueError):
             self._read_load()
-        if (ending := self._read_ending()) is not None and self._ending is not Ending.STOPPED:
-            self._ending = ending
+        ending = self._read_ending()
         with self._lock, suppress(OahError, OSError):
+            if ending is not None:
+                self._record_ending(ending)
             self._step()
+
+    def _record_ending(self, ending: Ending) -> None:
+        if self._ending is not Ending.STOPPED:
+            self._ending = ending
 
     def _read_ending(self) -> Ending | None:
         """Notice that another supervisor has taken over the socket, or that the data is gone."""
@@ -223,27 +241,36 @@ class Supervisor:
         return Ending.REPLACED if token else Ending.STOPPED
 
     def _read_load(self) -> None:
-        for session_id, needs in list(self._detached.items()):
-            with suppress(Unavailable):
-                if not self._api.has_runs(session_id):
-                    self._forget_detached(session_id, needs)
+        self._end_detachments()
         if not supervision.serves_all(self._lifetime):
             return
         if isinstance(self._lifetime, Forever) and not self._records.exist():
             return
         busy = self._api.list_busy_pools()
-        adoptable = {}
-        for session_id in filter(None, map(self._records.find_session, busy)):
+        adoptable = set(filter(None, map(self._records.find_session, busy)))
+        with self._lock:
+            unknown = adoptable - self._sessions.keys()
+        found = []
+        for session_id in unknown:
             with suppress(Unavailable):  # Retention may have removed the session, but not its forks.
-                adoptable[session_id] = self._needs.get(session_id) or self._describe(self._api.get_session(session_id))
+                found.append(self._api.get_session(session_id))
         with self._lock:
             self._busy = busy
-            self._adoptable = adoptable
+            for document in found:
+                self._track(document)
+            for session_id, session in self._sessions.items():
+                session.is_adoptable = session_id in adoptable
 
-    def _forget_detached(self, session_id: str, needs: _Needs) -> None:
+    def _end_detachments(self) -> None:
         with self._lock:
-            if self._detached.get(session_id) is needs:  # Otherwise, a newer run was detached meanwhile.
-                del self._detached[session_id]
+            detached = [(name, each, each.detachment) for name, each in self._sessions.items() if each.detachment]
+        for session_id, session, detachment in detached:
+            with suppress(Unavailable):
+                if self._api.has_runs(session_id):
+                    continue
+                with self._lock:
+                    if session.detachment is detachment:  # Otherwise, a newer run was detached meanwhile.
+                        session.detachment = None
 
     def _step(self, *, refresh: bool = False) -> None:
         """Apply one decision. Raises OahError if the worker cannot start, and then lets the server end."""
@@ -259,11 +286,12 @@ class Supervisor:
         self._needed_at = {pool: now if pool in decision.needed else self._needed_at[pool] for pool in pools}
         if self._visits or decision.needed:
             self._used_at = now
-        self._needs = {name: each for name, each in {**self._adoptable, **self._needs}.items() if each.pool in pools}
+        served = {name: each for name, each in self._sessions.items() if each.pool in pools}
+        self._sessions = served | {name: each for name, each in self._sessions.items() if each.is_wanted}
         duty = Duty(
             pools=tuple(pools),
-            paths=tuple(sorted({each.path for each in self._needs.values()})),
-            repositories=tuple(sorted({path for each in self._needs.values() for path in each.repositories})),
+            paths=tuple(sorted(set(map(self._grants.get_path, served)))),
+            repositories=tuple(sorted({path for each in served.values() for path in each.repositories})),
         )
         if refresh or duty != self._duty:
             self._assign(duty)
@@ -277,23 +305,25 @@ class Supervisor:
         self._duty = duty
 
     def _read_demand(self, now: float) -> Demand:
+        sessions = self._sessions.values()
         return Demand(
             commands=len(self._visits),
             idle=timedelta(seconds=now - self._used_at),
             ending=self._ending,
-            followed={pool for visit in self._visits for pool in visit.sessions.values()},
-            detached={each.pool for each in self._detached.values()},
+            followed={each.pool for each in sessions if each.followers},
+            detached={each.pool for each in sessions if each.detachment},
             busy=set(self._busy),
-            recorded={each.pool for each in self._adoptable.values()},
+            recorded={each.pool for each in sessions if each.is_adoptable},
             staffed={pool for pool, load in self._busy.items() if load["workers"]},
             served=set(self._duty.pools),
             unused={pool: timedelta(seconds=now - at) for pool, at in self._needed_at.items()},
         )
 
-    def _describe(self, session: documents.Session) -> _Needs:
+    def _track(self, session: documents.Session) -> _Session:
+        """Return a session's record, which is created if necessary."""
         worktree = session["worktree"]
         repositories = (worktree["repo"], str(find_shared_git_dir(Path(worktree["repo"])))) if worktree else ()
-        return _Needs(session["pool"], self._grants.get_path(session["id"]), repositories)
+        return self._sessions.setdefault(session["id"], _Session(session["pool"], repositories))
 
     def _require_socket(self) -> None:
         if self._token is None:

@@ -10,6 +10,7 @@ import pytest
 
 from oah.adapters.mock_model import Response
 from tests.support import eventually
+from tests.support.laptop import find_servers
 from tests.support.laptop import laptop as open_laptop
 from tests.support.mock_llm import TOKENS, WRONG_KEY, mock_model
 from tests.support.real_agents import PROGRAMS, install, package_of, path, program_of
@@ -203,3 +204,29 @@ def test_conversation_moves_between_the_terminal_and_the_console(laptop, model, 
             up.process.terminate()
             up.process.wait(200)
     eventually(lambda: not laptop.processes(), within=200, every=0.5)
+
+
+@pytest.mark.parametrize("agent", ["claude-code-direct"])
+def test_crash_brings_back_a_persons_question_and_quarantines_that_of_a_script(laptop, model):
+    def show(run):
+        return json.loads(laptop.oah("run", "show", run, "--json"))
+
+    def crash(*runs):
+        eventually(lambda: all(show(run)["question"] for run in runs), within=200, every=0.5)
+        [server] = find_servers(laptop)
+        server.kill()
+
+    # The mock continues its plan after the crash, so the plan repeats the call.
+    call = PROGRAMS["claude-code"].call_shell("echo once >> log")
+    arguments = ("--permissions", "ask", "--detach")
+    try:
+        typed = re.search(r"run_\w+", laptop.type(*laptop.options, *arguments, model.plan(call, call, REPLY)))[0]
+        scripted = laptop.exec(*arguments, model.plan(call)).stdout.strip()
+        crash(typed, scripted)
+        assert (show(typed)["status"], show(typed)["recovery"]["strategy"]) == ("queued", "requeue_all")
+        assert f"`oah requeue {scripted}`" in show(scripted)["error"]["message"]
+        laptop.oah("run", "input", typed, "yes")
+        assert json.loads(laptop.oah("run", "wait", typed, "--json"))["status"] == "completed"
+        assert (laptop.repository / "log").read_text() == "once\n"
+    finally:
+        laptop.oah("down")

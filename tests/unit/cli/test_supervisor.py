@@ -122,15 +122,15 @@ def test_session_without_a_caller_gets_no_other_callers_keys(machine):
     supervisor, _ = machine.start(WhileUsed())
     machine.serve(supervisor, "ses_a", "one")
     assert (supervisor.find_grant("ses_b"), request_grant(machine.data_dir, "ses_a")) == (None, None)
-    supervisor.open({"KEY": "console"}, None)
+    supervisor.serve_all({"KEY": "console"}, None)
     assert list(map(supervisor.find_grant, POOLS)) == [grant("ses_a", "one"), grant("ses_b", "console")]
     assert supervisor.find_grant("ses_unrecorded") is None
 
 
 def test_each_submitting_shell_gives_its_keys_to_the_session_that_it_names(machine):
     supervisor, _ = machine.start(WithCommand())
-    supervisor.open({"KEY": "one"}, "ses_a")
-    supervisor.open({"KEY": "two"}, "ses_b")
+    supervisor.serve_all({"KEY": "one"}, "ses_a")
+    supervisor.serve_all({"KEY": "two"}, "ses_b")
     assert list(map(supervisor.find_grant, POOLS)) == [grant("ses_a", "one"), grant("ses_b", "two")]
 
 

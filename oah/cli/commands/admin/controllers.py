@@ -9,6 +9,7 @@ import click
 from oah.cli.arguments import ADDRESS, limit_option
 from oah.cli.commands.serve import controller_run
 from oah.cli.connection import Connection, pass_connection
+from oah.cli.needs import Need, needs
 from oah.cli.output import field, json_option, print_item, print_list
 from oah.cli.probe_client import fetch_json
 
@@ -46,6 +47,7 @@ controller.add_command(controller_run)
 
 @controller.command()
 @json_option
+@needs(Need.STATUS)
 @pass_connection
 def show(connection: Connection, /, *, as_json: bool) -> None:
     """Show the leader and the current epoch."""

@@ -12,6 +12,7 @@ from oah.cli.arguments import DURATION, PAIR, SECRET, omit_unset, workspace_opti
 from oah.cli.commands.admin.repository_changes import build_set_command, collect_variables, print_webhook_url
 from oah.cli.commands.admin.repository_environments import export, show, try_
 from oah.cli.connection import Connection, pass_connection
+from oah.cli.needs import Need, needs
 from oah.cli.output import emit_json, field, json_option, print_list
 from oah.cli.spec_options import Spec, session_options
 from oah.cli.unknown_pool import warn_about_unknown_pool
@@ -95,6 +96,7 @@ def repo() -> None:
 @session_options(without=_NOT_FOR_WATCH)
 @workspace_option
 @json_option
+@needs(Need.NEW_DATA)
 @pass_connection
 def add(
     connection: Connection,

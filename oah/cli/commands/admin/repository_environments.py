@@ -10,6 +10,7 @@ import click
 from oah.cli.arguments import INPUT_FILE, read_bytes, workspace_option
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.errors import Exit, print_error, print_run_warnings, print_warning
+from oah.cli.needs import Need, needs
 from oah.cli.output import emit_json, format_cell, json_option, print_table, write_text
 from oah.core.model.environment import FILE_NAME, MAX_FILE_BYTES
 from oah.errors import NotFound
@@ -104,6 +105,7 @@ def _resolve(name: str, entry: Entry, path: str, text: str, defaults: dict[str, 
 @click.option("--agent", default="exec", show_default=True, help="Script profile that runs the check.")
 @workspace_option
 @json_option
+@needs(Need.WORKERS)
 @pass_connection
 def try_(
     connection: Connection,

@@ -10,6 +10,7 @@ import click
 from oah.cli.arguments import read_credential, workspace_option
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.errors import print_warning
+from oah.cli.needs import Need, needs
 from oah.cli.output import Column, emit_json, field, format_age, json_option, print_list
 
 if TYPE_CHECKING:
@@ -34,6 +35,7 @@ def secret() -> None:
 @click.option("--origin", metavar="URL", help="Keep the value from agents, and send it only to this origin.")
 @workspace_option
 @json_option
+@needs(Need.NEW_DATA)
 @pass_connection
 def set_(connection: Connection, /, name: str, *, origin: str | None, workspace: str | None, as_json: bool) -> None:
     """Create or replace a secret.

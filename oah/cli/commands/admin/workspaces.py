@@ -12,6 +12,7 @@ from oah.cli.arguments import INPUT_FILE, WORKTREE, Choice, omit_unset, read_fil
 from oah.cli.commands.work.usage import budget
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.errors import print_warning
+from oah.cli.needs import Need, needs
 from oah.cli.output import Column, emit_json, field, format_age, json_option, print_item, print_list
 from oah.cli.spec_options import STRATEGIES, Spec, merge_specs, session_options, to_host_list
 
@@ -166,6 +167,7 @@ CLEARED = object()
     help="Replace the list of hosts that its sessions may reach at most. Repeatable. Pass any to remove the list.",
 )
 @json_option
+@needs(Need.NEW_DATA)
 @pass_connection
 def update(connection: Connection, /, workspace: str, *, as_json: bool, **options: Any) -> None:
     """Update a workspace's weight, limits or policies."""

@@ -11,6 +11,7 @@ from oah.cli.arguments import PAST_TIME, limit_option, omit_unset, workspace_opt
 from oah.cli.confirmation import confirm
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.errors import Exit, print_error
+from oah.cli.needs import Need, needs
 from oah.cli.output import Column, emit_json, field, format_age, format_cell, json_option, print_item, print_list
 
 if TYPE_CHECKING:
@@ -100,6 +101,7 @@ def show(connection: Connection, /, letter: str, *, as_json: bool) -> None:
 @click.option("--dry-run", is_flag=True, help="Show what would happen without changing anything.")
 @click.option("--yes", is_flag=True, help="Skip the confirmation prompt.")
 @json_option
+@needs(Need.WORKERS)
 @pass_connection
 @click.pass_context
 def redrive(

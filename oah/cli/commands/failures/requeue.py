@@ -13,8 +13,8 @@ from oah.cli.confirmation import confirm
 from oah.cli.connection import Connection, get_cli_actor, pass_connection
 from oah.cli.direct import direct_option, direct_store
 from oah.cli.errors import Exit, get_error_code, print_error, print_start_files
+from oah.cli.needs import Need, needs
 from oah.cli.output import Column, emit_json, field, format_age, format_cell, json_option, print_table, to_jsonable
-from oah.errors import Unavailable
 
 if TYPE_CHECKING:
     from oah.core import documents
@@ -62,6 +62,7 @@ _SAMPLE_COLUMNS: Sequence[Column[documents.Run]] = (
 @click.option("--wait", is_flag=True, help="Show progress and wait until all runs have been requeued.")
 @direct_option
 @json_option
+@needs(Need.WORKERS)
 @pass_connection
 @click.pass_context
 def requeue(
@@ -84,14 +85,15 @@ def requeue(
     Each run goes to the end of its session's queue with its retry and recovery counters reset. Runs of the same session
     keep their order. Exits with 1 if any run could not be requeued. Pass - to read IDs from standard input.
 
-    Without a server, pass one run of `oah exec`. The command then follows the run, and exits with 1 unless it
-    completes.
+    On a private server, the command follows a single run, and exits with 1 unless it completes. Several runs continue
+    in the background.
     """
     filters = _collect_filters(**options)
     _validate_selection(run_ids, filters, start=start, can_choose=not (dry_run or (direct and start == "original")))
-    if not (direct or dry_run) and _requeue_without_server(
-        connection, run_ids, reason=reason, start=start, as_json=as_json
-    ):
+    if len(run_ids) == 1 and not (direct or dry_run) and _has_only_private_server(connection):
+        from oah.cli.commands.start.execute import requeue_and_follow
+
+        requeue_and_follow(connection, run_ids[0], reason=reason, start=start, as_json=as_json)
         return
     backend = _DirectBackend(connection.settings) if direct else _ApiBackend(connection)
     if run_ids:
@@ -122,22 +124,12 @@ def _validate_selection(
         raise click.UsageError("--start needs one run ID and no --dry-run, and --start original needs the API")
 
 
-def _requeue_without_server(
-    connection: Connection, run_ids: Sequence[str], *, reason: str | None, start: str | None, as_json: bool
-) -> bool:
-    """Execute the run on a private server if the user has no other, and return whether that was the case."""
+def _has_only_private_server(connection: Connection) -> bool:
     if connection.has_server:
         return False
-    from oah.cli.commands.start.execute import requeue_and_follow
     from oah.cli.commands.start.private_server import has_only_private_server
 
-    if not has_only_private_server(connection):
-        return False
-    if len(run_ids) != 1:
-        hint = "pass one run ID from `oah run list`, or start `oah up`"
-        raise Unavailable("several runs or a filter can be requeued only on a running server", hint=hint)
-    requeue_and_follow(connection, run_ids[0], reason=reason, start=start, as_json=as_json)
-    return True
+    return has_only_private_server(connection)
 
 
 def _collect_filters(*, status: tuple[str, ...], **options: Any) -> dict[str, Any]:

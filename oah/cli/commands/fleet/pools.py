@@ -9,6 +9,7 @@ import click
 
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.errors import print_warning
+from oah.cli.needs import Need, needs
 from oah.cli.output import (
     Column,
     append_table,
@@ -71,6 +72,7 @@ def pool() -> None:
 
 @pool.command("list")
 @json_option
+@needs(Need.STATUS)
 @pass_connection
 def list_(connection: Connection, /, *, as_json: bool) -> None:
     """List pools that have work or workers.
@@ -83,6 +85,7 @@ def list_(connection: Connection, /, *, as_json: bool) -> None:
 @pool.command()
 @click.argument("name", metavar="POOL")
 @json_option
+@needs(Need.STATUS)
 @pass_connection
 def show(connection: Connection, /, name: str, *, as_json: bool) -> None:
     """Show a pool's workers and recent scaling decisions."""
@@ -98,6 +101,7 @@ def show(connection: Connection, /, name: str, *, as_json: bool) -> None:
 @pool.command()
 @click.argument("name", metavar="POOL")
 @json_option
+@needs(Need.STATUS)
 @pass_connection
 def metric(connection: Connection, /, name: str, *, as_json: bool) -> None:
     """Print a pool's load for an autoscaler.

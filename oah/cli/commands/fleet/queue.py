@@ -13,6 +13,7 @@ from oah.cli.commands.fleet.pools import POOL_COLUMNS
 from oah.cli.connection import Connection, get_cli_actor, pass_connection
 from oah.cli.direct import direct_broker, direct_option, direct_store
 from oah.cli.errors import Exit
+from oah.cli.needs import Need, needs
 from oah.cli.output import (
     Column,
     append_table,
@@ -59,6 +60,7 @@ def queue() -> None:
 
 @queue.command()
 @json_option
+@needs(Need.STATUS)
 @pass_connection
 def stats(connection: Connection, /, *, as_json: bool) -> None:
     """Show queue health by lane and pool.

@@ -12,6 +12,7 @@ from oah.cli.arguments import DURATION
 from oah.cli.commands.serve import worker_run
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.data.placement import load_server_settings
+from oah.cli.needs import Need, needs
 from oah.cli.output import (
     Column,
     emit_json,
@@ -106,6 +107,7 @@ worker.add_command(worker_run)
 
 @worker.command("list")
 @json_option
+@needs(Need.STATUS)
 @pass_connection
 def list_(connection: Connection, /, *, as_json: bool) -> None:
     """List live workers with their slot and resource usage."""

@@ -8,10 +8,12 @@ from urllib.parse import urlencode
 import click
 
 from oah.cli.connection import Connection, pass_connection
+from oah.cli.needs import Need, needs
 
 
 @click.command()
 @click.option("--no-open", is_flag=True, help="Print the link without starting a browser.")
+@needs(Need.NEW_DATA | Need.STATUS | Need.WORKERS)
 @pass_connection
 def console(connection: Connection, /, *, no_open: bool) -> None:
     """Open the web console, signed in.

@@ -1,29 +1,28 @@
-"""`oah down`: stop this project's server."""
+"""`oah down`: stop this project's servers."""
 
 from __future__ import annotations
+
+from functools import partial
 
 import click
 
 from oah.cli.commands.start.private_server import report_nearby_project
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.data.placement import find_private_data_dir
-from oah.cli.data.users import stop_server
-from oah.cli.supervisor.control import SupervisorLink
+from oah.cli.data.users import stop_servers
 
 
 @click.command()
 @pass_connection
 def down(connection: Connection, /) -> None:
-    """Stop this project's local server.
+    """Stop this project's local servers.
 
-    This is `oah up`, or the private server that `oah exec` has left. A private server first lets running commands
+    These are `oah up` and the private servers that `oah exec` has left. A private server first lets running commands
     finish, and returns detached runs to their queues. Sessions and results are kept.
     """
     data_dir = find_private_data_dir()
-    link = SupervisorLink.connect(connection.data_dir) or SupervisorLink.connect(data_dir)
-    if link is None:
+    announce = partial(click.echo, err=True)
+    stopped = [stop_servers(each, announce) for each in dict.fromkeys((connection.data_dir, data_dir))]
+    if not any(stopped):
         click.echo(f"found no server to stop in {data_dir}", err=True)
         report_nearby_project()
-        return
-    click.echo(f"stopping the server at {link.url}", err=True)
-    stop_server(link)

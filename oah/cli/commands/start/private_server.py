@@ -10,6 +10,7 @@ import os
 import threading
 from collections.abc import Callable
 from contextlib import ExitStack, nullcontext, suppress
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
@@ -19,8 +20,10 @@ import click
 from oah.cli.connection import Connection, load_settings, read_admin_key
 from oah.cli.data.placement import find_private_data_dir, open_private_data
 from oah.cli.errors import print_warning
+from oah.cli.needs import Need, read_needs
 from oah.cli.notices import print_once
 from oah.cli.supervisor.control import Handover, SupervisorLink
+from oah.cli.supervisor.instance_lock import LOCK_FILENAME
 from oah.cli.supervisor.private_launch import ServerProcess, compute_fingerprint
 from oah.cli.supervisor.stack import EMBEDDED_URL, EXEC_LOCK_FILE, free_port, is_port_in_use
 from oah.core.policy.sessions.exec_pools import is_exec_pool
@@ -31,21 +34,9 @@ from oah.runtime.project_data import find_outside, find_project, find_shared_git
 
 if TYPE_CHECKING:
     from oah.client import Client
+    from oah.core import documents
     from oah.settings import Settings
 
-_DATA_GROUPS = ("secret", "repo", "workspace", "usage", "requeue", "recovery", "quarantine")
-_DATA_COMMANDS = (
-    *(f"run {name}" for name in ("list", "show", "diff", "logs", "result", "steps", "attempts", "wait", "cancel")),
-    *(f"session {name}" for name in ("list", "show", "diff", "apply", "discard", "fork", "close", "reopen", "upload")),
-)
-_SETUP_COMMANDS = ("secret set", "repo add", "workspace update")
-_WORKER_COMMANDS = ("session publish", "session files", "session download")
-_VIEWS = ("console", "top", "doctor", "agent list")
-_SUBMITTING_COMMANDS = (
-    *(f"run {name}" for name in ("submit", "batch", "steer", "requeue")),
-    *("console", "session send", "session wake", "schedule trigger"),
-)
-"""They leave runs that no command provides a worker for."""
 _MAX_RESTARTS = 3
 _WATCH_SECONDS = 0.5
 
@@ -77,25 +68,23 @@ def start_for_command(connection: Connection) -> Client | None:
     context = click.get_current_context(silent=True)
     if context is None:  # another thread
         return None
-    command = context.command_path.removeprefix(context.find_root().command_path).strip()
-    if not (has_private_data() or command in (*_SETUP_COMMANDS, "console")):
+    need = read_needs(context)
+    if not (has_private_data() or Need.NEW_DATA in need):
         if not connection.url_is_given and not is_port_in_use("127.0.0.1", connection.settings.api_port):
             report_nearby_project()
         return None
-    if not (_may_start(command) or _is_running()) or finds_server(connection):
+    if not (_may_start(need) or _is_running()) or finds_server(connection):
         return None
-    server = PrivateHost.open(context.with_resource(ExitStack()))
-    client = server.start(with_worker=command in _WORKER_COMMANDS, stay=command in _SUBMITTING_COMMANDS)
-    connection.use_private_server(server.link.url)
-    if command in _SUBMITTING_COMMANDS:
-        server.serve_all(context.params.get("session_id"))
-    if command in _WORKER_COMMANDS:
-        from oah.cli.commands.start.handover import build_handover
-
-        session, records = client.session(context.params["session_id"]), ExecRecords(server.data_dir)
-        if is_exec_pool(session["pool"]) or records.has(session["id"]):
-            records.add(session["id"], session["pool"])
-            server.serve(build_handover(session, server.data_dir))
+    host = PrivateHost.open(context.with_resource(ExitStack()))
+    client = host.start(with_worker=Need.SESSION_WORKER in need, stay=Need.WORKERS in need)
+    connection.use_private_server(host.link.url, partial(host.resume, client))
+    session_id = context.params.get("session_id")
+    if Need.WORKERS in need:
+        host.serve_all(session_id)
+    if Need.SESSION_WORKER in need and session_id is not None:
+        host.provide_worker(client.session(session_id))
+    if Need.LASTING_SERVER in need:
+        print_warning("this takes effect only while a server with workers is running; start one with `oah up`")
     return client
 
 
@@ -108,12 +97,14 @@ def report_nearby_project() -> None:
             return
 
 
-def _may_start(command: str) -> bool:
-    """Return whether a command starts a private server. A script may use a view as its own server's health check."""
-    if command not in _VIEWS:
-        return command.partition(" ")[0] in _DATA_GROUPS or command in (*_DATA_COMMANDS, *_WORKER_COMMANDS)
-    record = find_outside(find_project())
-    return leads_terminal() or (record is not None and not record.for_servers)
+def _may_start(need: Need) -> bool:
+    """Return whether a command starts a private server. A script must notice that its own server is down."""
+    if leads_terminal():
+        return True
+    if Need.STATUS in need:
+        record = find_outside(find_project())
+        return record is not None and not record.for_servers
+    return Need.WORKERS not in need or not (find_private_data_dir() / LOCK_FILENAME).exists()
 
 
 def _is_running() -> bool:
@@ -195,13 +186,28 @@ class PrivateHost:
         """Give a session its grant and a ready worker. Raises Unavailable."""
         self._request(lambda link: link.serve(handover))
 
+    def provide_worker(self, session: documents.Session) -> None:
+        """Serve a session of `oah exec` that the user has named, with this shell's keys. Raises OahError."""
+        from oah.cli.commands.start.handover import build_handover
+
+        records = ExecRecords(self.data_dir)
+        if is_exec_pool(session["pool"]) or records.has(session["id"]):
+            records.add(session["id"], session["pool"])
+            self.serve(build_handover(session, self.data_dir))
+
+    def resume(self, client: Client, session_id: str) -> None:
+        """Let a session's runs go on after this command. One that is being served keeps its keys. Raises OahError."""
+        if session_id not in self.link.sessions:
+            self.provide_worker(client.session(session_id))
+            self.detach(session_id)
+
     def detach(self, session_id: str) -> None:
         """Let a session's runs continue after this command. Raises Unavailable."""
         self._request(lambda link: link.detach(session_id))
 
     def serve_all(self, session_id: str | None) -> None:
         """Let the runs of all sessions start and continue, with this shell's variables if they have none."""
-        self._request(lambda link: link.open(os.environ, session_id))
+        self._request(lambda link: link.serve_all(os.environ, session_id))
 
     def _request(self, request: Callable[[SupervisorLink], None]) -> None:
         with self._lock:

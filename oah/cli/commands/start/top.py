@@ -16,6 +16,7 @@ import click
 from oah.cli.arguments import DURATION
 from oah.cli.commands.fleet.pools import POOL_COLUMNS
 from oah.cli.connection import Connection, pass_connection
+from oah.cli.needs import Need, needs
 from oah.cli.output import STATUS_COLOURS, format_age, format_cell, pressure_cell, slots_cell
 from oah.cli.waiting import get_wait_code
 from oah.core.model.ids import WorkerId, worker_name
@@ -38,6 +39,7 @@ _POOL_COLUMN_NAMES = ("POOL", "LOAD", "READY", "RUNNING", "WAITING", "SLOTS", "I
 @click.command()
 @click.option("--every", type=DURATION, default="1s", show_default=True, help="Refresh interval, at least 200ms.")
 @click.option("--once", is_flag=True, help="Print the dashboard once and exit.")
+@needs(Need.STATUS)
 @pass_connection
 def top(connection: Connection, /, *, every: float, once: bool) -> None:
     """Show workers, queues and runs live.

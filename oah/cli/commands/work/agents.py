@@ -13,6 +13,7 @@ import click
 from oah.cli.arguments import DURATION, PAIR
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.errors import Exit, print_warning
+from oah.cli.needs import Need, needs
 from oah.cli.output import emit_json, field, format_cell, json_option, print_list, print_table
 from oah.core.dialogue.profiles import PROFILES_DIR
 from oah.core.parsing.names import did_you_mean
@@ -30,6 +31,7 @@ def agent() -> None:
 @agent.command("list")
 @click.option("--here", is_flag=True, help="List this machine's profiles with their programs and versions.")
 @json_option
+@needs(Need.STATUS)
 @pass_connection
 def list_(connection: Connection, /, *, here: bool, as_json: bool) -> None:
     """List agents and how many workers serve each."""

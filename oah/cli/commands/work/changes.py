@@ -10,6 +10,7 @@ import click
 
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.errors import Exit, print_error, print_run_warnings, print_warning
+from oah.cli.needs import Need, needs
 from oah.cli.output import emit_json, format_cell, json_option
 from oah.cli.waiting import report_waiting
 from oah.core.parsing.patch import FilePatch, split_patch
@@ -193,6 +194,7 @@ def _get_last_run_id(session: documents.Session) -> str:
 @click.option("--body", help="Description of the pull request.")
 @click.option("--draft/--ready", default=None, help="Mark the pull request as a draft, or as ready for review.")
 @json_option
+@needs(Need.SESSION_WORKER)
 @pass_connection
 def publish(connection: Connection, /, session_id: str, *, as_json: bool, **options: Any) -> None:
     """Commit a session's changes and push its branch."""

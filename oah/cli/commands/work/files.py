@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 import click
 
 from oah.cli.connection import Connection, pass_connection
+from oah.cli.needs import Need, needs
 from oah.cli.output import emit_json, field, format_cell, json_option, print_list
 from oah.core.model.session_file import normalize_path
 from oah.errors import Conflict, InvalidRequest, NotFound
@@ -27,6 +28,7 @@ _COLUMNS = (("NAME", field("name")), ("TYPE", field("type")), ("SIZE", field("si
 @click.argument("session_id", metavar="SESSION")
 @click.argument("path", default="")
 @json_option
+@needs(Need.SESSION_WORKER)
 @pass_connection
 def files(connection: Connection, /, session_id: str, path: str, *, as_json: bool) -> None:
     """List a session's directory."""
@@ -77,6 +79,7 @@ def _walk(source: Path, destination: str, data_dir: Path) -> Iterator[tuple[Path
 @click.argument("path")
 @click.argument("target", default=".", type=click.Path(allow_dash=True))
 @click.option("--force", is_flag=True, help="Overwrite local files.")
+@needs(Need.SESSION_WORKER)
 @pass_connection
 def download(connection: Connection, /, session_id: str, path: str, target: str, *, force: bool) -> None:
     """Download a file or directory from a session.

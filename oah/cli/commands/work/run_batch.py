@@ -19,6 +19,7 @@ from oah.cli.agent_arguments import parse_attachment
 from oah.cli.arguments import DURATION, INPUT_FILE, omit_unset, parse_worktree, read_file, workspace_option
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.errors import Exit, print_error, print_warning
+from oah.cli.needs import Need, needs
 from oah.cli.output import emit_json, json_option
 from oah.cli.spec_options import (
     Spec,
@@ -55,6 +56,7 @@ Entry = tuple[int, dict[str, Any]]
 @run_options()
 @workspace_option
 @json_option
+@needs(Need.WORKERS)
 @pass_connection
 @click.pass_context
 def batch(

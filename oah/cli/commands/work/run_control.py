@@ -12,6 +12,7 @@ from oah.cli.arguments import DURATION, omit_unset, read_text, selection_options
 from oah.cli.confirmation import confirm
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.errors import Exit, exit_code, print_error
+from oah.cli.needs import Need, needs
 from oah.cli.output import emit_json, field, format_cell, json_option, print_list
 from oah.errors import Forbidden, InvalidRequest, OahError
 
@@ -140,6 +141,7 @@ def _print_cancelled(response: documents.Cancellation) -> None:
 @click.argument("text", metavar="TEXT|-")
 @click.option("--idempotency-key", help="Key that prevents a repeated request from sending the text twice.")
 @json_option
+@needs(Need.WORKERS)
 @pass_connection
 def steer(connection: Connection, /, session_id: str, text: str, *, idempotency_key: str | None, as_json: bool) -> None:
     """Send text to an agent while it is working.

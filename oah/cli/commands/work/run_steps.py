@@ -40,11 +40,18 @@ def give_input(
     """
     if text is not None and choice is not None:
         raise click.UsageError("TEXT and --choice cannot be used together")
-    if text is None and choice is None:
-        _show_question(connection.client.run(run_id), as_json=as_json)
+    input_text = choice if text is None else read_text(text)
+    client = connection.client
+    if connection.is_private:
+        from oah.cli.commands.work.lost_questions import restore_question
+
+        question = restore_question(connection, run_id, question, answers=input_text is not None)
+    if input_text is None:
+        _show_question(client.run(run_id), as_json=as_json)
         return
-    input_text = choice if choice is not None else read_text(text or "")
-    response = connection.client.send_input(run_id, input_text, question=question)
+    response = client.send_input(run_id, input_text, question=question)
+    if connection.is_private:  # A sleeping run needs a worker again.
+        connection.resume_session(client.run(run_id)["session_id"])
     if as_json:
         emit_json(response)
     else:

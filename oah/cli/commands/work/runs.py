@@ -34,6 +34,7 @@ from oah.cli.errors import (
     print_warning,
 )
 from oah.cli.near_misses import AdvisingGroup
+from oah.cli.needs import Need, needs
 from oah.cli.output import (
     Column,
     emit_json,
@@ -101,6 +102,7 @@ run.add_command(attach_run)
 @click.option("--idempotency-key", help="Key that makes a repeated submit return the original run.")
 @run_options()
 @json_option
+@needs(Need.WORKERS)
 @pass_connection
 @click.pass_context
 def submit(
@@ -339,6 +341,7 @@ def recording(connection: Connection, /, run_id: str, *, attempt: int | None, ou
 @run.command()
 @click.argument("run_id", metavar="RUN")
 @json_option
+@needs(Need.WORKERS)
 @pass_connection
 def requeue(connection: Connection, /, run_id: str, *, as_json: bool) -> None:
     """Requeue a finished run.

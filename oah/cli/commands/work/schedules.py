@@ -9,6 +9,7 @@ import click
 
 from oah.cli.arguments import TIMEZONE, limit_option, omit_unset, read_text, workspace_option
 from oah.cli.connection import Connection, pass_connection
+from oah.cli.needs import Need, needs
 from oah.cli.output import Column, emit_json, field, format_age, json_option, print_item, print_list
 from oah.cli.spec_options import (
     Spec,
@@ -57,6 +58,7 @@ def schedule() -> None:
 @_scheduled_run_options
 @workspace_option
 @json_option
+@needs(Need.LASTING_SERVER)
 @pass_connection
 def create(
     connection: Connection,
@@ -187,6 +189,7 @@ def delete(connection: Connection, /, name: str, *, as_json: bool) -> None:
 @schedule.command()
 @click.argument("name", metavar="SCHEDULE")
 @json_option
+@needs(Need.WORKERS)
 @pass_connection
 def trigger(connection: Connection, /, name: str, *, as_json: bool) -> None:
     """Submit a schedule's run now and print the run ID.

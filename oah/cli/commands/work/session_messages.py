@@ -11,6 +11,7 @@ import click
 from oah.cli.arguments import DURATION, limit_option, omit_unset, read_text
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.errors import print_warning
+from oah.cli.needs import Need, needs
 from oah.cli.output import Column, emit_json, field, format_age, json_option, print_list
 from oah.core.dialogue.profiles import PROFILES_DIR
 from oah.errors import OahError
@@ -46,6 +47,7 @@ _MESSAGE_COLUMNS: Sequence[Column[documents.AgentMessage]] = (
 @click.option("--callback", help="Webhook to notify when the message's state changes.")
 @click.option("--idempotency-key", help="Key that makes a repeated send return the original message.")
 @json_option
+@needs(Need.WORKERS)
 @pass_connection
 def send(
     connection: Connection, /, session_id: str, *, text: str, mode: str | None, as_json: bool, **options: Any
@@ -81,6 +83,7 @@ def messages(connection: Connection, /, session_id: str, *, limit: int, as_json:
 @click.command()
 @click.argument("session_id", metavar="SESSION")
 @json_option
+@needs(Need.WORKERS)
 @pass_connection
 def wake(connection: Connection, /, session_id: str, *, as_json: bool) -> None:
     """Start a session's agent to deliver pending messages.

@@ -1,0 +1,48 @@
+"""Let a command declare what it needs from a project's private server.
+
+Without a declaration, a command works on the stored data: it uses the running private server, or starts one if the
+project has private data.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from enum import Flag, auto
+from typing import TypeVar
+
+import click
+
+_F = TypeVar("_F", bound=Callable[..., object])
+_ATTRIBUTE = "server_needs"
+
+
+class Need(Flag):
+    """The ways in which a command differs from one that only works on stored data."""
+
+    DATA = 0
+    NEW_DATA = auto()
+    """It may be the project's first command, so it creates the data."""
+    STATUS = auto()
+    """It reports on the server itself. A script may use it to wait for a server of its own."""
+    SESSION_WORKER = auto()
+    """The session in its argument `session_id` needs a worker until the command ends."""
+    WORKERS = auto()
+    """It leaves runs behind, so the server stays and executes the runs of all sessions."""
+    LASTING_SERVER = auto()
+    """Its effect lasts only while a server is running."""
+
+
+def needs(need: Need) -> Callable[[_F], _F]:
+    """Declare a command's needs. Place this below the decorator that creates the command."""
+
+    def declare(callback: _F) -> _F:
+        setattr(callback, _ATTRIBUTE, need)
+        return callback
+
+    return declare
+
+
+def read_needs(context: click.Context) -> Need:
+    """Return the needs of the invoked command. With `--dry-run`, it only reads."""
+    declared: Need = getattr(context.command.callback, _ATTRIBUTE, Need.DATA)
+    return Need.DATA if context.params.get("dry_run") else declared
