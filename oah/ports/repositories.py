@@ -153,6 +153,18 @@ class Clone(Protocol):
     def list_changed(self, patterns: Sequence[str], *, text: str = "") -> list[str]:
         """Return the matching files that differ from the base's, or only those in which `text` was added or removed."""
 
+    def list_changed_since(self, commit: str | None) -> frozenset[str]:
+        """Return the paths in which the head differs from a commit, or all of its paths if the clone lacks that."""
+
+    def touch(self, paths: Collection[str]) -> None:
+        """Give the files at or below these paths the current time."""
+
+    def keep_poetry_in_project(self, *, is_used: bool) -> None:
+        """Make `.venv` the default place of Poetry's environment, if `is_used` or the clone has Poetry's lock file.
+
+        Poetry otherwise finds its environment by a hash of the project's path, which differs in every session.
+        """
+
     def list_unmatched(self, patterns: Sequence[str]) -> list[str]:
         """Return the globs that match no tracked file."""
 

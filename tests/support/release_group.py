@@ -73,6 +73,8 @@ MOVED = (
     "system/test_memory_limit.py::*[ordinary-user]",
     "system/test_worker_capabilities.py::*[kustomize]",
     "system/test_worker_capabilities.py::*[compose]",
+    # test_repository_trial.py restores a setup in a real sandbox.
+    "system/test_toolchains.py::*",
     # A single run that loses its worker stays.
     "system/test_repositories.py::test_batch_*",
     # Variants of git's rules, which tests/integration/repositories proves with local git. Gitea keeps a journey for

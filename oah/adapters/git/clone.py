@@ -122,6 +122,19 @@ class GitClone:
         listing = self.call("list_changed", self.tree(), text, *globs)
         return listing.split("\0")[:-1]
 
+    def list_changed_since(self, commit: str | None) -> frozenset[str]:
+        """Return the paths in which the head differs from a commit, or all of its paths if the clone lacks that."""
+        return frozenset(self.call("list_changed_since", commit or "").split("\0")) - {""}
+
+    def touch(self, paths: Collection[str]) -> None:
+        """Give the files at or below these paths the current time."""
+        if paths:
+            self.shell("touch_files", stdin=os.fsencode("".join(f"{each}\0" for each in paths)))
+
+    def keep_poetry_in_project(self, *, is_used: bool) -> None:
+        """See ports.repositories.Clone."""
+        self.call("keep_poetry_in_project", "yes" if is_used else "")
+
     def list_unmatched(self, patterns: Sequence[str]) -> list[str]:
         """Return the globs that match no tracked file."""
         return self.call("list_unmatched", *patterns).split("\0")[:-1]

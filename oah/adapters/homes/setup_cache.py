@@ -15,7 +15,7 @@ import platform
 import secrets
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import asdict, dataclass, replace
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
@@ -28,12 +28,14 @@ from oah.adapters.homes.snapshots.format import HOME, WORK, Snapshot, SnapshotDa
 from oah.adapters.homes.snapshots.scan import TreeRules, TreeTooLarge
 from oah.adapters.homes.snapshots.store import PackStore, SnapshotStore
 from oah.adapters.homes.snapshots.stored_index import merge_index
+from oah.adapters.homes.uv_builds import adopt_build, list_builds
 from oah.adapters.homes.workdir.agent_user import AgentUser
 from oah.core.model.repository import GitRepository
 from oah.core.model.session import Session, secret_names
 from oah.core.policy.repositories.environment import describe_setup_context
 from oah.core.policy.storage import bases
 from oah.core.policy.storage import setup_cache as policy
+from oah.core.policy.storage.uv_builds import find_outdating_change
 from oah.errors import AgentError, Unavailable
 from oah.ports.blobs import Blobs
 from oah.ports.homes import PreparedHome
@@ -140,7 +142,7 @@ class BlobSetupCache:
             return None
         try:
             entry = policy.choose_entry(list_entries(self.host.blobs, self.key), now=time.time())
-            if entry is None or not (moved := self._list_moved_grants(entry)):
+            if entry is None or not (moved := self._list_moved_grants(entry) or self._list_moved_sources(entry)):
                 return entry
             self.tools.show(f"the cached setup may predate changes of {', '.join(moved)}, so it runs again\n")
         except _FAILURES as error:
@@ -162,6 +164,8 @@ class BlobSetupCache:
         try:
             if self.repository.reads:
                 self.mirrors.watch_reads()
+            if "POETRY_VIRTUALENVS_PATH" not in {*self.session.env, *self.repository.variables}:
+                self.clone.keep_poetry_in_project(is_used="poetry" in (self.repository.setup or ""))
             before = self._read_state()
         except _FAILURES as error:
             self._warn(_NOT_SAVED, error)
@@ -189,6 +193,17 @@ class BlobSetupCache:
         if (reads := SetupEntry.read(self.host.blobs, entry).reads) is None:
             return list(self.repository.reads)
         return [name for name, refs in reads.items() if policy.has_moved(refs, self.mirrors.read_refs(name))]
+
+    def _list_moved_sources(self, name: str) -> list[str]:
+        """Return a changed file for which uv would build a project again, if the network may not allow that."""
+        if self.hosts is None or not (entry := SetupEntry.read(self.host.blobs, name)).uv_builds:
+            return []
+        path = find_outdating_change(entry.uv_builds, self._list_changes(entry))
+        return [] if path is None else [path]
+
+    def _list_changes(self, entry: SetupEntry) -> frozenset[str]:
+        """Return the tracked paths that may differ from those on which the setup ran."""
+        return self.clone.list_changed_since(entry.commit) - self.inputs
 
     def _warn(self, text: str, error: Exception | str) -> None:
         self.tools.warn(self.tools.hide(f"{text}: {error}"))
@@ -242,13 +257,22 @@ class BlobSetupCache:
             renames = [each for tree in scratch for each in self._plan_renames(entry, tree, scratch[tree], moves)]
             added = os.listdir(overlay.locate_root(scratch[WORK]))
             self.tools.raise_if_stopped()
+            self._outdate_builds(name, entry)
             self._apply(renames, {setting: _relocate(values, moves) for setting, values in entry.config.items()})
             self._offer(entry.snapshot)
             for tree, directory in scratch.items():
                 if entry.snapshot.trees[tree].has_base and (offers := list_offers(self._roots[tree])):
                     merge_index(overlay.locate_root(directory), self._roots[tree], offers[0].checkout_ns)
+        for build in () if self.hosts is None else entry.uv_builds:
+            adopt_build(build, self._roots)
         if not entry.replaced[WORK]:
             report_additions(added)
+
+    def _outdate_builds(self, name: str, entry: SetupEntry) -> None:
+        """Make changed sources newer than the entry, so that make and Cargo build them. A spare's files may be older."""
+        offers = list_offers(self._roots[WORK])
+        if offers and policy.is_newer(name, than_ns=offers[0].checkout_ns):
+            self.clone.touch(self._list_changes(entry))
 
     def _unpack(self, entry: SetupEntry, unpacked: Mapping[str, Path] | None, scratch: Mapping[str, Path]) -> None:
         """Take the entry's trees if they were unpacked in advance, or else unpack them now."""
@@ -316,7 +340,8 @@ class BlobSetupCache:
         if secret := self._find_secret(os.fsencode(f"{name} {each}") for name in config for each in config[name]):
             raise PermissionError(f".git/config contains the secret {secret}")
         mentions = {name: writer.mentions for name, writer in writers.items()}
-        record = {"paths": self._paths, "mentions": mentions, "replaced": replaced, "config": config}
+        record: dict[str, Any] = {"paths": self._paths, "mentions": mentions, "replaced": replaced, "config": config}
+        record |= {"commit": self.clone.head(), "uv_builds": list(map(asdict, list_builds(self._roots, written)))}
         read = self.mirrors.list_read() if self.repository.reads else []
         self._upload(writers, record | {"reads": {name: self.mirrors.read_refs(name) for name in read}})
 

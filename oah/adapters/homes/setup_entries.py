@@ -13,6 +13,7 @@ from oah.adapters.homes.snapshots.store import SnapshotStore
 from oah.adapters.homes.workdir.agent_user import AgentUser
 from oah.core.model.artifact import home_archive_prefix
 from oah.core.policy.storage import setup_cache as policy
+from oah.core.policy.storage.uv_builds import UvBuild
 from oah.ports.blobs import Blobs
 from oah.ports.spares import Proceed
 
@@ -34,6 +35,8 @@ class SetupEntry:
         replaced: For each tree, the files that existed before the setup changed them.
         config: The git settings that the setup changed.
         reads: The refs of each granted repository that the setup read. Releases up to 0.6.0 did not record them.
+        commit: The commit on which the setup ran. Those releases did not record it either.
+        uv_builds: The checkout's projects that uv has installed.
     """
 
     store: SnapshotStore
@@ -43,6 +46,8 @@ class SetupEntry:
     replaced: Mapping[str, Sequence[str]]
     config: Mapping[str, Sequence[str]]
     reads: Mapping[str, Mapping[str, str]] | None
+    commit: str | None
+    uv_builds: Sequence[UvBuild]
 
     @classmethod
     def read(cls, blobs: Blobs, entry: str) -> SetupEntry:
@@ -52,7 +57,9 @@ class SetupEntry:
             record = json.loads(store.read_pack(policy.RECORD))
             fields = {name: record[name] for name in ("paths", "mentions", "replaced", "config")}
             snapshot = Snapshot.decode(record["snapshot"].encode())
-            return cls(store=store, snapshot=snapshot, reads=record.get("reads"), **fields)
+            fields |= {name: record.get(name) for name in ("reads", "commit")}
+            builds = [UvBuild(**each) for each in record.get("uv_builds", ())]
+            return cls(store=store, snapshot=snapshot, uv_builds=builds, **fields)
         except (ValueError, KeyError, TypeError) as error:
             raise SnapshotDamaged(f"the record of {entry} is not valid") from error
 

@@ -331,3 +331,48 @@ def test_lock_file_with_the_proxys_address_is_not_published(open_site):
     assert (site.run(publish=PUBLISH)["code"], site.server.head()) == ("publish_contains_proxy", None)
     assert "is in api/uv.lock" in site.agent.texts[1].replace("`", "")
     run(site, "echo https://packages.example.test/simple > api/uv.lock", publish=PUBLISH)
+
+
+UV_SYNC = """
+set -- .venv/lib/site-packages/shop-1.dist-info; mkdir -p $1; echo 'Tag: py3-none-any' > $1/WHEEL
+echo '{"url": "file://'$PWD'", "dir_info": {"editable": true}}' > $1/direct_url.json
+echo '{"timestamp": {"secs_since_epoch": 1, "nanos_since_epoch": 0}}' > $1/uv_cache.json
+"""
+"""Writes the records of an editable installation. tests/system/test_toolchains.py has the real uv."""
+
+
+@pytest.mark.journey
+def test_uvs_build_suits_a_restored_session_until_its_build_files_change(open_site):
+    def start(action, **fields):
+        commands = len(site.commands.turns)
+        site.open_session(repository="shop", **fields)
+        run(site, action)
+        return len(site.commands.turns) > commands
+
+    site = open_shop(open_site, "", setup=UV_SYNC, setup_inputs=["lock"])
+    site.server.on("main", "echo > pyproject.toml")
+    is_current = "grep -r $(stat -c %Z pyproject.toml) .venv --include=uv_cache.json"
+    assert start("true", allowed_hosts=[])
+    site.server.on("main", "echo > app.py")
+    assert not start(is_current, allowed_hosts=[])
+    site.server.on("main", "echo '# a new dependency' > pyproject.toml")
+    assert start("true", allowed_hosts=[])
+    assert not start(is_current, allowed_hosts=[])
+    assert start("true")
+    assert not start(f"if {is_current}; then exit 1; fi"), "with an open network, uv builds the project again"
+
+
+@pytest.mark.parametrize(
+    ("choice", "has_default"),
+    [
+        ("true", True),
+        ("""printf '[env]\\nPOETRY_VIRTUALENVS_PATH = "envs"' > oah-env.toml""", False),
+        ("echo 'virtualenvs.path = \"envs\"' > poetry.toml", False),
+    ],
+)
+def test_poetry_keeps_its_environment_in_the_project_unless_the_user_chose_a_place(open_site, choice, has_default):
+    setup = "cat ~/.config/pypoetr?/config.toml > seen || :"
+    site = open_shop(open_site, "", setup=setup, setup_inputs=["lock"])
+    site.server.on("main", f"echo > poetry.lock; {choice}")
+    site.open_session(repository="shop")
+    run(site, "grep 'in-project = true' seen" if has_default else "test ! -s seen")

@@ -4,12 +4,13 @@ import errno
 import glob
 import os
 import shutil
+import time
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 
-from oah.adapters.homes import spare_storage
+from oah.adapters.homes import setup_cache, spare_storage
 from oah.adapters.homes.snapshots import writer
 from oah.bootstrap import spares as bootstrap
 from oah.bootstrap.homes import build_disk_eviction
@@ -441,3 +442,12 @@ def test_pod_that_cannot_delete_its_spare_starts_no_program(served, monkeypatch)
     programs = len(site.agent.programs)
     site.open_session()
     assert (site.run()["code"], len(site.agent.programs)) == ("home_unavailable", programs)
+
+
+def test_changed_source_gets_a_new_time_if_the_spare_is_older_than_the_cached_setup(shop, monkeypatch):
+    """Otherwise make and Cargo would take the setup's build for that of the changed source."""
+    monkeypatch.setattr(setup_cache, "time", SimpleNamespace(time=lambda: time.time() + 3600))
+    shop.prepare()
+    shop.site.server.on("main", MOVE)
+    newer = "find app lock lib/code new/file -newer oah-env.toml | xargs"
+    assert shop.run(f'test "$({newer})" = "app new/file"; git diff-files --quiet') == ("used", False)

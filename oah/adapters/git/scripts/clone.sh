@@ -108,6 +108,24 @@ list_changed() {
   g diff-tree -r -z --name-only ${text:+"-S$text"} "$base" "$tree" -- "$@"
 }
 
+list_changed_since() {
+  g diff-tree -r -z --name-only --end-of-options "$1^{commit}" HEAD -- 2>/dev/null || g ls-files -z
+}
+
+# Touch the files at or below the paths on standard input. Some of them may have been deleted.
+touch_files() {
+  xargs -0r printf './%s\0' | xargs -0r sh -c 'find "$@" -name .git -prune -o -type f -exec touch -c {} + || :' sh
+  refresh_index
+}
+
+# Poetry prefers variables, a project's poetry.toml and `poetry config` to this file.
+keep_poetry_in_project() {
+  [ -n "$1" ] || [ -n "$(g ls-files -- ':(glob)**/poetry.lock')" ] || return 0
+  ! g grep -qw path -- ':(glob)**/poetry.toml' || return 0
+  file=$HOME/.config/pypoetry/config.toml
+  [ -e "$file" ] || { mkdir -p "${file%/*}" && printf '[virtualenvs]\nin-project = true\n' > "$file"; }
+}
+
 list_unmatched() {
   for pattern; do
     [ -n "$(g ls-files --recurse-submodules -- ":(glob)$pattern")" ] || printf '%s\0' "$pattern"

@@ -45,6 +45,11 @@ def choose_entry(entries: Iterable[str], *, now: float) -> str | None:
     return max((each for each in entries if now - _saved_at(each) < _MAX_AGE_SECONDS), key=_saved_at, default=None)
 
 
+def is_newer(entry: str, *, than_ns: int | None) -> bool:
+    """Return whether an entry was saved after a timestamp."""
+    return than_ns is not None and _saved_at(entry) * 10**9 > than_ns
+
+
 def has_moved(recorded: Mapping[str, str], current: Mapping[str, str]) -> bool:
     """Return whether a setup might get other files from a repository that it has read. Both arguments map refs.
 
