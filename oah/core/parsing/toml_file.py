@@ -7,7 +7,7 @@ import json
 import re
 import tomllib
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Any
 
@@ -46,7 +46,6 @@ _STRING_OR_COMMENT = re.compile(
 _STATEMENT = re.compile(r"[ \t]*+(?P<header>\[*+)(?P<key>[^=\]]+)")
 _KEY_PART = re.compile(r"[^.\s]+")
 _MAX_KEY_PARTS = 32
-_LONG_KEY = re.compile(rf"(?:\.[\w \t-]*+){{{_MAX_KEY_PARTS}}}")
 
 
 @dataclass(frozen=True)
@@ -56,41 +55,34 @@ class TomlFile:
     name: str
     text: str
     data: dict[str, Any]
+    _lines: dict[tuple[str | int, ...], int] = field(default_factory=dict, init=False, compare=False)
 
     def find_line(self, path: KeyPath) -> int:
         """Return the line that sets a key, or else its nearest table. The parser does not report positions."""
         keys = tuple(path)
         while keys and keys not in self._lines:
-            keys = keys[:-1]
+            if (statement := next(self._statements, None)) is None:
+                keys = keys[:-1]
+                continue
+            named, number = statement
+            for length in range(1, len(named) + 1):
+                self._lines.setdefault(named[:length], number)
         return self._lines.get(keys, 1)
 
     @cached_property
-    def _lines(self) -> dict[tuple[str | int, ...], int]:
-        """The first line that names each key or table. Those inside an array or an inline table are missing."""
-        lines: dict[tuple[str | int, ...], int] = {}
-        masked = _mask_texts(self.text)
-        table: tuple[str, ...] = ()
-        number, counted = 1, 0
-        for statement in _find_statements(masked):
-            start, end = statement.span("key")
-            number += self.text.count("\n", counted, start)
-            counted = start
-            keys = tuple(_read_key(self.text[slice(*each.span())]) for each in _KEY_PART.finditer(masked, start, end))
-            path = keys if statement["header"] else table + keys
-            table = keys if statement["header"] else table
-            for length in range(1, len(path) + 1):
-                lines.setdefault(path[:length], number)
-        return lines
+    def _statements(self) -> Iterator[tuple[tuple[str, ...], int]]:
+        """The statements that `find_line` has not needed yet."""
+        return _list_keys(self.text)
 
     def refuse(self, path: KeyPath, problem: str, remedy: str | None = None) -> InvalidRequest:
         """Return the error for a key."""
         return InvalidRequest(f"{self.name}, line {self.find_line(path)}: {problem}", hint=remedy)
 
 
-def read_toml(name: str, text: str) -> TomlFile:
+def read_toml(name: str, text: str, *, max_key_parts: int = _MAX_KEY_PARTS) -> TomlFile:
     """Parse a file with any kind of line ending. Raises InvalidRequest."""
     text = re.sub(r"(?<!\r)\r++\n", "\n", text.removeprefix("\ufeff")).replace("\r", "\n")
-    _refuse_long_keys(name, text)
+    _refuse_long_keys(name, text, max_key_parts)
     try:
         return TomlFile(name, text, tomllib.loads(text))
     except RecursionError:
@@ -121,6 +113,20 @@ def _mask_texts(text: str) -> str:
     return _STRING_OR_COMMENT.sub(lambda found: (" " if found[0][0] == "#" else "x") * len(found[0]), text)
 
 
+def _list_keys(text: str) -> Iterator[tuple[tuple[str, ...], int]]:
+    """Yield each key or table with its line. Those inside an array or an inline table are missing."""
+    masked = _mask_texts(text)
+    table: tuple[str, ...] = ()
+    number, counted = 1, 0
+    for statement in _find_statements(masked):
+        start, end = statement.span("key")
+        number += text.count("\n", counted, start)
+        counted = start
+        keys = tuple(_read_key(text[slice(*each.span())]) for each in _KEY_PART.finditer(masked, start, end))
+        yield keys if statement["header"] else table + keys, number
+        table = keys if statement["header"] else table
+
+
 def _find_statements(masked: str) -> Iterator[re.Match[str]]:
     """Yield the beginning of each table header and each assignment of a valid file."""
     depth = 0
@@ -134,11 +140,11 @@ def _read_key(text: str) -> str:
     return text if _BARE_KEY.fullmatch(text) else str(tomllib.loads(f"key = {text}")["key"])
 
 
-def _refuse_long_keys(name: str, text: str) -> None:
+def _refuse_long_keys(name: str, text: str, max_parts: int) -> None:
     """The parser's time and memory grow with the square of a key's length."""
-    if found := _LONG_KEY.search(_mask_texts(text)):
+    if found := re.search(rf"(?:\.[\w \t-]*+){{{max_parts}}}", _mask_texts(text)):
         number = text.count("\n", 0, found.start()) + 1
-        problem = f"a key has more than {_MAX_KEY_PARTS} parts"
+        problem = f"a key has more than {max_parts} parts"
         raise InvalidRequest(f"{name}, line {number}: {problem}", hint="put a text that has dots in double quotes")
 
 

@@ -16,6 +16,8 @@ from oah.core.specs.session import SessionSpec
 from oah.errors import InvalidRequest
 
 _MAX_INTEGER_BITS = 4096
+_MAX_KEY_PARTS = 4
+"""A valid key has at most two parts. A slightly longer one gets a more exact error from the validation."""
 _STORED_ONLY = "only the stored repository can set it; remove it here, and use `oah repo set` or `oah apply`"
 
 
@@ -48,7 +50,7 @@ def read_file_text(name: str, content: bytes) -> str:
 
 def parse_environment_file(name: str, text: str, *, with_places: bool = False) -> EnvironmentFile:
     """Parse a file. Raises InvalidRequest with the file's name, the line and the remedy."""
-    file, fields = read_toml(name, text), _FileSpec.model_fields.keys()
+    file, fields = read_toml(name, text, max_key_parts=_MAX_KEY_PARTS), _FileSpec.model_fields.keys()
     for key in file.data:
         if key not in fields and (key in RepositorySpec.model_fields or key in SessionSpec.model_fields):
             raise file.refuse([key], f"this file cannot set {key}", _STORED_ONLY)

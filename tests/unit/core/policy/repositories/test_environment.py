@@ -112,10 +112,11 @@ def test_largest_file_is_parsed_once(text, mistake, monkeypatch):
 
 @pytest.mark.parametrize("form", ["{} = 1", "[{}]", "[[{}]]", "env = {{ {} = 1 }}"])
 @pytest.mark.parametrize("part", ["a.", "'a' . ", '"".'])
-def test_long_dotted_key_is_refused_before_the_parser(form, part, monkeypatch):
+@pytest.mark.parametrize("count", [4, 4000])
+def test_long_dotted_key_is_refused_before_the_parser(form, part, count, monkeypatch):
     monkeypatch.delattr(tomllib, "loads")
-    with pytest.raises(InvalidRequest, match="line 2: a key has more than 32 parts"):
-        parse(f"# a.b\n{form.format(part * 4000 + 'a')}".encode())
+    with pytest.raises(InvalidRequest, match="line 2: a key has more than 4 parts"):
+        parse(f"# a.b\n{form.format(part * count + 'a')}".encode())
 
 
 def test_dots_quotes_and_brackets_in_texts_do_not_disturb_the_places():
