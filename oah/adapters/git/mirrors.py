@@ -154,7 +154,7 @@ def format_url_rules(repositories: Sequence[GitRepository], tmp: str, *, own_url
     for repository in repositories:
         for url in _list_urls(repository):
             rules |= dict.fromkeys((url, f"{url}.git"), f"file://{tmp}/{_MIRRORS}/{repository.name}")
-    similar = [url + each for url in map(str, (each.web_address for each in repositories)) for each in _NAME_CHARACTERS]
+    similar = [url + each for url in rules if _is_web_prefix(url) for each in _NAME_CHARACTERS]
     for url in (*similar, own_url) if rules else ():
         rules.setdefault(url, url)
     sections = [f"[url {_quote(target)}]\n\tinsteadOf = {_quote(url)}\n" for url, target in rules.items()]
@@ -167,9 +167,16 @@ def _list_urls(repository: GitRepository) -> set[str]:
     urls = {repository.url.rstrip("/").removesuffix(".git")}
     with contextlib.suppress(ValueError):
         for address in (repository.address, repository.web_address):
-            host, path = address.host, address.path
-            urls |= {str(address), f"https://{host}/{path}", f"ssh://git@{host}/{path}", f"git@{host}:{path}"}
+            host, origin = address.host, address.origin
+            starts = [f"{each}/" for each in (origin, f"https://{host}", f"ssh://{host}")]
+            starts += [*(each.replace("://", "://git@") for each in starts), f"git@{host}:"]
+            urls |= {start + path for start in starts for path in (address.path, address.path.lower())}
     return urls
+
+
+def _is_web_prefix(url: str) -> bool:
+    """Return whether a URL may be the start of a public repository's, which a session can fetch without a copy."""
+    return url.startswith("http") and not url.endswith(".git")
 
 
 def _quote(text: str) -> str:
