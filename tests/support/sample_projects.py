@@ -121,7 +121,7 @@ PROJECTS = {
         source="packages/shop/index.js",
         lock="pnpm install",
         setup="pnpm install --frozen-lockfile",
-        inputs=["**/package.json", "pnpm-lock.yaml", "pnpm-workspace.yaml"],
+        inputs=["**/package.json", "pnpm-*.yaml"],
         test="pnpm -r test",
         env=_NODE_ENV,
     ),
@@ -130,7 +130,7 @@ PROJECTS = {
             ".cargo/config.toml": (
                 '[source]\ncrates-io.replace-with = "index"\nindex.registry = "sparse+http://INDEX/cargo/"\n'
             ),
-            "Cargo.toml": '[package]\nname = "shop"\nversion = "1.0.0"\nedition = "2021"\n[dependencies]\nfirst = "1"\n',
+            "Cargo.toml": '[package]\nname = "shop"\nedition = "2021"\n[dependencies]\nfirst = "1"\n',
             "src/lib.rs": '#[test]\nfn value() { println!("value-1 {}", first::NAME) }\n',
         },
         source="src/lib.rs",

@@ -269,7 +269,7 @@ class BlobSetupCache:
             report_additions(added)
 
     def _outdate_builds(self, name: str, entry: SetupEntry) -> None:
-        """Make changed sources newer than the entry, so that make and Cargo build them. A spare's files may be older."""
+        """Make changed sources newer than the entry, so that make and Cargo build them. A spare's may be older."""
         offers = list_offers(self._roots[WORK])
         if offers and policy.is_newer(name, than_ns=offers[0].checkout_ns):
             self.clone.touch(self._list_changes(entry))
