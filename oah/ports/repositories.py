@@ -150,8 +150,11 @@ class Clone(Protocol):
     def list_tracked(self, patterns: Sequence[str]) -> frozenset[str]:
         """Return the tracked files that match these globs."""
 
-    def list_changed(self, patterns: Sequence[str], *, text: str = "") -> list[str]:
-        """Return the matching files that differ from the base's, or only those in which `text` was added or removed."""
+    def list_changed(self, patterns: Sequence[str]) -> list[str]:
+        """Return the matching files that differ from the base's."""
+
+    def list_new_matches(self, path: str, expression: str) -> list[str]:
+        """Return the matches of an extended regular expression in a file, in any case, that no file of the base has."""
 
     def list_changed_since(self, commit: str | None) -> frozenset[str]:
         """Return the paths in which the head differs from a commit, or all of its paths if the clone lacks that."""

@@ -116,11 +116,13 @@ class GitClone:
         listing = self.shell('g ls-files -z --recurse-submodules -- "$@"', *(f":(glob){each}" for each in patterns))
         return frozenset(listing.split("\0")) - {""}
 
-    def list_changed(self, patterns: Sequence[str], *, text: str = "") -> list[str]:
-        """Return the matching files that differ from the base's, or only those in which `text` was added or removed."""
-        globs = (f":(glob){each}" for each in patterns)
-        listing = self.call("list_changed", self.tree(), text, *globs)
-        return listing.split("\0")[:-1]
+    def list_changed(self, patterns: Sequence[str]) -> list[str]:
+        """Return the matching files that differ from the base's."""
+        return self.call("list_changed", self.tree(), *(f":(glob){each}" for each in patterns)).split("\0")[:-1]
+
+    def list_new_matches(self, path: str, expression: str) -> list[str]:
+        """Return the matches of an extended regular expression in a file, in any case, that no file of the base has."""
+        return self.call("list_new_matches", self.tree(), expression, path).splitlines()
 
     def list_changed_since(self, commit: str | None) -> frozenset[str]:
         """Return the paths in which the head differs from a commit, or all of its paths if the clone lacks that."""

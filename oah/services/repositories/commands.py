@@ -39,6 +39,7 @@ class RepositoryCommands:
         self._clone = clone
         self._remote = remote
         self._tools = tools
+        self._tree_without_proxy: str | None = None
 
     @property
     def _repository(self) -> GitRepository:
@@ -120,12 +121,18 @@ class RepositoryCommands:
         return passed, (output if name == "setup" else output[-_MAX_OUTPUT_CHARACTERS:]).strip()
 
     def refuse_proxy_address(self) -> None:
-        """Raise `publish_contains_proxy` for a lock file that would install only through this worker's proxy."""
-        address = self._tools.session_variables.get(PROXY_HOST_VARIABLE)
-        globs = dependencies.list_dependency_globs(self._repository.setup_inputs)
-        if address and (paths := self._clone.list_changed(globs, text=address)):
-            message = f"the address of this worker's proxy, {address}, is in {policy.name_files(paths)}"
-            raise AgentError(message, code="publish_contains_proxy")
+        """Raise `publish_contains_proxy` for a lock file that would install only through a worker's proxy."""
+        variables = self._tools.session_variables
+        proxy = variables.get(PROXY_HOST_VARIABLE)
+        if not proxy or (tree := self._clone.tree()) == self._tree_without_proxy:
+            return
+        user_values = [*variables.values(), *self._repository.variables.values()]
+        for path in self._clone.list_changed(dependencies.list_pinning_globs(self._repository.setup_inputs)):
+            added = self._clone.list_new_matches(path, dependencies.LOOPBACK_ADDRESS)
+            if address := dependencies.find_proxy_address(path, added, proxy=proxy, user_values=user_values):
+                message = f"the address of a worker's proxy, {address}, is in {policy.name_files([path])}"
+                raise AgentError(message, code="publish_contains_proxy")
+        self._tree_without_proxy = tree
 
     def _build_setup_key(self) -> str:
         repository = self._repository

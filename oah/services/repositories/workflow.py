@@ -532,8 +532,9 @@ class RepositoryWorkflow:
         except AgentError as error:
             if error.code in ("hook_failed", "publish_rejected"):
                 self.descriptions.forget()
-            # Removing the secret from the files, or switching the branch, is then enough.
-            if error.code in ("publish_contains_secret", "publish_incomplete") and self._own_commit == clone.head():
+            # Removing the secret or the address from the files, or switching the branch, is then enough.
+            is_undone = error.code in ("publish_contains_proxy", "publish_contains_secret", "publish_incomplete")
+            if is_undone and self._own_commit == clone.head():
                 clone.reset(before)
             raise
 
@@ -562,6 +563,7 @@ class RepositoryWorkflow:
         self.commands.set_up_if_needed()
         if not self.run_check(repeat_failure=False) and not request.explicit:  # A merge changes the checked files.
             raise self._check_failure()
+        self.commands.refuse_proxy_address()  # A hook, the setup or the check may have rewritten a lock file.
         checked = self._state.checked_tree if self.check else None
         head = self._commit(message, checked) if checked else branches.head  # The check may have edited files.
         if branches.base == PLACEHOLDER_COMMIT and not branches.is_empty:

@@ -333,6 +333,32 @@ def test_lock_file_with_the_proxys_address_is_not_published(open_site):
     run(site, "echo https://packages.example.test/simple > api/uv.lock", publish=PUBLISH)
 
 
+def open_with_proxy(open_site, **fields):
+    site = open_shop(open_site, "", fix_turns=0, **fields)
+    site.client.set_secret("REGISTRY", "registry-token-1234", origin="https://packages.example.test")
+    site.open_session(repository="shop", env={"REGISTRY": {"secret": "REGISTRY"}})
+    return site
+
+
+def test_lock_file_with_an_earlier_workers_proxy_is_not_published(open_site):
+    site = open_with_proxy(open_site)
+    site.server.on("main", "echo registry=http://localhost:4873 > .npmrc")
+    run(site, 'echo "$OAH_PROXY_URL/simple" > uv.lock; echo http://localhost:4873/a.tgz > yarn.lock')
+    site.worker.stop()
+    site.start_worker()
+    site.agent.will("true")
+    assert (site.run(publish=PUBLISH)["code"], site.server.head()) == ("publish_contains_proxy", None)
+    run(site, "rm uv.lock", publish=PUBLISH)
+    assert site.server.changes() == {"yarn.lock"}
+
+
+def test_lock_file_that_a_hook_gives_the_proxys_address_is_not_published(open_site):
+    site = open_with_proxy(open_site, hooks=True)
+    hook = "#!/bin/sh\necho $OAH_PROXY_URL > uv.lock; git add uv.lock"
+    site.agent.will(f"mkdir -p .git/hooks; cd .git/hooks; echo '{hook}' > pre-commit; chmod +x *; echo > ../../app")
+    assert (site.run(publish=PUBLISH)["code"], site.server.head()) == ("publish_contains_proxy", None)
+
+
 UV_SYNC = """
 set -- .venv/lib/site-packages/shop-1.dist-info; mkdir -p $1; echo 'Tag: py3-none-any' > $1/WHEEL
 echo '{"url": "file://'$PWD'", "dir_info": {"editable": true}}' > $1/direct_url.json

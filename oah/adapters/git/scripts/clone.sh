@@ -100,12 +100,19 @@ digest_files() {
     xargs -0r sh -c 'for path; do [ ! -f "$path" ] || sha256sum "./$path"; done' sh
 }
 
-# Print the paths of the tree $1 that the session itself has changed, if the text $2 is empty or among their changes.
-# The other arguments are pathspecs.
+# Print the paths of the tree $1 that the session itself has changed. The other arguments are pathspecs.
 list_changed() {
-  tree=$1 text=$2; shift 2
+  tree=$1; shift
   base=$(g merge-base HEAD "$UPSTREAM_REF") || base=$BASE_REF
-  g diff-tree -r -z --name-only ${text:+"-S$text"} "$base" "$tree" -- "$@"
+  g diff-tree -r -z --name-only "$base" "$tree" -- "$@"
+}
+
+# Print the matches of the expression $2 in the file $3 of the tree $1, unless a file of the base has them too.
+list_new_matches() {
+  base=$(g merge-base HEAD "$UPSTREAM_REF") || base=$BASE_REF
+  g cat-file blob "$1:$3" 2>/dev/null | grep -aoiE -- "$2" | sort -u | while IFS= read -r match; do
+    g grep -qwF -e "$match" "$base" -- || printf '%s\n' "$match"
+  done
 }
 
 list_changed_since() {

@@ -2,18 +2,49 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import posixpath
+import re
+from collections.abc import Iterable, Sequence
+from fnmatch import fnmatchcase
 
 _LOCK_NAMES = (
     *("uv.lock", "poetry.lock", "pdm.lock", "Pipfile.lock", "pylock.toml"),
     *("package-lock.json", "npm-shrinkwrap.json", "pnpm-lock.yaml", "yarn.lock", "bun.lock"),
     *("Cargo.lock", "go.sum", "Gemfile.lock", "composer.lock"),
 )
+_PINNING_NAMES = (*_LOCK_NAMES, "pylock.*.toml", "requirements*.txt", "requirements*.lock", "deno.lock")
+"""The files in which a package manager may record the address of its registry."""
+LOOPBACK_ADDRESS = r"(127\.0\.0\.1|localhost)(:|%3A|\+)([0-9]+)"
+"""The proxy's address as package managers spell it. grep and Python read this expression alike."""
 
 
 def list_dependency_globs(setup_inputs: Sequence[str]) -> list[str]:
     """Return the globs of the files that record dependencies: a setup's inputs, and the usual lock files."""
     return [*setup_inputs, *(f"**/{name}" for name in _LOCK_NAMES)]
+
+
+def list_pinning_globs(setup_inputs: Sequence[str]) -> list[str]:
+    """Return the globs of the files that must not be published with the proxy's address."""
+    return [*setup_inputs, *(f"**/{name}" for name in _PINNING_NAMES)]
+
+
+def find_proxy_address(path: str, added: Iterable[str], *, proxy: str, user_values: Iterable[str]) -> str | None:
+    """Return the first of the loopback addresses that a session has added to a file, if it is a proxy's.
+
+    The session may have had another worker, and so another port. In a lock file, every address therefore counts,
+    unless one of the user's variables names its port. Other inputs may name a server for development.
+    """
+    own_port = proxy.rpartition(":")[2]
+    is_lock = any(fnmatchcase(posixpath.basename(path), name) for name in _PINNING_NAMES)
+    user_ports = {port for value in user_values for port in _list_ports(value)}
+    for address in added:
+        if any(port == own_port or (is_lock and port not in user_ports) for port in _list_ports(address)):
+            return address
+    return None
+
+
+def _list_ports(text: str) -> list[str]:
+    return [found[3] for found in re.finditer(LOOPBACK_ADDRESS, text, re.IGNORECASE)]
 
 
 def describe_inputs(setup_inputs: Sequence[str]) -> str:
