@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import uuid
 from collections.abc import Mapping, Sequence
-from typing import Any, Unpack
+from typing import Any, Literal, Unpack
 
 from oah.client.base import ClientBase, omit_none, quote_id
 from oah.client.encoding import Ref
@@ -85,6 +85,7 @@ class RepositoryCalls(ClientBase):
         run: Mapping[str, Any] | None = None,
         approvals: bool | None = None,
         mentions: bool | None = None,
+        reviews: Literal["requested", "opened", "pushed"] | None = None,
         create_label: bool | None = None,
         workspace: Ref | None = None,
     ) -> documents.Watch:
@@ -99,6 +100,7 @@ class RepositoryCalls(ClientBase):
             approvals: Whether a comment can approve a tool call. A new watch allows it, and a replaced one keeps its
                 choice.
             mentions: Whether a mention of the token's account, or an assignment to it, is a request. Default: false.
+            reviews: Review a pull request only on request, which is the default, also when it opens, or at every push.
             create_label: Create the label `oah` on the forge if it is missing.
             workspace: Workspace name or ID.
 
@@ -111,7 +113,7 @@ class RepositoryCalls(ClientBase):
         """
         path, params = f"/v1/repositories/{quote_id(name)}/watch", omit_none(workspace=workspace)
         body = omit_none(session=session, users=users, webhook_secret=webhook_secret, run=run, approvals=approvals)
-        body |= omit_none(mentions=mentions, create_label=create_label)
+        body |= omit_none(mentions=mentions, reviews=reviews, create_label=create_label)
         return self._fetch(documents.Watch, "PUT", path, body=body, params=params)
 
     def unwatch_repository(self, name: str, *, workspace: Ref | None = None) -> documents.Watch:
@@ -140,6 +142,28 @@ class RepositoryCalls(ClientBase):
             The watches, each with its polling error and its warnings.
         """
         return list(self._request("GET", "/v1/watches", params=omit_none(workspace=workspace))["items"])
+
+    def try_review(
+        self, name: str, pull_request: int, *, rules: str | None = None, workspace: Ref | None = None
+    ) -> documents.RunReceipt:
+        """Queue a review of a watched repository's pull request, without posting anything.
+
+        Args:
+            name: Name of the repository.
+            pull_request: Number of the pull request, which may be merged or closed.
+            rules: Text that replaces the trusted branch's `REVIEW.md`.
+            workspace: Workspace name or ID.
+
+        Returns:
+            The queued run. After `wait`, its `output` is the review. Close its session when you have read that.
+
+        Raises:
+            NotFound: If the repository is not watched, or has no such pull request.
+            InvalidRequest: If the pull request comes from a fork, or the forge cannot be read.
+        """
+        path, params = f"/v1/repositories/{quote_id(name)}/review-trials", omit_none(workspace=workspace)
+        body = omit_none(pull_request=pull_request, rules=rules)
+        return self._fetch(documents.RunReceipt, "POST", path, body=body, params=params)
 
     def session_diff(self, session_id: Ref) -> bytes:
         """Get a session's whole change since its base commit.

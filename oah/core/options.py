@@ -22,6 +22,11 @@ INHERITED_HOSTS = "inherited_hosts"
 """A stored session option that is not part of the API. It is true if a parent's list limited `allowed_hosts`."""
 NEEDS_RELEASE = "needs_release"
 """A stored session option that is not part of the API. It is true if the session works on an outsider's issue."""
+AUTOMATIC_REVIEW = "automatic_review"
+"""A stored session option that is not part of the API.
+
+It is true for a review that nobody requested. That session gets no readable secret, and its files are never saved.
+"""
 OWN_PERMISSIONS = "own_permissions"
 """A stored session option that only an update can set. It is true while `oah exec --permissions own` lasts."""
 

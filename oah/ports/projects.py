@@ -10,6 +10,7 @@ from oah.core.model.forge import (
     Attachment,
     Change,
     Check,
+    Comment,
     Item,
     ItemRef,
     Labelling,
@@ -86,6 +87,15 @@ class Project(Protocol):
 
     def read_diff(self, ref: ItemRef, commit: str) -> list[FileDiff] | None:
         """Return the files that a pull request changes, or None if `commit` is no longer its latest."""
+
+    def read_commit_time(self, commit: str) -> datetime:
+        """Return the time at which a commit was made or last rebased."""
+
+    def list_resolved(self, ref: ItemRef) -> set[str]:
+        """Return the resolved review threads whose comments `read_item` does not mark as resolved."""
+
+    def resolve_discussion(self, ref: ItemRef, comment: Comment, text: str) -> None:
+        """Resolve the thread that a comment opens. Where that is not possible, the comment gets this text."""
 
     def post_review(self, ref: ItemRef, commit: str, summary: str, comments: Sequence[LineComment]) -> bool:
         """Post one review, which neither approves nor blocks. Return False if the forge refuses all of it."""

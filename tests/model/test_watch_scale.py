@@ -1,5 +1,7 @@
 """One installation's repositories stay within GitHub's quota, and commands stay quick, without a webhook."""
 
+import statistics
+
 import pytest
 
 from tests.support.mock_forge import MockForge, in_process
@@ -27,3 +29,23 @@ def test_300_repositories_with_20_working_sessions(store, store_url, monkeypatch
     assert len(world.forge.granted) - tokens == 3 and company.finished >= 25
     assert both <= 5000 and world.forge.limits.refused == 0 and world.errors() == []
     assert max(company.stops) <= 60 and max(*company.labels, company.longest_gap) <= 180
+
+
+@pytest.mark.system
+@pytest.mark.release
+@pytest.mark.parametrize("reviews", [100, 400])
+def test_automatic_reviews_in_the_busiest_hour_yield_to_commands(store, store_url, monkeypatch, reviews):
+    world = WatchWorld(store, in_process(MockForge("github"), monkeypatch))
+    company = Company(world, store_url.removeprefix("sqlite:///"), repositories=300, has_reviews=True)
+    company.run(72, sessions=20, leader_changes_at=12, reviews=reviews)
+    posted = reviews - company.reviews.count(float("inf"))
+    commands, stops, labels = map(max, (company.commands, company.stops, company.labels))
+    company.finish_reviews(hours=5)
+
+    rest, graphql, content = (company.count_busiest_hour({each}) for each in ("core", "graphql", "content"))
+    print(f"\nbusiest hour: {rest} REST, {graphql} GraphQL and {content} content-creating requests")
+    print(f"slowest stop: {stops:.0f} s; other command: {commands:.0f} s; label: {labels:.0f} s")
+    median, slowest = statistics.median(company.reviews) / 60, max(company.reviews) / 60
+    print(f"{posted} of {reviews} reviews posted in that hour; median {median:.0f} min, slowest {slowest:.0f} min")
+    assert (world.forge.limits.refused, len(company.reviews), slowest < float("inf")) == (0, reviews, True)
+    assert content <= 500 and stops <= 60 and max(commands, labels) <= 180

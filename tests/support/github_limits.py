@@ -14,7 +14,7 @@ class Limits:
 
     def __init__(self, clock):
         self.clock, self.limit, self.counted, self.refused = clock, 5000, [], 0
-        self._periods, self._points, self._creations = {}, deque(), deque()
+        self._periods, self._points, self.creations = {}, deque(), deque()
 
     def refuse(self, method, resource):
         """Return the status, headers and document of a refusal, or None."""
@@ -24,7 +24,7 @@ class Limits:
             self._points.popleft()
         creates = is_write and method == "POST"
         is_creating_fast = creates and any(
-            sum(each > now - seconds for each in self._creations) >= most for seconds, most in CREATIONS.items()
+            sum(each > now - seconds for each in self.creations) >= most for seconds, most in CREATIONS.items()
         )
         if len(self._points) > POINTS_PER_MINUTE or is_creating_fast:
             self.refused += 1
@@ -35,7 +35,7 @@ class Limits:
                 return 200, {}, {"errors": [{"type": "RATE_LIMITED", "message": "API rate limit exceeded"}]}
             return 403, {}, {"message": "API rate limit exceeded"}
         if creates:
-            self._creations.append(now)
+            self.creations.append(now)
         return None
 
     def count(self, resource, requests=1):

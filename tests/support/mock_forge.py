@@ -9,7 +9,6 @@ import itertools
 import json
 import re
 import threading
-import uuid
 import zlib
 from collections import Counter
 from datetime import UTC, datetime, timedelta
@@ -25,6 +24,7 @@ from oah.adapters.forge.projects.factory import HttpProjects
 from oah.core.parsing.git_url import parse_git_url
 from tests.support.clock import ManualClock
 from tests.support.github_limits import Limits
+from tests.support.mock_repository import MockRepository
 
 KINDS = ("github", "gitea", "gitlab")
 TOKEN = "dummy-forge-token"
@@ -34,164 +34,10 @@ APP_ID = "7"
 USERS = {"oah": 1, "ann": 2, "eve": 3, "robot": 4}
 """`oah` owns the token, `ann` is a writer, `eve` is a stranger and `robot` is a bot with write access."""
 HUNK = "@@ -1 +1 @@\n-old line\n+new line"
-DIFF = "@@ -0,0 +1,4 @@\n+one = 1\n+two = 2\n+three = 3\n+four = 4\n"
+BASE_COMMIT = "b" * 40
 JOB_OFFSET = 50
 """The number in the address of a job's page on Gitea is not the job's ID."""
 ROOTS = {"github": "/api/v3", "gitea": "/api/v1", "gitlab": "/api/v4"}
-
-
-class MockRepository:
-    """The state of one repository, and the actions of its people."""
-
-    def __init__(self, forge, name):
-        self.forge, self.name, self.id = forge, name, next(forge.ids)
-        self.items, self.checks, self.logs = {}, {}, {}
-        self.files, self.is_public = {}, False
-        self.rights, self.writers = "admin", {"oah", "ann", "robot"}
-        self.has_label, self.pushed_at, self.branches = False, forge.clock.now(), {}
-
-    @property
-    def url(self):
-        return f"{self.forge.origin}/team/{self.name}.git"
-
-    def open(self, title="Fix it", body="It is broken", by="ann", branch=None, fork=False, base=None):
-        """Open an issue, or a pull request if it has a branch. An issue's `base` is Gitea's branch field.
-
-        `files` has each changed file's hunks, by its path or by its old and its new path.
-        """
-        number, now = len(self.items) + 1, self.forge.clock.now()
-        self.items[number] = item = SimpleNamespace(
-            number=number,
-            title=title,
-            body=body,
-            by=by,
-            branch=branch,
-            fork=fork,
-            base=base,
-            state="open",
-            created=now,
-            updated=now,
-            head=f"{next(self.forge.ids):040x}",
-            conflicts=False,
-            labelled=False,
-            locked=False,
-            confidential=False,
-            assets=[],
-            assigned=False,
-            reviewers=[],
-            mergeability_at=None,
-            refuses=False,
-            refuses_lines=False,
-            files={"a.py": DIFF},
-            drafts=[],
-            comments=[],
-            reviews=[],
-            events=[],
-            url=f"{self.forge.origin}/team/{self.name}/{'pulls' if branch else 'issues'}/{number}",
-        )
-        return item
-
-    def update(self, item, **fields):
-        vars(item).update(fields, updated=self.forge.clock.now())
-
-    def _add(self, item, entries, **fields):
-        entries.append(SimpleNamespace(id=next(self.forge.ids), at=self.forge.clock.now(), edited=None, **fields))
-        self.update(item)
-        return entries[-1]
-
-    def comment(self, item, text, by="ann"):
-        return self._add(item, item.comments, text=text, by=by, hidden=False)
-
-    def mention_privately(self, item):
-        """Add a note that the token may not read. GitLab removes it from a page that it has already cut."""
-        self.comment(item, "mentioned in a private project").hidden = True
-
-    def review(self, item, text="", lines=(), by="ann", state="changes"):
-        """Submit a review. Each line is a path, a line number (negative on the old side) or a range, and a text."""
-        review = self._add(item, item.reviews, text=text, by=by, state=state, lines=[], dismissed=False)
-        for path, line, remark in lines:
-            self._add(item, review.lines, text=remark, by=by, path=path, line=line, parent=None, resolved=False)
-        return review
-
-    def dismiss(self, item, review):
-        review.dismissed = True
-        self._add(item, item.events, kind="dismiss", by="ann", review=review)
-
-    def reply(self, item, parent, text, by="ann"):
-        """Continue the review thread that the line comment `parent` opens."""
-        [comment] = self.review(item, lines=[(parent.path, parent.line, text)], by=by, state="comment").lines
-        comment.parent = parent.id
-        return comment
-
-    def edit_comment(self, item, comment, text):
-        vars(comment).update(text=text, edited=self.forge.clock.now())
-        self.update(item)
-
-    def set_milestone(self, item):
-        self._add(item, item.events, kind="milestone", by="ann")
-
-    def upload(self, name, content):
-        """Store a file, and return the link that the forge's editor inserts."""
-        number = next(self.forge.ids)
-        secret = uuid.UUID(int=number)
-        on_github = f"assets/{secret}" if name.endswith(".png") else f"files/{number}/{name}"
-        link = {
-            "github": f"{self.forge.origin}/user-attachments/{on_github}",
-            "gitea": f"/attachments/{secret}",
-            "gitlab": f"/uploads/{secret.hex}/{name}",
-        }[self.forge.kind]
-        self.files[urlsplit(link).path] = content
-        return link
-
-    def label(self, item, by="ann", add=True):
-        item.labelled = add
-        return self._add(item, item.events, kind="add" if add else "remove", by=by)
-
-    def assign(self, item, by="ann"):
-        """Assign an issue to the token's account."""
-        item.assigned = True
-        return self._add(item, item.events, kind="assign", by=by)
-
-    def push_to_base(self):
-        """GitHub then changes every pull request's document. It and GitLab look for conflicts only once asked."""
-        self.pushed_at = self.forge.clock.now()
-        for item in self.items.values():
-            item.mergeability_at = "unasked"
-
-    def read_conflicts(self, item, asks=True):
-        if item.mergeability_at == "unasked":
-            if not asks:
-                return None
-            item.mergeability_at = self.forge.clock.seconds + 5
-        is_known = self.forge.kind == "gitea" or (item.mergeability_at or 0) <= self.forge.clock.seconds
-        return item.conflicts if is_known else None
-
-    def edit(self, item, body, by=None):
-        item.body = body
-        self._add(item, item.events, kind="edit", by=by or item.by)
-
-    def push(self, item):
-        """Move a pull request's head. As under a common branch rule, that dismisses its approvals."""
-        self.update(item, head=f"{next(self.forge.ids):040x}")
-        for review in [each for each in item.reviews if each.state == "approved" and not each.dismissed]:
-            self.dismiss(item, review)
-
-    def check(self, revision, name, state, description="", log=None, in_child=False, **on_github):
-        """Report a check. One with a log is a job of the forge's own CI. On GitHub, it can be `hung` or `cancelled`.
-
-        There, each `run` is a check suite that keeps its own latest jobs. It is a number, a workflow and an event.
-        """
-        check = SimpleNamespace(
-            id=next(self.forge.ids),
-            name=name,
-            state=state,
-            text=description,
-            at=self.forge.clock.now(),
-            log=log,
-            in_child=in_child,
-            **{"run": (0, "ci", "push"), "app": "github-actions", "annotations": (), **on_github},
-        )
-        self.checks.setdefault(revision, {})[name, check.run] = self.logs[check.id] = check
 
 
 class MockForge:
@@ -292,6 +138,12 @@ class MockForge:
         return None
 
     def _query(self, query, variables):
+        if "resolveReviewThread" in query:
+            name, number, first = variables["id"].split(":")
+            resolve(self.repositories[name].items[int(number)], int(first))
+        elif "reviewThreads" in query:
+            threads = list_threads(self.repositories[variables["name"]], variables["number"], variables["after"])
+            return {"data": {"repository": {"pullRequest": {"reviewThreads": threads}}}}
         if query.startswith("mutation"):
             return {"data": {re.search(r"\{ (\w+)", query)[1]: {"clientMutationId": None}}}
         if "name" in variables:
@@ -353,6 +205,26 @@ def summarize(repo, item):
         "mergeable": {None: "UNKNOWN", True: "CONFLICTING", False: "MERGEABLE"}[repo.read_conflicts(item)],
         "statusCheckRollup": {"contexts": contexts} if checks else None,
     }
+
+
+def list_threads(repo, number, after):
+    """Return a page of a pull request's review threads in GitHub's GraphQL API."""
+    start = int(after or 0)
+    nodes = [
+        {"id": f"{repo.name}:{number}:{each.id}", "isResolved": each.resolved}
+        | {"comments": {"nodes": [{"fullDatabaseId": str(each.id)}]}}
+        for each in line_comments(repo.items[number])
+        if each.parent is None
+    ]
+    more = {"hasNextPage": len(nodes) > start + 100, "endCursor": str(start + 100)}
+    return {"nodes": nodes[start : start + 100], "pageInfo": more}
+
+
+def resolve(item, first):
+    """Resolve the review thread that the comment with this ID opens. That does not update the pull request."""
+    for each in line_comments(item):
+        each.resolved |= first in (each.id, each.parent)
+    return {}
 
 
 def ends(line):
@@ -429,7 +301,8 @@ class Api:
         return [{"id": number} for number, each in enumerate(self.repo.checks) if each == revision]
 
     def patch(self, comment_id):
-        item, comment = {c.id: (item, c) for item in self.repo.items.values() for c in item.comments}[comment_id]
+        items = self.repo.items.values()
+        item, comment = {c.id: (each, c) for each in items for c in (*each.comments, *line_comments(each))}[comment_id]
         comment.text = self.body["body"]
         if self.repo.forge.kind == "github":
             self.repo.update(item)
@@ -516,6 +389,7 @@ class GitHub(Api):
             "GET actions/runs": lambda: {"workflow_runs": self.workflow_runs(self.query["head_sha"])},
             r"GET actions/runs/(\d+)/jobs": lambda n: {"jobs": self.page(self.jobs(n))},
             r"GET collaborators/(.+)/permission": self.permission,
+            r"GET git/commits/(\w+)": self.git_commit,
             r"GET commits/(.+)/status": lambda r: {"sha": r, "statuses": self.page(self.statuses(r))},
             r"GET commits/(.+)/check-runs": lambda r: {
                 "check_runs": self.page(self.check_run(r, each) for each in self.checks(r) if each.log)
@@ -534,6 +408,9 @@ class GitHub(Api):
             line = -each["line"] if is_old else (start, each["line"]) if start else each["line"]
             lines.append((each["path"], line, each["body"]))
         return self.submit_review(item, lines)
+
+    def git_commit(self, commit):
+        return {"committer": {"date": self.repo.commit_times[commit]}}
 
     def submit_review(self, item, lines):
         assert self.body["event"] == "COMMENT"
@@ -599,11 +476,13 @@ class GitHub(Api):
 
     def pull_request(self, item):
         conflicts = self.repo.read_conflicts(item)
+        target = {"id": self.repo.id, "pushed_at": self.repo.pushed_at}
         return self.item(item) | {
             "merged": item.state == "merged",
+            "draft": item.draft,
             "mergeable": None if conflicts is None else not conflicts,
             "head": {**self.branch(item), "sha": item.head, "repo": {"id": self.repo.id + item.fork}},
-            "base": {"ref": item.base or "main", "repo": {"id": self.repo.id, "pushed_at": self.repo.pushed_at}},
+            "base": {"ref": item.base or "main", "sha": BASE_COMMIT, "repo": target},
         }
 
     def branch(self, item):
@@ -731,7 +610,18 @@ class Gitea(GitHub):
             ),
             "GET actions/runs": lambda: {"workflow_runs": self.page(self.workflow_runs(self.query["head_sha"]))},
             r"GET actions/jobs/(\d+)/logs": lambda n: self.repo.logs[n].log,
+            r"POST pulls/comments/(\d+)/resolve": self.resolve,
         }
+
+    def resolve(self, first):
+        if self.repo.forge.version < "1.26":
+            return 404, {}
+        for item in self.repo.items.values():
+            resolve(item, first)
+        return 204, ""
+
+    def git_commit(self, commit):
+        return {"committer": self.user("ann"), "commit": super().git_commit(commit)}
 
     def job(self, each):
         return super().job(each) | {"html_url": self.repo.forge.origin + self.job_page(each)}
@@ -805,6 +695,7 @@ class GitLab(Api):
             rf"DELETE {item}/draft_notes/(\d+)": self.delete_draft,
             f"POST {item}/draft_notes/bulk_publish": self.publish_drafts,
             rf"POST {item}/discussions/(\d+)/notes": self.post_reply,
+            rf"PUT {item}/discussions/(\d+)": lambda n, first: resolve(items[n], first),
             f"GET {item}/resource_milestone_events": lambda n: [
                 {"created_at": each.at} for each in items[n].events if each.kind == "milestone"
             ],
@@ -817,6 +708,7 @@ class GitLab(Api):
             r"GET members/all/(\d+)": self.member,
             r"GET repository/commits/([^/]+)": lambda r: {
                 "id": r,
+                "committed_date": self.repo.commit_times.get(r),
                 "last_pipeline": next(iter(self.pipelines(r)), None),
             },
             r"GET pipelines/(\d+)/bridges": lambda n: (
@@ -871,7 +763,8 @@ class GitLab(Api):
             "state": "opened" if item.state == "open" else item.state,
             "web_url": item.url,
             "sha": item.head,
-            "diff_refs": {"head_sha": item.head},
+            "diff_refs": {"head_sha": item.head, "base_sha": BASE_COMMIT},
+            "draft": item.draft,
             "confidential": item.confidential,
             "created_at": item.created,
             "updated_at": item.updated,

@@ -9,6 +9,7 @@ import random
 import sqlite3
 from contextlib import closing
 
+from oah.core.model.forge import ItemKind, ItemRef
 from oah.core.model.run import RunStatus
 from tests.support.github_limits import HOUR, Limits
 from tests.support.mock_forge import APP_ID
@@ -19,17 +20,22 @@ REQUEST_SECONDS = 0.2
 RUN_SECONDS = 30 * 60
 PUSH_SECONDS = 30 * 60
 CHECK_SECONDS = 4 * 60
+REVIEW_SECONDS = 5 * 60
+REVIEW = "".join(f'<line-comment path="a.py" line="{line}">Wrong</line-comment>' for line in range(1, 5))
 
 
 class Company:
     """`stops` and `labels` have the seconds until OAH's response to each was on the forge.
 
     `longest_gap` is the longest time between two polls of any repository, which bounds the wait of any other label.
+    `commands` has the seconds until a `/oah` on an idle pull request had its run, and `reviews` those until a new pull
+    request had its review.
     """
 
-    def __init__(self, world, database, repositories):
+    def __init__(self, world, database, repositories, *, has_reviews=False):
         self.world, self.clock, self.random = world, world.clock, random.Random(1)
         self.stops, self.labels, self.finished, self._actors = [], [], 0, {}
+        self.commands, self.reviews = [], []
         self._working, self._listed_at, self.longest_gap = {}, {}, 0
         world.repository_fields = {"app_id": APP_ID}
         world.forge.limits.refuse = lambda *_: None
@@ -39,6 +45,8 @@ class Company:
         world.poll(6, seconds=600)
         self.watches += [world.watch(each) for each in self.repos[1:]]
         self._copy_first_repository(database)
+        for repo in self.repos if has_reviews else ():
+            world.watch_with_reviews(repo, "opened")
         self.random.shuffle(self.idle)
         self.clock.seconds += HOUR
         world.forge.limits = Limits(self.clock)
@@ -65,8 +73,11 @@ class Company:
                 for _, session, pull in originals:
                     self.idle.append((repo, copy_with_id(session, names[session.id]), repo.items[pull.number]))
 
-    def run(self, minutes, *, sessions, leader_changes_at):
-        """Let everybody act while the leader makes a pass after each second's pause. Both leaders start cold."""
+    def run(self, minutes, *, sessions, leader_changes_at, reviews=0):
+        """Let everybody act while the leader makes a pass after each second's pause. Both leaders start cold.
+
+        The pull requests for `reviews` are opened during the hour after the change of leader.
+        """
         start = self.clock.seconds
         for index, repo in enumerate(self.repos):
             self._begin(self._push(repo), PUSH_SECONDS * index / len(self.repos))
@@ -77,15 +88,27 @@ class Company:
         for at in (*range(600, minutes * 60 - 200, 430), leader_changes_at * 60):
             self._begin(self._stop(), at)
         self._begin(self._label(), leader_changes_at * 60)
+        for index in range(reviews):
+            self._begin(self._review(), leader_changes_at * 60 + HOUR * index / reviews)
         for end in (leader_changes_at, minutes):
             self.world.leader = self.world.new_leader()
             while self.clock.seconds < start + end * 60:
                 self.world.poll(seconds=1)
                 self._act()
 
+    def finish_reviews(self, hours):
+        """Let only the reviews go on, until all are posted."""
+        self._actors = {actor: at for actor, at in self._actors.items() if actor.__name__ in ("_review", "_push")}
+        end = self.clock.seconds + hours * HOUR
+        while self.clock.seconds < end and float("inf") in self.reviews:
+            self.world.poll(seconds=10)
+            self._act()
+
     def count_busiest_hour(self, resources):
-        """Return the most counted requests in any 60 minutes."""
-        times = [at for at, resource in self.world.forge.limits.counted if resource in resources]
+        """Return the most counted requests in any 60 minutes. The resource `content` stands for created objects."""
+        limits = self.world.forge.limits
+        times = [at for at, resource in limits.counted if resource in resources]
+        times = list(limits.creations) if "content" in resources else times
         first, most = 0, 0
         for index, at in enumerate(times):
             while times[first] <= at - HOUR:
@@ -126,8 +149,11 @@ class Company:
         while True:
             repo, session, pull = self.idle.pop()
             repo.comment(pull, "/oah go on")
+            index, asked_at = len(self.commands), self.clock.seconds
+            self.commands.append(0)
             while not (fence := self.world.start(session)):
                 yield 10
+                self.commands[index] = self.clock.seconds - asked_at
             self._working[fence] = (repo, pull)
             end = self.clock.seconds + seconds
             while self.clock.seconds < end and fence in self._working:
@@ -150,6 +176,23 @@ class Company:
         repo.label(issue)
         yield from self._measure(self.labels, issue, "status")
         repo.update(issue, state="closed")
+
+    def _review(self):
+        index, start = len(self.reviews), self.clock.seconds
+        self.reviews.append(float("inf"))
+        repo, watch = self.random.choice(list(zip(self.repos, self.watches, strict=True)))
+        pull = repo.open(branch="topic")
+        repo.check(pull.head, "tests", "passed", log="-")
+        while not comments(pull, "status"):
+            yield 5
+        store = self.world.store
+        thread = store.watch_threads.get_thread(watch, ItemRef(ItemKind.PULL_REQUEST, pull.number))
+        fence = self.world.start(store.sessions.get_session(thread.review.session_id, None))
+        yield REVIEW_SECONDS
+        self.world.finish(fence, reply=REVIEW, files=0)
+        while not pull.reviews:
+            yield 5
+        self.reviews[index] = self.clock.seconds - start
 
     def _stop(self):
         while not self._working:

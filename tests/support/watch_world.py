@@ -8,6 +8,7 @@ from unittest.mock import Mock
 from oah.adapters.prometheus.telemetry import PrometheusTelemetry
 from oah.adapters.system.ids import SystemIds
 from oah.core.model.ids import ClaimToken, EpochId, WorkerId
+from oah.core.model.provider_rules import ProviderRules
 from oah.core.model.report import DiffSummary, RunReport
 from oah.core.model.repository import Checkout, Publication
 from oah.core.model.run import Outcome, RunError, RunStatus
@@ -18,6 +19,7 @@ from oah.core.policy.access.admission import Rules
 from oah.core.specs.watch import WatchSpec
 from oah.ports.store.protocol import OutputChunk, RunFence, RunFilter, Settlement, StartClaim, StartedRun, SubmitLimits
 from oah.ports.store.results import AgentStep
+from oah.ports.store.secrets import EncryptedSecret
 from oah.services.monitoring.wait_reasons import DispatchState
 from oah.services.watches.access import ForgeAccess
 from oah.services.watches.definitions import WatchService
@@ -28,7 +30,12 @@ from oah.services.watches.sessions import WatchedSessions
 from tests.support.mock_forge import TOKEN, open_projects
 
 EPOCH, WORKER = EpochId("epoch-1"), WorkerId("w1.0123456789abcdef0123456789abcdef")
-RULES = Rules(agent_options={"shell": frozenset()})
+RULES = Rules(
+    agent_options={"shell": frozenset(), "reviewer": frozenset({"project_config", "mcp_servers"})},
+    providers={"reviewer": ProviderRules(keys=("KEY",))},
+)
+REVIEWER = {"agent": "reviewer", "env": {"KEY": {"secret": "BOUND"}}}
+"""The session fields that automatic reviews need."""
 
 
 class WatchWorld:
@@ -81,6 +88,14 @@ class WatchWorld:
     def watch(self, repo, **options):
         self.store_repository(repo)
         return self.service.start(DEFAULT_WORKSPACE, repo.name, WatchSpec.parse(options), by="test").watch
+
+    def watch_with_reviews(self, repo, reviews, **session):
+        """Turn automatic reviews on, one second after anything that has happened so far."""
+        self.store.secrets.put_secret(
+            EncryptedSecret(DEFAULT_WORKSPACE, "BOUND", "k", b"-", "https://a.test"), by="test"
+        )
+        self.clock.seconds += 1
+        return self.watch(repo, reviews=reviews, session=REVIEWER | session)
 
     def poll(self, times=1, seconds=30):
         for _ in range(times):

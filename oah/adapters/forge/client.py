@@ -140,6 +140,8 @@ class ForgeClient:
                 self._quotas.record(key, response.headers)
                 if response.is_success or (status == 304 and headers):
                     self._backoff_seconds.pop(key, None)
+                    if method == "POST" and not url.endswith("/graphql"):
+                        self._quotas.record_creation(key)
                     return Response(status, response.headers, _read(response, _MAX_RESPONSE_BYTES))
                 detail = _read_detail(response).replace(token, "***")
             if (wait := _read_wait(status, response.headers) or self._back_off(key, detail)) is not None:
@@ -154,6 +156,10 @@ class ForgeClient:
     def list_quotas(self, token: str, url: str) -> list[Quota]:
         """Return the quotas that the forge at `url` has last reported for a token."""
         return self._quotas.find((urlsplit(url).netloc, _digest(token)))
+
+    def count_creations(self, token: str, url: str, seconds: float) -> int:
+        """Return how many objects this client has created with a token within that time, of at most an hour."""
+        return self._quotas.count_creations((urlsplit(url).netloc, _digest(token)), seconds)
 
     def take_refusals(self, token: str, url: str) -> set[int]:
         """Return the statuses with which the forge at `url` has refused a token since the last call."""

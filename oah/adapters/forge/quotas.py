@@ -1,4 +1,4 @@
-"""Keep the request quotas that forges report in their response headers."""
+"""Keep the request quotas that forges report in their response headers, and count the objects that are created."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from oah.core.parsing.retry_after import parse_http_date
 
 _PREFIXES = ("x-ratelimit-", "ratelimit-")
 """Those of GitHub and of GitLab."""
+_CREATION_MEMORY = 3600
 
 
 class Quotas:
@@ -20,6 +21,7 @@ class Quotas:
         self._monotonic = monotonic
         self._lock = threading.Lock()
         self._entries: dict[tuple[Hashable, str], tuple[Quota, float]] = {}
+        self._creations: list[tuple[Hashable, float]] = []
 
     def record(self, token: Hashable, headers: Mapping[str, str]) -> None:
         """Note the quota in a response's headers, if they have one."""
@@ -37,9 +39,22 @@ class Quotas:
         with self._lock:
             return [quota for (owner, _), (quota, end) in self._entries.items() if owner == token and end > now]
 
-    def pass_on(self, token: Hashable, successor: Hashable) -> None:
-        """Give a token the quotas of the one that it replaces."""
+    def record_creation(self, token: Hashable) -> None:
+        """Note that a token has created a comment or another object."""
+        now = self._monotonic()
         with self._lock:
+            self._creations = [*(each for each in self._creations if each[1] > now - _CREATION_MEMORY), (token, now)]
+
+    def count_creations(self, token: Hashable, seconds: float) -> int:
+        """Return the number of objects that a token has created within that time."""
+        start = self._monotonic() - seconds
+        with self._lock:
+            return sum(owner == token and at > start for owner, at in self._creations)
+
+    def pass_on(self, token: Hashable, successor: Hashable) -> None:
+        """Give a token the quotas and the creations of the one that it replaces."""
+        with self._lock:
+            self._creations = [(successor if owner == token else owner, at) for owner, at in self._creations]
             self._entries |= {
                 (successor, name): each for (owner, name), each in self._entries.items() if owner == token
             }

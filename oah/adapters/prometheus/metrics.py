@@ -452,9 +452,12 @@ _EXTERNAL_IO = (
     counter("oah_watch_polls_total", "Polls of watched repositories (leader)", outcome=of("ok", "failed")),
     counter(
         "oah_watch_runs_total",
-        "Runs that watching queued, for a person's request or for a check or conflict (leader)",
-        cause=of("request", "automatic"),
+        "Runs that watching queued: for a request, for a check or conflict, or as an automatic review (leader)",
+        cause=of("request", "automatic", "review"),
     ),
+    counter("oah_watch_reviews_total", "Reviews that ended (leader)", outcome=of("completed", "failed", "cancelled")),
+    counter("oah_watch_threads_unresolved_total", "Fixed findings whose thread the forge refused to resolve (leader)"),
+    gauge("oah_watch_reviews_waiting", "Automatic reviews that are due, but not yet queued (leader)"),
     counter(
         "oah_messages_delivered_total",
         "Messages delivered to agents, by confirmation result",

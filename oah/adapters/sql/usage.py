@@ -21,11 +21,11 @@ from oah.adapters.sql.db.usage_metrics import RecordedUsage
 from oah.adapters.sql.pull_requests import count_outcomes
 from oah.adapters.sql.schema.results import budgets, provider_holds
 from oah.adapters.sql.schema.runs import run_attempts, runs, sessions, workspaces
-from oah.adapters.sql.workspace_usage import add_to_today, sum_by_actor, sum_by_agent, sum_by_repository
+from oah.adapters.sql.workspace_usage import add_to_today, sum_by_actor, sum_by_agent, sum_by_repository, sum_reviews
 from oah.core.model.budget import Budget, BudgetPeriod, BudgetStatus
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.report import report_from_dict, usage_from_dict
-from oah.core.model.usage import UNKNOWN_USAGE, RepositoryUsage, Usage, UsageChange, sum_usage
+from oah.core.model.usage import UNKNOWN_USAGE, RepositoryUsage, ReviewCounts, Usage, UsageChange, sum_usage
 from oah.core.model.usage_limit import UsageLimit
 from oah.ports.store.types import RunFence, Settlement
 
@@ -58,11 +58,16 @@ class UsageRepository(Repository):
         with self._database.read() as connection:
             totals = sum_by_repository(connection, *scope)
             counts = count_outcomes(connection, *scope)
+            reviews = sum_reviews(connection, *scope)
         return {
             name: RepositoryUsage(
-                totals.get(name, UNKNOWN_USAGE), counts[name, "opened"], counts[name, "merged"], counts[name, "closed"]
+                totals.get(name, UNKNOWN_USAGE),
+                counts[name, "opened"],
+                counts[name, "merged"],
+                counts[name, "closed"],
+                reviews.get(name, ReviewCounts()),
             )
-            for name in sorted({*totals, *(name for name, _ in counts)})
+            for name in sorted({*totals, *reviews, *(name for name, _ in counts)})
         }
 
     def get_budget(self, workspace_id: WorkspaceId) -> BudgetStatus | None:

@@ -13,14 +13,15 @@ from sqlalchemy import BigInteger, Connection, Table, and_, case, cast, func, se
 
 from oah.adapters.sql.columns import now
 from oah.adapters.sql.db.transaction import Transaction
-from oah.adapters.sql.schema.results import actor_usage, repository_usage, workspace_usage
+from oah.adapters.sql.schema.results import actor_usage, repository_usage, review_totals, workspace_usage
 from oah.adapters.sql.schema.runs import runs
 from oah.core.model.actor import UNKNOWN, find_run
 from oah.core.model.ids import RunId, WorkspaceId
 from oah.core.model.report import usage_from_dict
 from oah.core.model.repository import GitRepository
+from oah.core.model.review import ReviewTally
 from oah.core.model.session import Session
-from oah.core.model.usage import Usage, UsageChange
+from oah.core.model.usage import ReviewCounts, Usage, UsageChange
 from oah.core.policy.runs.children import MAX_TREE_DEPTH
 
 _AMOUNTS = ("input_tokens", "output_tokens", "cached_tokens", "cost_usd")
@@ -48,6 +49,25 @@ def add_to_today(transaction: Transaction, session: Session, change: UsageChange
     if session.repository is not None:
         part = {**key, "repository": name_repository(session.repository), "actor": actor or UNKNOWN}
         _add_to_row(transaction, repository_usage, part, amounts)
+
+
+def add_review(transaction: Transaction, workspace_id: WorkspaceId, repository: str, tally: ReviewTally) -> None:
+    """Add a completed review to the totals of the database's current day."""
+    key = {"workspace_id": workspace_id, "day": read_today(transaction.connection), "repository": repository}
+    amounts: dict[str, float] = {"reviews": 1, "findings": tally.findings, "fixed": tally.fixed}
+    _add_to_row(transaction, review_totals, {**key, "actor": tally.actor or UNKNOWN}, amounts)
+
+
+def sum_reviews(
+    connection: Connection, workspace_id: WorkspaceId, since: date, until: date, actor: str | None
+) -> dict[str, ReviewCounts]:
+    """Return each repository's reviews between two days, both included, for one actor or for all."""
+    c = review_totals.c
+    sums = [cast(func.sum(column), BigInteger) for column in (c.reviews, c.findings, c.fixed)]
+    statement = select(c.repository, *sums).where(c.workspace_id == workspace_id, c.day.between(since, until))
+    if actor is not None:
+        statement = statement.where(c.actor == actor)
+    return {name: ReviewCounts(*counts) for name, *counts in connection.execute(statement.group_by(c.repository))}
 
 
 def name_repository(repository: GitRepository) -> str:

@@ -111,6 +111,9 @@ def _repository_document(totals: RepositoryUsage) -> documents.RepositoryUsage:
         "merged": totals.merged,
         "closed": totals.closed,
         "cost_per_merge_usd": totals.cost_per_merge,
+        "reviews": totals.reviews.reviews,
+        "findings": totals.reviews.findings,
+        "fixed_findings": totals.reviews.fixed,
     }
 
 

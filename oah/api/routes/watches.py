@@ -10,15 +10,17 @@ from oah.api.auth import Caller, needs_scope
 from oah.api.openapi.responses import returns, returns_page
 from oah.api.routes.repositories import Name
 from oah.api.schemas.requests import Filter
-from oah.api.schemas.responses import format_timestamp, json_response, page_response
+from oah.api.schemas.responses import format_timestamp, json_response, page_response, receipt_document
 from oah.api.state import ApiState, ApiStateDep
 from oah.core import documents
 from oah.core.model.watch import Watch
 from oah.core.model.workspace import Scope
 from oah.core.policy.access import admission
-from oah.core.specs.watch import WatchSpec
+from oah.core.specs.watch import ReviewTrialSpec, WatchSpec
 from oah.services.access import workspaces
 from oah.services.watches.definitions import WatchService
+from oah.services.watches.preparation import SessionPreparer
+from oah.services.watches.review_trial import ReviewTrials
 
 WEBHOOK_PATH = "/forge-webhooks/{watch_id}"
 
@@ -47,6 +49,19 @@ def unwatch_repository(name: Name, state: ApiStateDep, caller: Caller, workspace
     workspace_id = workspaces.resolve(store.access, workspace, caller.workspace_id)
     admission.validate_name(name, field_name="name")
     return json_response(_document(store.watches.delete_watch(workspace_id, name, by=caller.actor), []))
+
+
+@router.post("/repositories/{name}/review-trials", **returns(documents.RunReceipt, 202), **needs_scope(Scope.RUN))
+def try_review(
+    name: Name, body: ReviewTrialSpec, state: ApiStateDep, caller: Caller, workspace: Filter = None
+) -> Response:
+    """Queue a review of a watched repository's pull request that is not posted. The run's output is the review."""
+    context = state.context
+    workspace_id = workspaces.resolve(context.store.access, workspace, caller.workspace_id)
+    preparer = SessionPreparer(store=context.store, clock=context.clock, ids=context.ids, rules=context.rules)
+    trials = ReviewTrials(access=context.forges, preparer=preparer, submit_run=state.submitter.submit)
+    accepted = trials.start(workspace_id, admission.validate_name(name, field_name="name"), body, by=caller.actor)
+    return json_response(receipt_document(accepted), 202)
 
 
 @router.get("/watches", **returns_page(documents.Watch), **needs_scope(Scope.READ))
@@ -87,6 +102,7 @@ def _document(watch: Watch, warnings: list[str]) -> documents.Watch:
         "run": dict(watch.run),
         "approvals": watch.approvals,
         "mentions": watch.mentions_since is not None,
+        "reviews": watch.reviews.event if watch.reviews else "requested",
         "has_label": None,
         "users": list(watch.users),
         "webhook_secret": watch.webhook_secret,

@@ -7,9 +7,16 @@ from typing import Any, cast
 
 from oah.core.model.repository import decode_repository
 from oah.core.model.run import Run, RunStatus
-from oah.core.options import INHERITED_HOSTS, NEEDS_RELEASE, RepositoryOptions, RunOptions, SessionOptions
+from oah.core.options import (
+    AUTOMATIC_REVIEW,
+    INHERITED_HOSTS,
+    NEEDS_RELEASE,
+    RepositoryOptions,
+    RunOptions,
+    SessionOptions,
+)
 
-_INTERNAL = frozenset({INHERITED_HOSTS, NEEDS_RELEASE})
+_INTERNAL = frozenset({AUTOMATIC_REVIEW, INHERITED_HOSTS, NEEDS_RELEASE})
 
 
 def session_option_fields(options: SessionOptions) -> SessionOptions:

@@ -53,6 +53,7 @@ class Watch(TypedDict):
     run: Annotated[dict[str, Any], "Limits of each run."]
     approvals: Annotated[bool, "Whether a comment can approve a tool call."]
     mentions: Annotated[bool, "Whether a mention of the token's account, or an assignment to it, is a request."]
+    reviews: Annotated[Literal["requested", "opened", "pushed"], "When a pull request is reviewed."]
     has_label: Annotated[bool | None, "Whether the forge has the label `oah`. Known only in the response to a PUT."]
     users: Annotated[list[str], "The only logins that may instruct the agent. Empty for all writers."]
     webhook_secret: Annotated[str | None, "Name of the secret that signs the forge's webhook."]

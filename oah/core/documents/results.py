@@ -125,6 +125,9 @@ class RepositoryUsage(TypedDict):
     merged: Annotated[int, "Pull requests that were merged in it."]
     closed: Annotated[int, "Pull requests that were closed in it without a merge."]
     cost_per_merge_usd: Annotated[float | None, "The whole cost divided by `merged`."]
+    reviews: Annotated[int, "Reviews of a watch that completed in the range of days."]
+    findings: Annotated[int, "Their new findings."]
+    fixed_findings: Annotated[int, "Earlier findings on lines that they have found to be fixed."]
 
 
 class WorkspaceUsage(WorkspaceBudget):

@@ -62,7 +62,10 @@ class ProjectInfo:
 
 @dataclass(frozen=True, slots=True)
 class Quota:
-    """A token's remaining requests. `resource` is `core`, or `graphql` for GitHub's separate quota."""
+    """A token's remaining requests.
+
+    `resource` is `core`, or one of GitHub's separate limits: `graphql`, `content_per_hour` or `content_per_minute`.
+    """
 
     resource: str
     limit: int
@@ -165,6 +168,7 @@ class Item:
         addressee: As in `Comment`, for the description.
         base: A pull request's target, or the branch that an issue on Gitea names.
         head: The commit at the tip of a pull request's `branch`.
+        base_commit: A commit of `base` that lacks the pull request's changes, also after its merge.
         conflicts: Whether the pull request conflicts with `base`, or None if the forge does not know yet.
         literal_tags: The HTML tags that the forge shows as text. `?` stands for a processing instruction.
     """
@@ -189,7 +193,9 @@ class Item:
     branch: str = ""
     base: str = ""
     head: str = ""
+    base_commit: str = ""
     from_fork: bool = False
+    is_draft: bool = False
     conflicts: bool | None = False
     literal_tags: frozenset[str] = frozenset()
 

@@ -6,6 +6,9 @@ from dataclasses import dataclass
 from typing import Literal
 
 Severity = Literal["high", "medium", "low"]
+ReviewOutcome = Literal["completed", "failed", "cancelled"]
+RULES_FILE = "REVIEW.md"
+MAX_RULES_CHARACTERS = 50_000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -30,12 +33,26 @@ class Finding:
 
 @dataclass(frozen=True, slots=True)
 class ReviewDraft:
-    """A review that is not yet posted. `summary` and `footer` are Markdown that is safe to post."""
+    """A review that is not yet posted. `summary` and `footer` are Markdown that is safe to post.
+
+    `fixed` has the IDs of the earlier comments whose lines may get a new finding.
+    """
 
     commit: str
     summary: str
     footer: str
     findings: tuple[Finding, ...]
+    fixed: tuple[int, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class ReviewTally:
+    """The end of a review: who is charged for it, its new findings, and the earlier ones that it has found fixed."""
+
+    outcome: ReviewOutcome
+    actor: str | None = None
+    findings: int = 0
+    fixed: int = 0
 
 
 @dataclass(frozen=True, slots=True)

@@ -107,6 +107,15 @@ class UsageChange:
 
 
 @dataclass(frozen=True, slots=True)
+class ReviewCounts:
+    """Completed reviews, their new findings, and the earlier findings that they have found fixed."""
+
+    reviews: int = 0
+    findings: int = 0
+    fixed: int = 0
+
+
+@dataclass(frozen=True, slots=True)
 class RepositoryUsage:
     """The usage of a repository's sessions in a period, and their pull requests that were opened or ended in it."""
 
@@ -114,6 +123,7 @@ class RepositoryUsage:
     opened: int
     merged: int
     closed: int
+    reviews: ReviewCounts = ReviewCounts()
 
     @property
     def cost_per_merge(self) -> float | None:

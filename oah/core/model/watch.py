@@ -52,10 +52,24 @@ def read_released_commit(run: Run) -> str | None:
     return record.get("releases") if isinstance(record, dict) and read_requester(run.actor) else None
 
 
+def reads_review_rules(run: Run) -> bool:
+    """Return whether a run is a review that takes its rules from the trusted branch."""
+    record = run.metadata.get(RUN_METADATA_KEY)
+    return isinstance(record, dict) and record.get("reads_rules") is True
+
+
 def read_issue_number(labels: Mapping[str, str]) -> int | None:
     """Return the issue that a session with these labels resolves."""
     number = labels.get(ISSUE_LABEL, "")
     return int(number) if re.fullmatch(r"[0-9]{1,18}", number) else None
+
+
+@dataclass(frozen=True, slots=True)
+class ReviewTrigger:
+    """The event that starts a review without a request, and the forge's time from which it does."""
+
+    event: Literal["opened", "pushed"]
+    since: datetime
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -69,6 +83,7 @@ class Watch:
         approvals: Whether a comment can approve a tool call.
         users: The only logins that may instruct the agent. If empty, the forge's writers may.
         mentions_since: The forge's time from which a mention or an assignment is a request, if it is one.
+        reviews: None if a pull request is reviewed only on request.
         since: The forge's time when watching began. Earlier events are ignored.
         cursor: The forge's time of the newest update that was handled.
         woken: Whether a webhook that names no item has arrived since the last poll began.
@@ -84,6 +99,7 @@ class Watch:
     users: tuple[str, ...] = ()
     webhook_secret: str | None = None
     mentions_since: datetime | None = None
+    reviews: ReviewTrigger | None = None
     since: datetime
     cursor: datetime
     polled_at: datetime | None = None
@@ -139,19 +155,39 @@ class Order:
 
 @dataclass(frozen=True, slots=True)
 class Review:
-    """The separate session of a `/oah review`, and the commit that it reviews."""
+    """The separate session of a review, and the commit that it reviews."""
 
     session_id: SessionId
     commit: str
 
 
 @dataclass(frozen=True, slots=True)
+class AutomaticReview:
+    """The latest commit for which a review without a request was considered, and when OAH first saw it.
+
+    A `withdrawn` review is being cancelled, and is due again afterwards. `done` includes a commit that needs none.
+    """
+
+    commit: str
+    state: Literal["due", "running", "withdrawn", "done"]
+    seen_at: datetime
+
+
+@dataclass(frozen=True, slots=True)
 class PastReviews:
-    """A pull request's finished reviews: the last one's session, the last commit that one completed, and all usage."""
+    """A pull request's finished reviews.
+
+    Attributes:
+        session_id: The last one's session.
+        commit: The last commit whose review has completed. `changes` is a digest of its diff, if that is known.
+        fixed: The IDs of the findings' comments that a later review has found to be fixed.
+    """
 
     session_id: SessionId
     commit: str | None
     usage: Usage
+    changes: str | None = None
+    fixed: tuple[int, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -208,6 +244,8 @@ class Thread:
         discussions: The review thread of each line comment that the run answers, by the comment's number.
         stopped_at: The forge's time of the last `/oah stop`.
         lifted_stop: The value of `stopped_at` when a writer last asked for work.
+        verdict: The status comment's Markdown about the last automatic review, if that has posted nothing.
+        resolving: The IDs of the fixed findings' comments whose threads OAH still has to resolve.
         reviewer: The login of the person whose review OAH still has to request.
     """
 
@@ -242,7 +280,10 @@ class Thread:
     stopped_at: datetime | None = None
     lifted_stop: datetime | None = None
     review: Review | None = None
+    automatic: AutomaticReview | None = None
     past_reviews: PastReviews | None = None
+    verdict: str = ""
+    resolving: tuple[int, ...] = ()
     reviewer: str | None = None
     seen: Seen | None = None
 
@@ -256,6 +297,16 @@ class Thread:
     def takes_reviews(self) -> bool:
         """Whether a review is a request without `/oah`, provided that the pull request is open."""
         return self.own and (self.is_live or self.ended in (CLOSED, REOPENED))
+
+    @property
+    def awaits_review(self) -> bool:
+        """Whether an automatic review is due."""
+        return self.automatic is not None and self.automatic.state == "due"
+
+    @property
+    def has_automatic_run(self) -> bool:
+        """Whether its `review` is one that nobody has requested."""
+        return self.automatic is not None and self.automatic.state in ("running", "withdrawn")
 
     @property
     def is_surveyed(self) -> bool:
@@ -296,6 +347,7 @@ class RunResult:
     """
 
     status: RunStatus
+    actor: str | None = None
     reply: str = ""
     earlier: tuple[str, ...] = ()
     error: str = ""

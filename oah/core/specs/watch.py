@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Annotated, ClassVar
+from typing import Annotated, ClassVar, Literal
 
 from pydantic import Field
 
+from oah.core.model.review import MAX_RULES_CHARACTERS, RULES_FILE
 from oah.core.specs.base import Body, Number, Restricted
 from oah.core.specs.repository import SecretName
 from oah.core.specs.session import SessionSpec
@@ -44,8 +45,20 @@ class WatchSpec(Body):
     mentions: bool = Field(
         default=False, description="Take a mention of the token's account, or an assignment to it, as a request."
     )
+    reviews: Literal["requested", "opened", "pushed"] = Field(
+        default="requested", description="Review a pull request only on request, also when it opens, or at every push."
+    )
     create_label: bool = Field(default=False, description="Create the label `oah` on the forge if it is missing.")
     webhook_secret: SecretName | None = Field(
         default=None,
         description="Secret that signs the forge's webhook, which may be a whole organisation's.",
+    )
+
+
+class ReviewTrialSpec(Body):
+    """A request to review a pull request without posting anything."""
+
+    pull_request: int = Field(ge=1, le=2**31, description="Number of the pull request, which may be merged or closed.")
+    rules: Annotated[str, Field(max_length=MAX_RULES_CHARACTERS, pattern=r"^[^\x00]*$")] | None = Field(
+        default=None, description=f"Text that replaces the trusted branch's `{RULES_FILE}`."
     )

@@ -8,6 +8,7 @@ from typing import Any, Protocol
 
 from oah.core.model.forge import ItemRef
 from oah.core.model.ids import WorkspaceId
+from oah.core.model.review import ReviewTally
 from oah.core.model.session import Session
 from oah.core.model.session_file import Upload
 from oah.core.model.watch import Proposal, SessionMark, Thread, Watch
@@ -72,8 +73,8 @@ class ThreadStore(Protocol):
     def get_thread(self, watch: Watch, ref: ItemRef) -> Thread:
         """Return a thread. One that was never saved has version 0."""
 
-    def save_thread(self, watch: Watch, thread: Thread) -> Thread | None:
-        """Save a thread, and return it with its new version."""
+    def save_thread(self, watch: Watch, thread: Thread, tally: ReviewTally | None = None) -> Thread | None:
+        """Save a thread, and return it with its new version. A completed review is counted with it."""
 
     def submit_run(
         self,

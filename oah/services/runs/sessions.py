@@ -14,7 +14,7 @@ from oah.core.model.ids import EpochId, RunId, SessionId, WorkspaceId
 from oah.core.model.lane import Lane
 from oah.core.model.message import WakeMode
 from oah.core.model.session import HoldReason, Session, SessionState
-from oah.core.options import CHANGEABLE_OPTIONS
+from oah.core.options import AUTOMATIC_REVIEW, CHANGEABLE_OPTIONS
 from oah.core.policy.access import admission
 from oah.core.policy.isolation.hosts import require_within
 from oah.core.policy.sessions import own_permissions
@@ -22,7 +22,7 @@ from oah.core.policy.sessions.agent_options import require_support
 from oah.core.policy.sessions.defaults import PROBE_LABEL, apply_defaults
 from oah.core.policy.sessions.project_config import require_source
 from oah.core.specs.session import SessionSpec
-from oah.errors import Forbidden, InvalidRequest, LeaseError, Unavailable
+from oah.errors import Conflict, Forbidden, InvalidRequest, LeaseError, Unavailable
 from oah.ports.broker.protocol import Broker, HoldRequest
 from oah.ports.clock import Clock, Ids
 from oah.ports.store.commands import CommandKind, CommandStore
@@ -214,6 +214,9 @@ def reopen(store: Store, session: Session, *, home_retention: timedelta | None, 
     Raises `Forbidden` (`pool_reserved`), or `Conflict` (`session_expired`) once retention may delete its home.
     """
     require_pool(store.access, session.lane.pool, session.workspace_id)
+    if AUTOMATIC_REVIEW in session.options and session.state is not SessionState.OPEN:
+        message = f"session {session.id} was an automatic review, whose conversation is not kept"
+        raise Conflict(message, code="session_expired", hint="comment `/oah review` with your question")
     return store.sessions.reopen_session(session.id, session.workspace_id, within=home_retention, by=by)
 
 

@@ -78,7 +78,9 @@ class BriefingBuilder:
             action = replace(action, thread=replace(action.thread, omissions=()))
             prompt = f"Push the released commit {action.releases}"
             return Briefing(action=action, prompt=prompt, quotes={}, files=(), sent=self._received, failed_downloads=0)
-        item = self._observer.item
+        item = self._observer.mark_resolved() if action.is_review else self._observer.item
+        if action.is_review:
+            action = replace(action, failures=self._observer.list_failed_checks())
         asked_at = max((each.created_at for each in action.requests), default=None)
         thread = replace(action.thread, approved=self._approve(item, action.thread.approved, asked_at))
         passages = self._list_passages(item, thread, linked)
@@ -91,7 +93,10 @@ class BriefingBuilder:
             prompts.write_prompt(item, action, passages, self._received),
             prompts.describe_attachments({a: p for a, p in paths.items() if _name(a) not in self._received}),
             *self._failed_downloads,
-            *(self._save_log(number, each) for number, each in enumerate(action.failures[:_MAX_FAILURES], 1)),
+            *(
+                self._save_log(number, each, is_review=action.is_review)
+                for number, each in enumerate(action.failures[:_MAX_FAILURES], 1)
+            ),
         )
         sent = {each.name: prompts.fingerprint(each) for each in passages}
         sent |= {_name(attachment): path for attachment, path in paths.items()}
@@ -201,7 +206,7 @@ class BriefingBuilder:
         self._files.append(Upload(prompts.name_attachment(attachment, content), content))
         return self._files[-1].path
 
-    def _save_log(self, number: int, check: Check) -> str:
+    def _save_log(self, number: int, check: Check, *, is_review: bool) -> str:
         """Save a failed check's log, and return its part of the prompt."""
         log = self._project.read_log(check) if number <= _MAX_LOGS else ""
         path = f".git/oah-files/check-{number}.log"
@@ -210,7 +215,7 @@ class BriefingBuilder:
             content = b"[OAH left out the start of this log.]\n" + content[-_MAX_LOG_BYTES:]
         if content:
             self._files.append(Upload(path, content))
-        return prompts.describe_failure(check, log, path)
+        return prompts.describe_failure(check, log, path, is_review=is_review)
 
 
 def _name(attachment: Attachment) -> str:

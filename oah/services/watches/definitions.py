@@ -9,10 +9,11 @@ from typing import Any, NamedTuple
 from oah.core.model.forge import ProjectInfo
 from oah.core.model.ids import WorkspaceId
 from oah.core.model.session import Session
-from oah.core.model.watch import Watch
+from oah.core.model.watch import ReviewTrigger, Watch
 from oah.core.policy.access import admission
 from oah.core.policy.watches import deliveries
-from oah.core.policy.watches.setup import is_signed, list_risks, require_model
+from oah.core.policy.watches.automatic_reviews import describe_backlog
+from oah.core.policy.watches.setup import describe_withheld, is_signed, list_risks, require_model, restrict_to_review
 from oah.core.specs.session import SessionSpec
 from oah.core.specs.watch import WatchSpec
 from oah.errors import AgentError, InvalidRequest, RequestError, Unauthorized
@@ -21,6 +22,7 @@ from oah.ports.projects import Project
 from oah.ports.store.protocol import Store
 from oah.services.runs import sessions
 from oah.services.watches.access import ForgeAccess, identify
+from oah.services.watches.preparation import list_bound_secrets
 
 
 class StartedWatch(NamedTuple):
@@ -48,7 +50,9 @@ class WatchService:
         """
         repository = self.access.get_repository(workspace_id, name)
         fields = spec.session.dump_given() if spec.session else {}
-        self._prepare_session(workspace_id, name, fields)
+        session = self._prepare_session(workspace_id, name, fields)
+        if spec.reviews != "requested":
+            restrict_to_review(session, self.rules, bound_secrets=list_bound_secrets(self.store, workspace_id))
         try:
             if spec.webhook_secret and self.access.secrets.get_secret(spec.webhook_secret, workspace_id) is None:
                 hint = f"run `oah secret set {spec.webhook_secret}`"
@@ -71,6 +75,7 @@ class WatchService:
             users=tuple(spec.users),
             webhook_secret=spec.webhook_secret,
             mentions_since=((earlier and earlier.mentions_since) or info.now) if spec.mentions else None,
+            reviews=_choose_trigger(spec, earlier, info),
             since=info.now,
             cursor=info.now,
         )
@@ -82,12 +87,17 @@ class WatchService:
             session = self._prepare_session(watch.workspace_id, watch.name, watch.session)
         except RequestError as error:
             return [f"no session can start: {error.message}"]
-        return list_risks(
-            session,
-            self.rules,
-            bound_secrets={each.name for each in self.store.secrets.list_secrets(watch.workspace_id) if each.origin},
-            limits_hosts=self.store.access.get_workspace(watch.workspace_id).allowed_hosts is not None,
-        )
+        bound = list_bound_secrets(self.store, watch.workspace_id)
+        limits_hosts = self.store.access.get_workspace(watch.workspace_id).allowed_hosts is not None
+        risks = list_risks(session, self.rules, bound_secrets=bound, limits_hosts=limits_hosts)
+        return risks if watch.reviews is None else [*risks, *self._list_review_warnings(watch, session, bound)]
+
+    def _list_review_warnings(self, watch: Watch, session: Session, bound_secrets: set[str]) -> list[str]:
+        try:
+            warnings = describe_withheld(session, restrict_to_review(session, self.rules, bound_secrets=bound_secrets))
+        except InvalidRequest as error:
+            warnings = [f"{error.message}; {error.hint}"]
+        return [*warnings, *describe_backlog(self.store.watch_threads.list_active_threads(watch), self.clock.now())]
 
     def receive_webhook(self, watch_id: str, headers: Mapping[str, str], body: bytes) -> None:
         """Have the subject of a delivery read sooner. Raises `Unauthorized`.
@@ -126,6 +136,14 @@ class WatchService:
         )
         require_model(session.lane.profile, self.rules)
         return session
+
+
+def _choose_trigger(spec: WatchSpec, earlier: Watch | None, info: ProjectInfo) -> ReviewTrigger | None:
+    """Return the trigger of automatic reviews. Its time stays while other options change."""
+    if spec.reviews == "requested":
+        return None
+    known = earlier and earlier.reviews
+    return known if known and known.event == spec.reviews else ReviewTrigger(spec.reviews, info.now)
 
 
 def _verify_token(project: Project, *, has_users: bool) -> ProjectInfo:

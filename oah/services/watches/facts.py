@@ -172,6 +172,7 @@ def _summarize(run: Run, checkout: Checkout) -> RunResult:
     commit = report.publication.commit if report.publication else checkout.published_commit
     return RunResult(
         status=run.status,
+        actor=run.actor,
         reply=run.result or "",
         error=f"{run.error.code}: {run.error.message}" if run.error else run.status,
         pushed=commit if commit and was_pushed_by(checkout, commit, run.id) else None,

@@ -30,6 +30,7 @@ class WatchGauges:
             delays[activity] = max(delays[activity], delay.total_seconds())
         for activity, seconds in delays.items():
             self._telemetry.gauge("oah_watch_delay_seconds", seconds, activity=activity)
+        self._telemetry.gauge("oah_watch_reviews_waiting", sum(memory.due_reviews for _, memory in watches))
         self._report_quotas([memory for _, memory in watches])
 
     def clear(self) -> None:
@@ -38,6 +39,7 @@ class WatchGauges:
             self._telemetry.remove_gauge("oah_watched_repositories", state=state)
         for activity in ("active", "quiet"):
             self._telemetry.remove_gauge("oah_watch_delay_seconds", activity=activity)
+        self._telemetry.remove_gauge("oah_watch_reviews_waiting")
         self._report_quotas([])
 
     def _report_quotas(self, memories: Sequence[WatchMemory]) -> None:

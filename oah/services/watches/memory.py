@@ -187,6 +187,11 @@ class WatchMemory:
         self._threads: dict[ItemRef, Thread] = {}
         self._read_proposals: set[Proposal] = set()
 
+    @property
+    def due_reviews(self) -> int:
+        """The number of automatic reviews that had not started at the last visit."""
+        return sum(each.awaits_review for each in self._threads.values())
+
     def is_active(self, now: datetime) -> bool:
         """Return whether the repository is polled at the full rate."""
         return self._active_until > now

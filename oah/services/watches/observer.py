@@ -2,17 +2,23 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from datetime import datetime
+from functools import cached_property
 
 from oah.core.model.forge import Check, Item, ItemRef, Person, Revision
+from oah.core.model.review import FileDiff
 from oah.core.model.watch import Proposal, SessionFacts, Thread, Watch
+from oah.core.policy.watches import automatic_reviews, findings, requests, reviews
 from oah.core.policy.watches import decision as policy
-from oah.core.policy.watches import requests
+from oah.core.policy.watches.budget import Priority, find_shortage
 from oah.core.policy.watches.view import View
 from oah.errors import AgentError
 from oah.ports.projects import Project
+
+log = logging.getLogger(__name__)
 
 
 class Observer:
@@ -57,12 +63,14 @@ class Observer:
             linked=linked,
             proposal=self._proposal,
             writers=writers,
+            trigger=self._watch.reviews,
             refused=frozenset(self.refused),
             approvals=self._watch.approvals,
             console_url=self._console_url,
         )
         if writers and not thread.is_live and item.ref.is_issue:
             return self._add_history(view)
+        view = self._add_review_facts(view)
         return self._add_checks(view) if policy.follows_checks(thread, item) and not session.busy else view
 
     def find_writers(self, people: Iterable[Person]) -> frozenset[Person]:
@@ -74,6 +82,44 @@ class Observer:
         if item.ref not in self._revisions:
             self._revisions[item.ref] = self._project.list_revisions(item)
         return self._revisions[item.ref]
+
+    def list_failed_checks(self) -> list[Check]:
+        """Return the failed checks of the pull request's head."""
+        return [each for each in self._list_checks(self.item.head) or () if each.state == "failed"]
+
+    def mark_resolved(self) -> Item:
+        """Return the item with every resolved review thread marked, which can take a request of its own."""
+        item = self.item
+        try:
+            resolved = self._project.list_resolved(item.ref) if findings.list_open(item, ()) else set()
+        except AgentError as error:
+            log.warning("%s: cannot read which review threads are resolved: %s", item.url, error.message)
+            return item
+        comments = (replace(each, is_resolved=True) if each.discussion in resolved else each for each in item.comments)
+        return replace(item, comments=tuple(comments))
+
+    def _add_review_facts(self, view: View) -> View:
+        if automatic_reviews.has_new_commit(view):
+            author = self.find_writers([self.item.author])
+            is_old = bool(author) and automatic_reviews.predates_trigger(view)
+            view = replace(view, writers=view.writers | author, committed_at=self._committed_at if is_old else None)
+        if view.thread.awaits_review:
+            view = replace(view, has_review_quota=find_shortage(self._project.list_quotas(), Priority.REVIEW) is None)
+        return replace(view, diff=self._diff) if reviews.needs_diff(view) else view
+
+    @cached_property
+    def _committed_at(self) -> datetime:
+        return self._project.read_commit_time(self.item.head)
+
+    @cached_property
+    def _diff(self) -> Sequence[FileDiff] | None:
+        """The head's changes. If the forge refuses to show them, posting the review reports that."""
+        try:
+            return self._project.read_diff(self.item.ref, self.item.head)
+        except AgentError as error:
+            if error.code == "repository_unreachable":
+                raise
+        return None
 
     def _add_history(self, view: View) -> View:
         """Add the facts that an issue needs before its session starts."""

@@ -16,7 +16,7 @@ from oah.core.model.forge import Comment, Item, ItemRef, Person, PullSummary
 from oah.core.model.watch import Proposal, Thread, Watch
 from oah.core.policy.watches import decision as policy
 from oah.core.policy.watches import reading, requests
-from oah.core.policy.watches.view import CloseSession, Edit, Execute, Post, Record, RequestReview, Submit, View
+from oah.core.policy.watches.view import CloseSession, Edit, Execute, Post, Record, RequestReview, Resolve, Submit, View
 from oah.errors import AgentError, Forbidden, InvalidRequest, PayloadTooLarge
 from oah.ports.projects import Project
 from oah.ports.store.watches import ThreadStore
@@ -104,11 +104,11 @@ class ThreadReconciler:
         project: Project,
         observer: Observer,
         view: View,
-        action: Record | Submit | CloseSession | Execute | RequestReview,
+        action: Record | Submit | CloseSession | Execute | RequestReview | Resolve,
     ) -> Thread | None:
         match action:
             case Record():
-                return self.threads.save_thread(watch, action.thread)
+                return self._record(watch, action)
             case Submit():
                 return self._submit(watch, project, observer, view, action)
             case CloseSession():
@@ -120,8 +120,27 @@ class ThreadReconciler:
             case RequestReview():
                 self._request_review(watch, project, action)
                 return self.threads.save_thread(watch, action.thread)
+            case Resolve():
+                self._resolve(watch, project, action)
+                return self.threads.save_thread(watch, action.thread)
             case _:
                 assert_never(action)
+
+    def _record(self, watch: Watch, action: Record) -> Thread | None:
+        saved = self.threads.save_thread(watch, action.thread, action.tally)
+        if saved is not None and action.tally is not None:
+            self.telemetry.count("oah_watch_reviews_total", outcome=action.tally.outcome)
+        return saved
+
+    def _resolve(self, watch: Watch, project: Project, action: Resolve) -> None:
+        """Resolve a fixed finding's thread. A refusal is final, because the review has named the finding anyway."""
+        try:
+            project.resolve_discussion(action.thread.ref, action.comment, action.text)
+        except AgentError as error:
+            if error.code == "repository_unreachable":
+                raise
+            log.warning("cannot resolve a review thread on %s of %s: %s", action.thread.ref, watch.name, error.message)
+            self.telemetry.count("oah_watch_threads_unresolved_total")
 
     def _request_review(self, watch: Watch, project: Project, action: RequestReview) -> None:
         """Ask for a review. A refusal is final, because the reply on the issue has notified the requester anyway."""
@@ -142,9 +161,11 @@ class ThreadReconciler:
         try:
             saved = self.sessions.submit(watch, view.item, briefing)
         except (InvalidRequest, Forbidden, PayloadTooLarge) as error:
-            return self.threads.save_thread(watch, policy.refuse(view.thread, action, error.message).thread)
+            reason = f"{error.message}; {error.hint}" if action.is_automatic_review and error.hint else error.message
+            return self._record(watch, policy.refuse(view.thread, action, reason))
         if saved is not None:
-            self.telemetry.count("oah_watch_runs_total", cause="request" if action.requests else "automatic")
+            cause = "request" if action.requests else "review" if action.is_review else "automatic"
+            self.telemetry.count("oah_watch_runs_total", cause=cause)
             self.telemetry.count("oah_watch_attachments_failed_total", briefing.failed_downloads)
             for omission in saved.omissions:
                 log.info("%s of %s: %s", saved.ref, watch.name, omission)

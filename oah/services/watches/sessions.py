@@ -10,12 +10,9 @@ from typing import cast
 
 from oah.core.model.forge import Item
 from oah.core.model.ids import EpochId, SessionId
-from oah.core.model.repository import DEFAULT_BRANCH
 from oah.core.model.run import RunClass
 from oah.core.model.session import Session
 from oah.core.model.watch import (
-    ISSUE_LABEL,
-    REPOSITORY_LABEL,
     RUN_METADATA_KEY,
     Order,
     Proposal,
@@ -26,12 +23,10 @@ from oah.core.model.watch import (
 from oah.core.options import NEEDS_RELEASE, SessionOptions
 from oah.core.parsing.forge_text import one_line
 from oah.core.policy.access import admission
-from oah.core.policy.sessions.project_config import add_watch_default
 from oah.core.policy.watches.requests import DESCRIPTION_KEY
-from oah.core.policy.watches.setup import list_script_agents, require_model
+from oah.core.policy.watches.setup import list_script_agents
 from oah.core.policy.watches.view import Submit, digest
 from oah.core.specs.run import RunSpec
-from oah.core.specs.session import SessionSpec
 from oah.errors import Conflict, Forbidden, InvalidRequest, LeaseError, NotFound, Unavailable
 from oah.ports.broker.protocol import Broker
 from oah.ports.clock import Clock, Ids
@@ -40,6 +35,7 @@ from oah.ports.store.steps import RunCaller
 from oah.services.runs import cancel, sessions, submit
 from oah.services.watches.briefing import Briefing
 from oah.services.watches.facts import SessionReader
+from oah.services.watches.preparation import SessionPreparer
 
 _MAX_RECORDED = 20
 """The number of requests and checks that a run's metadata names."""
@@ -53,6 +49,8 @@ _RETRIES = {
     },
 }
 """Nobody attends these runs, so they wait out an outage of about 25 minutes."""
+_REPEAT = {"recovery": {"strategy": "requeue_running"}}
+"""An automatic review has no effect before its end, so it is safe to repeat after the loss of its worker."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -68,6 +66,10 @@ class WatchedSessions:
     limits: SubmitLimits
     reader: SessionReader
 
+    @property
+    def _preparer(self) -> SessionPreparer:
+        return SessionPreparer(store=self.store, clock=self.clock, ids=self.ids, rules=self.rules)
+
     def list_proposals(self, watch: Watch, threads: Sequence[Thread]) -> list[Proposal]:
         """List the sessions that may have a pull request and can take its reviews. `threads` are the active ones."""
         created = {each.session_id for each in threads if each.created}
@@ -79,7 +81,7 @@ class WatchedSessions:
         action = briefing.action
         thread = action.thread
         if thread.session_id is None or action.is_review:
-            session = self._prepare_session(watch, item, action)
+            session = self._preparer.prepare(watch, item, action, by=_name_actor(watch, action))
             if briefing.is_from_outsider:
                 session = replace(session, options=cast(SessionOptions, {**session.options, NEEDS_RELEASE: True}))
             session_id = session.id
@@ -89,6 +91,7 @@ class WatchedSessions:
             session_id = thread.session_id
             access = self._update_access(watch, item, action, session_id) if thread.created else None
         record = _describe_causes(watch, item, briefing) | {"retry": action.is_retry, "access": access}
+        record |= {"reads_rules": True} if action.is_review else {}
         record["sent"] = _keep_newest(briefing.sent, self.rules.document_bytes // 2)
         publish = {"pull_request": True}
         if action.releases is not None:
@@ -99,6 +102,7 @@ class WatchedSessions:
             "class": RunClass.INTERACTIVE if action.requests else RunClass.BACKGROUND,
             **({} if action.is_review else {"publish": publish}),
             **_RETRIES,
+            **(_REPEAT if action.is_automatic_review else {}),
             **watch.run,
             "metadata": {RUN_METADATA_KEY: record},
         }
@@ -143,33 +147,6 @@ class WatchedSessions:
                 with contextlib.suppress(Unavailable):  # The worker also polls.
                     self.broker.notify_workers([owner])
 
-    def _prepare_session(self, watch: Watch, item: Item, action: Submit) -> Session:
-        labels = {**watch.session.get("labels", {}), REPOSITORY_LABEL: watch.name}
-        repository: dict[str, object] = {"name": watch.name, "pull_request": action.continues}
-        if action.is_review:  # A failed check would tell the agent to fix it.
-            repository |= {"ref": item.head, "base": item.base, "branch": DEFAULT_BRANCH, "check": ""}
-        elif (issue := item.ref.number if item.ref.is_issue else action.thread.linked) is not None:
-            labels[ISSUE_LABEL] = str(issue)
-        if action.base is not None:
-            repository |= {"ref": action.base, "base": action.base}
-        title = one_line(item.title, self.rules.title_bytes // 4) or str(item.ref)
-        spec = SessionSpec.parse({**watch.session, "repository": repository, "labels": labels, "title": title})
-        session = sessions.prepare(
-            self.store,
-            self.clock,
-            self.ids,
-            spec,
-            workspace_id=watch.workspace_id,
-            agents=None,
-            rules=self.rules,
-            by=_name_actor(watch, action),
-        )
-        require_model(session.lane.profile, self.rules)
-        options = add_watch_default(session.options, self.rules.agent_options.get(session.lane.profile, ())).copy()
-        if action.is_review:  # The workspace's defaults can set it.
-            options.pop("auto_publish", None)
-        return replace(session, options=options)
-
     def _update_access(self, watch: Watch, item: Item, action: Submit, session_id: SessionId) -> str | None:
         """Give a session the watch's variables and hosts if they have changed, and return their digest.
 
@@ -178,7 +155,7 @@ class WatchedSessions:
         session = self.store.sessions.get_session(session_id, watch.workspace_id)
         known = self.reader.read_access(session_id)
         try:
-            wanted = self._prepare_session(watch, item, action)
+            wanted = self._preparer.prepare(watch, item, action, by=_name_actor(watch, action))
         except (InvalidRequest, Forbidden):  # The watch's warnings report this, and the session can still work.
             return known
         # Release 0.4.0 recorded no digest, and another agent needs other keys.

@@ -109,7 +109,7 @@ class Visit:
         self._require_quota(Priority.RECHECK)
         if self._schedule.is_survey_due(self._now):
             self._survey(survey_interval)
-        self._read_all(dict.fromkeys(self._schedule.list_for_recheck(self._now), Priority.RECHECK), has_time)
+        self._read_all({ref: self._rank_recheck(ref) for ref in self._schedule.list_for_recheck(self._now)}, has_time)
 
     @cached_property
     def _proposals(self) -> list[Proposal]:
@@ -157,6 +157,8 @@ class Visit:
         unrecorded = (each.ref for each in resting if each.seen is None or each.seen.local_state is None)
         for ref in (*unrecorded, *self._list_new_proposals()):
             schedule.schedule(ref, self._now)
+        for ref in (each.ref for each in resting if each.awaits_review and not schedule.is_scheduled(each.ref)):
+            schedule.schedule(ref, self._now)
         for ref in self._working:
             if not schedule.is_scheduled(ref):
                 schedule.schedule(ref, self._now + reading.WORKING_DELAY)
@@ -180,6 +182,10 @@ class Visit:
         if ref in self._working:
             return Priority.WORKING
         return Priority.FOLLOWED if ref in self._threads else Priority.NEW
+
+    def _rank_recheck(self, ref: ItemRef) -> Priority:
+        thread = self._threads.get(ref)
+        return Priority.REVIEW if thread and thread.awaits_review and not thread.is_surveyed else Priority.RECHECK
 
     def _require_quota(self, priority: Priority) -> None:
         if (quota := find_shortage(self._project.list_quotas(), priority)) is not None:

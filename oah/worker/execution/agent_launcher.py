@@ -19,6 +19,7 @@ from oah.core.model.project_config import NO_CONFIG, TrustedConfig
 from oah.core.model.record import record
 from oah.core.model.report import EMPTY_REPORT, RunReport
 from oah.core.model.run import Outcome, RunError, RunStatus
+from oah.core.options import AUTOMATIC_REVIEW
 from oah.errors import AgentError, LeaseError, NotFound, OahError
 from oah.ports.agent import RESUME_REFUSED, Agent, AgentFactory, AgentKind, AgentSpec, TurnResult
 from oah.ports.homes import PreparedHome
@@ -301,7 +302,7 @@ class AttemptAgent:
     def _record_launch(self, home: PreparedHome) -> None:
         """Store resume state before the turn, for recovery. If this fails, it is stored with the outcome."""
         info = self.process.resume_info
-        if not info.resumable:
+        if not info.resumable or AUTOMATIC_REVIEW in self._started.session.options:  # Any host can start that again.
             return
         opened = OpenedAgent(
             agent=self.kind, reason=info.reason, session_ref=info.session_ref, home=home.state, before=info.before

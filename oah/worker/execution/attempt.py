@@ -497,7 +497,7 @@ class Attempt:
         if self._files is None:
             return self._services.keeps_warm_agents
         # Until the agent has taken the run, it is not known to have the files and secrets of this attempt.
-        if not (self._agent.has_started and self._services.keeps_warm_agents):
+        if self._files.are_disposable or not (self._agent.has_started and self._services.keeps_warm_agents):
             return False
         return not self._services.needs_disk_space(self._assignment.fence.session_id)
 

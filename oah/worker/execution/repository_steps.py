@@ -14,12 +14,13 @@ from oah.core.model.repository import FinishedTurn
 from oah.core.model.result_source import ResultSource
 from oah.core.model.session import Session
 from oah.core.model.turn import Continue, Describe, Prompt
-from oah.core.model.watch import RUN_METADATA_KEY, read_issue_number, read_released_commit
+from oah.core.model.watch import RUN_METADATA_KEY, read_issue_number, read_released_commit, reads_review_rules
 from oah.core.options import NEEDS_RELEASE, PublishOptions
 from oah.core.policy.repositories.publishing import add_setup_failure
 from oah.core.policy.runs.attempt import Done, Refused
 from oah.core.policy.runs.continuation import has_begun_turn
 from oah.core.policy.runs.sleep import find_answer
+from oah.core.policy.watches.review_rules import describe_review_rules
 from oah.errors import AgentError, LeaseError, OahError
 from oah.ports.agent import TurnResult, TurnStatus
 from oah.ports.homes import CheckoutSource
@@ -28,6 +29,7 @@ from oah.ports.telemetry import Telemetry
 from oah.services.repositories.continuation import resolve_pull_request
 from oah.services.repositories.definitions import read_grants, read_repository
 from oah.services.repositories.descriptions import PublishRequest
+from oah.services.repositories.review_rules import read_review_rules
 from oah.services.repositories.sensitive_changes import SensitiveChanges
 from oah.services.repositories.workflow import RepositoryWorkflow
 from oah.worker.capacity.spare_keeper import SpareKeeper
@@ -250,11 +252,14 @@ class AttemptRepository:
         self._lacks_directories = False
 
     def extend_input(self, turn: Prompt | Continue) -> Prompt | Continue:
-        """Add a failed setup to a model's prompt."""
+        """Add a review's rules and a failed setup to a model's prompt."""
+        if not isinstance(turn, Prompt) or not self._profile.has_model or self._run.allows_command:
+            return turn
+        text = turn.text
+        if reads_review_rules(self._run):
+            text += f"\n\n{describe_review_rules(read_review_rules(self.workflow.environment, self._tools))}"
         failure = self.workflow.setup_failure
-        if failure and isinstance(turn, Prompt) and self._profile.has_model and not self._run.allows_command:
-            return Prompt(add_setup_failure(turn.text, failure))
-        return turn
+        return Prompt(add_setup_failure(text, failure) if failure else text)
 
     def _lacks_uploads(self) -> bool:
         storage_id = self._files.home.state.place

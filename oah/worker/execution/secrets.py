@@ -8,8 +8,10 @@ from dataclasses import field, replace
 from oah.core.model.question import Question
 from oah.core.model.record import record
 from oah.core.model.session import Session
+from oah.core.options import AUTOMATIC_REVIEW
 from oah.core.parsing.secret_mask import SecretMask
 from oah.core.policy.providers.dummy_keys import is_placeholder_key
+from oah.errors import AgentError
 from oah.ports.agent import TurnResult
 from oah.ports.secrets import ResolvedSecret, Secrets, require_resolved
 
@@ -42,6 +44,9 @@ def resolve_variables(session: Session, secrets: Secrets, callers: Mapping[str, 
             secret = require_resolved(secrets, wanted, session.workspace_id)
         if not (wanted in callers and is_placeholder_key(name, secret.value)):
             values.append(secret.value)
+        if secret.origin is None and AUTOMATIC_REVIEW in session.options:
+            message = f"the secret {wanted} is no longer bound to an origin, so an automatic review cannot have it"
+            raise AgentError(message, code="cannot_watch")
         if secret.origin is None:
             env[name] = secret.value
         else:

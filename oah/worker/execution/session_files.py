@@ -13,8 +13,9 @@ from oah.core.model.artifact import is_checkpoint_key
 from oah.core.model.checkpoint import TurnPosition
 from oah.core.model.home import FileWarning, FileWarningCode, HomeRules, SessionHome, carry_warnings
 from oah.core.model.ids import SessionId
-from oah.core.model.run import Outcome
+from oah.core.model.run import Outcome, RunStatus
 from oah.core.model.session import Session
+from oah.core.options import AUTOMATIC_REVIEW
 from oah.core.policy.runs.continuation import TRANSCRIPT_LAG, turn_key
 from oah.core.policy.scaling.pod_life import Arrival
 from oah.errors import AgentError, OahError
@@ -117,12 +118,17 @@ class AttemptFiles:
     @property
     def can_continue_turns(self) -> bool:
         """Whether the agent keeps a transcript, from which it can continue an interrupted turn."""
-        return bool(self._rules.transcripts)
+        return bool(self._rules.transcripts) and not self.are_disposable
+
+    @property
+    def are_disposable(self) -> bool:
+        """Whether nothing is saved, so that a later attempt starts again from the repository."""
+        return AUTOMATIC_REVIEW in self.session.options
 
     @property
     def are_portable(self) -> bool:
         """Whether another host can restore the session."""
-        return self.session.cwd is None and not self.home.state.pinned_location
+        return self.session.cwd is None and not (self.home.state.pinned_location or self.are_disposable)
 
     def record_arrival(self) -> None:
         """Let a single-use worker find the files of the coming turn after a restart. Raises AgentError."""
@@ -201,7 +207,7 @@ class AttemptFiles:
 
     def save_between_steps(self, session_ref: str | None) -> None:
         """Save the files while no turn runs, so that a later attempt starts from them. Raises Unavailable."""
-        if self._save_idle_checkpoint(session_ref):
+        if self.are_disposable or self._save_idle_checkpoint(session_ref):
             return
         saved = self._take_snapshot(session_ref)
         saved = replace(saved, warnings=self.home.state.warnings)  # The last save of the attempt adds its own.
@@ -216,8 +222,9 @@ class AttemptFiles:
         try:
             if self._save_idle_checkpoint(session_ref):
                 return self.home.state.snapshot or ""
-            saved = self._take_snapshot(session_ref)
-            self._conversations.record_files(self._fence, saved, self._list_added_warnings(saved))
+            if not self.are_disposable:
+                saved = self._take_snapshot(session_ref)
+                self._conversations.record_files(self._fence, saved, self._list_added_warnings(saved))
             if self._report.usage:
                 self._conversations.record_checkpoint(self._fence, None, self._report.usage)
         except OahError as error:
@@ -229,6 +236,8 @@ class AttemptFiles:
         warnings = self.home.warnings
         if outcome.agent == AgentKind.FRESH and any(each.is_loss for each in warnings):
             outcome = replace(outcome, agent_reason=outcome.agent_reason or "home_lost")
+        if self.are_disposable:
+            return replace(outcome, session_ref=None, uploads_saved=outcome.status is RunStatus.COMPLETED)
         if not were_used:
             return replace(outcome, report=replace(outcome.report, file_warnings=warnings))
         saved = self._take_snapshot(outcome.session_ref or session_ref)

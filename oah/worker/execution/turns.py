@@ -13,7 +13,7 @@ from oah.core.model.delivery import InjectionOutcome
 from oah.core.model.message import AgentMessage
 from oah.core.model.session import Session
 from oah.core.model.turn import Continue, Describe, Fix, Message, Prompt, Turn
-from oah.core.options import RunOptions
+from oah.core.options import AUTOMATIC_REVIEW, RunOptions
 from oah.core.parsing.structured_output import extract_json
 from oah.core.policy.runs import auto_answer
 from oah.core.policy.runs.continuation import turn_key
@@ -68,7 +68,7 @@ class TurnRunner:
             deadline_in=control.budget.until_deadline(),
             idle=run.idle_timeout,
             ladder=self.ladder,
-            env=self._build_run_env(control.assignment.fence),
+            env=self._build_run_env(control.assignment.fence, control.assignment.started.session),
             instructions=instructions,
             secrets=rotated_secrets,
             goes_on=more_may_follow,
@@ -115,11 +115,13 @@ class TurnRunner:
             raise Ended(OrphanedAttempt(assignment.fence, "out_of_memory"))
         return mask_result(result, attempt.access.mask)
 
-    def _build_run_env(self, fence: RunFence) -> dict[str, str]:
+    def _build_run_env(self, fence: RunFence, session: Session) -> dict[str, str]:
         """Build the environment variables that let the agent call OAH as this run."""
-        env = {"OAH_RUN_ID": fence.run_id, "OAH_ATTEMPT": str(fence.attempt), "OAH_RUN_KEY": run_key(fence)}
-        urls = {"OAH_API_URL": self.api_url(), "OAH_NATS_URL": self.nats_url}
-        return env | {name: url for name, url in urls.items() if url is not None}
+        env = {"OAH_RUN_ID": fence.run_id, "OAH_ATTEMPT": str(fence.attempt)}
+        if AUTOMATIC_REVIEW in session.options:  # With a key, it could give instructions to agents that publish.
+            return env
+        access = {"OAH_RUN_KEY": run_key(fence), "OAH_API_URL": self.api_url(), "OAH_NATS_URL": self.nats_url}
+        return env | {name: value for name, value in access.items() if value is not None}
 
 
 def join_replies(earlier: TurnResult, latest: TurnResult, options: RunOptions) -> TurnResult:

@@ -65,6 +65,7 @@ BODIES = {
     ("POST", "/v1/schedules:preview"): {"cron": "@daily"},
     ("PUT", "/v1/repositories/{name}"): {"url": "https://example.org/stolen"},
     ("PUT", "/v1/repositories/{name}/watch"): {},
+    ("POST", "/v1/repositories/{name}/review-trials"): {"pull_request": 1},
     ("POST", "/v1/sessions/{session_id}/publish"): {},
     ("PUT", "/v1/secrets/{name}"): {"value": "replaced value"},
     ("PUT", "/v1/pools/{pool}/reservation"): {"workspaces": ["foreign"]},
@@ -252,7 +253,7 @@ GUARDED = (
     (r"PATCH /v1/runs/|POST /v1/runs/\{run_id\}/(requeue|dismiss)", "operate"),
     (r"(POST|DELETE) /v1/(dead-letters|bus)|\w+ /v1/webhooks", "operate"),
     (r"GET |POST /v1/schedules:preview|\w+ /v1/logins", "read"),
-    (r"(POST|PATCH|DELETE) /v1/(sessions|runs|mailboxes|schedules)", "run"),
+    (r"(POST|PATCH|DELETE) /v1/(sessions|runs|mailboxes|schedules)|POST .*/review-trials", "run"),
 )
 
 

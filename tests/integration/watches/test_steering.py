@@ -32,10 +32,10 @@ def say_and_lose_the_leader(world, repo, item, text, monkeypatch):
     """Let the leader die after it has executed a command, but before it records that."""
     save = world.store.watch_threads.save_thread
 
-    def fail(watch, thread):
+    def fail(watch, thread, tally=None):
         if not thread.orders:
             raise Unavailable("SQL is down")
-        return save(watch, thread)
+        return save(watch, thread, tally)
 
     with monkeypatch.context() as patch:
         patch.setattr(world.store.watch_threads, "save_thread", fail)

@@ -17,7 +17,7 @@ from oah.errors import NotFound, RequestError
 from oah.settings import Settings
 from tests.support.api import deploy
 from tests.support.clock import ManualClock
-from tests.support.mock_forge import TOKEN, MockForge, serve
+from tests.support.mock_forge import BASE_COMMIT, TOKEN, MockForge, serve
 from tests.support.servers_redis import FakeServer
 
 AGENT, KEY = "claude-code-acp", "ANTHROPIC_API_KEY"
@@ -143,3 +143,39 @@ def test_only_a_signed_webhook_wakes_the_watch(api, repo):
         refused = [send({}), send(signed, b"[]"), send({"X-Gitlab-Token": b"\xfc"}), send(signed, to=f"{path}x")]
         client.watch_repository("shop", session={"agent": AGENT})
         assert {*refused, send({"X-Gitlab-Token": ""}), send(signed)} == {(401, False)}
+
+
+def test_reviews_need_a_bound_key_and_survive_other_changes_and_an_export(api, repo):
+    client = api.client()
+    assert "need --watch" in command(api, f"repo add shop {repo.url} --secret GIT --reviews pushed").stderr
+    assert command(api, f"repo add shop {repo.url} --secret GIT --watch --agent claude-code-direct").exit_code == 0
+    assert "oah secret set NAME --origin" in command(api, "repo set shop --reviews pushed").stderr
+    client.set_secret("KEY", "dummy-provider-key", origin="https://provider.example.test")
+    client.update_workspace("default", defaults={"env": {KEY: {"secret": "KEY"}}})
+    assert '+ watch.reviews = "pushed"' in command(api, "repo set shop --reviews pushed").stdout
+    assert command(api, "repo set shop --max-cost 2").exit_code == 0
+    assert 'reviews = "pushed"' in command(api, "repo export").stdout
+    assert "on, reviews when pushed" in command(api, "repo list").stdout
+    assert command(api, "repo set shop --reviews requested").exit_code == 0
+    assert [each["reviews"] for each in client.watches()] == ["requested"]
+
+
+def test_trial_reviews_a_merged_pull_request_without_its_comments_and_writes_nothing_to_the_forge(api, repo):
+    client = api.client()
+    pull, fork = repo.open(branch="topic"), repo.open(branch="theirs", fork=True)
+    repo.comment(pull, "This divides by zero")
+    repo.update(pull, state="merged")
+    client.set_repository("shop", repo.url, secret="GIT")
+    assert "shop is not watched" in command(api, "repo try shop --review 1").stderr
+    client.watch_repository("shop", session={"agent": AGENT}, run={"max_cost_usd": 2})
+    assert "has no pull request 9" in command(api, "repo try shop --review 9").stderr
+    assert "comes from a fork" in command(api, f"repo try shop --review {fork.number}").stderr
+    trials = [client.run(client.try_review("shop", pull.number, rules=each)["id"]) for each in ("Be brief.", None)]
+    assert [each["metadata"]["oah.watch"]["reads_rules"] for each in trials] == [False, True]
+    prompt = trials[0]["input"]
+    assert (prompt.endswith("Be brief."), f"git diff {BASE_COMMIT}...HEAD" in prompt, "zero" in prompt) == (
+        True,
+        True,
+        False,
+    )
+    assert (trials[0]["max_cost_usd"], {each[0] for each in repo.forge.requests}) == (2, {"GET"})

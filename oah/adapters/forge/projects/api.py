@@ -97,9 +97,9 @@ class ProjectApi:
         """Return a response that is not JSON."""
         return self.client.send(self.token, "GET", self._locate(path)).body
 
-    def send_without_reply(self, method: str, path: str) -> None:
-        """Send a request whose response is empty."""
-        self.client.send(self.token, method, self._locate(path))
+    def send_without_reply(self, method: str, path: str, body: dict[str, Any] | None = None) -> None:
+        """Send a request whose response may be empty."""
+        self.client.send(self.token, method, self._locate(path), body)
 
     def read_log(self, path: str) -> str:
         """Return a log. One that has expired, is too large or that the token may not read is empty."""

@@ -144,6 +144,19 @@ class GiteaProject(HubProject):
         comment = {"path": path, "new_position": int(new), "old_position": int(old), "body": text}
         return self._submit_review(ref, {"comments": [comment]})
 
+    def list_resolved(self, ref: ItemRef) -> set[str]:
+        """Return nothing, because each comment has its own mark."""
+        return set()
+
+    def resolve_discussion(self, ref: ItemRef, comment: Comment, text: str) -> None:
+        """Resolve the thread, or edit the comment if the server is older than Gitea 1.26."""
+        try:
+            self._api.send_without_reply("POST", f"pulls/comments/{comment.id}/resolve")
+        except ForgeRefusal as error:
+            if error.status not in (404, 405):
+                raise
+            self._api.send_without_reply("PATCH", f"issues/comments/{comment.id}", {"body": text})
+
     def _submit_review(self, ref: ItemRef, review: dict[str, object]) -> bool:
         try:
             return self._api.offer(f"pulls/{ref.number}/reviews", {"event": "COMMENT", **review})
@@ -202,8 +215,10 @@ class GiteaProject(HubProject):
         """A draft is never mergeable, so its conflicts are unknown."""
         if pull_request["mergeable"]:
             return False
-        is_draft = pull_request.get("draft") or pull_request["title"].casefold().startswith(_DRAFT_PREFIXES)
-        return None if is_draft else True
+        return None if self._is_draft(pull_request) else True
+
+    def _is_draft(self, pull_request: Any) -> bool:
+        return super()._is_draft(pull_request) or pull_request["title"].casefold().startswith(_DRAFT_PREFIXES)
 
 
 def _describe_comment(comment: LineComment) -> dict[str, object]:

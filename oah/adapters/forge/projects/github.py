@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import html
 import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
+from datetime import UTC, datetime, timedelta
+from functools import partial
 from typing import Any
 from urllib.parse import unquote, urlsplit
 
@@ -23,6 +25,7 @@ from oah.core.model.forge import (
     Person,
     ProjectInfo,
     PullSummary,
+    Quota,
     Revision,
     TextRef,
 )
@@ -55,6 +58,16 @@ fragment summary on PullRequest {
     statusContextCountsByState { state count }
   } }
 }"""
+_THREADS = """query($owner: String!, $name: String!, $number: Int!, $after: String) {
+  repository(owner: $owner, name: $name) { pullRequest(number: $number) { reviewThreads(first: 100, after: $after) {
+    pageInfo { hasNextPage endCursor }
+    nodes { id isResolved comments(first: 1) { nodes { fullDatabaseId } } }
+  } } }
+}"""
+_RESOLVE = "mutation($id: ID!) { resolveReviewThread(input: {threadId: $id}) { clientMutationId } }"
+_MAX_THREAD_PAGES = 20
+_CONTENT_LIMITS = {"content_per_minute": (80, 60), "content_per_hour": (500, 3600)}
+"""The requests that may create content, and the period in seconds. No header reports these limits."""
 _SUMMARIES_PER_QUERY = 100
 """A query with this many costs one point of the hourly quota."""
 _CONFLICTS = {"CONFLICTING": True, "MERGEABLE": False}
@@ -70,6 +83,16 @@ class GitHubProject(HubProject):
         super().__init__(api)
         self._app_id = app_id
         self._app_slug = app_slug
+
+    def list_quotas(self) -> list[Quota]:
+        """Return the reported quotas, and what this process has left of the limits on creating content."""
+        count = partial(self._api.client.count_creations, self._api.token, self._api.url)
+        now = datetime.now(UTC)
+        counted = (
+            Quota(resource, limit, max(limit - count(seconds), 0), now + timedelta(seconds=seconds))
+            for resource, (limit, seconds) in _CONTENT_LIMITS.items()
+        )
+        return [*super().list_quotas(), *counted]
 
     @checked
     def describe(self) -> ProjectInfo:
@@ -167,7 +190,31 @@ class GitHubProject(HubProject):
         """Reply to the first comment of a review thread."""
         return self._api.offer(f"pulls/{ref.number}/comments/{discussion}/replies", {"body": text})
 
-    def _query(self, query: str, variables: dict[str, str]) -> Any:
+    @checked
+    def list_resolved(self, ref: ItemRef) -> set[str]:
+        """Use GraphQL, which alone knows about resolved threads."""
+        return {discussion for discussion, thread in self._list_threads(ref) if thread["isResolved"]}
+
+    @checked
+    def resolve_discussion(self, ref: ItemRef, comment: Comment, text: str) -> None:
+        """Find the thread's own ID, and resolve it."""
+        thread = next((each for name, each in self._list_threads(ref) if name == comment.discussion), None)
+        if thread is not None and not thread["isResolved"]:
+            self._query(_RESOLVE, {"id": thread["id"]})
+
+    def _list_threads(self, ref: ItemRef) -> Iterator[tuple[str, Any]]:
+        """Yield each review thread with the ID of its first comment."""
+        owner, name = self._api.url.split("/")[-2:]
+        variables: dict[str, object] = {"owner": owner, "name": name, "number": ref.number, "after": None}
+        for _ in range(_MAX_THREAD_PAGES):
+            page = self._query(_THREADS, variables)["repository"]["pullRequest"]["reviewThreads"]
+            for thread in page["nodes"]:
+                yield from ((str(first["fullDatabaseId"]), thread) for first in thread["comments"]["nodes"])
+            if not page["pageInfo"]["hasNextPage"]:
+                return
+            variables["after"] = page["pageInfo"]["endCursor"]
+
+    def _query(self, query: str, variables: Mapping[str, object]) -> Any:
         url = f"{self._api.root.removesuffix('/v3')}/graphql"
         found = self._api.client.call(self._api.token, "POST", url, {"query": query, "variables": variables})
         if errors := found.get("errors"):

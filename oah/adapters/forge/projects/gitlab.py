@@ -132,6 +132,8 @@ class GitLabProject:
             branch=str(found["source_branch"]),
             base=str(found["target_branch"]),
             head=str(found["sha"] or ""),
+            base_commit=str((found.get("diff_refs") or {}).get("base_sha") or ""),
+            is_draft=bool(found.get("draft")),
             from_fork=found["source_project_id"] != found["target_project_id"],
             conflicts=_read_conflict(found),
         )
@@ -237,6 +239,19 @@ class GitLabProject:
             return False
         self._api.send_without_reply("POST", f"{path}/bulk_publish")
         return True
+
+    @checked
+    def read_commit_time(self, commit: str) -> datetime:
+        """Read the commit's own date."""
+        return parse_time(self._api.get(f"repository/commits/{quote(commit, safe='')}")["committed_date"])
+
+    def list_resolved(self, ref: ItemRef) -> set[str]:
+        """Return nothing, because each note has its own mark."""
+        return set()
+
+    def resolve_discussion(self, ref: ItemRef, comment: Comment, text: str) -> None:
+        """Resolve the thread."""
+        self._api.send("PUT", f"{_locate(ref)}/discussions/{quote(comment.discussion or '', safe='')}", resolved=True)
 
     def _read_commits(self, ref: ItemRef) -> dict[str, str]:
         return dict(self._api.get(_locate(ref))["diff_refs"] or {})

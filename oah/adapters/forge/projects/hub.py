@@ -94,6 +94,8 @@ class HubProject(ABC):
                 branch=branch,
                 base=str(found["base"]["ref"]),
                 head=str(found["head"]["sha"]),
+                base_commit=str(found.get("merge_base") or found["base"].get("sha") or ""),
+                is_draft=self._is_draft(found),
                 from_fork=not branch or (found["head"]["repo"] or {}).get("id") != found["base"]["repo"]["id"],
                 conflicts=self._read_conflict(found),
             )
@@ -132,6 +134,12 @@ class HubProject(ABC):
         return files if self._api.get(f"pulls/{ref.number}")["head"]["sha"] == commit else None
 
     @checked
+    def read_commit_time(self, commit: str) -> datetime:
+        """Read the commit's own date. Gitea nests it one level deeper than GitHub."""
+        found = self._api.get(f"git/commits/{quote(commit, safe='')}")
+        return parse_time(found.get("commit", found)["committer"]["date"])
+
+    @checked
     def post_comment(self, ref: ItemRef, text: str) -> int:
         """Add a comment."""
         return int(self._api.send("POST", f"issues/{ref.number}/comments", body=text)["id"])
@@ -149,6 +157,9 @@ class HubProject(ABC):
     def _list_attachments(self, document: Any) -> tuple[Attachment, ...]:
         """Return the files that are attached without a link in the text."""
         return ()
+
+    def _is_draft(self, pull_request: Any) -> bool:
+        return bool(pull_request.get("draft"))
 
     def _list_statuses(self, revision: str) -> Iterator[Check]:
         for each in self._api.pages(f"commits/{quote(revision, safe='')}/status", within="statuses"):

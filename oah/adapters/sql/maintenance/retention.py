@@ -40,6 +40,7 @@ from oah.adapters.sql.schema.runs import (
 )
 from oah.core.model.ids import RunId, SessionId
 from oah.core.model.session import HoldReason, SessionState
+from oah.core.options import AUTOMATIC_REVIEW
 from oah.core.policy.maintenance.retention import RetentionKind
 from oah.errors import Broken
 from oah.ports.store.retention import (
@@ -229,13 +230,14 @@ class RetentionRepository(Repository):
     def find_removable_sessions(self, sessions_: Sequence[SessionId], age: timedelta) -> RemovableSessions:
         """Find which of the sessions closed more than `age` ago, which were deleted, and which are unknown.
 
+        An automatic review's session counts as soon as it is closed.
         Sessions with an owner or an unkillable hold are excluded.
         """
         if not sessions_:
             return RemovableSessions()
         with self._database.read() as connection:
             cutoff = _read_cutoff(connection, age)
-            columns = (sessions.c.id, sessions.c.state, sessions.c.closed_at, sessions.c.holds)
+            columns = (sessions.c.id, sessions.c.state, sessions.c.closed_at, sessions.c.holds, sessions.c.options)
             found = connection.execute(select(*columns).where(sessions.c.id.in_(sessions_))).all()
             named = session_owners.c.session_id
             owned = set(connection.execute(select(named).where(named.in_(sessions_))).scalars())
@@ -245,7 +247,8 @@ class RetentionRepository(Repository):
         ended = {
             SessionId(row.id)
             for row in found
-            if row.state == SessionState.CLOSED and row.closed_at is not None and row.closed_at < cutoff
+            if row.state == SessionState.CLOSED and row.closed_at is not None
+            if row.closed_at < cutoff or AUTOMATIC_REVIEW in decode_description(row.options)
             if HoldReason.UNKILLABLE.value not in decode_description(row.holds)
         }
         return RemovableSessions(closed=frozenset(ended - owned), deleted=deleted, unknown=frozenset(missing - deleted))

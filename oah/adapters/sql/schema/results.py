@@ -64,6 +64,19 @@ pull_requests = Table(
     Column("ended_on", Date),
 )
 
+# The completed reviews of watched repositories, their new findings, and the earlier ones that they found fixed.
+review_totals = Table(
+    "review_totals",
+    metadata,
+    Column("workspace_id", Text, primary_key=True),
+    Column("day", Date, primary_key=True),
+    Column("repository", Text, primary_key=True),
+    Column("actor", Text, primary_key=True),
+    Column("reviews", BigInteger, nullable=False),
+    Column("findings", BigInteger, nullable=False),
+    Column("fixed", BigInteger, nullable=False),
+)
+
 budgets = Table(
     "budgets",
     metadata,

@@ -18,7 +18,7 @@ from oah.adapters.sql.schema.watches import watch_named_items, watches
 from oah.core.model.forge import ItemKind, ItemRef
 from oah.core.model.ids import WorkspaceId
 from oah.core.model.repository import decode_repository
-from oah.core.model.watch import Watch
+from oah.core.model.watch import ReviewTrigger, Watch
 from oah.errors import Conflict, NotFound
 
 _REPOSITORY = select(repositories.c.fields).filter_by(workspace_id=bindparam("workspace_id"), name=bindparam("name"))
@@ -37,6 +37,7 @@ class WatchRepository(Repository):
             "run": dict(watch.run),
             "approvals": watch.approvals,
             "mentions_since": watch.mentions_since and watch.mentions_since.isoformat(),
+            "reviews": watch.reviews and {"event": watch.reviews.event, "since": watch.reviews.since.isoformat()},
         }
         encode_json("watch", options)
         times = {"since": watch.since, "cursor_at": watch.cursor}
@@ -56,6 +57,7 @@ class WatchRepository(Repository):
                     hint="stop that watch first, because both would answer every request",
                 )
             details = {"workspace_id": watch.workspace_id, "users": list(watch.users), "approvals": watch.approvals}
+            details |= {"reviews": watch.reviews.event} if watch.reviews else {}
             write_audit_entries(connection, [build_audit_entry(by, "repository.watched", watch.name, details)])
             return _watch_from_row(row)
 
@@ -135,6 +137,7 @@ class WatchRepository(Repository):
 @row_decoder
 def _watch_from_row(row: RowMapping) -> Watch:
     options = row["options"]
+    reviews = options.get("reviews")
     return Watch(
         id=row["id"],
         workspace_id=row["workspace_id"],
@@ -146,6 +149,7 @@ def _watch_from_row(row: RowMapping) -> Watch:
         users=tuple(options["users"]),
         webhook_secret=options["webhook_secret"],
         mentions_since=datetime.fromisoformat(options["mentions_since"]) if options.get("mentions_since") else None,
+        reviews=ReviewTrigger(reviews["event"], datetime.fromisoformat(reviews["since"])) if reviews else None,
         since=row["since"],
         cursor=row["cursor_at"],
         polled_at=row["polled_at"],

@@ -19,14 +19,15 @@ from oah.adapters.sql.runs.uploads import add_upload
 from oah.adapters.sql.schema.results import pull_requests
 from oah.adapters.sql.schema.runs import ACTIVE, runs, sessions
 from oah.adapters.sql.schema.watches import watch_threads, watches
-from oah.adapters.sql.workspace_usage import read_today
+from oah.adapters.sql.workspace_usage import add_review, read_today
 from oah.core.model.forge import Attachment, ItemKind, ItemRef
 from oah.core.model.repository import Checkout, GitRepository, decode_repository, from_stored
-from oah.core.model.review import Finding, ReviewDraft
+from oah.core.model.review import Finding, ReviewDraft, ReviewTally
 from oah.core.model.session import Session
 from oah.core.model.session_file import Upload
 from oah.core.model.usage import Usage
 from oah.core.model.watch import (
+    AutomaticReview,
     Description,
     Note,
     Order,
@@ -93,10 +94,13 @@ class ThreadRepository(Repository):
             row = connection.execute(select(watch_threads).filter_by(**_identify(watch, ref))).first()
         return Thread(ref=ref) if row is None else _thread_from_row(row)
 
-    def save_thread(self, watch: Watch, thread: Thread) -> Thread | None:
-        """Save a thread, and return it with its new version."""
+    def save_thread(self, watch: Watch, thread: Thread, tally: ReviewTally | None = None) -> Thread | None:
+        """Save a thread, and return it with its new version. A completed review is counted with it."""
         with self._transaction() as transaction:
-            return _save(transaction, watch, thread)
+            saved = _save(transaction, watch, thread)
+            if saved is not None and tally is not None and tally.outcome == "completed":
+                add_review(transaction, watch.workspace_id, watch.name, tally)
+            return saved
 
     def submit_run(
         self,
@@ -167,7 +171,12 @@ def _decode_note(note: Mapping[str, Any]) -> Note:
 
 
 def _decode_review(stored: Mapping[str, Any]) -> ReviewDraft:
-    return ReviewDraft(**{**stored, "findings": tuple(Finding(**each) for each in stored["findings"])})
+    findings = tuple(Finding(**each) for each in stored["findings"])
+    return ReviewDraft(**{**stored, "findings": findings, "fixed": tuple(stored.get("fixed", ()))})
+
+
+def _decode_past_reviews(stored: Mapping[str, Any]) -> PastReviews:
+    return PastReviews(**{**stored, "usage": Usage(**stored["usage"]), "fixed": tuple(stored.get("fixed", ()))})
 
 
 def _decode_description(stored: Mapping[str, Any]) -> Description:
@@ -187,7 +196,9 @@ _DECODERS: Mapping[str, Callable[[Any], object]] = {
     "unfinished": lambda stored: Unfinished(tuple(stored["causes"]), stored["state"]),
     "orders": lambda stored: tuple(Order(**each) for each in stored),
     "review": lambda stored: Review(**stored),
-    "past_reviews": lambda stored: PastReviews(stored["session_id"], stored["commit"], Usage(**stored["usage"])),
+    "automatic": lambda stored: AutomaticReview(**{**stored, "seen_at": datetime.fromisoformat(stored["seen_at"])}),
+    "past_reviews": _decode_past_reviews,
+    "resolving": tuple,
     "seen": lambda stored: Seen(**stored),
 }
 """The fields that can be null or missing. Release 0.4.0 drops those that it does not know."""

@@ -83,6 +83,11 @@ def repo() -> None:
 )
 @click.option("--watch-user", "users", metavar="LOGIN", multiple=True, help="Obey only these people. Repeatable.")
 @click.option("--mentions", is_flag=True, help="Take a mention of the token's account, or an assignment, as a request.")
+@click.option(
+    "--reviews",
+    type=click.Choice(["requested", "opened", "pushed"]),
+    help="Review a pull request only on request, also when it opens, or at every push. Default: requested.",
+)
 @click.option("--create-label", is_flag=True, help="Create the label `oah` on the forge if it is missing.")
 @click.option("--webhook-secret", metavar="NAME", help="Secret that signs the forge's optional webhook.")
 @click.option(
@@ -126,12 +131,12 @@ def add(
         max_tokens=fields.pop("max_tokens"),
         timeout_seconds=fields.pop("run_timeout"),
     )
-    options |= omit_unset(run=limits or None, approvals=fields.pop("approvals"))
+    options |= omit_unset(run=limits or None, approvals=fields.pop("approvals"), reviews=fields.pop("reviews"))
     options |= {flag: True for flag in ("mentions", "create_label") if fields.pop(flag)}
     if options and not watch:
         raise click.UsageError(
-            "--watch-user, --mentions, --create-label, --webhook-secret, --approvals, run limits and session options"
-            " need --watch"
+            "--watch-user, --mentions, --reviews, --create-label, --webhook-secret, --approvals, run limits and session"
+            " options need --watch"
         )
     hosts = None if known_hosts is None else known_hosts.read(1 << 20)
     fields |= {
@@ -213,7 +218,10 @@ def list_(connection: Connection, /, *, workspace: str | None, as_json: bool) ->
 
 
 def _describe_watch(row: Mapping[str, Any]) -> str | None:
-    return (row["watch"]["error"] or "on") if "watch" in row else None
+    if "watch" not in row:
+        return None
+    reviews = row["watch"].get("reviews", "requested")
+    return str(row["watch"]["error"] or ("on" if reviews == "requested" else f"on, reviews when {reviews}"))
 
 
 @repo.command()

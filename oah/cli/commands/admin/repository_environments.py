@@ -100,7 +100,13 @@ def _resolve(name: str, entry: Entry, path: str, text: str, defaults: dict[str, 
 
 @click.command("try")
 @click.argument("name")
-@click.argument("file", type=INPUT_FILE, default=FILE_NAME)
+@click.argument("file", type=INPUT_FILE, required=False)
+@click.option(
+    "--review",
+    metavar="NUMBER",
+    type=click.IntRange(1),
+    help="Review this pull request instead, with the rules in FILE. Default: those of the server.",
+)
 @click.option("--ref", help="Branch, tag or commit to check out. Default: the repository's.")
 @click.option("--agent", default="exec", show_default=True, help="Script profile that runs the check.")
 @workspace_option
@@ -111,8 +117,9 @@ def try_(
     connection: Connection,
     /,
     name: str,
-    file: str,
+    file: str | None,
     *,
+    review: int | None,
     ref: str | None,
     agent: str,
     workspace: str | None,
@@ -123,10 +130,19 @@ def try_(
     FILE defaults to oah-env.toml. A worker checks out the server's copy of the repository, with the hosts and variables
     of its watch. The setup always runs. If it has inputs, its result replaces the cached one, and the check runs in a
     second session that restores it. Nothing is published. The exit status is 1 if a command fails.
+
+    With --review, the watch's agent reviews a pull request, which may be an old one. The review is printed, not posted.
     """
+    from oah.cli.commands.admin.review_trial import try_review
     from oah.cli.repository_entries import RepositoryEntries
     from oah.cli.repository_trial import Trial
 
+    if review is not None:
+        if ref or agent != "exec":
+            raise click.UsageError("--review cannot be combined with --ref or --agent")
+        try_review(connection.client, name, review, rules_file=file, workspace=workspace, as_json=as_json)
+        return
+    file = file or FILE_NAME
     client, text = connection.client, _read_local_file(file)
     entry = RepositoryEntries(client, workspace).read(name)
     effective = _resolve(name, entry, file, text, {}).repository

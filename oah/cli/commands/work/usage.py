@@ -32,6 +32,7 @@ _OUTCOMES = (
     ("CLOSED", field("closed")),
     ("PER MERGE", lambda row: row.get("cost_per_merge_usd") and f"${row['cost_per_merge_usd']:,.2f}"),
 )
+_REVIEWS = (("REVIEWS", field("reviews")), ("FINDINGS", field("findings")), ("FIXED", field("fixed_findings")))
 
 
 @click.command()
@@ -81,7 +82,7 @@ def usage(
     ]
     columns = [("WORKSPACE", field("workspace")), (by.upper(), field(by)), *_AMOUNTS]
     if by == "repository":
-        columns += _OUTCOMES
+        columns += (*_OUTCOMES, *_REVIEWS) if any(row.get("reviews") for row in rows) else _OUTCOMES
     if by == "actor" and (key_names := _read_key_names(client)):
         columns.append(("KEY NAME", lambda row: key_names.get(row["actor"])))
     print_list(rows, columns, as_json=False)

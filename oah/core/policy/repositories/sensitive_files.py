@@ -7,6 +7,7 @@ from fnmatch import fnmatchcase
 
 from oah.core.model.environment import FILE_NAME
 from oah.core.model.repository import Hold
+from oah.core.model.review import RULES_FILE
 from oah.core.policy.repositories.publishing import name_files
 
 _CI = (
@@ -16,8 +17,8 @@ _CI = (
 )
 _AGENTS = (".agents", ".mcp.json", "AGENTS.md", "AGENTS.override.md")
 """The files that several programs read. Each profile adds its own."""
-_BUILT_IN = (*_CI, *_AGENTS, "CODEOWNERS", FILE_NAME)
-_PARENTS = frozenset(each.partition("/")[0] for each in _BUILT_IN if "/" in each)
+_BUILT_IN = (*_CI, *_AGENTS, "CODEOWNERS", FILE_NAME, f"/{RULES_FILE}")
+_PARENTS = frozenset(each.partition("/")[0] for each in _CI if "/" in each)
 """A link with such a name can lead to other files."""
 WARNING = "the push changes sensitive files: "
 HELD = "publish_held"

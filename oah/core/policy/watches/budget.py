@@ -30,16 +30,24 @@ class Priority(IntEnum):
     """An item that may ask for a session."""
     RECHECK = 3
     """A read for which the forge has reported no change."""
+    REVIEW = 4
+    """The start of a review that nobody has requested."""
 
 
-_KEPT_SHARES = {Priority.FOLLOWED: 0.1, Priority.NEW: 0.2, Priority.RECHECK: 0.3}
+_KEPT_SHARES = {Priority.FOLLOWED: 0.1, Priority.NEW: 0.2, Priority.RECHECK: 0.3, Priority.REVIEW: 0.35}
+_KEPT_CONTENT_SHARE = 0.5
+"""This leaves room for the reviews that have started, and for comments that an earlier leader or a worker has made."""
 
 
 def find_shortage(quotas: Iterable[Quota], priority: Priority) -> Quota | None:
-    """Return the quota that is too low for a request of this priority. Only rechecks depend on GraphQL's quota."""
-    kept = _KEPT_SHARES.get(priority, 0)
-    needed = (each for each in quotas if each.resource == _REST or priority is Priority.RECHECK)
-    return next((each for each in needed if each.remaining < kept * each.limit), None)
+    """Return the quota that is too low for a request of this priority."""
+    return next((each for each in quotas if each.remaining < _find_kept_share(each, priority) * each.limit), None)
+
+
+def _find_kept_share(quota: Quota, priority: Priority) -> float:
+    if quota.resource.startswith("content"):
+        return _KEPT_CONTENT_SHARE if priority is Priority.REVIEW else 0
+    return _KEPT_SHARES.get(priority, 0) if quota.resource == _REST or priority >= Priority.RECHECK else 0
 
 
 def compute_quiet_interval(interval: timedelta, list_durations: Sequence[timedelta], watches: int) -> timedelta:

@@ -33,7 +33,16 @@ from oah.core.model.watch import (
     read_pull_request_number,
     read_requester,
 )
-from oah.core.policy.watches import base_branch, holds, line_replies, questions, reviews, steering, texts
+from oah.core.policy.watches import (
+    automatic_reviews,
+    base_branch,
+    holds,
+    line_replies,
+    questions,
+    reviews,
+    steering,
+    texts,
+)
 from oah.core.policy.watches import requests as watch_requests
 from oah.core.policy.watches.requests import Request
 from oah.core.policy.watches.view import (
@@ -69,6 +78,7 @@ def decide(view: View) -> Action | None:
     steps: tuple[Callable[[View], Action | None], ...] = (
         steering.execute_order,
         _collect_result,
+        automatic_reviews.withdraw,
         reviews.finish,
         _link,
         _end,
@@ -86,7 +96,10 @@ def decide(view: View) -> Action | None:
         base_branch.change,
         reviews.start,
         _start_run,
+        automatic_reviews.track,
+        automatic_reviews.start,
         _send_outbox,
+        reviews.resolve_fixed,
         _show_status,
         _request_review,
         _forget_refusals,
@@ -100,6 +113,8 @@ def decide(view: View) -> Action | None:
 
 def refuse(thread: Thread, action: Submit, reason: str) -> Record:
     """Replace a run that OAH does not accept with a comment that says why."""
+    if action.is_automatic_review:
+        return automatic_reviews.refuse(thread, reason)
     thread = replace(thread, unfinished=Unfinished(action.causes, "failed"))
     return respond(thread, action.causes, texts.write_refusal(reason))
 
@@ -161,19 +176,18 @@ def _collect_result(view: View) -> Action | None:
     result = view.working.run
     if thread.run_id is None or (result is not None and not result.status.terminal):
         return None
-    notes = []
+    record = Record(thread)
     if result is not None and thread.review is not None:
-        notes = [reviews.write_note(thread, result, thread.review.commit)]
-        thread = replace(thread, past_reviews=reviews.add_to_past(thread, thread.review, view.reviewer))
+        record = reviews.collect(view, thread.review, result)
     elif result is not None and (thread.ended is None or result.reply):
-        notes = line_replies.list_notes(thread, result)
-    return Record(replace(thread, run_id=None, outbox=(*thread.outbox, *notes), unfinished=_conclude(thread, result)))
+        record = Record(replace(thread, outbox=(*thread.outbox, *line_replies.list_notes(thread, result))))
+    return replace(record, thread=replace(record.thread, run_id=None, unfinished=_conclude(thread, result)))
 
 
 def _conclude(thread: Thread, result: RunResult | None) -> Unfinished | None:
     """Return what is left to retry after a run."""
     unfinished = thread.unfinished
-    if unfinished is None or unfinished.state == "stopped":
+    if unfinished is None or unfinished.state == "stopped" or thread.has_automatic_run:
         return unfinished
     if result is None or result.status is RunStatus.COMPLETED:
         return None
@@ -388,7 +402,8 @@ def _retire(view: View) -> Action | None:
     # An issue's last status depends on how its pull request has ended.
     awaits_sibling = thread.ref.is_issue and view.sibling is not None and view.sibling.is_live
     is_stopping = thread.created and (view.session.busy or awaits_sibling)
-    is_done = not (thread.is_live or thread.run_id or thread.outbox or is_stopping or view.refused)
+    has_review = thread.awaits_review or thread.review or thread.resolving
+    is_done = not (thread.is_live or thread.run_id or thread.outbox or is_stopping or view.refused or has_review)
     return Record(replace(thread, active=False)) if thread.active and is_done else None
 
 
@@ -411,7 +426,10 @@ def _restart(thread: Thread) -> Thread:
         linked=thread.linked,
         base=thread.base,
         approved=thread.approved,
+        automatic=thread.automatic,
         past_reviews=thread.past_reviews,
+        verdict=thread.verdict,
+        resolving=thread.resolving,
     )
 
 

@@ -1,9 +1,10 @@
-"""Read the `<line-comment>` tags in a reviewing agent's reply. Models vary the format, so it is read leniently."""
+"""Read the tags in a reviewing agent's reply. Models vary the format, so it is read leniently."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
 
 from oah.core.model.review import Finding, Severity
 from oah.core.parsing.forge_text import one_line
@@ -13,6 +14,9 @@ _TAG = re.compile(
     r"<line-comment\s(?P<attributes>[^<>]{1,1000})>(?P<body>(?:(?!(?<!`)<line-comment\s).)*?)</line-comment>",
     re.DOTALL | re.MULTILINE,
 )
+_FIXED = re.compile(r"(?<!`)<fixed\s[^<>0-9]{0,40}([0-9]{1,20})[^<>]{0,200}>(?:\s{0,10}</fixed>)?")
+_CLEAN = re.compile(r"(?<!`)<no-findings\s?/?>(?:</no-findings>)?")
+_UNREAD = re.compile(r"(?<!`)</?line-comment")
 _ATTRIBUTE = re.compile(r"""([\w-]+)\s*=\s*(?:"([^"]*)"|'([^']*)'|(\S+))""")
 _SUGGESTION = re.compile(r"(?:^(?P<indent>[ \t]{0,40}))?(?<!`)<suggestion>(?P<code>.*)", re.DOTALL | re.MULTILINE)
 _LINES = re.compile(r"L?([1-9][0-9]{0,8})(?:\s*(?:-|\u2013|\.\.)\s*L?([1-9][0-9]{0,8}))?")
@@ -23,9 +27,47 @@ _SEVERITIES: Mapping[str, Severity] = {
 }
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ReviewReply:
+    """A review's messages without their tags.
+
+    Attributes:
+        earlier: The messages before the `summary`.
+        fixed: The IDs of the comments that the agent calls fixed.
+        is_clean: Whether the agent says that it has no finding, and has left no broken tag of one.
+    """
+
+    summary: str
+    earlier: tuple[str, ...]
+    findings: tuple[Finding, ...]
+    fixed: frozenset[int]
+    is_clean: bool
+
+
+def read_review(reply: str, earlier: Sequence[str] = ()) -> ReviewReply:
+    """Read a run's messages. A finding in the reply replaces an earlier one about its lines."""
+    messages = [split_findings(each) for each in (*earlier, reply)]
+    final = messages[-1][1]
+    places = set(map(_locate, final))
+    others = [each for _, found in messages[:-1] for each in found if _locate(each) not in places]
+    rest = "\n".join(text for text, _ in messages)
+    *before, summary = (_CLEAN.sub("", _FIXED.sub("", text)).strip() for text, _ in messages)
+    return ReviewReply(
+        summary=summary,
+        earlier=tuple(filter(None, before)),
+        findings=tuple(dict.fromkeys((*final, *others))),
+        fixed=frozenset(map(int, _FIXED.findall(rest))),
+        is_clean=bool(_CLEAN.search(rest)) and not (final or others or _UNREAD.search(rest)),
+    )
+
+
 def split_findings(reply: str) -> tuple[str, list[Finding]]:
     """Return a reply without its findings, and those findings in their order."""
     return _TAG.sub("", reply).strip(), [_read_finding(each) for each in _TAG.finditer(reply)]
+
+
+def _locate(finding: Finding) -> tuple[object, ...]:
+    return finding.path, finding.first, finding.last, finding.is_old
 
 
 def _read_finding(tag: re.Match[str]) -> Finding:

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 import posixpath
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
-from oah.core.model.forge import Item
+from oah.core.model.forge import Comment, Item
 from oah.core.model.review import DiffLine, FileDiff, Finding, LineComment, ReviewDraft
 from oah.core.parsing.forge_text import defuse, fence, span
 from oah.core.policy.watches import requests
@@ -24,6 +24,7 @@ _MAX_SUMMARY_CHARACTERS = 60_000
 _DISTINCTIVE_CHARACTERS = 12
 """A shorter line, such as a closing brace, is recognized together with the line above it."""
 _HUNK_HEADER = re.compile(r"@@ -(\d{1,9})(?:,\d+)? \+(\d{1,9})(?:,\d+)? @@")
+_FIXED = "**Fixed** as of"
 _RANKS = {"high": 0, "medium": 1, None: 2, "low": 3}
 
 
@@ -45,14 +46,11 @@ class _Place:
 
 def place(draft: ReviewDraft, key: str, item: Item, diffs: Sequence[FileDiff]) -> PlacedReview:
     """Divide a review between the diff and the summary. A line that has an earlier review's thread gets no second."""
-    files = {each.old_path: each for each in diffs} | {each.path: each for each in diffs}
-    known = {requests.read_digest(each) for each in item.comments if _is_own_finding(requests.read_own_key(each))}
     comments: list[LineComment] = []
     others: list[Finding] = []
     repeated: list[Finding] = []
-    for finding in _sort(draft.findings):
-        found = _find_place(finding, files)
-        if found is not None and found.fingerprint in known:
+    for finding, found, is_repeated in _classify(draft, item, diffs):
+        if is_repeated:
             repeated.append(finding)
         elif found is None or len(comments) == _MAX_LINE_COMMENTS:
             others.append(finding)
@@ -66,8 +64,56 @@ def write_whole(draft: ReviewDraft, *, is_outdated: bool = False) -> str:
     return _write_summary(draft, 0, _sort(draft.findings), (), is_outdated=is_outdated)
 
 
-def _is_own_finding(key: str | None) -> bool:
-    return key is not None and key.startswith("review-")
+def write_plainly(findings: Sequence[Finding]) -> list[str]:
+    """Write each finding as Markdown, the most severe first."""
+    return [_write_finding(each) for each in _sort(findings)]
+
+
+def count_new(draft: ReviewDraft, item: Item, diffs: Sequence[FileDiff]) -> int:
+    """Return the number of findings that repeat none of an earlier review."""
+    return sum(not is_repeated for _, _, is_repeated in _classify(draft, item, diffs))
+
+
+def list_open(item: Item, fixed: Collection[int]) -> list[Comment]:
+    """Return OAH's comments on lines that have a finding, apart from the `fixed` ones."""
+    return [each for each in item.comments if each.kind == "line" and _is_of_review(each) and each.id not in fixed]
+
+
+def mark_as_fixed(text: str, commit: str) -> str:
+    """Return the text of a finding's comment for a forge that cannot resolve its thread."""
+    marker, _, rest = text.partition("\n")
+    return text if rest.startswith(_FIXED) else f"{marker}\n{_FIXED} {commit[:12]}.\n\n{rest}"
+
+
+def digest_changes(diffs: Sequence[FileDiff] | None) -> str | None:
+    """Return a value that a rebase or a merge of the base keeps, or None if the forge does not show all changes."""
+    parts: list[object] = []
+    for file in sorted(diffs or (), key=lambda each: each.path):
+        lines = [line for hunk in _read_hunks(file.hunks) for line in hunk]
+        if not lines:
+            return None
+        # The unchanged lines are included, because the same line can be wrong in another place.
+        parts += (file.old_path, file.path, [(line.old is None, line.new is None, line.text) for line in lines])
+    return digest(*parts) if parts else None
+
+
+def _classify(
+    draft: ReviewDraft, item: Item, diffs: Sequence[FileDiff]
+) -> Iterator[tuple[Finding, _Place | None, bool]]:
+    """Yield each finding with its place, and whether its line has a thread or an earlier summary has its text."""
+    files = {each.old_path: each for each in diffs} | {each.path: each for each in diffs}
+    known = set(map(requests.read_digest, list_open(item, draft.fixed)))
+    summaries = [each.text for each in item.comments if each.kind != "line" and _is_of_review(each)]
+    for finding in _sort(draft.findings):
+        if (found := _find_place(finding, files)) is not None:
+            yield finding, found, found.fingerprint in known
+        else:
+            text = _write_finding(finding, shows_suggestion=False)
+            yield finding, None, any(f"{text}\n\n" in each for each in summaries)
+
+
+def _is_of_review(comment: Comment) -> bool:
+    return (requests.read_own_key(comment) or "").startswith("review-")
 
 
 def _sort(findings: Sequence[Finding]) -> list[Finding]:
@@ -160,7 +206,7 @@ def _write_summary(
     if shown_others:
         parts += ["Other findings:" if placed else "Findings:", *shown_others]
     if shown_repeated:
-        title = f"Findings on lines that an earlier review commented on: {len(shown_repeated)}"
+        title = f"Findings on code that an earlier review commented on: {len(shown_repeated)}"
         parts += [f"<details><summary>{title}</summary>", *shown_repeated, "</details>"]
     if left_out := len(others) + len(repeated) - len(shown_others) - len(shown_repeated):
         parts.append(f"Findings that did not fit here, and are only in the session: {left_out}.")

@@ -13,6 +13,7 @@ from datetime import timedelta
 from oah.core.model.forge import PullSummary
 from oah.core.model.usage import UNKNOWN_USAGE
 from oah.core.model.watch import Seen, SessionFacts, SessionMark, Thread
+from oah.core.policy.watches.automatic_reviews import REST
 from oah.core.policy.watches.decision import CONFLICT_DELAY, follows_checks
 from oah.core.policy.watches.texts import drop_numbers
 from oah.core.policy.watches.view import View, digest
@@ -26,7 +27,7 @@ _LONGEST_CHECK = timedelta(hours=2)
 def has_duties(thread: Thread) -> bool:
     """Return whether an active thread has a step left that does not wait for any change."""
     pending = (thread.outbox, thread.orders, thread.posting_until, thread.refused_since, thread.reviewer)
-    return any(pending) or thread.ended is not None
+    return any(pending) or bool(thread.resolving) or (thread.ended is not None and not thread.awaits_review)
 
 
 def digest_local_state(session: SessionMark | SessionFacts | None, linked: Thread | None) -> str:
@@ -55,6 +56,8 @@ def find_next_delay(view: View) -> timedelta | None:
     thread = view.thread
     if view.session.busy or thread.run_id is not None:
         return WORKING_DELAY
+    if thread.automatic is not None and thread.awaits_review:
+        return max(thread.automatic.seen_at + REST - view.now, timedelta(0))
     if not follows_checks(thread, view.item):
         return None
     quiet_for = view.now - view.item.updated_at

@@ -1,4 +1,4 @@
-"""Decide on `/oah review`.
+"""Start a requested review, and decide what becomes of any review's result.
 
 A review runs in a session of its own, which starts from the pull request's branch but does not continue it. Its one run
 does not publish, and the session is then closed. No later request can therefore push the files that it leaves.
@@ -8,13 +8,14 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from oah.core.model.review import Finding, ReviewDraft
+from oah.core.model.forge import Comment
+from oah.core.model.review import ReviewDraft, ReviewOutcome, ReviewTally
 from oah.core.model.run import RunStatus
 from oah.core.model.usage import UNKNOWN_USAGE
-from oah.core.model.watch import Note, PastReviews, Review, RunResult, SessionFacts, Thread, Unfinished
-from oah.core.policy.watches import findings, texts
-from oah.core.policy.watches.finding_tags import split_findings
-from oah.core.policy.watches.view import Action, CloseSession, Record, Submit, View
+from oah.core.model.watch import Note, PastReviews, Review, RunResult, Thread, Unfinished
+from oah.core.policy.watches import automatic_reviews, findings, texts
+from oah.core.policy.watches.finding_tags import ReviewReply, read_review
+from oah.core.policy.watches.view import Action, CloseSession, Record, Resolve, Submit, View
 
 _MAX_FINDINGS = 200
 
@@ -38,18 +39,21 @@ def start(view: View) -> Action | None:
         handled=thread.handled + causes,
         unfinished=Unfinished(causes, "running"),
         reply_in=None,
+        # A review is no reason to let checks change a stopped session's branch again.
+        lifted_stop=thread.lifted_stop if thread.is_live else thread.stopped_at,
     )
     return Submit(thread=thread, causes=causes, requests=asked, is_review=True)
 
 
 def finish(view: View) -> Action | None:
-    """Close a review's session once its result is collected, or its pull request has ended."""
+    """Close a review's session once its result is collected, it is withdrawn, or its pull request has ended."""
     thread = view.thread
-    if thread.review is None or (thread.run_id is not None and view.item.state == "open"):
+    is_withdrawn = thread.automatic is not None and thread.automatic.state == "withdrawn"
+    if thread.review is None or (thread.run_id is not None and view.item.state == "open" and not is_withdrawn):
         return None
     if view.reviewer.is_open:
         return CloseSession(thread.review.session_id)
-    return Record(replace(thread, review=None)) if thread.run_id is None else None
+    return Record(automatic_reviews.conclude(replace(thread, review=None))) if thread.run_id is None else None
 
 
 def is_posting(view: View) -> bool:
@@ -57,27 +61,71 @@ def is_posting(view: View) -> bool:
     return any(each.key.startswith("review-") and each.key not in view.refused for each in view.thread.outbox)
 
 
-def write_note(thread: Thread, result: RunResult, commit: str) -> Note:
-    """Split a review into its summary and its findings. One in the reply replaces an earlier one about its lines."""
-    summary, final = split_findings(result.reply)
-    messages = [split_findings(each) for each in result.earlier]
-    places = {_locate(each) for each in final}
-    earlier = [each for _, found in messages for each in found if _locate(each) not in places]
-    unique = tuple(dict.fromkeys((*final, *earlier)))
-    if len(unique) > _MAX_FINDINGS:
-        summary = f"Only the session has all {len(unique)} findings.\n\n{summary}"
-    result = replace(result, reply=summary, earlier=tuple(text for text, _ in messages if text))
-    answer = texts.write_answer(result, may_be_empty=bool(unique))
-    draft = ReviewDraft(commit, answer, texts.write_outcome(thread, result), unique[:_MAX_FINDINGS])
-    return Note(f"review-{thread.run_id}", findings.write_whole(draft), draft)
+def needs_diff(view: View) -> bool:
+    """Return whether the next decision depends on the diff of the head commit."""
+    thread, result = view.thread, view.reviewer.run
+    if thread.review is None:
+        return automatic_reviews.can_start(view) and bool(thread.past_reviews and thread.past_reviews.changes)
+    is_complete = thread.run_id is not None and result is not None and result.status is RunStatus.COMPLETED
+    return is_complete and thread.review.commit == view.item.head
 
 
-def add_to_past(thread: Thread, review: Review, reviewer: SessionFacts) -> PastReviews:
-    """Record a finished review. The next one starts from its commit only if it has completed."""
+def collect(view: View, review: Review, result: RunResult) -> Record:
+    """Put a finished review into the outbox, or only into the status if nobody has asked and it has nothing new."""
+    thread = view.thread
+    reply = read_review(result.reply, result.earlier)
+    is_complete = result.status is RunStatus.COMPLETED
     past = thread.past_reviews or PastReviews(review.session_id, None, UNKNOWN_USAGE)
-    is_complete = reviewer.run is not None and reviewer.run.status is RunStatus.COMPLETED
-    return PastReviews(review.session_id, review.commit if is_complete else past.commit, past.usage + reviewer.usage)
+    fixed = [each for each in findings.list_open(view.item, past.fixed) if is_complete and each.id in reply.fixed]
+    past = replace(
+        past,
+        session_id=review.session_id,
+        usage=past.usage + view.reviewer.usage,
+        fixed=(*past.fixed, *(each.id for each in fixed)),
+    )
+    if is_complete:
+        past = replace(past, commit=review.commit, changes=findings.digest_changes(view.diff))
+    draft = _write_draft(thread, review, result, reply, fixed, past)
+    new = findings.count_new(draft, view.item, view.diff or ())
+    tally = ReviewTally(_name_outcome(result), result.actor, new, len(fixed))
+    thread = replace(thread, past_reviews=past, resolving=(*thread.resolving, *(each.id for each in fixed)))
+    # Prose without any tag may describe faults, so only the agent's own word makes a review clean.
+    is_quiet = not new and (reply.is_clean or bool(reply.findings) or not is_complete)
+    if not (thread.has_automatic_run and is_quiet):
+        note = Note(f"review-{thread.run_id}", findings.write_whole(draft), draft)
+        return Record(replace(thread, outbox=(*thread.outbox, note), verdict=""), tally)
+    if thread.automatic is not None and thread.automatic.state == "withdrawn" and not is_complete:
+        return Record(thread, tally)
+    verdict = texts.write_verdict(review.commit, replace(result, reply=reply.summary), fixed, len(reply.findings))
+    return Record(replace(thread, verdict=verdict), tally)
 
 
-def _locate(finding: Finding) -> tuple[object, ...]:
-    return finding.path, finding.first, finding.last, finding.is_old
+def resolve_fixed(view: View) -> Action | None:
+    """Resolve the thread of the next fixed finding, unless a person has deleted or resolved it."""
+    thread, past = view.thread, view.thread.past_reviews
+    if not thread.resolving or is_posting(view):
+        return None
+    comment = next((each for each in findings.list_open(view.item, ()) if each.id == thread.resolving[0]), None)
+    thread = replace(thread, resolving=thread.resolving[1:])
+    if comment is None or comment.is_resolved or past is None or past.commit is None:
+        return Record(thread)
+    return Resolve(comment, findings.mark_as_fixed(comment.text, past.commit), thread)
+
+
+def _write_draft(
+    thread: Thread, review: Review, result: RunResult, reply: ReviewReply, fixed: list[Comment], past: PastReviews
+) -> ReviewDraft:
+    summary = reply.summary
+    if len(reply.findings) > _MAX_FINDINGS:
+        summary = f"Only the session has all {len(reply.findings)} findings.\n\n{summary}"
+    result = replace(result, reply=summary or ("No findings." if reply.is_clean else ""), earlier=reply.earlier)
+    answer = texts.write_answer(result, may_be_empty=bool(reply.findings or fixed))
+    text = "\n\n".join(filter(None, (answer, texts.describe_fixed(fixed))))
+    outcome = texts.write_outcome(thread, result)
+    return ReviewDraft(review.commit, text, outcome, reply.findings[:_MAX_FINDINGS], past.fixed)
+
+
+def _name_outcome(result: RunResult) -> ReviewOutcome:
+    if result.status is RunStatus.COMPLETED:
+        return "completed"
+    return "cancelled" if result.status is RunStatus.CANCELLED else "failed"

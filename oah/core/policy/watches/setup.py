@@ -5,11 +5,17 @@ from __future__ import annotations
 import hashlib
 import hmac
 from collections.abc import Collection, Mapping
+from dataclasses import replace
+from typing import cast
 
 from oah.core.model.session import Session
+from oah.core.options import AUTOMATIC_REVIEW, McpServer, SessionOptions
 from oah.core.policy.access.admission import Rules
 from oah.core.policy.providers.resolution import resolve_provider
+from oah.core.policy.sessions.user_environment import is_credential
 from oah.errors import InvalidRequest
+
+_HOW_TO_BIND = "store it with `oah secret set NAME --origin URL` and name it in the session defaults"
 
 
 def list_script_agents(rules: Rules) -> set[str]:
@@ -33,13 +39,10 @@ def list_risks(session: Session, rules: Rules, *, bound_secrets: Collection[str]
     `bound_secrets` names the secrets that have an origin. `limits_hosts` says whether the workspace has a host list.
     """
     agent, risks = session.lane.profile, []
-    provider, options = rules.providers.get(agent), rules.agent_options.get(agent, ())
-    names = (*provider.keys, *resolve_provider(provider, session.env).credential_names) if provider else ()
-    keys = [session.env[name] for name in names if name in session.env]
-    if not keys or not all(not isinstance(each, str) and each["secret"] in bound_secrets for each in keys):
+    options = rules.agent_options.get(agent, ())
+    if not _has_bound_key(session, rules, bound_secrets):
         risks.append(
-            "the provider's key is not bound to its origin, so an issue could make the agent reveal it;"
-            " store it with `oah secret set NAME --origin URL` and name it in the session defaults"
+            f"the provider's key is not bound to its origin, so an issue could make the agent reveal it; {_HOW_TO_BIND}"
         )
     if session.options.get("allowed_hosts") is None and not limits_hosts:
         risks.append("the agent can reach every host, so an issue could make it send the code away; pass --allow-host")
@@ -51,6 +54,56 @@ def list_risks(session: Session, rules: Rules, *, bound_secrets: Collection[str]
             " ignore them, or name their source with --project-config"
         )
     return risks
+
+
+def restrict_to_review(session: Session, rules: Rules, *, bound_secrets: Collection[str]) -> Session:
+    """Return the session of an automatic review, which has no value that the pull request's code must not read.
+
+    Raises `InvalidRequest` (`cannot_watch`) if the agent needs such a value, or would load the checkout's settings.
+    """
+    agent = session.lane.profile
+    source = session.options.get("project_config", "trusted_branch")
+    if "project_config" not in rules.agent_options.get(agent, ()):
+        raise InvalidRequest(
+            f"automatic reviews need an agent that ignores a pull request's own settings, which '{agent}' cannot",
+            code="cannot_watch",
+            hint="choose an agent that lists project_config in `oah agent list`",
+        )
+    if source == "checkout":
+        message = "automatic reviews cannot take the agent's settings from the checkout"
+        raise InvalidRequest(message, code="cannot_watch", hint="pass --project-config trusted_branch")
+    if not _has_bound_key(session, rules, bound_secrets):
+        message = "automatic reviews need a provider key that is bound to its origin"
+        raise InvalidRequest(message, code="cannot_watch", hint=_HOW_TO_BIND)
+    env = {
+        name: value
+        for name, value in session.env.items()
+        if (not is_credential(name, value) if isinstance(value, str) else value["secret"] in bound_secrets)
+    }
+    options = {**session.options, "project_config": source, AUTOMATIC_REVIEW: True}
+    if servers := session.options.get("mcp_servers"):
+        options["mcp_servers"] = {name: each for name, each in servers.items() if not _has_credential(each)}
+    return replace(session, env=env, options=cast(SessionOptions, options))
+
+
+def describe_withheld(session: Session, review: Session) -> list[str]:
+    """Return a warning if an automatic review lacks variables or MCP servers that the watch's other sessions have."""
+    servers = session.options.get("mcp_servers", {}).keys() - review.options.get("mcp_servers", {}).keys()
+    variables = sorted(session.env.keys() - review.env.keys())
+    names = ", ".join([*variables, *(f"the MCP server {each}" for each in sorted(servers))])
+    return [f"automatic reviews run without {names}, because they get no secret that is not bound"] if names else []
+
+
+def _has_credential(server: McpServer) -> bool:
+    texts = (server.get("url", ""), *server.get("args", ()))
+    return bool(server.get("env") or server.get("headers")) or any(is_credential("", each) for each in texts)
+
+
+def _has_bound_key(session: Session, rules: Rules, bound_secrets: Collection[str]) -> bool:
+    provider = rules.providers.get(session.lane.profile)
+    names = (*provider.keys, *resolve_provider(provider, session.env).credential_names) if provider else ()
+    keys = [session.env[name] for name in names if name in session.env]
+    return bool(keys) and all(not isinstance(each, str) and each["secret"] in bound_secrets for each in keys)
 
 
 def is_signed(secret: str, headers: Mapping[str, str], body: bytes) -> bool:

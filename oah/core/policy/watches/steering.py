@@ -37,6 +37,8 @@ def stop(view: View) -> Action | None:
     thread = _cancel_requests(view.thread, waiting, stopped_at)
     thread = replace(thread, orders=tuple(Order(run_id=each, by=last.author.login) for each in runs))
     text = texts.STOPPED if runs or waiting else texts.NOTHING_TO_STOP
+    if view.trigger is not None and not view.item.ref.is_issue:
+        text += f"\n\n{texts.REVIEWS_STOPPED}"
     return respond(thread, tuple(each.key for each in stops), text, "stopped")
 
 

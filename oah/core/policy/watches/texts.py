@@ -6,6 +6,7 @@ import re
 from collections.abc import Sequence
 from dataclasses import replace
 
+from oah.core.model.forge import Comment
 from oah.core.model.repository import Hold
 from oah.core.model.run import RunStatus
 from oah.core.model.usage import UNKNOWN_USAGE, Usage
@@ -18,6 +19,7 @@ from oah.core.policy.watches.view import View, digest
 _MAX_WARNINGS = 10
 _MAX_QUOTED_CHARACTERS = 2_000
 _MAX_NAMES_CHARACTERS = 4_000
+_MAX_NAMED_FINDINGS = 20
 
 EDITED = (
     "OAH did not start, because this issue changed after the request, possibly by a person who may not instruct OAH."
@@ -30,12 +32,15 @@ STOPPED = (
     " request. Comment `/oah retry` to continue."
 )
 NOTHING_TO_STOP = "Nothing was running. Checks and conflicts start no run until the next request."
+REVIEWS_STOPPED = "Automatic reviews of this pull request pause until then too."
 NOTHING_TO_RETRY = "There is no failed or stopped request to repeat. Comment `/oah` with instructions."
 BASE_OF_PULL_REQUEST = (
     "OAH did not act on this request, because the pull request decides the base branch. Change its base on the forge,"
     " then comment `/oah` there to have the work rebased."
 )
 _HOW_TO_ANSWER = "To answer, start a comment with `/oah`."
+_HOW_TO_RESPOND = "The next review reads your replies. A comment that starts with `/oah` lets OAH change the branch."
+_HOW_TO_REVIEW = "Comment `/oah review` to ask for another."
 _BASE_HINT = "If the base branch is wrong, choose another with `/oah base BRANCH`."
 _SETUP_HINT = "If the setup needs a host that the agent may not reach, allow it with `oah repo add --setup-host`."
 
@@ -84,6 +89,9 @@ def _describe_warnings(warnings: Sequence[str]) -> list[str]:
 def _describe_choices(thread: Thread, result: RunResult) -> str:
     if result.hold is not None:
         return "The work waits for a writer, as OAH's next comment explains."
+    if thread.has_automatic_run:
+        is_complete = result.status is RunStatus.COMPLETED
+        return _HOW_TO_RESPOND if is_complete else _HOW_TO_REVIEW
     if result.status is not RunStatus.COMPLETED:
         return "Comment `/oah retry` to repeat the request, or `/oah` with other instructions."
     return _HOW_TO_ANSWER if result.pushed is None and thread.ended is None else ""
@@ -111,6 +119,33 @@ def write_other_commit(hold: Hold) -> str:
 def write_refusal(reason: str) -> str:
     """Write the comment that reports a run that OAH did not accept."""
     return f"OAH could not start a run:\n\n{_show(reason)}\n\nCorrect that, then comment `/oah retry`."
+
+
+def write_review_refusal(reason: str) -> str:
+    """Write the part of the status that reports an automatic review that OAH did not accept."""
+    return f"OAH could not start the review:\n\n{_show(reason)}"
+
+
+def write_verdict(commit: str, result: RunResult, fixed: Sequence[Comment], repeated: int) -> str:
+    """Write the part of the status that stands for an automatic review without new findings."""
+    if result.status is not RunStatus.COMPLETED:
+        error = _show(result.error or result.status)
+        return f"The review of {commit[:12]} did not complete:\n\n{error}\n\n{_HOW_TO_REVIEW}"
+    parts = (
+        f"**No new findings in {commit[:12]}.**",
+        defuse(result.reply, _MAX_QUOTED_CHARACTERS),
+        describe_fixed(fixed),
+        f"The session has {repeated} finding(s) on code that an earlier review commented on." if repeated else "",
+        *_describe_warnings(result.warnings),
+    )
+    return "\n\n".join(filter(None, parts))
+
+
+def describe_fixed(comments: Sequence[Comment]) -> str:
+    """Name the earlier findings that a review has found to be fixed."""
+    links = [f"[{span(one_line(each.place or '?', 100))}]({each.url})" for each in comments[:_MAX_NAMED_FINDINGS]]
+    more = f" and {len(comments) - len(links)} more" if len(comments) > len(links) else ""
+    return f"Fixed: {', '.join(links)}{more}" if links else ""
 
 
 def write_new_base(base: str, thread: Thread) -> str:
@@ -144,7 +179,7 @@ def write_status(view: View) -> str:
     session_id = thread.review.session_id if thread.review else thread.session_id
     link = session_id and _link_session(view, "open the session", session_id)
     facts = (f"**OAH:** {_name_state(view)}", _describe_cost(session.usage), _describe_base(view), link)
-    parts = [" · ".join(filter(None, facts)), _describe_past_reviews(view)]
+    parts = [" · ".join(filter(None, facts)), _describe_past_reviews(view), "" if thread.review else thread.verdict]
     if thread.ref.is_issue and session.pull_request_url:
         parts.append(f"Pull request: {session.pull_request_url}")
     if thread.ended is None or thread.review:
@@ -218,7 +253,8 @@ def _name_state(view: View) -> str:
             return f"done, because {MERGED}"
         return "idle" if thread.ended == REOPENED else f"stopped, because {thread.ended}"
     if session.busy:
-        return "waiting for an answer" if session.question else "waiting" if session.wait else "working"
+        work = f"reviewing {thread.review.commit[:12]}" if thread.review and thread.has_automatic_run else "working"
+        return "waiting for an answer" if session.question else "waiting" if session.wait else work
     if view.is_stopped:
         return "stopped until the next request"
     if session.failure:
@@ -246,6 +282,8 @@ def _describe_next_step(view: View) -> str:
         return f"When the agent has finished, OAH {then}. `/oah stop` cancels the run."
     if _is_held(session):
         return "The work changes sensitive files. OAH's comment about them has the command that pushes them."
+    if view.thread.automatic is not None and view.thread.session_id is None and view.thread.unfinished is None:
+        return "Comment `/oah review` for another review, or `/oah` with instructions for changes."
     if view.is_stopped or session.failure:
         return "Comment `/oah retry` to continue, or `/oah` with other instructions."
     if view.thread.stalled or not _awaits_review(view):

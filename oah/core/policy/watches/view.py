@@ -7,10 +7,10 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 
-from oah.core.model.forge import Check, Item, Person, Revision
+from oah.core.model.forge import Check, Comment, Item, Person, Revision
 from oah.core.model.ids import SessionId
-from oah.core.model.review import ReviewDraft
-from oah.core.model.watch import Note, Order, Proposal, SessionFacts, Thread
+from oah.core.model.review import FileDiff, ReviewDraft, ReviewTally
+from oah.core.model.watch import Note, Order, Proposal, ReviewTrigger, SessionFacts, Thread
 from oah.core.policy.watches import requests as watch_requests
 from oah.core.policy.watches.requests import Request
 
@@ -24,13 +24,17 @@ class View:
     Attributes:
         now: A time before the forge was read.
         since: When watching began.
-        reviewer: The session of the thread's `/oah review`.
+        reviewer: The session of the thread's review.
         linked: The thread of an issue's pull request, or of a pull request's issue.
         proposal: An open session that works on the pull request's branch.
         writers: The people who may instruct the agent, among those who matter to the unhandled requests.
         revisions: The updates that may have changed the issue's text. Needed before a session starts.
         has_open_pull_request: Whether the issue's earlier pull request is open. Needed before a session starts.
         checks: The checks of the pull request's head. `base_checks` is needed only if one of them has failed.
+        trigger: The watch's choice of automatic reviews.
+        committed_at: The time of the head commit. Needed for a pull request that is older than the trigger.
+        diff: The changes of the head commit. Needed at the end of a review, and before an automatic one that follows.
+        has_review_quota: Whether the forge's quota allows an automatic review to start.
         refused: The keys of the comments that the forge has refused in this poll, and that a later poll tries again.
         approvals: Whether a comment can approve a tool call.
     """
@@ -48,6 +52,10 @@ class View:
     has_open_pull_request: bool = False
     checks: Sequence[Check] = ()
     base_checks: Sequence[Check] = ()
+    trigger: ReviewTrigger | None = None
+    committed_at: datetime | None = None
+    diff: Sequence[FileDiff] | None = None
+    has_review_quota: bool = True
     refused: frozenset[str] = frozenset()
     approvals: bool = False
     console_url: str = ""
@@ -77,9 +85,10 @@ class View:
 
 @dataclass(frozen=True, slots=True)
 class Record:
-    """Save the thread."""
+    """Save the thread, and count the review that has ended with this change."""
 
     thread: Thread
+    tally: ReviewTally | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -104,6 +113,11 @@ class Submit:
     base: str | None = None
     is_review: bool = False
     releases: str | None = None
+
+    @property
+    def is_automatic_review(self) -> bool:
+        """Whether it is a review that nobody has requested."""
+        return self.is_review and self.thread.has_automatic_run
 
     @property
     def is_retry(self) -> bool:
@@ -135,6 +149,15 @@ class RequestReview:
 
 
 @dataclass(frozen=True, slots=True)
+class Resolve:
+    """Resolve a finding's review thread, or else give its comment this text. Then save the thread without that duty."""
+
+    comment: Comment
+    text: str
+    thread: Thread
+
+
+@dataclass(frozen=True, slots=True)
 class Post:
     """Post a comment, as a `review` or in the `discussion` if the forge accepts that.
 
@@ -157,7 +180,7 @@ class Edit:
     key: str = STATUS_KEY
 
 
-Action = Record | Submit | CloseSession | Execute | RequestReview | Post | Edit
+Action = Record | Submit | CloseSession | Execute | RequestReview | Resolve | Post | Edit
 
 
 def digest(*parts: object) -> str:

@@ -12,11 +12,15 @@ from tests.support.watch_views import NOW
 @pytest.mark.parametrize(
     ("resource", "remaining", "lowest"),
     [
+        ("core", 1750, Priority.REVIEW),
+        ("core", 1749, Priority.RECHECK),
         ("core", 1500, Priority.RECHECK),
         ("core", 1499, Priority.NEW),
         ("core", 999, Priority.FOLLOWED),
         ("core", 499, Priority.WORKING),
         ("graphql", 0, Priority.NEW),
+        ("content_per_hour", 2500, Priority.REVIEW),
+        ("content_per_minute", 0, Priority.RECHECK),
     ],
 )
 def test_low_quota_holds_back_the_least_urgent_reads(resource, remaining, lowest):

@@ -3,7 +3,7 @@
 import pytest
 
 from oah.core.model.review import Finding
-from oah.core.policy.watches.finding_tags import split_findings
+from oah.core.policy.watches.finding_tags import read_review, split_findings
 
 
 @pytest.mark.parametrize(
@@ -59,3 +59,20 @@ def test_places_of_a_tag(reply, rest, texts):
 def test_suggestion_keeps_its_indentation(body, text, suggestion):
     [finding] = split_findings(f'<line-comment path="a.py" line="3">{body}</line-comment>')[1]
     assert (finding.text, finding.suggestion) == (text, suggestion)
+
+
+@pytest.mark.parametrize(
+    ("reply", "summary", "fixed", "is_clean"),
+    [
+        ("Fine.\n<no-findings/>", "Fine.", set(), True),
+        ("<no-findings></no-findings>", "", set(), True),
+        ('<fixed comment="7"/>\n<fixed comment="line comment 8"></fixed> <no-findings />', "", {7, 8}, True),
+        ("Fine.", "Fine.", set(), False),
+        ('Write `<no-findings/>` or `<fixed comment="7"/>`.', None, set(), False),
+        ('<line-comment path="a" line="1">No</line-comment><no-findings/>', "", set(), False),
+        ("<line-comment>No</line-comment><no-findings/>", "<line-comment>No</line-comment>", set(), False),
+    ],
+)
+def test_review_is_clean_only_if_the_agent_says_so_and_has_no_finding(reply, summary, fixed, is_clean):
+    found = read_review(reply)
+    assert (found.summary, found.fixed, found.is_clean) == (reply if summary is None else summary, fixed, is_clean)

@@ -100,3 +100,18 @@ def test_findings_beyond_the_limits_are_in_the_summary_or_counted_there():
 def test_review_of_an_earlier_commit_says_so():
     draft = ReviewDraft("c" * 40, "Good", "", (finding(),))
     assert ["has changed" in findings.write_whole(draft, is_outdated=each) for each in (False, True)] == [False, True]
+
+
+@pytest.mark.parametrize(
+    ("path", "hunks", "is_same"),
+    [
+        ("a.py", "@@ -70,2 +90,2 @@ def other():\n same\n-old\n+new\n", True),
+        ("b.py", "@@ -1,2 +1,2 @@\n same\n-old\n+new\n", False),
+        ("a.py", "@@ -1,2 +1,2 @@\n same\n-old\n+ new\n", False),
+        ("a.py", "@@ -1,2 +1,2 @@\n elsewhere\n-old\n+new\n", False),
+        ("a.py", "@@ -1,2 +1,2 @@\n same\n+old\n-new\n", False),
+    ],
+)
+def test_changes_are_the_same_only_if_their_line_numbers_alone_differ(path, hunks, is_same):
+    before = findings.digest_changes([FileDiff("a.py", "a.py", "@@ -1,2 +1,2 @@\n same\n-old\n+new\n")])
+    assert (findings.digest_changes([FileDiff(path, path, hunks)]) == before) == is_same

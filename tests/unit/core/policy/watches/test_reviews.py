@@ -11,7 +11,6 @@ from oah.core.policy.watches.view import CloseSession, Submit
 from tests.support.watch_views import IDLE, PULL, commands, record, view
 
 REVIEW = {"review": Review("v", "h1")}
-THREAD = Thread(ref=PULL, run_id="r", **REVIEW)
 
 
 def finding(line, text="No"):
@@ -20,6 +19,11 @@ def finding(line, text="No"):
 
 def result(reply, *earlier):
     return RunResult(status=RunStatus.COMPLETED, reply=reply, earlier=earlier)
+
+
+def write_note(result):
+    [note] = reviews.collect(view(PULL, thread={"run_id": "r", **REVIEW}), REVIEW["review"], result).thread.outbox
+    return note
 
 
 @pytest.mark.parametrize(
@@ -68,7 +72,7 @@ def test_only_a_review_that_the_forge_may_accept_holds_up_the_next_run(key, refu
 
 
 def test_note_has_the_findings_apart_from_the_summary_and_all_of_it_as_text():
-    note = reviews.write_note(THREAD, result(f"Good\n{finding(3, 'Wrong')}\n"), "h1")
+    note = write_note(result(f"Good\n{finding(3, 'Wrong')}\n"))
     draft = note.review
     assert (note.key, draft.commit, draft.summary, [each.last for each in draft.findings]) == (
         "review-r",
@@ -81,21 +85,21 @@ def test_note_has_the_findings_apart_from_the_summary_and_all_of_it_as_text():
 
 @pytest.mark.parametrize(("reply", "summary"), [(finding(3), ""), ("", "The agent gave no reply.")])
 def test_findings_alone_are_a_reply(reply, summary):
-    assert reviews.write_note(THREAD, result(reply), "h1").review.summary == summary
+    assert write_note(result(reply)).review.summary == summary
 
 
 def test_earlier_finding_is_posted_once_unless_the_reply_has_one_for_its_line():
     earlier = (finding(2, "Early"), f"Notes\n{finding(2, 'Early')}", finding(1, "Draft"))
-    draft = reviews.write_note(THREAD, result(f"Good\n{finding(1, 'Final')}", *earlier), "h1").review
+    draft = write_note(result(f"Good\n{finding(1, 'Final')}", *earlier)).review
     assert [(each.last, each.text) for each in draft.findings] == [(1, "Final"), (2, "Early")]
     assert draft.summary == texts.write_answer(result("Good", "Notes"))
 
 
 def test_summary_says_that_it_lacks_the_findings_beyond_two_hundred():
-    draft = reviews.write_note(THREAD, result("\n".join(map(finding, range(1, 202)))), "h1").review
+    draft = write_note(result("\n".join(map(finding, range(1, 202))))).review
     assert (len(draft.findings), "all 201 findings" in draft.summary) == (200, True)
 
 
 def test_long_path_is_kept_whole():
     path = "d/" * 249 + "ab"
-    assert reviews.write_note(THREAD, result(finding(1).replace("a.py", path)), "h1").review.findings[0].path == path
+    assert write_note(result(finding(1).replace("a.py", path))).review.findings[0].path == path
