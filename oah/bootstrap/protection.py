@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 
-from oah.adapters.agents.sandbox_probe import can_nest_sandbox
+from oah.adapters.agents.host.sandbox.mechanisms import can_nest_sandbox
 from oah.bootstrap.sandbox import build_sandbox, find_isolation_gap
 from oah.core.model.protection import Protection
 from oah.errors import InvalidRequest

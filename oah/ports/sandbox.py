@@ -41,12 +41,3 @@ class Sandbox(Protocol):
         self, confinement: Confinement, session_id: str, directories: Sequence[Path]
     ) -> AbstractContextManager[Confinement]:
         """Put a session's resolved directories on one mount, if possible, until the program has ended."""
-
-    def wrap(
-        self, argv: Sequence[str], cwd: Path, own: Sequence[Path], *, offline: bool = False
-    ) -> Sequence[str] | None:
-        """Return a command that runs `argv` as the agents' user, in a sandbox that includes the paths `own`.
-
-        Return None if this host cannot isolate programs. With `offline`, the program has no network, if the sandbox
-        mechanism supports that.
-        """

@@ -1,7 +1,9 @@
 """A real worker isolates agents under each set of privileges that deployments give it."""
 
 import json
+import os
 import shlex
+import signal
 import subprocess
 from pathlib import Path
 
@@ -9,6 +11,7 @@ import pytest
 
 from oah.adapters.agents.host.sandbox import landlock
 from oah.client import Client
+from oah.testing import processes
 from tests.support import eventually
 from tests.support.git_repos import create_repository
 from tests.support.privileges import AGENT_USER, CHART, NO_NAMESPACES, ORDINARY_USER, starter
@@ -113,6 +116,52 @@ def test_agent_reaches_its_project_but_not_oah_or_another_workspace(worker, shor
 
         assert finish(other, other.create_session("exec", cwd=work)["id"], "cat f")["error"]["code"] == "cwd_forbidden"
     assert output(client, client.create_session("exec", cwd=work)["id"], "cat f") == ["x"]
+
+
+def find_launchers(fleet):
+    children = (child for pid in fleet.pids.values() for child in processes.children(pid))
+    return [pid for pid in children if "sandbox.launcher" in str(processes.command(pid))]
+
+
+@pytest.mark.parametrize("worker", WORKERS)
+def test_two_workspaces_alternate_through_one_launcher_until_it_is_killed(worker, short_tmp, start_fleet):
+    prefix, env = WORKERS[worker]
+    short_tmp.chmod(0o755)
+    fleet = start_fleet(api_with_workers=True, lease_seconds=30, ready_within=120, env=env, starter=starter(prefix))
+    client = fleet.client
+    sessions = [client.create_session("shell", workspace=client.create_workspace(name)["id"])["id"] for name in "ab"]
+    # Each diff runs this filter, and with it the script that the agent has left in its repository.
+    prepare = "git init -q; git config filter.f.clean 'sh .git/spy >> .git/seen 2>/dev/null; cat'"
+    prepare += "; echo 'f filter=f' > .gitattributes; echo $PWD"
+    directories = [output(client, session, prepare)[0] for session in sessions]
+
+    def spy(session, script):
+        output(client, session, f"echo {shlex.quote(script)} > .git/spy; date +%N > f")
+        return set(output(client, session, "cat .git/seen; : > .git/spy; : > .git/seen"))
+
+    spy(sessions[0], "true")
+    [launcher] = find_launchers(fleet)
+    for own, other in ((0, 1), (1, 0), (0, 1)):
+        attempts = {
+            "own": f"cat {directories[own]}/.gitattributes",
+            "other": f"cat {directories[other]}/.gitattributes",
+            "launcher": f"cat /proc/{launcher}/environ || readlink /proc/{launcher}/fd/0",
+            "socket": "ls -l /proc/$$/fd | grep socket",
+            "leftover": "kill -0 $(cat .git/daemon)",
+        }
+        if landlock.abi_version() >= landlock.SIGNALS_ABI:
+            attempts["signal"] = f"kill -0 {launcher}"
+        spy(sessions[own], "setsid sleep 600 >/dev/null & echo $! > .git/daemon")
+        script = "; ".join(f"({command}) >/dev/null && echo {name}" for name, command in attempts.items())
+        assert spy(sessions[own], script) == {"own"}
+    assert find_launchers(fleet) == [launcher]
+
+    hold = "rm .git/spy; touch .git/held; sleep 600"
+    run = client.submit(sessions[0], f"echo '{hold}' > .git/spy; date +%N > f")
+    eventually(Path(directories[0], ".git/held").exists, within=120)
+    os.kill(launcher, signal.SIGKILL)
+    assert "launcher ended" in client.result(client.wait(run, timeout=120))["diff"]["error"]
+    assert spy(sessions[1], "echo again") == {"again"}
 
 
 def test_landlock_exposes_a_projects_data_directory_only_to_sessions_in_that_project(short_tmp, start_fleet):

@@ -6,7 +6,7 @@ import sys
 PROGRAM = """
 import os
 from oah.adapters.agents.host.sandbox.confine import confine
-confine("user namespaces", {}, 65534, 65534)
+confine("user namespaces", {}, 65534, 65534, parent=-1)
 os.execv("/usr/bin/ssh", ["ssh", "-G", "git.test"])
 """
 PREPARE = """

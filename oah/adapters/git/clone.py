@@ -394,7 +394,12 @@ class GitClone:
         del env["GIT_CONFIG_GLOBAL"]
         argv = ("/bin/sh", "-c", shell_prelude() + script, "sh", *arguments)
         own = (self.top, self.home)
-        done = self.user.run(argv, cwd=self.top, env=env, timeout=self.timeout, own=own, stdin=stdin, stdout=into)
+        try:
+            done = self.user.run(argv, cwd=self.top, env=env, timeout=self.timeout, own=own, stdin=stdin, stdout=into)
+        except TimeoutError:
+            raise
+        except OSError as error:
+            raise AgentError(f"cannot run git in the session's clone: {error}", code="repository_failed") from error
         if done.returncode:
             raise AgentError(" ".join(done.stderr.decode(errors="replace").split())[-800:], code="repository_failed")
         return os.fsdecode(done.stdout).rstrip("\n")

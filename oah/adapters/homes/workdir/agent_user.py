@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import contextlib
 import os
-import signal
 import subprocess
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -12,6 +10,8 @@ from datetime import timedelta
 from pathlib import Path
 from typing import IO
 
+from oah.adapters.agents.host.sandbox.launcher_pool import Command, get_shared_pool
+from oah.adapters.agents.host.sandbox.session_roots import usual_path
 from oah.ports.sandbox import Sandbox
 
 
@@ -38,31 +38,19 @@ class AgentUser:
     ) -> subprocess.CompletedProcess[bytes]:
         """Run a program to its end, in a sandbox that includes the resolved paths `own`.
 
-        Raises OSError, or TimeoutError after killing its process group.
+        No process of the program outlasts the call. Raises OSError, including TimeoutError.
         """
-        wrapped = None if self.sandbox is None else self.sandbox.wrap(argv, cwd, own, offline=self.offline)
-        uid, gid = (None, None) if wrapped else (self.uid, self.gid)
-        with subprocess.Popen(
-            wrapped or argv,
-            cwd=cwd,
+        confinement = None if self.sandbox is None else self.sandbox.confinement(own)
+        command = Command(
+            argv=argv,
+            cwd=str(cwd.absolute()) if confinement is None else usual_path(str(cwd)),
             env=env,
-            stdin=subprocess.PIPE if isinstance(stdin, bytes) else stdin,
-            stdout=subprocess.PIPE if stdout is None else stdout,
-            stderr=subprocess.PIPE,
-            start_new_session=True,
-            user=uid,
-            group=gid,
-            extra_groups=() if uid is not None and os.getuid() == 0 else None,
-            umask=0o022,
-        ) as process:
-            try:
-                data = stdin if isinstance(stdin, bytes) else None
-                output, errors = process.communicate(data, timeout=timeout.total_seconds())
-            except subprocess.TimeoutExpired:
-                with contextlib.suppress(ProcessLookupError):
-                    os.killpg(process.pid, signal.SIGKILL)
-                raise TimeoutError(f"{argv[0]} took more than {timeout.total_seconds():g} s") from None
-        return subprocess.CompletedProcess(argv, process.returncode, output or b"", errors)
+            confinement=confinement,
+            uid=self.uid,
+            gid=self.gid,
+            offline=self.offline,
+        )
+        return get_shared_pool().run(command, timeout=timeout, stdin=stdin, stdout=stdout)
 
     def make_directory(self, path: Path) -> None:
         """Create a directory for this user inside one that belongs to the worker. Raises OSError."""

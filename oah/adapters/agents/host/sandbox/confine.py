@@ -1,19 +1,15 @@
 """Enter the sandbox and become the agents' user, between fork and exec.
 
-The PTY host calls `confine` directly. The worker has threads, so it starts helper programs through `main`.
+The PTY host does this for agents, and the launcher for helper programs.
 """
 
 from __future__ import annotations
 
 import errno
-import marshal
 import os
-import sys
 
-from oah.adapters.agents.host.libc import PR_SET_NO_NEW_PRIVS, call, prctl
+from oah.adapters.agents.host.libc import PR_SET_NO_NEW_PRIVS, prctl
 from oah.adapters.agents.host.sandbox import landlock, namespaces, network
-
-_SIGPIPE = 13  # importing `signal` would double the start time of `main`
 
 
 def confine(
@@ -21,13 +17,14 @@ def confine(
     rules: dict[str, str],
     uid: int | None,
     gid: int | None,
-    parent: int | None = None,
+    parent: int,
     root: str | None = None,
     ports: list[int] | None = None,
 ) -> None:
     """Apply a `ports.sandbox.Confinement` and change the user. Change directory afterwards. Raises OSError.
 
-    With `ports`, the process gets a network of its own, and `parent` a listening socket for each port.
+    `parent` is a socket to the process that has forked this one. With `ports`, the process gets a network of its own,
+    and `parent` a listening socket for each port.
     """
     if ports is not None and mechanism not in ("root namespaces", "user namespaces"):
         raise OSError(errno.EPERM, "a private network needs namespaces")
@@ -42,7 +39,7 @@ def confine(
         _finish_namespaces(ports, parent)
 
 
-def _finish_namespaces(ports: list[int] | None, parent: int | None) -> None:
+def _finish_namespaces(ports: list[int] | None, parent: int) -> None:
     if ports is not None:
         network.enter(ports, parent)
     landlock.restrict_signals()
@@ -65,19 +62,6 @@ def execute(argv: list[str], env: dict[str, str]) -> None:
         except OSError as error:
             failure = error
     raise failure
-
-
-def main(encoded: str, cwd: str, *argv: str) -> None:
-    """Run a program in the sandbox. `encoded` holds the arguments of `confine`, marshalled, in hexadecimal."""
-    try:
-        os.umask(0o022)
-        call("signal", _SIGPIPE, None)
-        confine(*marshal.loads(bytes.fromhex(encoded)))
-        os.chdir(cwd)
-        execute(list(argv), dict(os.environ))
-    except OSError as error:
-        sys.stderr.write(f"{error}\n")
-        sys.exit(126)
 
 
 def change_user(uid: int | None, gid: int | None) -> None:

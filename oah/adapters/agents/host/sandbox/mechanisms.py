@@ -5,27 +5,23 @@ from __future__ import annotations
 import contextlib
 import functools
 import logging
-import marshal
 import os
-import subprocess
 import sys
 import tempfile
 import weakref
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
+from datetime import timedelta
 from pathlib import Path
 
-import oah
 from oah.adapters.agents.host.sandbox import session_roots
+from oah.adapters.agents.host.sandbox.launcher import NESTING_PROBE
+from oah.adapters.agents.host.sandbox.launcher_pool import Command, LauncherPool, StartFailed
 from oah.core.policy.isolation.sandbox import PathPolicy, list_exceptions, single_out
 from oah.errors import AgentError, Unavailable
 from oah.ports.sandbox import Confinement, Mechanism
 
-_LAUNCHER = (
-    "import sys; sys.path.append(sys.argv[1]); "
-    "from oah.adapters.agents.host.sandbox.confine import main; main(*sys.argv[2:])"
-)
-_PROBE_SECONDS = 60
+_PROBE_TIMEOUT = timedelta(seconds=60)
 _log = logging.getLogger(__name__)
 
 
@@ -109,16 +105,6 @@ class KernelSandbox:
             if release is not None and (failure := release()):
                 _log.warning("cannot move the directories of session %s back: %s", session_id, failure)
 
-    def wrap(
-        self, argv: Sequence[str], cwd: Path, own: Sequence[Path], *, offline: bool = False
-    ) -> Sequence[str] | None:
-        """See ports.sandbox.Sandbox."""
-        confinement = self.confinement(own)
-        if confinement is None:
-            return None
-        launcher = _launcher(confinement, self.uid, self.gid, offline=offline and self.has_namespaces)
-        return (*launcher, session_roots.usual_path(str(cwd)), *argv)
-
     def _read_policy(self) -> PathPolicy:
         return replace(self.policy, writable=(*self.policy.writable, *map(os.path.realpath, self.granted())))
 
@@ -146,20 +132,35 @@ def _works(mechanism: Mechanism, uid: int | None, gid: int | None) -> bool:
             secret = directory / "secret"
             secret.touch()
             secret.chmod(0o644)
-            launcher = _launcher(Confinement(mechanism, {str(directory): "hidden"}), uid, gid)
-            argv = (*launcher, "/", "/bin/sh", "-c", '! true < "$0"', str(secret))
-            return not subprocess.run(argv, env={}, capture_output=True, timeout=_PROBE_SECONDS, check=False).returncode
-    except (OSError, subprocess.TimeoutExpired) as error:
+            argv = ("/bin/sh", "-c", '! true < "$0"', str(secret))
+            confinement = Confinement(mechanism, {str(directory): "hidden"})
+            return _succeeds(Command(argv=argv, confinement=confinement, uid=uid, gid=gid))
+    except OSError as error:
         raise Unavailable(f"cannot test isolation with {mechanism}: {error}", code="isolation_unavailable") from error
+
+
+@functools.cache
+def can_nest_sandbox(mechanism: Mechanism | None, uid: int | None, gid: int | None) -> bool | None:
+    """Return whether a program of the agents' user can create namespaces and mounts, or None if the probe fails."""
+    if mechanism == "Landlock":  # It forbids all mounts.
+        return False
+    confinement = None if mechanism is None else Confinement(mechanism, {})
+    try:
+        return _succeeds(Command(argv=NESTING_PROBE, confinement=confinement, uid=uid, gid=gid))
+    except OSError as error:
+        _log.warning("cannot test whether agents can start their own sandboxes: %s", error)
+        return None
+
+
+def _succeeds(probe: Command) -> bool:
+    """Run a probe without leaving a launcher behind. Raises OSError if the launcher itself fails."""
+    with contextlib.closing(LauncherPool()) as pool:
+        try:
+            return pool.run(probe, timeout=_PROBE_TIMEOUT).returncode == 0
+        except StartFailed:
+            return False
 
 
 @functools.cache
 def _warn_once(reason: str | None) -> None:
     _log.warning("a session's directories stay on separate mounts, so links between them fail: %s", reason)
-
-
-def _launcher(confinement: Confinement, uid: int | None, gid: int | None, *, offline: bool = False) -> tuple[str, ...]:
-    ports: list[int] | None = [] if offline else None
-    encoded = marshal.dumps((confinement.mechanism, dict(confinement.rules), uid, gid, None, None, ports)).hex()
-    package_root = str(Path(oah.__file__).resolve().parent.parent)
-    return (os.path.realpath(sys.executable), "-I", "-S", "-c", _LAUNCHER, package_root, encoded)

@@ -36,22 +36,17 @@ def enter_as_user(rules: dict[str, str], root: str | None) -> None:
     _apply(rules, root)
 
 
-def enter_as_root(rules: dict[str, str], root: str | None, parent: int | None) -> None:
+def enter_as_root(rules: dict[str, str], root: str | None, parent: int) -> None:
     """Apply the rules with CAP_SYS_ADMIN, then give up control of the mounts. Raises OSError.
 
     All IDs stay mapped, so root keeps its access to other users' files. Only a process outside the new user namespace
-    can write such a map. `parent` is a socket on which to ask the PTY host for it. Without one, a short-lived child
-    writes the map.
+    can write such a map. `parent` is a socket on which to ask the PTY host or the launcher for it.
     """
     call("unshare", _CLONE_NEWNS)
     _apply(rules, root)
-    if parent is None:
-        mapped = _unshare_user_with_child()
-    else:
-        call("unshare", _CLONE_NEWUSER)
-        os.write(parent, MAP_REQUEST)
-        mapped = os.read(parent, 1) == _MAPPED
-    if not mapped:
+    call("unshare", _CLONE_NEWUSER)
+    os.write(parent, MAP_REQUEST)
+    if os.read(parent, 1) != _MAPPED:
         raise OSError(errno.EPERM, "cannot map user IDs")
 
 
@@ -66,27 +61,6 @@ def answer_map_request(pid: int, child: int) -> None:
         os.write(child, reply)
     except OSError:
         pass  # The child was killed.
-
-
-def _unshare_user_with_child() -> bool:
-    reader, writer = os.pipe()
-    target = os.getpid()
-    mapper = os.fork()
-    if mapper == 0:
-        try:
-            os.close(writer)
-            os.read(reader, 1)
-            _map_all_ids(target)
-            os._exit(0)
-        finally:
-            os._exit(1)
-    try:
-        call("unshare", _CLONE_NEWUSER)
-    finally:
-        os.close(writer)
-        os.close(reader)
-        status = os.waitpid(mapper, 0)[1]
-    return status == 0
 
 
 def _map_all_ids(pid: int) -> None:

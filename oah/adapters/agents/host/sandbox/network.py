@@ -16,10 +16,10 @@ _SIOCSIFFLAGS, _IFF_UP = 0x8914, 0x1
 _BACKLOG = 1024
 
 
-def enter(ports: list[int], parent: int | None) -> None:
+def enter(ports: list[int], parent: int) -> None:
     """Leave only a new loopback interface. This needs the capabilities of a new user namespace. Raises OSError."""
     call("unshare", _CLONE_NEWNET)
-    if parent is None:
+    if not ports:
         return
     listeners = [socket.socket(socket.AF_INET, socket.SOCK_STREAM) for _ in ports]
     fcntl.ioctl(listeners[0].fileno(), _SIOCSIFFLAGS, struct.pack("16sh22x", b"lo", _IFF_UP))
@@ -40,7 +40,7 @@ def pack_descriptors(descriptors: list[int]) -> list[tuple[int, int, bytes]]:
 
 
 def receive(channel: int) -> tuple[bytes, list[int]]:
-    """Return the next message on a non-blocking Unix socket, and the descriptors that it carries. Raises OSError."""
+    """Return the next message on a Unix socket, and the descriptors that it carries. Raises OSError."""
     wrapper = socket.socket(fileno=channel)
     try:
         data, ancillary, _, _ = wrapper.recvmsg(4096, socket.CMSG_SPACE(4 * MAX_LISTENERS), socket.MSG_CMSG_CLOEXEC)
