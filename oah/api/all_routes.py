@@ -1,4 +1,4 @@
-"""List every router of the API. Importing this module builds all routes, which takes about a second."""
+"""List every router of the API."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ BUSIEST = (submit.router, requeue.router, runs.router)
 
 
 def install_routes(app: FastAPI, version: str) -> None:
-    """Replace the application's routes with all routes, the documentation and the console."""
+    """Install all routes, the documentation and the console."""
     # Routes are tried in order, and `include_router` would match each request twice.
     routers = sorted(ROUTERS, key=lambda router: router not in BUSIEST)
     app.router.routes = [route for router in routers for route in router.routes]

@@ -69,26 +69,21 @@ def run_api(settings: Settings, *, api_only: bool) -> int:
     )
 
 
-def build_api_service(
-    resources: ProcessResources, *, api_only: bool, private: bool = False
-) -> tuple[Server, StartupGate]:
-    """Build the API's components in start order, and bind its port.
-
-    A prompt waits for the start of a `private` server, so that one leaves most routes and the gauges for later.
-    """
+def build_api_service(resources: ProcessResources, *, api_only: bool) -> tuple[Server, StartupGate]:
+    """Build the API's components in start order, and bind its port."""
     settings = resources.settings
     count = 0 if api_only else settings.embedded_workers
     embedded = [_build_embedded_worker(resources, lambda: server.url) for _ in range(count)]
     workers = [worker for _, worker in embedded]
     jobs: JobQueue = NullJobQueue() if api_only and settings.jobs_inline else create_job_queue(resources)
     context = _build_api_context(resources, workers, jobs, prepared=lambda: _check_started(startup_gate))
-    server = Server(create_app(context, lazy_routes=private), host=settings.api_host, port=settings.api_port)
+    server = Server(create_app(context), host=settings.api_host, port=settings.api_port)
     server.bind()
 
     def embedded_components() -> Sequence[Component]:
         if api_only:
             return []
-        controller = build_controller(resources, endpoint=None, jobs=jobs, delays_gauges=private)
+        controller = build_controller(resources, endpoint=None, jobs=jobs)
         endpoint_servers = [endpoint for endpoint, _ in embedded]
         return [*controller, *endpoint_servers, *workers]
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import replace
 from datetime import timedelta
 
 from oah.bootstrap.jobs import build_job_reenqueuer, build_job_runners, create_job_queue
@@ -30,15 +29,9 @@ def build_controller(
     endpoint: ProbeConfig | None,
     jobs: JobQueue,
     jobs_on_demand: bool = False,
-    delays_gauges: bool = False,
 ) -> Sequence[Component]:
-    """Build the controller's components, including its job runners.
-
-    With `delays_gauges`, the leader first collects its gauges after one interval instead of at once.
-    """
+    """Build the controller's components, including its job runners."""
     rules = build_controller_config(resources.settings, resources.recovery_overrides())
-    if delays_gauges:
-        rules = replace(rules, measure_delay=rules.measure_every)
     context = ControllerContext(
         store=resources.store,
         broker=resources.broker,

@@ -5,13 +5,9 @@ from __future__ import annotations
 import os
 import threading
 import time
-from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from collections.abc import Callable
 from datetime import timedelta
-from functools import partial
 
-from oah.adapters.agents.profiles import read_catalogue
 from oah.bootstrap.api import build_api_service
 from oah.bootstrap.resources import open_resources
 from oah.core.model.duty import Duty
@@ -33,9 +29,8 @@ class EmbeddedServer:
         self._name = name
         self._starting = threading.Lock()
         self._find_grant = find_grant
-        with _prefetch(read_catalogue):  # Opening the resources waits for the Redis server to start.
-            self._resources = open_resources(settings.model_copy(update={"embedded_workers": 0}), process="api")
-        server, self._gate = build_api_service(self._resources, api_only=False, private=True)
+        self._resources = open_resources(settings.model_copy(update={"embedded_workers": 0}), process="api")
+        server, self._gate = build_api_service(self._resources, api_only=False)
         self._api = ComponentGroup([server, self._gate], clock=self._resources.clock)
         self._failure: OahError | None = None
         self._worker: ComponentGroup | None = None
@@ -61,10 +56,7 @@ class EmbeddedServer:
 
     def _start_worker(self) -> None:
         with pause_gc():
-            from oah.bootstrap.sandbox import find_isolation_gap
-
-            with _prefetch(partial(find_isolation_gap, self._resources.settings)):  # It waits for a test process.
-                from oah.bootstrap.session_worker import SessionWorker
+            from oah.bootstrap.session_worker import SessionWorker
 
             worker = SessionWorker(
                 self._resources,
@@ -109,11 +101,3 @@ class EmbeddedServer:
                 raise Unavailable(f"{subject} ended before it was ready: {group.failure}", hint=hint)
             if time.monotonic() > deadline:
                 raise Unavailable(f"{subject} was not ready within {_START_SECONDS} s", hint="see the server's log")
-
-
-@contextmanager
-def _prefetch(fill_cache: Callable[[], object]) -> Iterator[None]:
-    """Call a function that caches its work while the block runs. The next call of it raises any error."""
-    with ThreadPoolExecutor(1, thread_name_prefix="prefetch") as executor:
-        executor.submit(fill_cache)
-        yield

@@ -36,8 +36,6 @@ class ControllerConfig:
     wakes_everyone: bool = False
     """Whether sleeping is turned off. If so, runs that fell asleep earlier are woken even without an answer."""
     measure_every: timedelta = timedelta(seconds=5)
-    measure_delay: timedelta = timedelta(0)
-    """How long a new leader waits before it first collects the gauges."""
     jobs_every: timedelta = timedelta(seconds=2)
     mail_every: timedelta = timedelta(seconds=1)
     schedules_every: timedelta = timedelta(seconds=1)

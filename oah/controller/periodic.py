@@ -25,13 +25,12 @@ from oah.services.recovery.rehydrate import Rehydrator
 
 @dataclass(frozen=True, slots=True)
 class PeriodicTask:
-    """A named function to call at a fixed interval. The first call waits for `delay`."""
+    """A named function to call at a fixed interval."""
 
     name: str
     every: timedelta
     action: Callable[[], object]
     prerequisite: bool = False
-    delay: timedelta = timedelta(0)
 
 
 class PeriodicRunner:
@@ -48,9 +47,8 @@ class PeriodicRunner:
         self.restart()
 
     def restart(self) -> None:
-        """Make every task due after its delay, as needed after gaining leadership."""
-        now = self._clock.monotonic()
-        self._next_run_at = [now + task.delay.total_seconds() if task.delay else 0.0 for task in self._tasks]
+        """Make every task due, as needed after gaining leadership."""
+        self._next_run_at = [0.0] * len(self._tasks)
 
     def __call__(self) -> timedelta | None:
         """Run the due tasks. Errors propagate; `EpochMismatch` first refreshes the cached epoch."""

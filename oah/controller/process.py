@@ -160,14 +160,14 @@ class LeaderServices:
             PeriodicTask("children", rules.recheck_every, lambda: self.children(epoch(), self.should_continue)),
             PeriodicTask("messages", rules.mail_every, lambda: self.messages(epoch())),
             PeriodicTask("rollouts", rules.tick_every, self.rollouts),
-            PeriodicTask("measure", rules.measure_every, self.measure, delay=rules.measure_delay),
-            PeriodicTask("measure_pools", rules.measure_every, self.pools, delay=rules.measure_delay),
-            PeriodicTask("measure_mail", rules.measure_every, self.mail.measure, delay=rules.measure_delay),
+            PeriodicTask("measure", rules.measure_every, self.measure),
+            PeriodicTask("measure_pools", rules.measure_every, self.pools),
+            PeriodicTask("measure_mail", rules.measure_every, self.mail.measure),
             PeriodicTask("overdue", rules.measure_every, self.messages.report_overdue),
             PeriodicTask("forget", rules.audit_every, self.forget),
             PeriodicTask("poison", rules.audit_every, self.poison),
             PeriodicTask("letters", rules.measure_every, self.letters),
-            PeriodicTask("measure_jobs", rules.measure_every, self.jobs, delay=rules.measure_delay),
+            PeriodicTask("measure_jobs", rules.measure_every, self.jobs),
         )
         return PeriodicRunner(tasks, context.clock, context.epochs, should_continue=self.should_continue)
 

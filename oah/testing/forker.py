@@ -23,7 +23,7 @@ WARM = (
     "oah.cli.main",
     "oah.cli.commands.admin.controllers",
     "oah.cli.commands.fleet.workers",
-    "oah.api.all_routes",
+    "oah.api.app",
     "oah.bootstrap.api",
     "oah.bootstrap.controller",
     "oah.bootstrap.gateway",

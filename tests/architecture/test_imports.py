@@ -91,3 +91,10 @@ def test_core_uses_no_clock_or_io() -> None:
             if isinstance(node, ast.Call):
                 called = node.func.attr if isinstance(node.func, ast.Attribute) else getattr(node.func, "id", "")
                 assert called not in forbidden, f"{name(path)}:{node.lineno} calls {called}()"
+
+
+def test_only_the_edges_import_inside_functions() -> None:
+    """Ruff refuses such an import unless its line has this exemption."""
+    edges = {"cli", "bootstrap", "adapters", "client", "bus"}
+    exempt = (path for path in (ROOT / "oah").rglob("*.py") if "PLC0415" in path.read_text(encoding="utf-8"))
+    assert [path for path in exempt if path.relative_to(ROOT).parts[1] not in edges] == []

@@ -1,7 +1,6 @@
 """The process of a private server. See `oah.cli.supervisor.private_launch`.
 
-Standard input is the connection to the command that has started it. A first prompt waits for every import, so they are
-made in the order that lets the most work overlap.
+Standard input is the connection to the command that has started it.
 """
 
 from __future__ import annotations
@@ -9,21 +8,11 @@ from __future__ import annotations
 import json
 import os
 import socket
-import sys
 import traceback
-from collections.abc import Callable, Mapping
-from contextlib import ExitStack, closing, suppress
-from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from contextlib import suppress
 
 from oah.errors import OahError
 from oah.runtime.gc_tuning import pause_gc
-
-if TYPE_CHECKING:
-    from oah.bootstrap.private_server import EmbeddedServer
-    from oah.cli.supervisor.local_api import LocalApi
-    from oah.ports.store.protocol import Store
-    from oah.settings import Settings
 
 
 def main() -> None:
@@ -33,7 +22,9 @@ def main() -> None:
     code = 0
     try:
         with pause_gc():
-            _load_and_run(connection)
+            from oah.cli.supervisor.private_process import serve  # The command also gets an error in an import.
+
+            serve(connection)
     except Exception as error:  # noqa: BLE001 - the command has to report any failure
         traceback.print_exc()
         message, hint = (error.message, error.hint) if isinstance(error, OahError) else (repr(error), None)
@@ -42,120 +33,6 @@ def main() -> None:
             connection.sendall(json.dumps(reply).encode() + b"\n")
         code = 1
     os._exit(code)  # A command waits for the exit, and freeing all modules takes long.
-
-
-def _load_and_run(connection: socket.socket) -> None:
-    from oah.adapters.sql.store import open_store
-    from oah.bootstrap.hardening import hide_process
-    from oah.cli.supervisor.worker_process import lock_free_name
-    from oah.settings.loading import load
-
-    hide_process()
-    with connection.makefile("rb") as lines:  # The command sends nothing else until it has been greeted.
-        config = json.loads(lines.readline())
-    os.environ.update(config["variables"])
-    data_dir = Path(os.environ["OAH_DATA_DIR"])
-    name, log_lock = lock_free_name(data_dir, "exec-{}.log")
-    os.dup(log_lock.fileno())  # The lock lasts until the exit, which `oah data` waits for.
-    log_lock.close()
-    with (data_dir / f"{name}.log").open("wb") as log:
-        for descriptor in (sys.stdout.fileno(), sys.stderr.fileno()):
-            os.dup2(log.fileno(), descriptor)
-    settings = load({})
-    creator = _create_database(settings, open_store)
-    _run(settings, config, connection, creator)
-
-
-def _create_database(settings: Settings, open_store: Callable[[str], Store]) -> int | None:
-    """Create a new project's schema in a child process while this one loads the API, and return the child's ID."""
-    from oah.bootstrap.hardening import secure_data_dir
-
-    if settings.database_url is not None or (settings.data_dir / "oah.db").exists():
-        return None
-    secure_data_dir(settings)
-    if child := os.fork():  # There is no other thread yet.
-        return child
-    try:
-        with closing(open_store(settings.database)) as store:
-            store.migrate()
-    finally:
-        os._exit(0)  # The server migrates too, and reports any error.
-
-
-def _run(settings: Settings, config: Mapping[str, Any], connection: socket.socket, creator: int | None) -> None:
-    from oah.adapters.embedded.private import leave
-    from oah.bootstrap.private_server import EmbeddedServer
-    from oah.cli.supervisor.control_server import ControlServer
-    from oah.cli.supervisor.grants import GrantReader, Grants
-    from oah.cli.supervisor.local_api import LocalApi
-    from oah.cli.supervisor.log_output import InterruptCounter
-    from oah.cli.supervisor.stack import StackPlan
-    from oah.cli.supervisor.supervisor import Supervisor
-    from oah.cli.supervisor.worker_process import WORKER_NAMES, lock_free_name
-    from oah.core.policy.providers.grant import Grant
-    from oah.core.policy.sessions.supervision import Ending, WithCommand
-
-    def find_grant(session_id: str) -> Grant | None:
-        return supervisor.find_grant(session_id)
-
-    if creator is not None:
-        os.waitpid(creator, 0)
-    interrupts = InterruptCounter()
-    interrupts.install()
-    data_dir = settings.data_dir
-    name, name_lock = lock_free_name(data_dir, WORKER_NAMES)
-    with name_lock, ExitStack() as cleanup:
-        cleanup.callback(leave, data_dir)
-        server = EmbeddedServer(settings, name, find_grant=find_grant)
-        cleanup.callback(server.stop)
-        server.start()
-        listener, token = _listen(data_dir)
-        api = LocalApi(StackPlan(data_dir, port=settings.api_port))
-        grants = Grants(GrantReader(data_dir, dict(os.environ), api.get_session))
-        supervisor = Supervisor(WithCommand(), data_dir=data_dir, token=token, api=api, grants=grants, worker=server)
-        control = ControlServer(supervisor, lambda: {"url": settings.api_url, "fingerprint": config["fingerprint"]})
-        if not config["with_worker"]:
-            _recover_runs(server, api)
-        control.adopt(connection)
-        if listener is not None and token is not None:
-            control.accept(listener, token)
-        if config["with_worker"]:
-            with suppress(OahError):  # The command gets the error when it asks for the worker.
-                server.start_worker()
-
-        def is_healthy() -> bool:
-            if not _has_directory():
-                supervisor.end(Ending.STOPPED)
-            return not interrupts.count and server.is_alive()
-
-        supervisor.run(is_healthy)
-
-
-def _recover_runs(server: EmbeddedServer, api: LocalApi) -> None:
-    """Start the worker if a killed server may have left runs. It recovers them, so the command sees their state."""
-    with suppress(OahError):  # A command that needs the worker gets the error.
-        if api.has_executing_runs():
-            server.start_worker()
-            server.wait_ready()
-
-
-def _has_directory() -> bool:
-    """Return whether the working directory still exists. No grant could be read without it."""
-    try:
-        return bool(os.getcwd())
-    except FileNotFoundError:
-        return False
-
-
-def _listen(data_dir: Path) -> tuple[socket.socket, str] | tuple[None, None]:
-    """Take over the socket, unless the workers of `oah up` need it or the file system has no sockets."""
-    from oah.cli.supervisor.control import listen
-    from oah.runtime.running_stack import read_published_settings
-
-    with suppress(OSError):
-        if not read_published_settings(data_dir):
-            return listen(data_dir)
-    return None, None
 
 
 if __name__ == "__main__":

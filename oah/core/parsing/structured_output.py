@@ -3,18 +3,15 @@
 from __future__ import annotations
 
 import json
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import Any, NoReturn
 
-if TYPE_CHECKING:
-    from jsonschema_rs import Validator
+import jsonschema_rs
 
 _MAX_ERROR_CHARACTERS = 500
 
 
-def compile_schema(schema: dict[str, Any]) -> Validator:
+def compile_schema(schema: dict[str, Any]) -> jsonschema_rs.Validator:
     """Compile an untrusted schema: patterns run in linear time, and nothing is fetched. Raises ValueError."""
-    import jsonschema_rs  # noqa: PLC0415 - a large library that most runs never need
-
     try:
         return jsonschema_rs.validator_for(
             schema, retriever=_refuse_fetch, pattern_options=jsonschema_rs.RegexOptions()

@@ -15,6 +15,7 @@ from typing import Any, TypeVar
 from oah.core.model.branches import PLACEHOLDER_COMMIT, Branches, PullRequestState
 from oah.core.model.repository import Checkout, CheckReport, CheckStatus, FinishedTurn, GitRepository, Publication
 from oah.core.model.session import Session
+from oah.core.parsing.forge_text import CUT_NOTE, defuse, defuse_title, visible_text
 from oah.core.policy.repositories import dependencies
 from oah.core.policy.repositories import publishing as policy
 from oah.core.policy.repositories.branches import Proceed, find_rejected, list_new_roots, list_repeated, protect
@@ -663,9 +664,6 @@ class RepositoryWorkflow:
         status = self.check.status if self.check else "not_run"
         texts = self.descriptions.texts
         if self._from_forge:
-            # The Markdown parser is slow to import, and only watched repositories need it.
-            from oah.core.parsing.forge_text import CUT_NOTE, defuse, defuse_title, visible_text  # noqa: PLC0415
-
             texts = replace(texts, title=defuse_title(texts.title or ""), body=defuse(visible_text(texts.body or "")))
             topic, prompt, reply = defuse_title(request.topic), defuse_title(request.prompt), request.reply
             request = replace(

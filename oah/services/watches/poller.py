@@ -27,10 +27,10 @@ from oah.ports.telemetry import Telemetry
 from oah.services.watches.access import ForgeAccess, contain
 from oah.services.watches.gauges import WatchGauges
 from oah.services.watches.memory import WatchMemory
+from oah.services.watches.visit import Visit, read_local_state
 
 if TYPE_CHECKING:
     from oah.services.watches.reconciler import ThreadReconciler
-    from oah.services.watches.visit import Visit
 
 log = logging.getLogger(__name__)
 
@@ -174,8 +174,6 @@ class WatchPoller:
         memory.schedule.postpone_rechecks(self._now() + self.interval)
 
     def _open(self, watch: Watch) -> Visit:
-        from oah.services.watches.visit import Visit, read_local_state  # noqa: PLC0415 - see `build_reconciler`
-
         memory = self._memories[watch.id]
         repository = self._access.get_repository(watch.workspace_id, watch.name)
         address = repository.web_address

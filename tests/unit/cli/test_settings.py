@@ -179,7 +179,7 @@ def test_server_import_leaves_optional_features_unloaded() -> None:
     output = subprocess.check_output([sys.executable, "-c", code], text=True, timeout=120)
     api, with_worker = (set(line.split()) for line in output.splitlines())
     assert "oah.bootstrap.homes" not in api
-    assert not {"httpx", "markdown_it", "oah.gateway", "oah.api.all_routes"} & with_worker
+    assert not {"httpx", "oah.gateway", "oah.adapters.agents.acp.client"} & with_worker
 
 
 def test_exec_can_start_its_server_before_slow_imports() -> None:

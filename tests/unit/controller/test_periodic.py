@@ -1,6 +1,5 @@
 """Tests for scheduling the leader's periodic duties."""
 
-from dataclasses import replace
 from datetime import timedelta
 
 import pytest
@@ -60,20 +59,6 @@ def test_duties_run_immediately_then_at_their_intervals() -> None:
     clock.seconds += 10
     rota()
     assert calls.taken() == ["epoch", "sweep", "audit", "measure"]
-
-
-def test_delay_counts_from_each_restart() -> None:
-    calls, clock = Calls(), ManualClock()
-    task = replace(calls.duty("measure", 5), delay=timedelta(seconds=3))
-    runner = PeriodicRunner([task], clock, FakeEpochTracker(), should_continue=lambda: True)  # type: ignore[arg-type]
-    for _ in range(2):
-        clock.seconds += 2
-        runner()
-        assert calls.taken() == []
-        clock.seconds += 1
-        runner()
-        assert calls.taken() == ["measure"]
-        runner.restart()
 
 
 def test_failing_duty_does_not_starve_others() -> None:

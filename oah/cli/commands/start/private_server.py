@@ -166,15 +166,14 @@ class PrivateHost:
         with_worker: bool,
         stay: bool = False,
         process: ServerProcess | None = None,
-        meanwhile: Callable[[], object] = tuple,
     ) -> Client:
         """Join the running server or start one, and return a client for it. Raises Unavailable.
 
-        A new server uses `process`, if one is already loading. `meanwhile` is called while it starts.
+        A new server uses `process`, if one is already loading.
         """
         if self._link is None:
             with locks.locked(self.data_dir / EXEC_LOCK_FILE):  # Only one command creates the database and keys.
-                self._use(self._join() or self._launch(process, meanwhile, with_worker=with_worker, stay=stay))
+                self._use(self._join() or self._launch(process, with_worker=with_worker, stay=stay))
         self._placement.close()
         if stay:
             self._request(SupervisorLink.stay)
@@ -225,9 +224,7 @@ class PrivateHost:
             link.stop(wait=False)
         return None
 
-    def _launch(
-        self, loading: ServerProcess | None, meanwhile: Callable[[], object], *, with_worker: bool, stay: bool
-    ) -> SupervisorLink:
+    def _launch(self, loading: ServerProcess | None, *, with_worker: bool, stay: bool) -> SupervisorLink:
         if stay:
             lifetime = "it stops when it has been idle, or with `oah down`"
             click.echo(f"starting a private server with its data in {self.data_dir}; {lifetime}", err=True)
@@ -237,7 +234,6 @@ class PrivateHost:
             settings = self._load_settings()
             _validate_secrets_key(settings)
             server.start(settings, port=free_port(), with_worker=with_worker)
-            meanwhile()
             if with_worker or stay:
                 from oah.bootstrap.sandbox import describe_isolation_limits
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 from contextlib import ExitStack
-from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -16,7 +15,6 @@ from oah.runtime.running_stack import find_data_dir, read_published_settings
 
 if TYPE_CHECKING:
     from oah.cli.commands.start.exec_server import ExecServer
-    from oah.cli.commands.start.local_profiles import InstalledAgents
 
 
 def choose_server(connection: Connection, cleanup: ExitStack, *, continues: bool, stay: bool = False) -> ExecServer:
@@ -40,7 +38,7 @@ def choose_server(connection: Connection, cleanup: ExitStack, *, continues: bool
         host = host or PrivateHost.open(cleanup)
         agents = InstalledAgents(host.data_dir)
         stay = stay or leads_terminal()
-        client = host.start(with_worker=True, stay=stay, process=process, meanwhile=partial(_preload, agents))
+        client = host.start(with_worker=True, stay=stay, process=process)
     return PrivateServer(client, agents, host)
 
 
@@ -51,10 +49,3 @@ def _may_need_server(connection: Connection) -> bool:
     is_named = any(os.environ.get(f"OAH_{name}") for name in ("API_URL", "API_KEY", "CONFIG", "REDIS_URL"))
     data_dir = Path(os.environ.get("OAH_DATA_DIR") or find_data_dir())
     return not (is_named or read_published_settings(data_dir) or credentials_path().exists())
-
-
-def _preload(agents: InstalledAgents) -> object:
-    from oah.client import Client
-
-    Client("http://127.0.0.1").close()  # httpx imports its transport on first use.
-    return agents.profiles

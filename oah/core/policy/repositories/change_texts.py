@@ -11,6 +11,7 @@ import re
 from dataclasses import dataclass, replace
 
 from oah.core.model.repository import ChangeTexts
+from oah.core.parsing.forge_text import escape_quick_actions
 from oah.core.parsing.text import remove_controls
 from oah.core.policy.repositories.publishing import MAX_DESCRIPTION_CHARACTERS
 
@@ -149,7 +150,5 @@ def _without_tags(text: str) -> str:
 
 def _defuse(body: str) -> str:
     """Keep a description from imitating or hiding the status line, and from running GitLab's quick actions."""
-    from oah.core.parsing.forge_text import escape_quick_actions  # noqa: PLC0415 - loads the Markdown parser
-
     body = escape_quick_actions(body.replace("**OAH check:**", "OAH check:"))
     return f"{body}\n```" if len(re.findall(r"(?m)^ {0,3}```", body)) % 2 else body

@@ -1,0 +1,105 @@
+"""Run a private server until its supervisor ends it."""
+
+from __future__ import annotations
+
+import json
+import os
+import socket
+import sys
+from collections.abc import Mapping
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from typing import Any
+
+from oah.adapters.embedded.private import leave
+from oah.bootstrap.hardening import hide_process
+from oah.bootstrap.private_server import EmbeddedServer
+from oah.cli.supervisor.control import listen
+from oah.cli.supervisor.control_server import ControlServer
+from oah.cli.supervisor.grants import GrantReader, Grants
+from oah.cli.supervisor.local_api import LocalApi
+from oah.cli.supervisor.log_output import InterruptCounter
+from oah.cli.supervisor.stack import StackPlan
+from oah.cli.supervisor.supervisor import Supervisor
+from oah.cli.supervisor.worker_process import WORKER_NAMES, lock_free_name
+from oah.core.policy.providers.grant import Grant
+from oah.core.policy.sessions.supervision import Ending, WithCommand
+from oah.errors import OahError
+from oah.runtime.running_stack import read_published_settings
+from oah.settings import Settings
+from oah.settings.loading import load
+
+
+def serve(connection: socket.socket) -> None:
+    """Read the configuration from the command that has started this process, and serve. Raises OahError."""
+    hide_process()
+    with connection.makefile("rb") as lines:  # The command sends nothing else until it has been greeted.
+        config = json.loads(lines.readline())
+    os.environ.update(config["variables"])
+    data_dir = Path(os.environ["OAH_DATA_DIR"])
+    name, log_lock = lock_free_name(data_dir, "exec-{}.log")
+    os.dup(log_lock.fileno())  # The lock lasts until the exit, which `oah data` waits for.
+    log_lock.close()
+    with (data_dir / f"{name}.log").open("wb") as log:
+        for descriptor in (sys.stdout.fileno(), sys.stderr.fileno()):
+            os.dup2(log.fileno(), descriptor)
+    _run(load({}), config, connection)
+
+
+def _run(settings: Settings, config: Mapping[str, Any], connection: socket.socket) -> None:
+    def find_grant(session_id: str) -> Grant | None:
+        return supervisor.find_grant(session_id)
+
+    interrupts = InterruptCounter()
+    interrupts.install()
+    data_dir = settings.data_dir
+    name, name_lock = lock_free_name(data_dir, WORKER_NAMES)
+    with name_lock, ExitStack() as cleanup:
+        cleanup.callback(leave, data_dir)
+        server = EmbeddedServer(settings, name, find_grant=find_grant)
+        cleanup.callback(server.stop)
+        server.start()
+        listener, token = _listen(data_dir)
+        api = LocalApi(StackPlan(data_dir, port=settings.api_port))
+        grants = Grants(GrantReader(data_dir, dict(os.environ), api.get_session))
+        supervisor = Supervisor(WithCommand(), data_dir=data_dir, token=token, api=api, grants=grants, worker=server)
+        control = ControlServer(supervisor, lambda: {"url": settings.api_url, "fingerprint": config["fingerprint"]})
+        if not config["with_worker"]:
+            _recover_runs(server, api)
+        control.adopt(connection)
+        if listener is not None and token is not None:
+            control.accept(listener, token)
+        if config["with_worker"]:
+            with suppress(OahError):  # The command gets the error when it asks for the worker.
+                server.start_worker()
+
+        def is_healthy() -> bool:
+            if not _has_directory():
+                supervisor.end(Ending.STOPPED)
+            return not interrupts.count and server.is_alive()
+
+        supervisor.run(is_healthy)
+
+
+def _recover_runs(server: EmbeddedServer, api: LocalApi) -> None:
+    """Start the worker if a killed server may have left runs. It recovers them, so the command sees their state."""
+    with suppress(OahError):  # A command that needs the worker gets the error.
+        if api.has_executing_runs():
+            server.start_worker()
+            server.wait_ready()
+
+
+def _has_directory() -> bool:
+    """Return whether the working directory still exists. No grant could be read without it."""
+    try:
+        return bool(os.getcwd())
+    except FileNotFoundError:
+        return False
+
+
+def _listen(data_dir: Path) -> tuple[socket.socket, str] | tuple[None, None]:
+    """Take over the socket, unless the workers of `oah up` need it or the file system has no sockets."""
+    with suppress(OSError):
+        if not read_published_settings(data_dir):
+            return listen(data_dir)
+    return None, None
