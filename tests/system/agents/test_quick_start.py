@@ -230,3 +230,20 @@ def test_crash_brings_back_a_persons_question_and_quarantines_that_of_a_script(l
         assert (laptop.repository / "log").read_text() == "once\n"
     finally:
         laptop.oah("down")
+
+
+@pytest.mark.parametrize("agent", ["claude-code-direct"])
+def test_terminal_shows_a_plan_says_how_to_go_on_and_takes_a_slash_command(laptop, model):
+    program = PROGRAMS["claude-code"]
+    delegate = program.call_subagent(model.plan(program.call_shell("ls"), "Part done."))
+    propose = Response(tool="ExitPlanMode", arguments={"plan": "Split the parser"})
+    try:
+        shown = laptop.type(*laptop.options, "--permissions", "plan", model.plan(propose, REPLY), answers=["yes"])
+        assert "The agent's plan:" in shown and "switch_mode" not in shown and "plan=" not in shown
+        assert "to go on without one: oah exec -c --permissions edit 'PROMPT'" in shown
+        shown = laptop.type("-c", "--permissions", "all", model.plan(delegate, "Started.", REPLY))
+        assert "> [subagent] Bash ls" in shown and "to go on" not in shown
+        laptop.type("-c", "/compact")
+        assert "command_refused" in laptop.exec("-c", "/compact", code=1).stderr
+    finally:
+        laptop.oah("down")

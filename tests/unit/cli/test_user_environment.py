@@ -12,7 +12,7 @@ import pytest
 from oah.adapters.agents.drivers.user_home import build_variables, update_links
 from oah.adapters.agents.profiles import load_profiles
 from oah.cli.commands.start.exec_options import ExecOptions
-from oah.cli.commands.start.user_environment import UserEnvironmentReader, choose_environment, is_own_command
+from oah.cli.commands.start.user_environment import UserEnvironmentReader, choose_environment
 from oah.core.dialogue.launch import plan_launch
 from oah.core.model.user_configuration import UserConfiguration
 from oah.core.model.user_environment import EnvironmentChoice, UserEnvironment
@@ -427,13 +427,3 @@ def test_any_directory_of_instructions_is_linked_but_no_state(home):
     for name in ("output-styles/terse.md", "plans/old.md", "plugins/README.md", "todos/a.json"):
         write(home / ".claude" / name, "")
     assert list(read()[0].links) == ["output-styles/terse.md", ".claude.json"]
-
-
-@pytest.mark.parametrize(
-    ("prompt", "is_own"),
-    [("/fix 12", True), ("/ship", True), ("/clear endpoint fails", False), ("/fix/a.py fails", False), ("fix", False)],
-)
-def test_only_a_defined_command_is_the_users_own(home, prompt, is_own):
-    write(home / ".claude/commands/fix.md", "")
-    write(home / "project/.claude/skills/ship/SKILL.md", "")
-    assert is_own_command(prompt, session(cwd=str(home / "project")), PROFILES[CLAUDE]) == is_own

@@ -28,6 +28,7 @@ from oah.adapters.agents.protocol.interface import (
 from oah.adapters.agents.protocol.pipes import MAX_MESSAGE_BYTES, create_pipes, open_streams
 from oah.core.dialogue.protocol.fields import Json, get_object, get_text
 from oah.core.dialogue.protocol.permissions import PermissionOption
+from oah.core.dialogue.protocol.steps import SUBAGENT_FIELD
 from oah.core.dialogue.protocol.turn import RpcError
 from oah.errors import AgentError
 
@@ -188,7 +189,7 @@ class AcpClient:
         # Of a subagent's session, only the tool calls belong to the turn.
         is_own = self.session_id in ("", get_text(params, "sessionId"))
         if method == "session/update" and (is_own or get_text(params, "update", "toolCallId")):
-            self._received.append(get_object(params, "update"))
+            self._received.append({**get_object(params, "update"), **({} if is_own else {SUBAGENT_FIELD: True})})
             self._arrived.set()
         elif method.startswith("_") and is_own:  # An extension, which may carry the program's state.
             self._received.append({**get_object(params), "sessionUpdate": method})

@@ -12,6 +12,7 @@ from oah.core.dialogue.direct import claude
 from oah.core.dialogue.direct.claude_grants import Site
 from oah.core.dialogue.direct.content import build_form
 from oah.core.dialogue.protocol.fields import Json, get_list, get_object, get_text
+from oah.core.dialogue.protocol.steps import SUBAGENT_FIELD
 from oah.core.dialogue.protocol.turn import RpcError
 from oah.core.dialogue.user_configuration import OWN_MODE
 
@@ -184,14 +185,16 @@ class ClaudeClient(DirectClient):
     def _handle_message(self, message: Json) -> None:
         self._queued_inputs.discard(get_text(message, "uuid"))
         message_id = get_text(message, "message", "id")
-        is_reply = message["type"] == "assistant" and not (message.get("parent_tool_use_id") or message.get("error"))
+        is_subagent = bool(message.get("parent_tool_use_id"))
+        is_reply = message["type"] == "assistant" and not (is_subagent or message.get("error"))
         for block in map(get_object, get_list(message, "message", "content")):
             match block:
                 case {"type": "text", "text": str(text)} if is_reply and message_id != self._streamed_message:
                     self._say(text, message_id)
                 case {"type": "tool_use", "id": str(call_id), "name": str(name)}:
                     given = get_object(block, "input")
-                    self._update("tool_call", claude.describe_call(call_id, name, given, self._site.cwd))
+                    call = claude.describe_call(call_id, name, given, self._site.cwd)
+                    self._update("tool_call", {**call, SUBAGENT_FIELD: True} if is_subagent else call)
                 case {"type": "tool_result"}:
                     self._update("tool_call_update", claude.describe_result(block))
                 case _:

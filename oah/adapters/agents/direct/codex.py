@@ -14,6 +14,7 @@ from oah.core.dialogue.direct.content import ModelQuestion, build_form, read_ans
 from oah.core.dialogue.direct.decisions import ToolRequest
 from oah.core.dialogue.launch import merge_config
 from oah.core.dialogue.protocol.fields import Json, get_list, get_object, get_text
+from oah.core.dialogue.protocol.steps import SUBAGENT_FIELD
 from oah.core.dialogue.protocol.turn import METHOD_NOT_FOUND, RpcError
 from oah.core.dialogue.turn_log import describe_fallback
 
@@ -251,7 +252,8 @@ class CodexClient(DirectClient):
     def _handle_item(self, item: Json, *, ended: bool, is_own: bool) -> None:
         item_id = get_text(item, "id")
         if (call := codex.describe_item(item, ended=ended)) is not None:
-            self._update("tool_call_update" if ended else "tool_call", call)
+            update = call if is_own else {**call, SUBAGENT_FIELD: True}
+            self._update("tool_call_update" if ended else "tool_call", update)
             self._open_calls[item_id] = call
             if ended:
                 del self._open_calls[item_id]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from dataclasses import dataclass, field
 
 import click
@@ -13,6 +14,7 @@ from oah.core.model.user_environment import EnvironmentMode
 from oah.core.options import CHANGEABLE_OPTIONS
 
 OWN = "own"
+_SLASH_COMMAND = re.compile(r"/[\w:-]+(\s|$)")
 PERMISSIONS_OPTION = SpecOption(
     "--permissions",
     "permissions",
@@ -54,6 +56,11 @@ class ExecOptions:
     def shows_progress(self) -> bool:
         """Whether to print live output and changes."""
         return not (self.quiet or self.as_json)
+
+    @property
+    def has_typed_command(self) -> bool:
+        """Whether a person has typed a slash command. In a script's prompt, it may come from untrusted text."""
+        return self.is_typed and self.file is None and _SLASH_COMMAND.match(self.text or "") is not None
 
     @property
     def asks_for_own(self) -> bool:

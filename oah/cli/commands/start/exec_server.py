@@ -23,7 +23,6 @@ from oah.cli.commands.start.private_server import (
 from oah.cli.commands.start.user_environment import (
     choose_environment,
     find_own_obstacle,
-    is_own_command,
     needs_own_home,
 )
 from oah.cli.commands.start.user_settings import describe_unapplied_rules
@@ -72,6 +71,7 @@ class ExecServer(ABC):
     Attributes:
         shared: Whether other users and commands can be expected to answer a question.
         local: Whether the server's workers see this machine's directories.
+        work_dir: The usual parent of the sessions' own directories, if that is on this machine.
     """
 
     shared: ClassVar[bool] = True
@@ -79,6 +79,7 @@ class ExecServer(ABC):
     def __init__(self, client: Client, agents: InstalledAgents, *, name: str, local: bool) -> None:
         self.client = client
         self.local = local
+        self.work_dir = agents.data_dir / "work" if local else None
         self.conversations = Conversations(client, name, local=local)
         self._agents = agents
         self._data_dir = agents.data_dir
@@ -136,12 +137,6 @@ class ExecServer(ABC):
             raise InvalidRequest(describe_large_file(file.path))
         ExecRecords(self._data_dir).add_file(session["id"], file.sha256, file.path)
         return {"name": file.path.name, "sha256": file.sha256}
-
-    def is_own_command(self, prompt: str, session: documents.Session) -> bool:
-        """Return whether a prompt starts with one of the user's slash commands."""
-        return prompt.startswith("/") and is_own_command(
-            prompt, session, find_profile(self._data_dir, session["agent"])
-        )
 
     def choose_agent(self, spec: Spec, defaults: Spec) -> Spec:
         """Return the fields that select a coding agent for a session that names none. Raises InvalidRequest."""

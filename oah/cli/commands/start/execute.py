@@ -73,11 +73,15 @@ _HELP_SECTIONS = {
 
 @dataclass(frozen=True, slots=True)
 class _Outcome:
-    """A command's last run, the live output that was shown, and whether the user interrupted the run."""
+    """A command's last run, the live output that was shown, and whether the user interrupted the run.
+
+    `replans` means that the user has met the limits of the level `plan`, which apply to the next prompt again.
+    """
 
     run: _FinishedRun
     shown: str
     interrupted: bool
+    replans: bool
 
 
 @click.command("exec", cls=GroupedCommand, sections=_HELP_SECTIONS)
@@ -153,7 +157,7 @@ def _send_prompt(connection: Connection, options: ExecOptions) -> None:
         service = server.serve(session)
         context = stdin.read_context(lambda: server.is_model(session["agent"]))
         prompt += f"\n\n{context}" if context.strip() else ""
-        is_command = options.is_typed and options.file is None and server.is_own_command(prompt, session)
+        is_command = options.has_typed_command and server.is_model(session["agent"])
         spec = options.run_spec | ({"command": True} if is_command else {})
         if "attachments" in spec:
             spec["attachments"] = [server.attach(each, session, service) for each in spec["attachments"]]
@@ -170,7 +174,7 @@ def _send_prompt(connection: Connection, options: ExecOptions) -> None:
         typed = sys.stderr.isatty() and options.shows_progress
         if selector := _choose_selector(session["id"], options, stays_open=stays_open, typed=typed):
             cleanup.callback(click.echo, f"continue with: oah exec {selector} 'PROMPT'", err=True)
-        _print_result(outcome.run, outcome.shown, options)
+        _print_result(outcome, options)
     _exit_unless_completed(outcome, partial(server.explain_key, session, service))
 
 
@@ -200,7 +204,7 @@ def _return_to_task(connection: Connection, options: ExecOptions) -> None:
             server.resume(session)
         for run in unfinished or runs[:1]:
             outcome = _converse(server, run["id"], stdin, options)
-            _print_result(outcome.run, outcome.shown, options)
+            _print_result(outcome, options)
             _exit_unless_completed(outcome, lambda: None)
 
 
@@ -219,7 +223,7 @@ def requeue_and_follow(
         print_start_files(run.get("files"))
         after = session["event_seq"] if run["id"] == ended["id"] else None
         outcome = _converse(server, run["id"], StandardInput(None), options, after=after)
-        _print_result(outcome.run, outcome.shown, options)
+        _print_result(outcome, options)
     _exit_unless_completed(outcome, partial(server.explain_key, session, service))
 
 
@@ -257,6 +261,7 @@ def _converse(
             quiet=not options.shows_progress,
             shared=waits,
             local=server.local,
+            work_dir=server.work_dir,
         )
         if options.follow:
             interrupted = False
@@ -266,7 +271,8 @@ def _converse(
             interrupted = _follow_or_cancel(client, run_id, follower, after=after)
         run = _collect_result(client, run_id)
         if interrupted or follower.refusal is None:
-            return _Outcome(run, follower.shown, interrupted)
+            replans = follower.was_restrained and client.session(run["session_id"]).get("permissions") == "plan"
+            return _Outcome(run, follower.shown, interrupted, replans)
         if run["patch"]:
             _print_changes(run, preview=options.shows_progress)
         if not options.quiet and (usage := describe_usage(run["usage"])):
@@ -352,16 +358,21 @@ def _collect_result(client: Client, run_id: str) -> _FinishedRun:
     return run
 
 
-def _print_result(run: _FinishedRun, shown: str, options: ExecOptions) -> None:
+def _print_result(outcome: _Outcome, options: ExecOptions) -> None:
+    run = outcome.run
     if options.as_json:
         emit_json(run)
     else:
-        _print_reply(run["output"] or "", shown)
+        _print_reply(run["output"] or "", outcome.shown)
         if not options.quiet:
             _print_summary(run)
     print_file_warnings(run)
     print_repository_results(run, err=True)
     print_run_warnings(run)
+    if outcome.replans:
+        selector = "-c" if options.is_typed and options.session is None else f"--session {run['session_id']}"
+        command = f"oah exec {selector} --permissions edit 'PROMPT'"
+        click.echo(f"each prompt starts with a plan; to go on without one: {command} (or --permissions own)", err=True)
 
 
 def _print_reply(reply: str, shown: str) -> None:

@@ -5,12 +5,14 @@ from __future__ import annotations
 import contextlib
 import re
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, TypedDict
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, TypedDict
 
 import click
 
 from oah.cli.commands.start.standard_input import StandardInput
-from oah.cli.commands.start.terminal_details import add_context, shorten_read_request, summarize_command_output
+from oah.cli.commands.start.step_lines import PLAN_TOOL, describe_call, label_call, shorten_path
+from oah.cli.commands.start.terminal_details import add_context, reword_request, summarize_command_output
 from oah.cli.commands.work.run_steps import format_question, get_announced_wait
 from oah.cli.errors import print_error
 from oah.cli.output import format_cell
@@ -37,7 +39,10 @@ class _AnnouncedWait(TypedDict):
 
 
 class RunFollower:
-    """Follows one run. `shown` is the live output printed so far, and `refusal` the reason for a refused request."""
+    """Follows one run. `shown` is the live output printed so far, and `refusal` the reason for a refused request.
+
+    `was_restrained` says whether the agent needed the approval of a plan, or had a call refused.
+    """
 
     def __init__(
         self,
@@ -49,23 +54,30 @@ class RunFollower:
         quiet: bool,
         shared: bool,
         local: bool = False,
+        work_dir: Path | None = None,
     ) -> None:
         """`shared` means that other commands can reach the server to answer a question.
 
-        `local` means that the agent works on this machine's files.
+        `local` means that the agent works on this machine's files. A terminal shows paths relative to the session's
+        directory in `work_dir`.
         """
         self._local = local
+        self._work_dir = work_dir if answers.is_terminal else None
+        self._root = ""
         self._answers, self._shared = answers, shared
         self._client, self._run_id = client, run_id
         self._approve, self._quiet = approve, quiet
         self._mid_line, self._asked = False, 0
         self.shown = ""
         self.refusal: str | None = None
+        self.was_restrained = False
 
     def follow(self, *, after: int | None = None) -> None:
         """Return when the run has ended. Events up to the number `after` are skipped."""
         try:
             for event in self._client.stream(self._run_id, after=after):
+                if self._work_dir is not None and not self._root:
+                    self._root = str(self._work_dir / self._client.run(self._run_id)["session_id"])
                 if event.type == "run.waiting_tool" and not event.data.get("children"):
                     self._answer()
                 elif not self._quiet:
@@ -80,18 +92,22 @@ class RunFollower:
             self.shown += data["text"]
             self._mid_line = not self.shown.endswith("\n")
         elif event.type == "run.step_started" and data["kind"] == "tool":
-            subject = _summarize_input(data["data"].get("input")).removeprefix(data["name"]).strip()
-            self._print_line(format_cell(f"> {data['name']} {subject}".rstrip(), width=120))
+            self._print_line("\n".join(describe_call(data["name"], data["data"], root=self._root)))
         elif event.type == "run.step_started" and data["kind"] == "step":  # A check or a push has output of its own.
             self._end_line()
-        elif event.type == "run.step_finished" and data["kind"] == "tool" and data["outcome"] != "completed":
-            reason = _summarize_failure((data.get("data") or {}).get("output"))
-            self._print_line(format_cell(f"> {data['name']}: {data['outcome']}{reason}", width=200))
-        elif event.type == "run.step_finished" and data["kind"] == "tool" and self._answers.is_terminal:
-            for line in summarize_command_output(data.get("data") or {}):
-                self._print_line(format_cell(f"  {line}", width=120))
+        elif event.type == "run.step_finished" and data["kind"] == "tool":
+            self._show_outcome(data["name"], data["outcome"], data.get("data") or {})
         elif event.type in ("run.recovered", "run.retrying"):
             self._print_line(format_cell(_describe_repeat(event)))
+
+    def _show_outcome(self, name: str, outcome: str, step: Mapping[str, Any]) -> None:
+        self.was_restrained |= outcome == ("completed" if name == PLAN_TOOL else "denied")
+        if outcome != "completed":
+            label = label_call("plan" if name == PLAN_TOOL else name, step)
+            self._print_line(format_cell(f"{label}: {outcome}{_summarize_failure(step.get('output'))}", width=200))
+        elif self._answers.is_terminal:
+            for line in summarize_command_output(step):
+                self._print_line(format_cell(f"  {line}", width=120))
 
     def _answer(self) -> None:
         question = self._open_question()
@@ -142,9 +158,10 @@ class RunFollower:
         shown["choices"] = [{"key": key, "words": choice.words} for key, choice in choices.items()]
         shown["text"] = _remove_other_numbers(question["text"], choices)
         if self._answers.is_terminal:
-            shown["text"] = shorten_read_request(shown["text"])
+            shown["text"] = reword_request(shown["text"], root=self._root)
         if self._answers.is_terminal and self._local and "edits" in shown:
-            shown["edits"] = [add_context(edit) for edit in shown["edits"]]
+            edits = map(add_context, shown["edits"])
+            shown["edits"] = [{**edit, "path": shorten_path(edit["path"], self._root)} for edit in edits]
         lines = format_question(shown)
         if question["kind"] == "permission" and not question.get("free"):
             lines.append("  or: no, WHAT TO DO INSTEAD")
@@ -197,13 +214,6 @@ def _remove_other_numbers(text: str, choices: Mapping[str, Choice]) -> str:
         if listed and renumbered.pop(listed["key"], None) is not None:
             lines[index] = f"- {listed['words']}"
     return "\n".join(lines)
-
-
-def _summarize_input(value: object) -> str:
-    """Return a tool call's command or file, or else its whole input."""
-    if isinstance(value, dict):
-        value = value.get("command") or value.get("cmd") or value.get("file_path") or value
-    return format_cell(value)
 
 
 def _summarize_failure(output: object) -> str:

@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+import re
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+from oah.cli.commands.start.step_lines import shorten_path
+
+_REQUEST = re.compile(r"Allow this tool call \((?P<kind>\w+)\)\?")
 _OUTPUT_LINES = 3
 _CONTEXT_LINES = 3
 _MAX_FILE_BYTES = 1_000_000
@@ -33,6 +37,46 @@ def add_context(edit: dict[str, str]) -> dict[str, str]:
             after = "\n".join(after.split("\n")[: _CONTEXT_LINES + 1])
             return {"path": edit["path"], "old": before + old + after, "new": before + edit["new"] + after}
     return edit
+
+
+def reword_request(text: str, *, root: str = "") -> str:
+    """Present a plan as a plan, and a call's input as named values. A command stays exactly as it will run."""
+    heading, *lines = shorten_read_request(text).split("\n")
+    request = _REQUEST.fullmatch(heading)
+    if request is None or not lines or (request["kind"] == "execute" and not _is_mcp_call(lines)):
+        return text
+    if request["kind"] == "switch_mode":
+        if lines == ["EnterPlanMode"]:
+            return "Let the agent make a plan before it changes anything?"
+        plan = lines[1:] if lines[0] == "Approve Plan" else lines
+        return "\n".join(["The agent's plan:", *(f"  {line}" for line in plan), "Start with this plan?"])
+    given = _parse_object(lines[-1])
+    shown = [shorten_path(line, root) for line in (lines if given is None else lines[:-1])]
+    return "\n".join([heading, *shown, *_list_values(given or {}, "")])
+
+
+def _is_mcp_call(lines: list[str]) -> bool:
+    given = _parse_object(lines[-1]) or {}
+    return lines[:-1] == [f"{given.get('server')}: {given.get('tool')}"] and "arguments" in given
+
+
+def _parse_object(line: str) -> dict[str, object] | None:
+    with suppress(ValueError, RecursionError):
+        if isinstance(parsed := json.loads(line), dict):
+            return parsed
+    return None
+
+
+def _list_values(values: Mapping[str, object], indent: str) -> Iterator[str]:
+    """Yield every value, because the user approves all of them."""
+    for name, value in values.items():
+        nested = {str(number): each for number, each in enumerate(value, 1)} if isinstance(value, list) else value
+        if isinstance(nested, dict) and nested:
+            yield f"{indent}{name}:"
+            yield from _list_values(nested, f"{indent}  ")
+        else:
+            text = value if isinstance(value, str) else json.dumps(value)
+            yield f"{indent}{name}: {text}".replace("\n", f"\n{indent}  | ")
 
 
 def shorten_read_request(text: str) -> str:

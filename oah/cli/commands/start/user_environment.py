@@ -109,17 +109,6 @@ def find_own_obstacle(session: documents.Session, profile: Profile, choice: Envi
     return None
 
 
-def is_own_command(prompt: str, session: documents.Session, profile: Profile | None) -> bool:
-    """Return whether a prompt starts with a slash command that the user or the project has defined."""
-    found = re.match(r"/([\w:-]+)(\s|$)", prompt)
-    if found is None or profile is None or profile.user_settings is None:
-        return False
-    layout, name, checkout = profile.user_settings, found[1].replace(":", "/"), find_checkout(session)
-    roots = (find_settings_directory(layout), *([checkout / layout.directory] if checkout else ()))
-    files = (f"commands/{name}.md", f"skills/{name}/SKILL.md")
-    return layout.format == "permission_lists" and any(os.path.isfile(root / file) for root in roots for file in files)
-
-
 def _is_restricted(session: documents.Session) -> bool:
     return bool(os.environ.get("CI")) or session.get("allowed_hosts") is not None
 

@@ -11,6 +11,8 @@ from oah.core.dialogue.protocol.fields import Json, get_list, get_text
 from oah.core.dialogue.protocol.permissions import list_edits
 from oah.core.model.step import StepKind, StepOutcome, StepReport
 
+SUBAGENT_FIELD = "bySubagent"
+"""A client adds it to the update of a tool call that a subagent has made."""
 _OUTCOMES = {"completed": StepOutcome.COMPLETED, "failed": StepOutcome.FAILED}
 _KINDS_WITH_INPUT = ("read", "edit", "search", "execute", "fetch")
 _MAX_STREAMED_CHARACTERS = 100_000
@@ -104,8 +106,15 @@ def _awaits_input(call: Json) -> bool:
 
 
 def _describe_input(call: Json) -> Json:
-    edits = list_edits(call)
-    return {"input": call.get("rawInput") or get_text(call, "title"), **({"edits": list(edits)} if edits else {})}
+    data: dict[str, object] = {"input": call.get("rawInput") or get_text(call, "title")}
+    diffs = [each for each in get_list(call, "content") if get_text(each, "type") == "diff"]
+    if edits := list_edits(call):
+        data["edits"] = list(edits)
+    if diffs:  # Large edits are cut or left out.
+        data["files"] = list(dict.fromkeys(get_text(each, "path") for each in diffs))
+    if call.get(SUBAGENT_FIELD) or get_text(call, "_meta", "claudeCode", "parentToolUseId"):
+        data["subagent"] = True
+    return data
 
 
 def _describe_output(call: Json, streamed: str) -> Json:
