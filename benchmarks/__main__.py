@@ -5,6 +5,7 @@ from __future__ import annotations
 import click
 
 from benchmarks import (
+    changes,
     checkpoints,
     compare,
     density,
@@ -20,6 +21,7 @@ from benchmarks import (
 from benchmarks.report import publish
 
 BENCHMARKS = {
+    "changes": changes.measure,
     "checkpoints": checkpoints.measure,
     "compare": compare.measure,
     "density": density.measure,

@@ -1,4 +1,4 @@
-"""Compare OAH's throughput and latency with other job queues on the same servers."""
+"""Compare OAH's throughput and latency with other job queues that commit every job to the same PostgreSQL."""
 
 from __future__ import annotations
 
@@ -26,8 +26,8 @@ RUNS = 8_000
 ROUNDS = 3
 ROWS = (
     # The measure, its label, and the peer's measure that it is compared with.
-    ("drain16", "Runs/s, 16 slots", "Dramatiq", "drain16"),
-    ("drain64", "Runs/s, 64 slots", "BullMQ", "drain64"),
+    ("drain16", "Runs/s, 16 slots", "PgQueuer", "drain16"),
+    ("drain64", "Runs/s, 64 slots", "PgQueuer", "drain64"),
     ("drain1", "Runs/s, 1 slot", "Procrastinate", "drain1"),
     ("submit", "Submits/s, one at a time", "Bare route", "submit"),
     ("batch", f"Submits/s, batches of {BATCH_SIZE}", "BullMQ", "batch"),
@@ -95,15 +95,11 @@ def _measure_latency(deployment: Deployment, sessions: Sequence[str]) -> Results
 
 def _measure_peers(env: BenchmarkEnv, peers: Peers, runs: int, samples: int) -> dict[str, Results]:
     results: dict[str, Results] = defaultdict(dict)
-    for name, jobs in (("Dramatiq", runs), ("RQ", runs // 4), ("Procrastinate", runs // 4), ("BullMQ", runs)):
+    for name, jobs in (("Procrastinate", runs // 4), ("BullMQ", runs), ("PgQueuer", runs)):
         progress(name)
-        url = env.database if name == "Procrastinate" else env.redis_url
-        for slots, count in ((1, runs // 8), (16, jobs)):
-            env.client.flushall()
-            found = peers.measure(name.lower(), url, jobs=count, slots=slots)
+        for slots, count in ((1, runs // 8), (64, jobs), (16, jobs)):
+            found = peers.measure(name.lower(), env.database, jobs=count, slots=slots)
             results[name] |= {f"drain{slots}": found.pop("drain"), **found}
-    env.client.flushall()
-    results["BullMQ"]["drain64"] = peers.measure("bullmq", env.redis_url, jobs=runs, slots=64)["drain"]
     results["Procrastinate"] |= peers.measure("procrastinate-latency", env.database, jobs=samples, slots=16)
     return {**results, "Bare route": {"submit": _measure_bare_route(env, runs // 8)}}
 

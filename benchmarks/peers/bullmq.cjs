@@ -1,12 +1,15 @@
-// Measure BullMQ and print JSON. Usage: node bullmq.cjs SOCKET JOBS SLOTS BATCH_SIZE PAYLOAD
-const { Queue, Worker } = require("bullmq");
+// Measure BullMQ on PostgreSQL and print JSON. Usage: node bullmq.cjs URL JOBS SLOTS BATCH_SIZE PAYLOAD
+const { Queue, Worker, createPostgresBackend, setDefaultBackendFactory } = require("bullmq");
+const { Client } = require("pg");
 
-const [path, jobs, slots, batchSize, text] = process.argv.slice(2);
-const connection = { path };
+const [connectionString, jobs, slots, batchSize, text] = process.argv.slice(2);
+const connection = { connectionString, migrate: true };
 const rateSince = (began, count) => (count * 1000) / (performance.now() - began);
 
 async function main() {
-  const queue = new Queue("bench", { connection });
+  setDefaultBackendFactory(createPostgresBackend);
+  const name = "bench";
+  const queue = new Queue(name, { connection });
   await queue.waitUntilReady();
 
   let began = performance.now();
@@ -16,10 +19,15 @@ async function main() {
   }
   const batch = rateSince(began, jobs);
 
+  const database = new Client({ connectionString });
+  await database.connect();
+  await database.query("ANALYZE");
+  await database.end();
+
   let firstStart;
   let completed = 0;
   const noop = async () => void (firstStart ??= performance.now());
-  const worker = new Worker("bench", noop, { connection, concurrency: Number(slots) });
+  const worker = new Worker(name, noop, { connection, concurrency: Number(slots) });
   await new Promise((resolve) => worker.on("completed", () => ++completed >= jobs && resolve()));
   const drain = rateSince(firstStart, jobs);
   await worker.close();
@@ -27,6 +35,7 @@ async function main() {
   began = performance.now();
   for (let sent = 0; sent < jobs; sent++) await queue.add("noop", { text });
   console.log(JSON.stringify({ batch, drain, submit: rateSince(began, jobs) }));
+  await queue.obliterate({ force: true });
   await queue.close();
 }
 

@@ -46,14 +46,13 @@ class Peers:
         """Return the names and versions of the queues."""
         pins = dict(line.split("==") for line in REQUIREMENTS.read_text().split())
         pins |= json.loads(PACKAGE.read_text())["dependencies"]
-        queues = ", ".join(f"{name} {pins[name.lower()]}" for name in ("Dramatiq", "RQ", "Procrastinate", "BullMQ"))
+        queues = ", ".join(f"{name} {pins[name.lower()]}" for name in ("Procrastinate", "PgQueuer", "BullMQ"))
         return f"{queues} on Node.js {self._run('node', '--version').strip()}"
 
     def measure(self, name: str, url: str, *, jobs: int, slots: int) -> dict[str, float]:
         """Run one measurement in a new process and return its results."""
         if name == "bullmq":
-            socket = url.removeprefix("unix://")
-            return dict(json.loads(self._run("node", HERE / "bullmq.cjs", socket, jobs, slots, BATCH_SIZE, PAYLOAD)))
+            return dict(json.loads(self._run("node", HERE / "bullmq.cjs", url, jobs, slots, BATCH_SIZE, PAYLOAD)))
         return dict(json.loads(self._run(self._python, "-m", "benchmarks.peers.queues", name, url, jobs, slots)))
 
     def _run(self, *command: object) -> str:

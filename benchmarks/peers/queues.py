@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
-import multiprocessing
 import sys
 import time
 from collections.abc import AsyncIterator, Callable
@@ -16,41 +15,43 @@ from contextlib import asynccontextmanager
 from statistics import median
 from typing import Any
 
-from benchmarks.peers.task import STARTED_AT, noop
 from benchmarks.workload import IDLE_GAP_SECONDS, PAYLOAD, RUNS_PER_SESSION
 
-
-def measure_dramatiq(url: str, jobs: int, slots: int) -> dict[str, float]:
-    """Drain a queue with one process of `slots` threads."""
-    import dramatiq
-    from dramatiq.brokers.redis import RedisBroker
-
-    broker = RedisBroker(url=url)
-    dramatiq.set_broker(broker)
-    actor = dramatiq.actor(noop)
-    submits = _submit_rate(jobs, lambda number: actor.send(number, PAYLOAD))
-    worker = dramatiq.Worker(broker, worker_threads=slots)
-    worker.start()
-    broker.join(actor.queue_name)
-    worker.stop()
-    return {"submit": submits, "drain": _drain_rate(jobs)}
+STARTED_AT = [0.0] * 100_000
+"""Start time by job number."""
 
 
-def measure_rq(url: str, jobs: int, slots: int) -> dict[str, float]:
-    """Drain a queue with `slots` processes that do not fork per job."""
-    from redis import Redis
-    from rq import Queue, SimpleWorker
+def noop(number: int, text: str) -> None:
+    """Record when the job started."""
+    STARTED_AT[number] = time.monotonic()
 
-    def work() -> None:
-        SimpleWorker(["default"], connection=Redis.from_url(url)).work(burst=True, logging_level="WARNING")
 
-    queue = Queue(connection=Redis.from_url(url))
-    submits = _submit_rate(jobs, lambda number: queue.enqueue(noop, number, PAYLOAD))
-    workers = [multiprocessing.get_context("fork").Process(target=work) for _ in range(slots)]
-    for worker in workers:
-        worker.start()
-    for worker in workers:
-        worker.join()
+async def measure_pgqueuer(url: str, jobs: int, slots: int) -> dict[str, float]:
+    """Drain a queue with one process of `slots` coroutines. PgQueuer needs at least two, and fetches half at a time."""
+    import asyncpg
+    from pgqueuer import PgQueuer
+    from pgqueuer.db import AsyncpgDriver
+    from pgqueuer.domain.types import QueueExecutionMode
+
+    connection = await asyncpg.connect(url)
+    app = PgQueuer(AsyncpgDriver(connection))
+    queries = app.qm.queries
+    if not await connection.fetchval("SELECT to_regclass('pgqueuer')"):
+        await queries.install()
+
+    async def job(job: Any) -> None:
+        number, _, text = job.payload.decode().partition(" ")
+        noop(int(number), text)
+
+    app.entrypoint("noop")(job)
+    began = time.monotonic()
+    for number in range(jobs):
+        await queries.enqueue("noop", f"{number} {PAYLOAD}".encode())
+    submits = jobs / (time.monotonic() - began)
+    await connection.execute("ANALYZE pgqueuer")
+    slots = max(slots, 2)
+    await app.qm.run(mode=QueueExecutionMode.drain, batch_size=slots // 2, max_concurrent_tasks=slots)
+    await connection.close()
     return {"submit": submits, "drain": _drain_rate(jobs)}
 
 
@@ -102,13 +103,6 @@ async def measure_procrastinate_latency(url: str, jobs: int, slots: int) -> dict
     return {"start": median(waits) * 1e3}
 
 
-def _submit_rate(jobs: int, submit: Callable[[int], object]) -> float:
-    began = time.monotonic()
-    for number in range(jobs):
-        submit(number)
-    return jobs / (time.monotonic() - began)
-
-
 def _drain_rate(jobs: int) -> float:
     times: list[float] = STARTED_AT[:jobs]
     if not all(times):
@@ -117,8 +111,7 @@ def _drain_rate(jobs: int) -> float:
 
 
 MEASUREMENTS: dict[str, Callable[[str, int, int], Any]] = {
-    "dramatiq": measure_dramatiq,
-    "rq": measure_rq,
+    "pgqueuer": measure_pgqueuer,
     "procrastinate": measure_procrastinate,
     "procrastinate-latency": measure_procrastinate_latency,
 }
