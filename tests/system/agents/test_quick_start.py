@@ -10,6 +10,7 @@ import pytest
 
 from oah.adapters.mock_model import Response
 from tests.support import eventually
+from tests.support.conformance import find_plan_file
 from tests.support.laptop import find_servers
 from tests.support.laptop import laptop as open_laptop
 from tests.support.mock_llm import TOKENS, WRONG_KEY, mock_model
@@ -236,10 +237,13 @@ def test_crash_brings_back_a_persons_question_and_quarantines_that_of_a_script(l
 def test_terminal_shows_a_plan_says_how_to_go_on_and_takes_a_slash_command(laptop, model):
     program = PROGRAMS["claude-code"]
     delegate = program.call_subagent(model.plan(program.call_shell("ls"), "Part done."))
-    propose = Response(tool="ExitPlanMode", arguments={"plan": "Split the parser"})
     try:
-        shown = laptop.type(*laptop.options, "--permissions", "plan", model.plan(propose, REPLY), answers=["yes"])
-        assert "The agent's plan:" in shown and "switch_mode" not in shown and "plan=" not in shown
+        laptop.type(*laptop.options, "--permissions", "plan", model.plan("Planning."))
+        [session] = json.loads(laptop.oah("session", "list", "--json"))["items"]
+        plan = {"file_path": find_plan_file(model, session["id"]), "content": "Split the parser"}
+        calls = Response(tool="Write", arguments=plan), Response(tool="ExitPlanMode")
+        shown = laptop.type("-c", model.plan(*calls, REPLY), answers=["yes"])
+        assert "The agent's plan:\r\n  Split the parser" in shown and "switch_mode" not in shown
         assert "to go on without one: oah exec -c --permissions edit 'PROMPT'" in shown
         shown = laptop.type("-c", "--permissions", "all", model.plan(delegate, "Started.", REPLY))
         assert "> [subagent] Bash ls" in shown and "to go on" not in shown

@@ -75,13 +75,13 @@ _HELP_SECTIONS = {
 class _Outcome:
     """A command's last run, the live output that was shown, and whether the user interrupted the run.
 
-    `replans` means that the user has met the limits of the level `plan`, which apply to the next prompt again.
+    `advice` says how to go on, if another prompt alone would not.
     """
 
     run: _FinishedRun
     shown: str
     interrupted: bool
-    replans: bool
+    advice: str | None = None
 
 
 @click.command("exec", cls=GroupedCommand, sections=_HELP_SECTIONS)
@@ -174,7 +174,7 @@ def _send_prompt(connection: Connection, options: ExecOptions) -> None:
         typed = sys.stderr.isatty() and options.shows_progress
         if selector := _choose_selector(session["id"], options, stays_open=stays_open, typed=typed):
             cleanup.callback(click.echo, f"continue with: oah exec {selector} 'PROMPT'", err=True)
-        _print_result(outcome, options)
+        _print_result(outcome.run, outcome.shown, options)
     _exit_unless_completed(outcome, partial(server.explain_key, session, service))
 
 
@@ -204,7 +204,7 @@ def _return_to_task(connection: Connection, options: ExecOptions) -> None:
             server.resume(session)
         for run in unfinished or runs[:1]:
             outcome = _converse(server, run["id"], stdin, options)
-            _print_result(outcome, options)
+            _print_result(outcome.run, outcome.shown, options)
             _exit_unless_completed(outcome, lambda: None)
 
 
@@ -223,12 +223,14 @@ def requeue_and_follow(
         print_start_files(run.get("files"))
         after = session["event_seq"] if run["id"] == ended["id"] else None
         outcome = _converse(server, run["id"], StandardInput(None), options, after=after)
-        _print_result(outcome, options)
+        _print_result(outcome.run, outcome.shown, options)
     _exit_unless_completed(outcome, partial(server.explain_key, session, service))
 
 
 def _exit_unless_completed(outcome: _Outcome, explain_key: Callable[[], str | None]) -> None:
     run = outcome.run
+    if outcome.advice is not None:
+        click.echo(outcome.advice, err=True)
     if run["status"] != "completed":
         reason = f": {run['error']['code']}: {run['error']['message']}" if run["error"] else ""
         hint = explain_key() if run["error"] and run["error"]["code"] in _KEY_ERRORS else None
@@ -271,8 +273,8 @@ def _converse(
             interrupted = _follow_or_cancel(client, run_id, follower, after=after)
         run = _collect_result(client, run_id)
         if interrupted or follower.refusal is None:
-            replans = follower.was_restrained and client.session(run["session_id"]).get("permissions") == "plan"
-            return _Outcome(run, follower.shown, interrupted, replans)
+            advice = _advise_after_plan(client, run["session_id"], options) if follower.was_restrained else None
+            return _Outcome(run, follower.shown, interrupted, advice)
         if run["patch"]:
             _print_changes(run, preview=options.shows_progress)
         if not options.quiet and (usage := describe_usage(run["usage"])):
@@ -282,6 +284,14 @@ def _converse(
         after = None
         if options.follow:
             server.resume(client.session(run["session_id"]))
+
+
+def _advise_after_plan(client: Client, session_id: str, options: ExecOptions) -> str | None:
+    if client.session(session_id).get("permissions") != "plan":
+        return None
+    selector = "-c" if options.is_typed and options.session is None else f"--session {session_id}"
+    command = f"oah exec {selector} --permissions edit 'PROMPT'"
+    return f"each prompt starts with a plan; to go on without one: {command} (or --permissions own)"
 
 
 def _deduct_usage(spec: Spec, run: documents.Run) -> Spec:
@@ -358,21 +368,16 @@ def _collect_result(client: Client, run_id: str) -> _FinishedRun:
     return run
 
 
-def _print_result(outcome: _Outcome, options: ExecOptions) -> None:
-    run = outcome.run
+def _print_result(run: _FinishedRun, shown: str, options: ExecOptions) -> None:
     if options.as_json:
         emit_json(run)
     else:
-        _print_reply(run["output"] or "", outcome.shown)
+        _print_reply(run["output"] or "", shown)
         if not options.quiet:
             _print_summary(run)
     print_file_warnings(run)
     print_repository_results(run, err=True)
     print_run_warnings(run)
-    if outcome.replans:
-        selector = "-c" if options.is_typed and options.session is None else f"--session {run['session_id']}"
-        command = f"oah exec {selector} --permissions edit 'PROMPT'"
-        click.echo(f"each prompt starts with a plan; to go on without one: {command} (or --permissions own)", err=True)
 
 
 def _print_reply(reply: str, shown: str) -> None:
