@@ -248,6 +248,7 @@ def test_terminal_shows_a_plan_says_how_to_go_on_and_takes_a_slash_command(lapto
         shown = laptop.type("-c", "--permissions", "all", model.plan(delegate, "Started.", REPLY))
         assert "> [subagent] Bash ls" in shown and "to go on" not in shown
         laptop.type("-c", "/compact")
+        laptop.options = []
         assert "command_refused" in laptop.exec("-c", "/compact", code=1).stderr
     finally:
         laptop.oah("down")

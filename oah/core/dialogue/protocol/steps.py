@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from oah.core.dialogue.protocol.fields import Json, get_list, get_text
+from oah.core.dialogue.protocol.fields import Json, get_list, get_object, get_text
 from oah.core.dialogue.protocol.permissions import list_edits
 from oah.core.model.step import StepKind, StepOutcome, StepReport
 
@@ -112,7 +112,8 @@ def _describe_input(call: Json) -> Json:
         data["edits"] = list(edits)
     if diffs:  # Large edits are cut or left out.
         data["files"] = list(dict.fromkeys(get_text(each, "path") for each in diffs))
-    if call.get(SUBAGENT_FIELD) or get_text(call, "_meta", "claudeCode", "parentToolUseId"):
+    extensions = get_object(call, "_meta").values()
+    if call.get(SUBAGENT_FIELD) or any(get_text(each, "parentToolUseId") for each in extensions):
         data["subagent"] = True
     return data
 
