@@ -6,6 +6,7 @@ from collections import Counter
 
 import pytest
 
+from oah.adapters.agents.host.sandbox.launcher_pool import LauncherPool
 from oah.adapters.homes.snapshots import writer
 from tests.support.scripted_agent import reply
 
@@ -27,11 +28,15 @@ def test_turns_stay_within_their_budgets(site, monkeypatch):
     site.open_session(repository=site.repository(check="true"))
     site.run()
     counts = Counter()
-    start, walk = subprocess.Popen, writer.walk
+    start, launch, walk = subprocess.Popen, LauncherPool.run, writer.walk
 
-    def count_process(*arguments, **options):
+    def count_process(argv, **options):
+        counts["subprocesses"] += "sandbox.launcher" not in str(argv)
+        return start(argv, **options)
+
+    def count_launch(*arguments, **options):
         counts["subprocesses"] += 1
-        return start(*arguments, **options)
+        return launch(*arguments, **options)
 
     def count_walk(root, **options):
         counts["saves"] += root.parent.name == "work"
@@ -45,6 +50,7 @@ def test_turns_stay_within_their_budgets(site, monkeypatch):
         return {**counts, "stagings": len(log.read_text())}
 
     monkeypatch.setattr(subprocess, "Popen", count_process)
+    monkeypatch.setattr(LauncherPool, "run", count_launch)
     monkeypatch.setattr(writer, "walk", count_walk)
     assert {
         "unchanged": measure(reply()),
