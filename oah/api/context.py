@@ -16,6 +16,7 @@ from oah.ports.attach import NullWorkerConnector, WorkerConnector
 from oah.ports.blobs import Blobs
 from oah.ports.broker.protocol import Broker
 from oah.ports.clock import Clock, Ids
+from oah.ports.repositories import Forge
 from oah.ports.store.jobs import JobQueue, NullJobQueue
 from oah.ports.store.protocol import Store, SubmitLimits
 from oah.ports.store.schedules import CronTimes
@@ -58,6 +59,7 @@ class ApiContext:
     files: SessionFiles
     secrets: WorkspaceSecrets
     forges: ForgeAccess
+    pull_requests: Forge
     epoch: Callable[[], EpochId | None]
     recommended_agents: tuple[Drivers, ...] = ()
     agent_needs: Mapping[str, AgentNeeds] = field(default_factory=dict)

@@ -11,7 +11,8 @@ from oah import __version__
 from oah.adapters.agents.profiles import load_profiles
 from oah.adapters.agents.terminal.transcript import render_last_screen, render_transcript
 from oah.adapters.cron.times import CronSimTimes
-from oah.adapters.system.cipher import create_key_file
+from oah.adapters.forge.pull_requests import HttpForge
+from oah.adapters.system.cipher import create_key_file, sign_rs256
 from oah.adapters.websocket.client import WebSocketWorkerClient
 from oah.api.admin_key import ensure_admin_key
 from oah.api.app import create_app
@@ -132,6 +133,7 @@ def _build_api_context(
         blobs=resources.blobs,
         secrets=resources.secrets,
         forges=build_forge_access(resources),
+        pull_requests=HttpForge(sign=sign_rs256),
         files=build_session_files(resources.store, resources.broker, resources.blobs, limit=limits.download_bytes),
         epoch=resources.epoch_or_none,
         profiles=lambda: profiles,

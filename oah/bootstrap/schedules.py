@@ -8,6 +8,8 @@ from oah.adapters.cron.times import CronSimTimes
 from oah.bootstrap.resources import ProcessResources, load_admission_rules
 from oah.core.policy.runs import schedules
 from oah.ports.store.protocol import SubmitLimits
+from oah.services.changes.firings import build_firings
+from oah.services.changes.submitter import ChangeSubmitter
 from oah.services.schedules.definitions import ScheduleService
 from oah.services.schedules.scheduler import CronScheduler
 
@@ -15,15 +17,26 @@ from oah.services.schedules.scheduler import CronScheduler
 def build_scheduler(resources: ProcessResources) -> CronScheduler:
     """Build the leader task that fires due schedules."""
     limits = resources.settings.limits
+    submitter = ChangeSubmitter(
+        store=resources.store,
+        broker=resources.broker,
+        clock=resources.clock,
+        ids=resources.ids,
+        telemetry=resources.telemetry,
+        epoch=resources.epoch_or_none,
+        rules=load_admission_rules(resources.settings),
+        limits=SubmitLimits(limits.queued_per_session, limits.queued_per_workspace),
+    )
     service = ScheduleService(
         store=resources.store,
         broker=resources.broker,
         clock=resources.clock,
         ids=resources.ids,
         times=CronSimTimes(),
+        changes=build_firings(submitter),
         epoch=resources.epoch_or_none,
-        rules=load_admission_rules(resources.settings),
-        limits=SubmitLimits(limits.queued_per_session, limits.queued_per_workspace),
+        rules=submitter.rules,
+        limits=submitter.limits,
     )
     rules = schedules.Rules(timedelta(seconds=resources.settings.schedules.catch_up_seconds))
     return CronScheduler(service, resources.telemetry, rules)

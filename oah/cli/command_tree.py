@@ -17,6 +17,7 @@ _LOCATIONS = {
     "blobs": "commands.admin.blobs:blobs",
     "bus": "commands.messaging.bus:bus",
     "cap": "commands.fleet.pauses:cap",
+    "change": "commands.work.named_changes:change",
     "completion": "commands.completion:completion",
     "config": "configuration:config",
     "console": "commands.start.console:console",

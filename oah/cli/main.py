@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 COMMAND_GROUPS = {
     "Get started": "exec session run console top secret repo up down doctor",
-    "Set up and track work": "agent apply data login logout schedule usage",
+    "Set up and track work": "agent apply change data login logout schedule usage",
     "Messages and events": "mailbox message webhook bus gateway",
     "Handle failures": "requeue recovery quarantine dead-letter job",
     "Operate the fleet": "worker pool rollout queue pause resume pauses cap",

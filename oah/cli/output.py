@@ -35,8 +35,14 @@ STATUS_COLOURS: Mapping[str, str] = {
     "idle": "green",
     "busy": "cyan",
     "stopping": "yellow",
+    "needs answer": "yellow",
+    "ready": "green",
+    "working": "cyan",
+    "merged": "magenta",
+    "rejected": "red",
 }
 
+_SHORT_ID_LENGTH = 8
 _FREE_TEXT_COLUMNS = frozenset({"INPUT", "TITLE", "DESCRIPTION", "NOTE"})
 """Only these are truncated. IDs and error messages are always shown in full."""
 
@@ -101,6 +107,11 @@ def format_cell(value: Any, *, width: int | None = None) -> str:
     return text
 
 
+def short_id(identifier: str) -> str:
+    """Return the end of an ID, which every command accepts in its place."""
+    return identifier[-_SHORT_ID_LENGTH:]
+
+
 def format_age(timestamp: Any, *, now: datetime | None = None) -> str:
     """Format the time since a timestamp, for example as `12s`, `3m`, `5h` or `2d`."""
     if not timestamp:
@@ -161,7 +172,12 @@ def field(name: str) -> Callable[[Mapping[str, object]], Any]:
     return lambda item: item.get(name)
 
 
-def print_table(items: Iterable[_Item], columns: Sequence[Column[_Item]]) -> None:
+def id_cell(name: str) -> Callable[[Mapping[str, object]], Any]:
+    """Return a column getter for an ID, which is short in a terminal and whole for a script."""
+    return lambda item: short_id(str(item[name])) if item.get(name) and sys.stdout.isatty() else item.get(name)
+
+
+def print_table(items: Iterable[_Item], columns: Sequence[Column[_Item]], *, err: bool = False) -> None:
     """Print aligned columns with a header. Statuses are coloured on a terminal."""
     rows = [
         [format_cell(pick(item), width=60 if title in _FREE_TEXT_COLUMNS else None) for title, pick in columns]
@@ -171,9 +187,9 @@ def print_table(items: Iterable[_Item], columns: Sequence[Column[_Item]]) -> Non
     widths = [
         max(len(headers[i]), *(len(row[i]) for row in rows)) if rows else len(headers[i]) for i in range(len(headers))
     ]
-    click.secho("  ".join(h.ljust(w) for h, w in zip(headers, widths, strict=True)).rstrip(), bold=True)
+    click.secho("  ".join(h.ljust(w) for h, w in zip(headers, widths, strict=True)).rstrip(), bold=True, err=err)
     for row in rows:
-        click.echo("  ".join(_colour_cell(v, w) for v, w in zip(row, widths, strict=True)).rstrip())
+        click.echo("  ".join(_colour_cell(v, w) for v, w in zip(row, widths, strict=True)).rstrip(), err=err)
 
 
 def append_table(items: Sequence[_Item], columns: Sequence[Column[_Item]]) -> None:
@@ -221,7 +237,12 @@ def print_list(
         emit_json({"items": shown, "more": more})
         return
     print_table(shown, columns)
-    if more:
+    print_limit_notice(len(items), limit)
+
+
+def print_limit_notice(count: int, limit: int | None) -> None:
+    """Say on standard error that a list was cut, if it was."""
+    if limit is not None and count > limit:
         click.echo(f"only the first {limit} are shown; raise --limit to see more", err=True)
 
 

@@ -190,7 +190,7 @@ RUN_OPTIONS = (
     SpecOption(
         "--class",
         "class",
-        "Scheduling class. Default: interactive, or background for a schedule.",
+        "Scheduling class. Default: interactive, or background for a schedule or a change.",
         type=click.Choice(CLASSES),
     ),
     SpecOption(
@@ -241,12 +241,12 @@ RUN_OPTIONS = (
 def session_options(
     *, without: Collection[str] = (), variants: Collection[SpecOption] = ()
 ) -> Callable[[_Callback], _Callback]:
-    """Add the session options, except for the fields in `without`. The command receives them as `session_spec`.
+    """Add the session options, which the command receives as `session_spec`. `without` names fields or flags.
 
     Each of the `variants` replaces the option with its flag.
     """
     options = {option.flag: option for option in (*SESSION_OPTIONS, *variants) if option.path[0] not in without}
-    return _option_group("session_spec", list(options.values()))
+    return _option_group("session_spec", [option for flag, option in options.items() if flag not in without])
 
 
 def run_options(

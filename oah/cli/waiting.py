@@ -88,8 +88,11 @@ def describe_state(run: documents.Run) -> str:
 
 
 @contextmanager
-def progress_bar(title: str) -> Iterator[Callable[[int, int], None]]:
-    """Yield a callback that takes the completed and total counts. The bar is shown only if stderr is a terminal."""
+def progress_bar(title: str) -> Iterator[Callable[..., None]]:
+    """Yield a callback that takes the completed and total counts, and optionally a new title.
+
+    The bar is shown only if stderr is a terminal.
+    """
     from rich.console import Console
     from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
 
@@ -99,4 +102,6 @@ def progress_bar(title: str) -> Iterator[Callable[[int, int], None]]:
         *columns, console=console, disable=not console.is_terminal, transient=True, redirect_stdout=False
     ) as bar:
         task = bar.add_task(title, total=None)
-        yield lambda completed, total: bar.update(task, completed=completed, total=total or None)
+        yield lambda completed, total, text=title: bar.update(
+            task, completed=completed, total=total or None, description=text
+        )

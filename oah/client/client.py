@@ -26,6 +26,7 @@ from oah.client.agent_messages import AgentMessageCalls
 from oah.client.arguments import ExecuteOptions, OnBusy, RunFilters
 from oah.client.base import format_timestamp, omit_none, quote_id, reject_unknown, to_seconds
 from oah.client.bus import BusCalls
+from oah.client.changes import ChangeCalls
 from oah.client.dead_letters import DeadLetterCalls
 from oah.client.encoding import Ref, id_of, with_ids
 from oah.client.endpoint import read_text
@@ -90,6 +91,7 @@ class Client(
     JobCalls,
     StepCalls,
     RepositoryCalls,
+    ChangeCalls,
     ResultCalls,
     TerminalCalls,
     MailboxCalls,

@@ -25,6 +25,7 @@ class ScheduleCalls(ClientBase):
         overlap: str | None = None,
         workspace: Ref | None = None,
         paused: bool | None = None,
+        change: str | None = None,
     ) -> documents.Schedule:
         """Create a schedule. Pass exactly one of `session_id` and `session`.
 
@@ -38,6 +39,7 @@ class ScheduleCalls(ClientBase):
             overlap: Action if the previous run is unfinished: `skip` (default), `queue` or `cancel_previous`.
             workspace: Workspace name or ID. Only needed with a key that can access all workspaces.
             paused: Create the schedule paused.
+            change: Name of a change to run. The session's `repository` is then a pattern, or several with commas.
 
         Returns:
             The new schedule.
@@ -56,6 +58,7 @@ class ScheduleCalls(ClientBase):
             overlap=overlap,
             workspace=workspace,
             paused=paused,
+            change=change,
         )
         return self._fetch(documents.Schedule, "POST", "/v1/schedules", body=body, once=True)
 
@@ -90,7 +93,8 @@ class ScheduleCalls(ClientBase):
 
         Args:
             schedule: ID or name of the schedule.
-            **changes: Any of `name`, `cron`, `timezone`, `overlap`, `session_id`, `session`, `run` and `paused`.
+            **changes: Any of `name`, `cron`, `timezone`, `overlap`, `session_id`, `session`, `change`, `run` and
+                `paused`.
 
         Returns:
             The updated schedule.

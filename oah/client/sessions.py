@@ -107,8 +107,9 @@ class SessionCalls(ClientBase):
         q: str | None = None,
         actor: str | None = None,
         file_warnings: bool = False,
+        tasks: bool = False,
         limit: int | None = None,
-    ) -> list[documents.Session]:
+    ) -> list[documents.ListedSession]:
         """List sessions.
 
         Args:
@@ -121,6 +122,7 @@ class SessionCalls(ClientBase):
             q: Only include sessions with this text in a prompt, the title or an ID.
             actor: Only include sessions that this actor created, such as `person:EMAIL`, `key:ID` or `me`.
             file_warnings: Only include sessions with warnings about their files.
+            tasks: Give each session a `task` with its state, open question, diff and pull request.
             limit: Maximum number of results. Defaults to all.
 
         Returns:
@@ -128,6 +130,7 @@ class SessionCalls(ClientBase):
         """
         filters = omit_none(workspace=workspace, state=state, agent=agent, label=label, since=since, until=until)
         filters |= omit_none(q=q, actor=actor, file_warnings="true" if file_warnings else None)
+        filters |= omit_none(tasks="true" if tasks else None)
         return self._list("/v1/sessions", filters, limit=limit)
 
     def session(self, session_id: Ref) -> documents.Session:

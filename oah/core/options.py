@@ -27,6 +27,8 @@ AUTOMATIC_REVIEW = "automatic_review"
 
 It is true for a review that nobody requested. That session gets no readable secret, and its files are never saved.
 """
+CHANGE = "change"
+"""A stored session option that is not part of the API. It marks the sessions that a named change has created."""
 OWN_PERMISSIONS = "own_permissions"
 """A stored session option that only an update can set. It is true while `oah exec --permissions own` lasts."""
 

@@ -574,6 +574,9 @@ class Forge(Protocol):
     def authenticate_app(self, repository: GitUrl, app_id: str, key: str) -> str:
         """Return a current token of a GitHub App's installation, for the API and for git."""
 
+    def identify(self, repository: GitUrl, token: str) -> str:
+        """Return the kind of forge that serves a repository: `github`, `gitea` or `gitlab`."""
+
     def look_up(self, repository: GitUrl, token: str, number: str) -> ExistingPullRequest:
         """Return the pull request with this number."""
 
@@ -588,3 +591,9 @@ class Forge(Protocol):
 
     def create(self, request: PullRequest) -> str:
         """Open a pull request and return its URL."""
+
+    def find_open(self, repository: GitUrl, token: str, branch: str, *, containing: str) -> str | None:
+        """Return the URL of a branch's open pull request, if its description has this text."""
+
+    def close(self, repository: GitUrl, token: str, url: str) -> None:
+        """Close the pull request at `url` without merging it."""

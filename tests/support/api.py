@@ -18,6 +18,7 @@ from oah.adapters.blobs.directory import DirectoryBlobs
 from oah.adapters.cron.times import CronSimTimes
 from oah.adapters.forge.client import ForgeClient
 from oah.adapters.forge.projects.factory import HttpProjects
+from oah.adapters.forge.pull_requests import HttpForge
 from oah.adapters.prometheus.telemetry import PrometheusTelemetry
 from oah.adapters.sql.store import open_store
 from oah.adapters.system.cipher import AesCipher, create_key_file, sign_rs256
@@ -221,6 +222,7 @@ def deploy(store_url: str, broker: Any, tmp: Path, **more: Any) -> Iterator[Depl
         "version": "1",
     }
     fields["files"] = build_session_files(fields["store"], fields["broker"], fields["blobs"], limit=1 << 20)
+    fields["pull_requests"] = HttpForge(sign=sign_rs256)
     fields["forges"] = ForgeAccess(
         watches=store.watches,
         secrets=fields["secrets"],

@@ -125,7 +125,7 @@ class SiteWorker:
         self.context = replace(
             context,
             rules=replace(context.rules, **rules or {}),
-            repositories=replace(context.repositories, forge=site.server),
+            repositories=replace(context.repositories, forge=site.forge),
             on_ready=ready.set,
             preflight=preflight,
             **{"machine": Usage, "free_disk_space": lambda: True, "has_private_networks": True} | ports,
@@ -200,7 +200,7 @@ class Site(ExitStack):
         self._database_url = database_url
         self.agent = Script(Agent)
         self.commands = Script(Command)
-        self.server = Server(root, files or {"app": b"1\n2\n3\n4\n5\n6\n7\n8\n9\n"})
+        self.forge = self.server = Server(root, files or {"app": b"1\n2\n3\n4\n5\n6\n7\n8\n9\n"})
         self.worker = self.session = None
         self._disks = (f"disk{number}" for number in itertools.count(1))
         (root / "bin").mkdir()
@@ -244,6 +244,7 @@ class Site(ExitStack):
         assert server.started.wait(60)
         self.callback(stop_server, server, broker)
         key = api_keys.create_admin(self.store.access, self.resources.ids).secret
+        self.command_env = {"OAH_API_URL": server.url, "OAH_API_KEY": key}
         return self.enter_context(Client(server.url, key))
 
     def _raise_failed_assertion(self):

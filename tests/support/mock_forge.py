@@ -365,6 +365,9 @@ class GitHub(Api):
         permissions = {"push": rights != "read", "admin": rights == "admin"}
         return self.shared_routes() | {
             "GET ": lambda: {"id": self.repo.id, "default_branch": "main", "permissions": permissions},
+            "GET pulls": lambda: [
+                self.pull_request(each) for each in self.open_pulls() if f"team:{each.branch}" == self.query["head"]
+            ],
             "GET issues": lambda: self.page(map(self.issue, self.changed("since"))),
             r"GET issues/(\d+)": lambda n: self.issue(items[n]),
             r"GET pulls/(\d+)": lambda n: self.pull_request(items[n]),

@@ -75,6 +75,8 @@ MOVED = (
     "system/test_worker_capabilities.py::*[compose]",
     # test_repository_trial.py restores a setup in a real sandbox.
     "system/test_toolchains.py::*",
+    # A change keeps its journey on Gitea, and tests/unit checks its pace against the limits of the mock.
+    "system/test_change_scale.py::*",
     # A single run that loses its worker stays.
     "system/test_repositories.py::test_batch_*",
     # Variants of git's rules, which tests/integration/repositories proves with local git. Gitea keeps a journey for

@@ -9,15 +9,21 @@ from datetime import UTC, datetime, timedelta
 import pytest
 from sqlalchemy import JSON
 
+from oah.adapters.sql.schema.changes import change_members
+from oah.adapters.sql.schema.results import pull_requests
 from oah.adapters.sql.schema.runs import metadata
 from oah.bootstrap.resources import open_adapters
 from oah.bootstrap.schedules import build_scheduler
 from oah.controller.config import build_controller_config
 from oah.controller.process import ControllerContext, create_services
+from oah.core.model.change import PendingFiring, StartRequest
 from oah.core.model.forge import ItemKind, ItemRef
 from oah.core.model.rollout import RolloutRules
+from oah.core.model.schedule import Overlap
 from oah.core.model.watch import Thread, Watch
+from oah.core.policy.changes.pacing import Window
 from oah.core.policy.monitoring.tracing import build_spans
+from oah.ports.store.changes import DueChange
 from oah.ports.store.commands import CommandKind
 from oah.ports.store.protocol import RecoveryAction
 from oah.ports.store.run_history import HistoryCursor
@@ -66,7 +72,9 @@ def populate(api, driver):
     store.rollouts.create_rollout("rol_1", "default", [], RolloutRules(), by="test", reason=None)
     decision = {"pool": "default", "target": "t", "holder": "h", "current": 1, "desired": 2, "reason": "scale_up"}
     store.scaling.add_decision(NewDecision(id="dec_1", outcome=ScaleOutcome.BEGUN, **decision))
+    populate_change(api)
     return {
+        "changes": "bump",
         "runs": run.id,
         "sessions": waiting,
         "messages": message["id"],
@@ -77,6 +85,22 @@ def populate(api, driver):
         "rollouts": "rol_1",
         "dead-letters": client.dead_letters()[0]["id"],
     }
+
+
+def populate_change(api):
+    """Start a change that has a pull request, and leave a firing of its schedule unfinished."""
+    client, store = api.client(), api.store
+    client.start_change("bump", "true", repositories="app", session={"agent": "shell"})
+    request = StartRequest(
+        workspace_id="default", name="bump", session={"agent": "shell"}, run={"input": "x"}, by="", overlap=Overlap.SKIP
+    )
+    schedule = store.schedules.get_schedule("s", "default")
+    store.firings.trigger_change(schedule, DueChange(PAST, PendingFiring(schedule.id, request, ("app",)), ""), by="")
+    store.changes.reserve_request("https://git.invalid", "read", Window(1, 1), patience=0)
+    pull_request = {"workspace_id": "default", "repository": "app", "number": 1, "actor": "", "state": "open"}
+    with open_engine(api.store_url) as engine, engine.begin() as connection:
+        connection.execute(pull_requests.insert().values(**pull_request, opened_on=PAST.date()))
+        connection.execute(change_members.update().values(pull_request_url="https://git.invalid/app/pulls/1"))
 
 
 def list_leader_tasks(resources):

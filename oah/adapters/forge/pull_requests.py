@@ -80,6 +80,11 @@ class HttpForge:
         api = next(each for each in list_candidate_apis(repository) if each.kind == "github")
         return self._app_tokens.get(api.url, app_id, key)
 
+    def identify(self, repository: GitUrl, token: str) -> str:
+        """Return the kind of forge that serves a repository. Any known repository of that server answers it."""
+        known = (api for address, api in list(self._apis.items()) if address.origin == repository.origin)
+        return (next(known, None) or self.detect(repository, token)).kind
+
     def look_up(self, repository: GitUrl, token: str, number: str) -> ExistingPullRequest:
         """Return the pull request with this number."""
         api = self.detect(repository, token)
@@ -184,6 +189,18 @@ class HttpForge:
             if url := self.update(request):  # The response was lost, or a lost attempt's request arrived first.
                 return url
             raise
+
+    def find_open(self, repository: GitUrl, token: str, branch: str, *, containing: str) -> str | None:
+        """Return the URL of a branch's open pull request, if its description has this text."""
+        api = self.detect(repository, token)
+        found = _find(api, branch, functools.partial(self._client.call, token, "GET"))
+        return _link(api, found) if found is not None and containing in (found[api.body] or "") else None
+
+    def close(self, repository: GitUrl, token: str, url: str) -> None:
+        """Close the pull request at `url` without merging it."""
+        api, number = self.detect(repository, token), quote(url.rstrip("/").rpartition("/")[2], safe="")
+        fields = {"state_event": "close"} if api.kind == "gitlab" else {"state": "closed"}
+        self._client.call(token, api.update_method, f"{api.url}/{api.collection}/{number}", fields)
 
     def _set_github_draft(self, api: ForgeApi, token: str, node_id: str, *, draft: bool) -> None:
         """Change the draft status, which only GitHub's GraphQL API can do."""

@@ -13,6 +13,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 
+from oah.core.model.change import Result
 from oah.core.model.provider_error import ProviderError
 from oah.core.model.question import DialogKind
 from oah.core.policy.maintenance.retention import RetentionKind, StorageKind
@@ -458,6 +459,16 @@ _EXTERNAL_IO = (
     counter("oah_watch_reviews_total", "Reviews that ended (leader)", outcome=of("completed", "failed", "cancelled")),
     counter("oah_watch_threads_unresolved_total", "Fixed findings whose thread the forge refused to resolve (leader)"),
     gauge("oah_watch_reviews_waiting", "Automatic reviews that are due, but not yet queued (leader)"),
+    counter(
+        "oah_change_results_total",
+        "Results of the actions on named changes, one for each repository (API, leader)",
+        result=of(*(each.value for each in Result)),
+    ),
+    counter(
+        "oah_forge_requests_paced_total",
+        "Requests of named changes that had to wait for a forge's rate limits",
+        kind=of("read", "write", "creation"),
+    ),
     counter(
         "oah_messages_delivered_total",
         "Messages delivered to agents, by confirmation result",

@@ -3,15 +3,21 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Mapping
+from dataclasses import asdict
 from datetime import date
+from typing import Any
 
-from sqlalchemy import Connection, func, select
+from sqlalchemy import Connection, func, or_, select, update
 
+from oah.adapters.sql.db.database import Database
 from oah.adapters.sql.db.rows import session_from_row
 from oah.adapters.sql.db.transaction import Transaction
+from oah.adapters.sql.schema.changes import change_members
 from oah.adapters.sql.schema.results import pull_requests
 from oah.adapters.sql.workspace_usage import find_responsible_actor, name_repository, read_today
 from oah.core.model import actor as actors
+from oah.core.model.change import identify_member, read_mark
 from oah.core.model.event import EventType
 from oah.core.model.ids import WorkspaceId
 from oah.core.model.watch import read_pull_request_number
@@ -25,6 +31,12 @@ def record_opening(transaction: Transaction, fence: RunFence, url: str) -> None:
     known = session.checkout and read_pull_request_number(session.checkout.pull_request_url)
     if session.repository is None or number is None or number in (known, session.repository.pull_request):
         return
+    if (mark := read_mark(session)) is not None and mark.pull_request_url == url:
+        return
+    if (key := identify_member(session)) is not None:
+        is_current = or_(change_members.c.session_id == session.id, change_members.c.repair_session_id == session.id)
+        member = update(change_members).filter_by(**asdict(key)).where(is_current)
+        transaction.connection.execute(member.values(pull_request_url=url, is_withdrawn=False))
     repository = name_repository(session.repository)
     transaction.insert_or_ignore(
         pull_requests,
@@ -39,6 +51,16 @@ def record_opening(transaction: Transaction, fence: RunFence, url: str) -> None:
     transaction.append_event(
         session.id, EventType.PULL_REQUEST_OPENED, run_id=fence.run_id, attempt=fence.attempt, data=data
     )
+
+
+def record_state(database: Database, key: Mapping[str, Any], state: str) -> None:
+    """Record the state of the pull request with this primary key. It rarely changes, so a read precedes the write."""
+    with database.read() as connection:
+        if connection.scalar(select(pull_requests.c.state).filter_by(**key)) in (None, state):
+            return
+    with database.write() as connection:
+        ended_on = None if state == "open" else read_today(connection)
+        connection.execute(update(pull_requests).filter_by(**key).values(state=state, ended_on=ended_on))
 
 
 def count_outcomes(

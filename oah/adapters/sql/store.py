@@ -8,6 +8,7 @@ from oah.adapters.sql.access import AccessRepository
 from oah.adapters.sql.audit_log import AuditRepository
 from oah.adapters.sql.blobs import SqlBlobs
 from oah.adapters.sql.bus.repository import BusRepository
+from oah.adapters.sql.changes import ChangeRepository
 from oah.adapters.sql.columns import now, to_us
 from oah.adapters.sql.db.database import Database
 from oah.adapters.sql.db.instrumented import InstrumentedDatabase
@@ -57,6 +58,7 @@ from oah.adapters.sql.schedules.firings import FiringRepository
 from oah.adapters.sql.secrets import SecretRepository
 from oah.adapters.sql.short_ids import ShortIdRepository
 from oah.adapters.sql.sqlite.database import SqliteDatabase
+from oah.adapters.sql.tasks import TaskRepository
 from oah.adapters.sql.usage import UsageRepository
 from oah.adapters.sql.watches.definitions import WatchRepository
 from oah.adapters.sql.watches.threads import ThreadRepository
@@ -87,6 +89,8 @@ class SqlStore:
         self.repositories = GitDefinitionRepository(database, telemetry)
         self.watches = WatchRepository(database, telemetry)
         self.watch_threads = ThreadRepository(database, telemetry)
+        self.changes = ChangeRepository(database, telemetry)
+        self.tasks = TaskRepository(database, telemetry)
         self.uploads = UploadRepository(database, telemetry)
         self.questions = QuestionRepository(database, telemetry)
         self.timeouts = TimeoutRepository(database, telemetry)

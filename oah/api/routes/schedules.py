@@ -10,6 +10,7 @@ from starlette.responses import Response
 
 from oah.api.auth import Caller, needs_scope
 from oah.api.openapi.responses import returns, returns_page
+from oah.api.routes.changes import build_submitter
 from oah.api.schemas.requests import Cursor, Filter, Limit, PathId
 from oah.api.schemas.responses import format_timestamp, json_response, offset_page, page_response
 from oah.api.state import ApiState, ApiStateDep
@@ -21,9 +22,12 @@ from oah.core.specs.base import Body
 from oah.core.specs.run import ScheduledRun
 from oah.core.specs.session import ScheduledSession
 from oah.services.access import workspaces
+from oah.services.changes.firings import build_firings
 from oah.services.schedules.definitions import ScheduleRequest, ScheduleService
 
 router = APIRouter(prefix="/v1", tags=["schedules"])
+
+_CHANGE = "Name of a change to run. The name of the session's repository is then a list of patterns, with commas."
 
 
 class ScheduleBody(Body):
@@ -35,6 +39,7 @@ class ScheduleBody(Body):
     overlap: Overlap = Field(default=Overlap.SKIP, description="Action if the previous run is unfinished.")
     session_id: str | None = Field(default=None, description="Existing session to submit to.")
     session: ScheduledSession | None = Field(default=None, description="Template for a new session per run.")
+    change: str | None = Field(default=None, description=_CHANGE)
     run: ScheduledRun = Field(description="Template for each run.")
     workspace: str | None = Field(default=None, description="Workspace name or ID. Defaults to the key's workspace.")
     paused: bool = Field(default=False, description="Whether the schedule is paused.")
@@ -49,6 +54,7 @@ class ScheduleChanges(Body):
     overlap: Overlap = Field(default=Overlap.SKIP, description="Action if the previous run is unfinished.")
     session_id: str | None = Field(default=None, description="Existing session to submit to.")
     session: ScheduledSession | None = Field(default=None, description="Template for a new session per run.")
+    change: str | None = Field(default=None, description=_CHANGE)
     run: ScheduledRun | None = Field(default=None, description="Template for each run.")
     paused: bool = Field(default=False, description="Whether the schedule is paused.")
 
@@ -73,6 +79,7 @@ def create_schedule(body: ScheduleBody, state: ApiStateDep, caller: Caller) -> R
         session_id=None if body.session_id is None else SessionId(body.session_id),
         session=_dump_template(body.session),
         run=_dump_template(body.run) or {},
+        change=body.change,
         paused=body.paused,
     )
     created = build_schedule_service(state).create(request, by=caller.actor)
@@ -170,6 +177,7 @@ def build_schedule_service(state: ApiState) -> ScheduleService:
         clock=context.clock,
         ids=context.ids,
         times=context.times,
+        changes=build_firings(build_submitter(state)),
         epoch=state.epoch,
         rules=context.rules,
         limits=context.limits,
@@ -197,6 +205,7 @@ def schedule_document(schedule: Schedule) -> documents.Schedule:
         "overlap": schedule.overlap.value,
         "session_id": schedule.session_id,
         "session": schedule.template.get("session"),
+        "change": schedule.template.get("change"),
         "run": schedule.template.get("run", {}),
         "paused": schedule.paused,
         "next_at": None if schedule.paused else format_timestamp(schedule.next_at),

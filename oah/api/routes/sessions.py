@@ -15,6 +15,7 @@ from oah.api.middleware.warnings import warn_if_unknown
 from oah.api.openapi.responses import returns, returns_page
 from oah.api.schemas.requests import Cursor, Filter, ForkBody, Limit, PathId, SessionBody, SessionChanges
 from oah.api.schemas.responses import json_response, offset_page, page_response, run_document, session_document
+from oah.api.schemas.tasks import task_document
 from oah.api.state import ApiState, ApiStateDep
 from oah.core import documents
 from oah.core.model.ids import RunId, SessionId
@@ -22,6 +23,7 @@ from oah.core.model.session import Session, SessionState
 from oah.core.model.workspace import Scope
 from oah.ports.store.types import SessionOverview
 from oah.services.access import workspaces
+from oah.services.changes.table import read_sessions
 from oah.services.monitoring import wait_reasons
 from oah.services.runs import sessions
 from oah.services.runs.fork import ForkSession
@@ -99,7 +101,7 @@ def _created_response(api_state: ApiState, session: Session, *, replayed: bool) 
     return json_response(_describe(api_state, session), 201, headers)
 
 
-@router.get("", **returns_page(documents.Session), **needs_scope(Scope.READ))
+@router.get("", **returns_page(documents.ListedSession), **needs_scope(Scope.READ))
 def list_sessions(
     api_state: ApiStateDep,
     caller: Caller,
@@ -110,6 +112,7 @@ def list_sessions(
     limit: Limit = 100,
     *,
     file_warnings: Annotated[bool, Query(description="Only sessions with warnings about their files.")] = False,
+    tasks: Annotated[bool, Query(description="Add each session's state, question, diff and pull request.")] = False,
 ) -> Response:
     """List sessions, newest first."""
     store = api_state.context.store
@@ -119,7 +122,12 @@ def list_sessions(
     found = store.sessions.list_sessions(
         workspace_id, state=state, file_warnings=file_warnings, matching=matching, cursor=cursor, limit=limit
     )
-    response = page_response(_describe_all(api_state, found.items), found.next_cursor)
+    rows = read_sessions(store.tasks, [each.id for each in found.items]) if tasks else {}
+    items = (
+        {**item, "task": task_document(rows[session.id])} if session.id in rows else item
+        for session, item in zip(found.items, _describe_all(api_state, found.items), strict=True)
+    )
+    response = page_response(items, found.next_cursor)
     if matching.agent is not None and not found.items:
         warn_if_unknown(response, "agent", matching.agent, api_state.known_agents())
     return response

@@ -9,6 +9,7 @@ from oah.core.model.repository import decode_repository
 from oah.core.model.run import Run, RunStatus
 from oah.core.options import (
     AUTOMATIC_REVIEW,
+    CHANGE,
     INHERITED_HOSTS,
     NEEDS_RELEASE,
     RepositoryOptions,
@@ -16,7 +17,7 @@ from oah.core.options import (
     SessionOptions,
 )
 
-_INTERNAL = frozenset({AUTOMATIC_REVIEW, INHERITED_HOSTS, NEEDS_RELEASE})
+_INTERNAL = frozenset({AUTOMATIC_REVIEW, CHANGE, INHERITED_HOSTS, NEEDS_RELEASE})
 
 
 def session_option_fields(options: SessionOptions) -> SessionOptions:

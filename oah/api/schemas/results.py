@@ -29,8 +29,8 @@ def report_fields(report: RunReport) -> ReportFields:
         "result_source": report.source,
         "model": report.model,
         "program_version": report.program_version,
-        "diff": _diff_document(report.diff),
-        "session_diff": _diff_document(report.session_diff),
+        "diff": diff_document(report.diff),
+        "session_diff": diff_document(report.session_diff),
         "check": None if report.check is None else cast("documents.CheckResult", asdict(report.check)),
         "publication": None
         if report.publication is None
@@ -42,7 +42,8 @@ def report_fields(report: RunReport) -> ReportFields:
     }
 
 
-def _diff_document(diff: DiffSummary | None) -> documents.DiffSummary | None:
+def diff_document(diff: DiffSummary | None) -> documents.DiffSummary | None:
+    """Serialize the size of a diff."""
     if diff is None:
         return None
     fields = {name: value for name, value in asdict(diff).items() if name not in ("blob", "digest")}

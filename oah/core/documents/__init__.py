@@ -8,6 +8,16 @@ The string in each field's `Annotated` is its description.
 
 from oah.core.documents.automation import Firing, NewWebhook, Schedule, SchedulePreview, Watch, Webhook, WebhookDelivery
 from oah.core.documents.bus import BusRedrive, BusStatus, BusTraceStep
+from oah.core.documents.changes import (
+    Change,
+    ChangeResult,
+    ChangeResultItem,
+    ChangeSummary,
+    ChangeTotals,
+    CheckCounts,
+    Task,
+    TaskPullRequest,
+)
 from oah.core.documents.console import Activity, ActivityBucket, AgentOffer, Identity, LoginCode, Logout
 from oah.core.documents.fleet import (
     Agent,
@@ -132,6 +142,7 @@ from oah.core.documents.sessions import (
     Hold,
     Home,
     LastRun,
+    ListedSession,
     NewApiKey,
     PoolReservation,
     Reencryption,
@@ -166,6 +177,12 @@ __all__ = [
     "BusTraceStep",
     "Cancellation",
     "Cap",
+    "Change",
+    "ChangeResult",
+    "ChangeResultItem",
+    "ChangeSummary",
+    "ChangeTotals",
+    "CheckCounts",
     "Choice",
     "Continuation",
     "ConnectionSlots",
@@ -212,6 +229,7 @@ __all__ = [
     "LeaseExtension",
     "LeaseSettlement",
     "ListedRun",
+    "ListedSession",
     "LoginCode",
     "Logout",
     "Mailbox",
@@ -274,6 +292,8 @@ __all__ = [
     "StalledWork",
     "Step",
     "SubmitReceipt",
+    "Task",
+    "TaskPullRequest",
     "Timestamp",
     "UnservedLane",
     "Usage",

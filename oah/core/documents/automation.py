@@ -16,6 +16,7 @@ class Schedule(TypedDict):
     overlap: Annotated[Literal["skip", "queue", "cancel_previous"], "Action if the previous run is unfinished."]
     session_id: Annotated[str | None, "Session that receives every run."]
     session: Annotated[dict[str, Any] | None, "Template for a new session per run."]
+    change: Annotated[str | None, "Name of the change that each firing runs."]
     run: Annotated[dict[str, Any], "Template for each run."]
     paused: Annotated[bool, "Whether the schedule is paused."]
     next_at: Annotated[Timestamp | None, "Next fire time."]

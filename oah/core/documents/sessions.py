@@ -2,6 +2,7 @@
 
 from typing import Annotated, Any, Literal, NotRequired, TypedDict
 
+from oah.core.documents.changes import Task
 from oah.core.documents.results import Checkout, FileWarning, Usage
 from oah.core.documents.scalars import Timestamp
 from oah.core.options import SessionOptions
@@ -91,6 +92,12 @@ class Session(SessionOptions):
     actor: Annotated[str | None, "The creator, such as `person:EMAIL` or `key:ID`; null before release 0.5.0."]
     created_at: Annotated[Timestamp, "Creation time."]
     closed_at: Annotated[Timestamp | None, "When the session was closed."]
+
+
+class ListedSession(Session):
+    """A session in a list."""
+
+    task: NotRequired[Annotated[Task, "Where its work stands. Only a list with `tasks=true` has it."]]
 
 
 class Screen(TypedDict):

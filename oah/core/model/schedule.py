@@ -44,7 +44,8 @@ class Schedule:
     Attributes:
         cron: Five fields, or six with seconds first.
         session_id: Target session. If None, each run gets a new session.
-        template: Submit options under `run`, and options for new sessions under `session`.
+        template: Submit options under `run`, and options for new sessions under `session`. With the name of a
+            `change`, each firing starts that in the repositories that the session's `repository` matches.
         next_at: The next fire time, or None if there is none.
     """
 

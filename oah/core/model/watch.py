@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any, Literal
 
+from oah.core.model.change import RepairRules
 from oah.core.model.forge import Attachment, ItemKind, ItemRef
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.question import Question
@@ -27,6 +28,8 @@ RUN_METADATA_KEY = "oah.watch"
 REPOSITORY_LABEL = "oah.repository"
 ISSUE_LABEL = "oah.issue"
 """The session label with the number of the issue that the session's pull request closes."""
+MAX_AUTOMATIC_TURNS = 3
+"""The runs for checks and conflicts that may follow each other without a writer's request."""
 MERGED = "the pull request was merged"
 CLOSED = "the pull request was closed"
 REOPENED = "the pull request was closed and reopened"
@@ -385,6 +388,7 @@ class SessionFacts:
         superseded: Commits that OAH pushed before its latest push. A forge can show one as the head for a while.
         unpushed: Whether the last run that started may have left changes that it did not push.
         hold: The work that waits for a writer's release.
+        change: The rules of the named change that has created the session.
     """
 
     is_open: bool = False
@@ -401,3 +405,4 @@ class SessionFacts:
     superseded: frozenset[str] = frozenset()
     unpushed: bool = False
     hold: Hold | None = None
+    change: RepairRules | None = None

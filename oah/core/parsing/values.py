@@ -109,3 +109,8 @@ def unquote(text: str) -> str:
     """Remove surrounding whitespace and one pair of quotes, which `docker --env-file` leaves in values."""
     text = text.lstrip("\ufeff").strip()
     return text[1:-1].strip() if len(text) > 1 and text[0] == text[-1] and text[0] in "'\"" else text
+
+
+def split_patterns(text: str) -> list[str]:
+    """Split a list of patterns that commas separate."""
+    return [each.strip() for each in text.split(",") if each.strip()]

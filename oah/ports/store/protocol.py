@@ -34,6 +34,7 @@ from oah.ports.store.agent_messages import AgentMessageStore, MessageRecoverySto
 from oah.ports.store.audit import AuditStore
 from oah.ports.store.bus import BusStore
 from oah.ports.store.cancellation import CancellationStore
+from oah.ports.store.changes import ChangeStore, TaskStore
 from oah.ports.store.children import ChildRunStore
 from oah.ports.store.commands import CommandKind, CommandStore, WorkerCommand
 from oah.ports.store.cordons import CordonStore
@@ -475,6 +476,10 @@ class Store(Protocol):
     def run_history(self) -> RunHistoryStore: ...
     @property
     def usage(self) -> UsageStore: ...
+    @property
+    def changes(self) -> ChangeStore: ...
+    @property
+    def tasks(self) -> TaskStore: ...
     @property
     def uploads(self) -> UploadStore: ...
     @property

@@ -14,6 +14,7 @@ from typing import Any, Protocol
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.schedule import Firing, Overlap, Schedule
 from oah.core.model.session import Session
+from oah.ports.store.changes import DueChange
 from oah.ports.store.types import AcceptedRun, NewRun, Page, SubmitLimits
 
 
@@ -140,7 +141,7 @@ class FiringStore(Protocol):
         schedule: Schedule,
         firings: Sequence[Firing],
         *,
-        due: DueRun | None,
+        due: DueRun | DueChange | None,
         next_at: datetime | None,
         limits: SubmitLimits,
         keep: int,
@@ -158,4 +159,8 @@ class FiringStore(Protocol):
 
         Raises NotFound or any submit error, in which case nothing is written.
         """
+        ...
+
+    def trigger_change(self, schedule: Schedule, due: DueChange, *, by: str) -> Firing:
+        """Store a change's pending firing, and record it as a manual one. Raises NotFound."""
         ...

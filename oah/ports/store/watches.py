@@ -89,4 +89,7 @@ class ThreadStore(Protocol):
         """Save a thread, a run, its files and any new session atomically. A refused run raises `RequestError`."""
 
     def list_proposals(self, watch: Watch, *, without_agents: Collection[str]) -> list[Proposal]:
-        """List the open sessions that have checked out the repository, oldest first. `created` is not filled in."""
+        """List the open sessions that have checked out the repository, oldest first. `created` is not filled in.
+
+        A change's sessions are listed whatever their agent is.
+        """

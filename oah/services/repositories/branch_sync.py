@@ -20,7 +20,10 @@ _MAX_ACTIONS = 6
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BranchSync:
-    """Applies the branch policy during one attempt. `ask_forge` returns the state of the session's pull request."""
+    """Applies the branch policy during one attempt. `ask_forge` returns the state of the session's pull request.
+
+    `inspect` gets each state before it is acted on, and whether a push follows. It raises AgentError to refuse it.
+    """
 
     branch: str
     run_id: str
@@ -28,6 +31,7 @@ class BranchSync:
     remote: Remote
     record: CheckoutRecord
     ask_forge: Callable[[], PullRequestState | None]
+    inspect: Callable[[Branches, bool], None]
 
     def run(self, *, pushing: bool) -> tuple[Branches, policy.Proceed]:
         """Fetch and update the clone. Return the resulting state, and the effect of a push. Raises AgentError."""
@@ -51,6 +55,7 @@ class BranchSync:
                 protected=state.protected_commit,
             )
             branches = replace(branches, pull_request=pull_request)
+            self.inspect(branches, pushing)
             action = policy.decide(branches, state, self.run_id, pushing=pushing)
             if isinstance(action, policy.Proceed):
                 return branches, action

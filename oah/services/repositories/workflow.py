@@ -34,6 +34,7 @@ from oah.ports.repositories import (
 from oah.ports.spares import Seed
 from oah.services.repositories.attempt import AttemptTools, CheckoutRecord, digest_text, read_token, retry
 from oah.services.repositories.branch_sync import BranchSync
+from oah.services.repositories.change_guard import ChangeGuard
 from oah.services.repositories.commands import RepositoryCommands
 from oah.services.repositories.descriptions import Descriptions, PublishRequest
 from oah.services.repositories.environment import SessionEnvironment
@@ -73,9 +74,11 @@ class RepositoryWorkflow:
         from_forge: bool = False,
         closes: int | None = None,
         sensitive: SensitiveChanges,
+        change: ChangeGuard | None = None,
     ) -> None:
         self._from_forge, self._closes = from_forge, closes
         self._sensitive = sensitive
+        self.change = change
         self.publication: Publication | None = None
         self.setup_failure: str | None = None
         self._session_id, self._run_id = session.id, run_id
@@ -96,6 +99,9 @@ class RepositoryWorkflow:
             remote=remote,
             record=self._record,
             ask_forge=self._ask_forge,
+            inspect=lambda branches, pushing: (
+                change.inspect(branches, self._record, pushing=pushing) if change else None
+            ),
         )
         self.descriptions = Descriptions(clone, self._record, tools, save_files=self._save_files)
         self._saved_head: str | None = None
@@ -113,7 +119,7 @@ class RepositoryWorkflow:
     @property
     def copies_review(self) -> bool:
         """Whether the agent gets the review file. A watched run has a filtered copy of the discussion instead."""
-        return not self._from_forge
+        return not (self._from_forge or (self.change is not None and self.change.mark.is_script))
 
     def check_out(
         self,
@@ -162,6 +168,8 @@ class RepositoryWorkflow:
     def create_clone(self, *, seed: Seed | None = None, is_shared: bool = False) -> CheckedOut:
         """Check out the session's start, and follow its branch. See `Remote.check_out` for the arguments."""
         base, is_new = self._state.base_commit or None, not self._state.pushes
+        if self.change is not None:
+            self.change.refuse_existing_branch(self._state)
         result = self._retry(lambda: self._remote.check_out(base, continues=is_new, seed=seed, is_shared=is_shared))
         self._update(base_commit=result.base)
         if base and base not in (result.base, PLACEHOLDER_COMMIT) and not self._clone.contains(base, base):
@@ -179,6 +187,8 @@ class RepositoryWorkflow:
 
     def brief_agent(self, *, has_turn: bool = True) -> None:
         """Give a turn the pull request's comments, and warn about the parts of the file that have no effect."""
+        if has_turn and self.change is not None:
+            self.change.prepare_turn(self._clone, self._record)
         if has_turn:
             self._copy_review()
         self.environment.report_mistakes()
@@ -335,7 +345,9 @@ class RepositoryWorkflow:
                 self._record.warn(
                     f"not published: {policy.name_files(omitted)}; the agent can include a file with `git add -f`"
                 )
-            if commit is not None:
+            if self.change is not None and branches.is_empty:
+                self.change.withdraw(self._record)
+            elif commit is not None:
                 rejected = find_rejected(branches, before)  # A fork's first push must not look like a deleted branch.
                 url = self._retry(lambda: self._sync_pull_request(request, branches, commit, omitted, rejected))
                 self._update(pull_request_url=url or self._state.pull_request_url)
@@ -692,6 +704,8 @@ class RepositoryWorkflow:
             wants_draft=request.draft,
             stays_draft=self._state.draft,
         )
+        if self.change is not None:
+            self.change.await_turn("write")
         if url := self._forge.update(pull_request):
             self._record.state = replace(
                 self._state, draft=self._state.draft if request.draft is None else request.draft
@@ -699,6 +713,8 @@ class RepositoryWorkflow:
             return url
         if not request.pull_request or branches.is_empty:
             return None
+        if self.change is not None:
+            self.change.approve_creation(self._record)
         # A known pull request has ended, even if the forge could not tell that before the push.
         rejected = rejected or (branches.synced if known else None)
         text = enclose(first_title, body or Text(policy.quote_reply(request.reply)))

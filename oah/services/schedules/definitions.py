@@ -18,8 +18,10 @@ from oah.core.specs.session import ScheduledSession
 from oah.errors import Conflict, InvalidRequest, LeaseError, Unavailable
 from oah.ports.broker.protocol import Broker
 from oah.ports.clock import Clock, Ids
+from oah.ports.store.changes import DueChange
 from oah.ports.store.protocol import AcceptedRun, NewRun, Store, SubmitLimits
 from oah.ports.store.schedules import CronTimes, DueRun, NewSchedule
+from oah.services.changes.firings import ChangeFirings
 from oah.services.runs import sessions, submit
 
 MAX_UPDATE_ATTEMPTS = 5
@@ -38,6 +40,7 @@ class ScheduleRequest:
     session_id: SessionId | None = None
     session: Mapping[str, Any] | None = None
     run: Mapping[str, Any] = field(default_factory=dict)
+    change: str | None = None
     paused: bool = False
 
 
@@ -50,6 +53,7 @@ class ScheduleService:
     clock: Clock
     ids: Ids
     times: CronTimes
+    changes: ChangeFirings
     epoch: Callable[[], EpochId | None]
     rules: admission.Rules = field(default_factory=admission.Rules)
     limits: SubmitLimits = field(default_factory=SubmitLimits)
@@ -71,7 +75,9 @@ class ScheduleService:
                 timezone=request.timezone,
                 overlap=request.overlap,
                 session_id=request.session_id,
-                template=self._build_template(request.workspace_id, request.session_id, request.session, request.run),
+                template=self._build_template(
+                    request.workspace_id, request.session_id, request.session, request.run, request.change
+                ),
                 paused=request.paused,
                 next_at=self.times.next(request.cron, request.timezone, after=self.database_now()),
                 by=by,
@@ -101,6 +107,8 @@ class ScheduleService:
         Raises `NotFound` or any submit error.
         """
         schedule = self.store.schedules.get_schedule(named, workspace_id)
+        if "change" in schedule.template:
+            return self._trigger_change(schedule, by=by)
         due = self.prepare_run(schedule, self.database_now(), by=by)
         accepted = self.store.firings.trigger(schedule, due, limits=self.limits, by=by)
         self.enqueue(accepted)
@@ -112,6 +120,19 @@ class ScheduleService:
             run_id=accepted.run.id,
             detail=by,
         )
+
+    def _trigger_change(self, schedule: Schedule, *, by: str) -> Firing:
+        """Start the change's first repositories at once. The leader starts any that are left."""
+        due = self.changes.prepare(schedule, self.database_now(), by=by, overlap=Overlap.QUEUE)
+        firing = self.store.firings.trigger_change(schedule, due, by=by)
+        self.changes.advance(schedule.id)
+        return firing
+
+    def prepare_firing(self, schedule: Schedule, fire_at: datetime, *, by: str) -> DueRun | DueChange:
+        """Prepare the work of a fire time. Raises `InvalidRequest` or `PayloadTooLarge`."""
+        if "change" in schedule.template:
+            return self.changes.prepare(schedule, fire_at, by=by, overlap=schedule.overlap)
+        return self.prepare_run(schedule, fire_at, by=by)
 
     def prepare_run(self, schedule: Schedule, fire_at: datetime, *, by: str) -> DueRun:
         """Prepare the run and any new session for a fire time. Raises `InvalidRequest` or `PayloadTooLarge`."""
@@ -128,7 +149,7 @@ class ScheduleService:
         values = dict(changes)
         if "name" in values:
             admission.validate_name(values["name"], field_name="schedule")
-        if {"run", "session", "session_id"} & values.keys():
+        if {"run", "session", "session_id", "change"} & values.keys():
             session = values.pop("session", None)
             if session is not None and values.get("session_id") is None:
                 values["session_id"] = None
@@ -136,7 +157,8 @@ class ScheduleService:
             if session is None and session_id is None:
                 session = before.template.get("session")
             run = values.pop("run", None) or before.template.get("run", {})
-            values["template"] = self._build_template(before.workspace_id, session_id, session, run)
+            change = values.pop("change", before.template.get("change"))
+            values["template"] = self._build_template(before.workspace_id, session_id, session, run, change)
         cron, timezone = values.get("cron", before.cron), values.get("timezone", before.timezone)
         resumed = before.paused and values.get("paused") is False
         ended = before.next_at is None and not values.get("paused", before.paused)  # retry a stopped schedule
@@ -188,6 +210,7 @@ class ScheduleService:
         session_id: SessionId | None,
         session: Mapping[str, Any] | None,
         run: Mapping[str, Any],
+        change: str | None,
     ) -> dict[str, Any]:
         """Build the run and session template, validating it as if the schedule fired now."""
         if (session_id is None) == (session is None):
@@ -198,5 +221,8 @@ class ScheduleService:
         ):
             raise Conflict(f"session {session_id} is closed and does not accept runs", code="session_closed")
         template = {"run": dict(run), **({} if session is None else {"session": dict(session)})}
-        self._prepare(template, workspace_id, session_id)
-        return template
+        if change is None:
+            self._prepare(template, workspace_id, session_id)
+            return template
+        self.changes.validate(workspace_id, {**template, "change": change})
+        return {**template, "change": change}

@@ -13,6 +13,7 @@ from oah.core.model.run import RunStatus
 from oah.core.model.schedule import Firing, FiringOutcome, Schedule, build_refused_firing
 from oah.core.policy.runs.schedules import FiringPlan, Rules, View, plan_firing
 from oah.errors import InvalidRequest, NotFound, RequestError
+from oah.ports.store.changes import DueChange
 from oah.ports.store.schedules import DueRun, DueSchedule
 from oah.ports.telemetry import Telemetry
 from oah.services.runs.cancel import cancel
@@ -66,7 +67,7 @@ class CronScheduler:
             self._fire(each, now, since)
         if not more:
             self.backlog.first = None
-        return more
+        return (should_continue() and self.service.changes.advance()) or more
 
     def _fire(self, found: DueSchedule, now: datetime, since: datetime) -> None:
         """Fire one schedule. Lateness is measured at `since`, so a backlog does not cause missed firings."""
@@ -96,13 +97,18 @@ class CronScheduler:
                 with contextlib.suppress(NotFound):  # deleted concurrently
                     cancel(self.service.store, self.service.broker, self.service.epoch(), found.previous, None, by=by)
             try:
-                due = self.service.prepare_run(schedule, decision.fire, by=by)
+                due = self.service.prepare_firing(schedule, decision.fire, by=by)
             except RequestError as error:
                 firings.append(build_refused_firing(schedule, decision.fire, error))
         self._record_firings(schedule, firings, due, following=following)
 
     def _record_firings(
-        self, schedule: Schedule, firings: Sequence[Firing], due: DueRun | None, *, following: datetime | None
+        self,
+        schedule: Schedule,
+        firings: Sequence[Firing],
+        due: DueRun | DueChange | None,
+        *,
+        following: datetime | None,
     ) -> None:
         fired = self.service.store.firings.fire(
             schedule, firings, due=due, next_at=following, limits=self.service.limits, keep=MAX_STORED_FIRINGS

@@ -43,6 +43,11 @@ class ForgeAccess:
 
     def connect(self, workspace_id: WorkspaceId, repository: GitRepository, *, is_known: bool = False) -> Project:
         """Open a repository's project. `Projects.connect` explains `is_known`. Raises `AgentError`."""
+        credential = self.read_credential(workspace_id, repository)
+        return self.projects.connect(repository.web_address, credential, repository.app_id, is_known=is_known)
+
+    def read_credential(self, workspace_id: WorkspaceId, repository: GitRepository) -> str:
+        """Return the token or App key for a repository that this process may contact. Raises `AgentError`."""
         if not repository.address.is_below(self.allowed):
             raise AgentError(
                 f"this process may not contact the repository {repository.url}",
@@ -55,7 +60,7 @@ class ForgeAccess:
         if (credential := self.secrets.get_secret(name, workspace_id)) is None:
             hint = f"run `oah secret set {name}`; the API and the controller cannot read a worker's own secrets"
             raise AgentError(f"there is no secret named {name}", code="secret_missing", hint=hint)
-        return self.projects.connect(repository.web_address, credential, repository.app_id, is_known=is_known)
+        return credential
 
 
 def _list_grants(fields: Mapping[str, Any]) -> Sequence[str]:

@@ -31,6 +31,7 @@ from oah.core.policy.watches import answers, reading
 from oah.errors import NotFound
 from oah.ports.store.protocol import RunFilter, Store
 from oah.services.monitoring import wait_reasons
+from oah.services.watches import change_repairs
 
 _RECENT_RUNS = 20
 _MAX_OPEN_RUNS = 100
@@ -69,6 +70,7 @@ class SessionReader:
             pull_request_url=checkout.pull_request_url,
             superseded=_list_superseded(checkout),
             hold=checkout.hold,
+            change=change_repairs.read_rules(self.store, session, overview),
         )
         if facts.busy or (run is not None and not run.status.terminal):
             return self._add_open_runs(facts, session_id)

@@ -71,6 +71,7 @@ class ThreadReconciler:
             raise observer.errors[0]
         if view is None:
             return timedelta(0)
+        self.sessions.record_checks(watch, view)
         seen = reading.record_read(view, local_state, summary)
         if view.thread.active and seen != view.thread.seen:
             self.threads.save_thread(watch, replace(view.thread, seen=seen))

@@ -23,9 +23,12 @@ from oah.core.model.watch import (
 from oah.core.options import NEEDS_RELEASE, SessionOptions
 from oah.core.parsing.forge_text import one_line
 from oah.core.policy.access import admission
-from oah.core.policy.watches.requests import DESCRIPTION_KEY
+from oah.core.policy.changes.tasks import count_checks
+from oah.core.policy.runs.retry import UNATTENDED_RETRIES
+from oah.core.policy.watches import change_repairs
+from oah.core.policy.watches.requests import DESCRIPTION_KEY, has_explicit
 from oah.core.policy.watches.setup import list_script_agents
-from oah.core.policy.watches.view import Submit, digest
+from oah.core.policy.watches.view import Submit, View, digest
 from oah.core.specs.run import RunSpec
 from oah.errors import Conflict, Forbidden, InvalidRequest, LeaseError, NotFound, Unavailable
 from oah.ports.broker.protocol import Broker
@@ -34,21 +37,12 @@ from oah.ports.store.protocol import Store, SubmitLimits
 from oah.ports.store.steps import RunCaller
 from oah.services.runs import cancel, sessions, submit
 from oah.services.watches.briefing import Briefing
+from oah.services.watches.change_repairs import adopt_session, is_stopped
 from oah.services.watches.facts import SessionReader
 from oah.services.watches.preparation import SessionPreparer
 
 _MAX_RECORDED = 20
 """The number of requests and checks that a run's metadata names."""
-_RETRIES = {
-    "max_retries": 10,
-    "retry": {
-        "on": ["repository_unreachable", "provider_unavailable", "provider_rate_limit"],
-        "initial_seconds": 5,
-        "factor": 2,
-        "max_seconds": 300,
-    },
-}
-"""Nobody attends these runs, so they wait out an outage of about 25 minutes."""
 _REPEAT = {"recovery": {"strategy": "requeue_running"}}
 """An automatic review has no effect before its end, so it is safe to repeat after the loss of its worker."""
 
@@ -84,6 +78,8 @@ class WatchedSessions:
             session = self._preparer.prepare(watch, item, action, by=_name_actor(watch, action))
             if briefing.is_from_outsider:
                 session = replace(session, options=cast(SessionOptions, {**session.options, NEEDS_RELEASE: True}))
+            if action.change is not None:
+                session = adopt_session(self.store, action.change.key, session)
             session_id = session.id
             access: str | None = _digest_access(session)
         else:
@@ -101,9 +97,10 @@ class WatchedSessions:
             "input": briefing.prompt,
             "class": RunClass.INTERACTIVE if action.requests else RunClass.BACKGROUND,
             **({} if action.is_review else {"publish": publish}),
-            **_RETRIES,
+            **UNATTENDED_RETRIES,
             **(_REPEAT if action.is_automatic_review else {}),
             **watch.run,
+            **change_repairs.build_run_fields(action, watch.run),
             "metadata": {RUN_METADATA_KEY: record},
         }
         run = submit.prepare(
@@ -126,9 +123,18 @@ class WatchedSessions:
         )
         if stored is None:
             return None
+        if action.change and not has_explicit(action.requests) and is_stopped(self.store, action.change.key):
+            cancel.cancel(self.store, self.broker, self.epoch(), run.id, watch.workspace_id, by=run.by)
+            return stored[0]
         with contextlib.suppress(Unavailable, LeaseError):  # The relay retries.
             submit.enqueue_accepted(self.broker, self.store, self.epoch(), [stored[1]])
         return stored[0]
+
+    def record_checks(self, watch: Watch, view: View) -> None:
+        """Keep the checks of one of OAH's pull requests for the table of tasks. During a run, they are not read."""
+        if view.thread.is_surveyed and view.item.state == "open":
+            counts = None if view.session.busy else count_checks(view.checks)
+            self.store.tasks.record_checks((watch.workspace_id, watch.name, view.item.url), counts)
 
     def close(self, watch: Watch, session_id: SessionId) -> None:
         """Cancel a session's runs and close it."""

@@ -9,8 +9,9 @@ from dataclasses import dataclass, replace
 from datetime import timedelta
 from functools import cached_property, partial
 
+from oah.core.model.change import identify_member, read_mark
 from oah.core.model.ids import SessionId
-from oah.core.model.repository import FinishedTurn
+from oah.core.model.repository import FinishedTurn, GitRepository
 from oah.core.model.result_source import ResultSource
 from oah.core.model.session import Session
 from oah.core.model.turn import Continue, Describe, Prompt
@@ -24,8 +25,9 @@ from oah.core.policy.watches.review_rules import describe_review_rules
 from oah.errors import AgentError, LeaseError, OahError
 from oah.ports.agent import TurnResult, TurnStatus
 from oah.ports.homes import CheckoutSource
-from oah.ports.repositories import Clone
+from oah.ports.repositories import Clone, Remote
 from oah.ports.telemetry import Telemetry
+from oah.services.repositories.change_guard import ChangeGuard, continue_checkout
 from oah.services.repositories.continuation import resolve_pull_request
 from oah.services.repositories.definitions import read_grants, read_repository
 from oah.services.repositories.descriptions import PublishRequest
@@ -109,7 +111,7 @@ class Repositories:
         )
         is_new = session.checkout is None and session.home is None
         repository, checkout = resolve_pull_request(repository, session.checkout, adapters.forge, tools)
-        session = replace(session, checkout=checkout)
+        session = replace(session, checkout=continue_checkout(read_mark(session), checkout))
         history = partial(files.copy_history, repository.url)
         grants = read_grants(control.store.repositories, session.workspace_id, repository)
         clone, remote = adapters.checkouts.open(
@@ -133,6 +135,7 @@ class Repositories:
             sensitive=SensitiveChanges(
                 profile.agent_files, needs_release=NEEDS_RELEASE in session.options, released=read_released_commit(run)
             ),
+            change=_guard_change(session, repository, remote, tools),
         )
         project = AttemptProject(
             grants, mirrors=mirrors, shell=shell, tools=tools, profile=profile, telemetry=self.telemetry
@@ -151,6 +154,26 @@ class Repositories:
         elif self.spares is not None:
             self.spares.require_gone()
         return AttemptRepository(workflow, clone, start, project, tools, profile)
+
+
+def _guard_change(
+    session: Session, repository: GitRepository, remote: Remote, tools: RepositoryTools
+) -> ChangeGuard | None:
+    key, mark = identify_member(session), read_mark(session)
+    if key is None or mark is None:
+        return None
+    control = tools.control
+    return ChangeGuard(
+        key,
+        mark,
+        control.assignment.started.run,
+        repository,
+        forge=tools.adapters.forge,
+        remote=remote,
+        tools=tools,
+        changes=control.store.changes,
+        tasks=control.store.tasks,
+    )
 
 
 class AttemptRepository:
@@ -371,13 +394,15 @@ class AttemptRepository:
         automatic: PublishOptions = {"pull_request": self._session.options.get("auto_publish") == "pull_request"}
         options = self._run.options.get("publish", automatic)
         hide = self._tools.access.mask.text
+        change = self.workflow.change
+        is_input_a_title = not (self.only_publishes or (change is not None and change.mark.is_script))
         return PublishRequest(
             pull_request=options.get("pull_request", False),
             title=options.get("title"),
             body=hide(options["body"]) if "body" in options else None,
             draft=options.get("draft"),
             topic=hide(self._topic),
-            prompt=hide(self._topic if self.only_publishes else self._run.input),
+            prompt=hide(self._run.input if is_input_a_title else self._topic),
             reply=hide(work.output),
             explicit=self.only_publishes,
         )

@@ -14,7 +14,7 @@ from datetime import timedelta
 from oah.core.model.retry import NO_RETRY_OVERRIDES, RetryOptions
 from oah.core.model.retry_schema import parse_retry_options
 from oah.core.model.run import Run
-from oah.core.policy.runs.retry import GiveUp, Retry, Rules, View, apply_retry_options, decide
+from oah.core.policy.runs.retry import GiveUp, Retry, Rules, View, allow_pacing, apply_retry_options, decide
 from oah.errors import InvalidRequest
 from oah.ports.store.protocol import RetryPlan, Settlement
 
@@ -38,6 +38,7 @@ class RetryPlanner:
             failed_attempts=run.failed_attempts,
             left=left,
         )
+        rules = allow_pacing(rules, view)
         match decide(view, rules, chance=self.chance()):
             case Retry(delay=delay):
                 return replace(settlement, retry=RetryPlan(delay, rules.max_retries))

@@ -21,11 +21,14 @@ from oah.core.model.run import RunStatus
 from oah.core.model.schedule import Firing, FiringOutcome, Overlap, Schedule
 from oah.core.model.session import SessionState
 from oah.core.model.workspace import DEFAULT_WORKSPACE
+from oah.core.policy.access import admission
 from oah.core.policy.runs.schedules import Rules
 from oah.errors import Conflict, LimitReached, NotFound, Unavailable
 from oah.ports.store.protocol import RunFilter, SubmitLimits
 from oah.ports.store.schedules import NewSchedule
 from oah.ports.telemetry import NullTelemetry
+from oah.services.changes.firings import build_firings
+from oah.services.changes.submitter import ChangeSubmitter
 from oah.services.schedules import scheduler as fire_service
 from oah.services.schedules.definitions import ScheduleRequest, ScheduleService
 from oah.services.schedules.scheduler import CronScheduler
@@ -52,14 +55,15 @@ def scheduler(store_driver: StoreDriver) -> Callable[[float], ScheduleService]:
     broker = FakeServer().broker()
 
     def make(skew: float = 0) -> ScheduleService:
-        return ScheduleService(
-            store=store_driver.store,
-            broker=broker,
-            clock=SkewedClock(skew),
-            ids=SystemIds(),
-            times=CronSimTimes(),
-            epoch=lambda: None,
-        )
+        shared: dict[str, Any] = {
+            "store": store_driver.store,
+            "broker": broker,
+            "clock": SkewedClock(skew),
+            "ids": SystemIds(),
+            "epoch": lambda: None,
+        }
+        submitter = ChangeSubmitter(**shared, telemetry=NullTelemetry(), rules=admission.Rules(), limits=SubmitLimits())
+        return ScheduleService(**shared, times=CronSimTimes(), changes=build_firings(submitter))
 
     return make
 

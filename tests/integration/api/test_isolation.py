@@ -14,6 +14,7 @@ import pytest
 from oah.api.app import create_app
 from oah.api.auth import KEY_CACHE_SECONDS
 from oah.core.model.bus import RELAY, InboxState
+from oah.core.model.change import Change
 from oah.core.model.ids import SessionId, WorkerId
 from oah.core.model.rollout import Member, RolloutRules
 from oah.core.model.workspace import DEFAULT_WORKSPACE, Scope
@@ -63,6 +64,11 @@ BODIES = {
     },
     ("PATCH", "/v1/schedules/{schedule_id}"): {"run": {"input": "echo stolen"}},
     ("POST", "/v1/schedules:preview"): {"cron": "@daily"},
+    ("POST", "/v1/changes/{name}/start"): {"run": {"input": "echo stolen"}, "workspace": "default"},
+    **{
+        ("POST", f"/v1/changes/{{name}}/{action}"): {"workspace": "default"}
+        for action in ("publish", "requeue", "stop", "close", "refresh")
+    },
     ("PUT", "/v1/repositories/{name}"): {"url": "https://example.org/stolen"},
     ("PUT", "/v1/repositories/{name}/watch"): {},
     ("POST", "/v1/repositories/{name}/review-trials"): {"pull_request": 1},
@@ -154,6 +160,7 @@ def ids(shared_api):
         [key] = [one["id"] for one in http.get("/v1/keys").json()["items"] if one["name"] == "reader"]
         schedule = {"name": "ours", "cron": "@yearly", "session_id": session, "run": {"input": "secret words"}}
         schedule_id = http.post("/v1/schedules", json=schedule).json()["id"]
+    shared_api.store.changes.put_change(Change(workspace_id=DEFAULT_WORKSPACE, name="ours"))
     return {
         "path": "notes.txt",
         "schedule_id": schedule_id,
@@ -254,6 +261,7 @@ GUARDED = (
     (r"(POST|DELETE) /v1/(dead-letters|bus)|\w+ /v1/webhooks", "operate"),
     (r"GET |POST /v1/schedules:preview|\w+ /v1/logins", "read"),
     (r"(POST|PATCH|DELETE) /v1/(sessions|runs|mailboxes|schedules)|POST .*/review-trials", "run"),
+    (r"(POST|PATCH|DELETE) /v1/(sessions|runs|mailboxes|schedules|changes)", "run"),
 )
 
 
@@ -384,7 +392,11 @@ def test_lists_and_bodies_do_not_reach_into_another_workspace(shared_api, ids, r
             assert ids["session_id"] not in text
             assert ids["run_id"] not in text
         assert http.get("/v1/runs", params={"session": ids["session_id"]}).json()["items"] == []
-        for path in ("/v1/runs", "/v1/sessions"):
+        assert (http.get("/v1/changes/ours").status_code, http.post("/v1/changes/ours/stop", json={}).status_code) == (
+            404,
+            404,
+        )
+        for path in ("/v1/runs", "/v1/sessions", "/v1/changes", "/v1/changes/ours"):
             assert http.get(path, params={"workspace": "default"}).status_code == 404
         made = http.post("/v1/sessions", json={"agent": "shell", "workspace": "default"})
         assert made.status_code == 404

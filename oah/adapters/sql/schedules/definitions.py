@@ -59,7 +59,7 @@ class ScheduleRepository(Repository):
                 timezone=schedule.timezone,
                 overlap=schedule.overlap.value,
                 session_id=schedule.session_id,
-                template=_convert_session(schedule.template, encode_template),
+                template=_encode(schedule.template),
                 paused=schedule.paused,
                 next_at=schedule.next_at,
                 created_by=schedule.by,
@@ -112,7 +112,7 @@ class ScheduleRepository(Repository):
         values = dict(changes)
         require_storable(by=by, **{name: values.get(name) for name in ("name", "cron", "timezone")})
         if "template" in values:
-            values["template"] = _convert_session(values["template"], encode_template)
+            values["template"] = _encode(values["template"])
         if "overlap" in values:
             values["overlap"] = Overlap(values["overlap"]).value
         with self._database.write() as connection:
@@ -182,7 +182,7 @@ def schedule_from_row(row: RowMapping) -> Schedule:
         timezone=row["timezone"],
         overlap=Overlap(row["overlap"]),
         session_id=None if row["session_id"] is None else SessionId(row["session_id"]),
-        template=_convert_session(decode_object(row["template"]) or {}, decode_template),
+        template=_decode(decode_object(row["template"]) or {}),
         paused=bool(row["paused"]),
         next_at=to_optional_datetime(row["next_at"]),
         last_at=to_optional_datetime(row["last_at"]),
@@ -196,6 +196,21 @@ def audit_schedule(connection: Connection, schedule: Schedule, by: str, action: 
     """Write an audit entry for a schedule."""
     audit_data = {"workspace_id": schedule.workspace_id, "name": schedule.name, "cron": schedule.cron, **data}
     write_audit_entries(connection, [build_audit_entry(by, f"schedule.{action}", schedule.id, audit_data)])
+
+
+def _encode(template: Mapping[str, Any]) -> dict[str, Any]:
+    """Put a change's name among the session's fields, where an earlier release refuses it instead of ignoring it."""
+    stored = _convert_session(template, encode_template)
+    if "change" in stored:
+        stored["session"] = {**stored["session"], "change": stored.pop("change")}
+    return stored
+
+
+def _decode(stored: Mapping[str, Any]) -> dict[str, Any]:
+    template = _convert_session(stored, decode_template)
+    if isinstance(template.get("session"), dict) and "change" in template["session"]:
+        template["change"] = template["session"].pop("change")
+    return template
 
 
 def _convert_session(template: Mapping[str, Any], convert: Callable[[Any], dict[str, Any]]) -> dict[str, Any]:

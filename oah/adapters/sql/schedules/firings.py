@@ -7,6 +7,7 @@ from datetime import datetime
 
 from sqlalchemy import Connection, RowMapping, delete, select, text, update
 
+from oah.adapters.sql.changes import put_firing
 from oah.adapters.sql.columns import now
 from oah.adapters.sql.db.decoding import decode_readable, row_decoder
 from oah.adapters.sql.db.errors import translate_sql_error
@@ -21,6 +22,7 @@ from oah.adapters.sql.schema.fleet import FIRING, schedule_firings, schedules
 from oah.core.model.ids import RunId
 from oah.core.model.schedule import Firing, FiringOutcome, Schedule, build_refused_firing
 from oah.errors import NotFound, RequestError
+from oah.ports.store.changes import DueChange
 from oah.ports.store.protocol import AcceptedRun, SubmitLimits
 from oah.ports.store.schedules import DueRun, DueSchedule, FireResult
 
@@ -57,7 +59,7 @@ class FiringRepository(Repository):
         schedule: Schedule,
         firings: Sequence[Firing],
         *,
-        due: DueRun | None,
+        due: DueRun | DueChange | None,
         next_at: datetime | None,
         limits: SubmitLimits,
         keep: int,
@@ -78,12 +80,9 @@ class FiringRepository(Repository):
                 return None
             accepted = None
             if due is not None and not _has_fired(connection, schedule, due.fire_at):
-                result = _submit_due_run(transaction, due, limits)
-                if isinstance(result, RequestError):
-                    firings = [*firings, build_refused_firing(schedule, due.fire_at, result)]
-                else:
-                    accepted = result
-                    firings = [*firings, _build_firing(schedule, due.fire_at, FiringOutcome.SUBMITTED, result)]
+                firing, accepted = _start(transaction, schedule, due, limits)
+                firings = [*firings, firing]
+                if firing.outcome is FiringOutcome.SUBMITTED:
                     ran = update(schedules).where(schedules.c.id == schedule.id).values(last_at=due.fire_at)
                     connection.execute(ran)
             for each in firings:
@@ -94,9 +93,7 @@ class FiringRepository(Repository):
     def trigger(self, schedule: Schedule, due: DueRun, *, limits: SubmitLimits, by: str) -> AcceptedRun:
         """Fire a schedule manually, locking it so that a concurrent delete leaves no orphaned firing."""
         with self._transaction() as transaction:
-            found = select(schedules.c.id).where(schedules.c.id == schedule.id).with_for_update()
-            if transaction.connection.execute(found).first() is None:
-                raise NotFound(f"schedule '{schedule.name}' not found")
+            _lock_schedule(transaction.connection, schedule)
             result = _submit_due_run(transaction, due, limits)
             if isinstance(result, RequestError):
                 raise result
@@ -105,6 +102,37 @@ class FiringRepository(Repository):
             )
             audit_schedule(transaction.connection, schedule, by, "triggered", run_id=result.run.id)
             return result
+
+    def trigger_change(self, schedule: Schedule, due: DueChange, *, by: str) -> Firing:
+        """Store a change's pending firing, and record it as a manual one."""
+        with self._transaction() as transaction:
+            _lock_schedule(transaction.connection, schedule)
+            firing = _start_change(transaction, due, FiringOutcome.TRIGGERED)
+            _insert_firing(transaction, firing)
+            audit_schedule(transaction.connection, schedule, by, "triggered")
+            return firing
+
+
+def _lock_schedule(connection: Connection, schedule: Schedule) -> None:
+    found = select(schedules.c.id).where(schedules.c.id == schedule.id).with_for_update()
+    if connection.execute(found).first() is None:
+        raise NotFound(f"schedule '{schedule.name}' not found")
+
+
+def _start(
+    transaction: Transaction, schedule: Schedule, due: DueRun | DueChange, limits: SubmitLimits
+) -> tuple[Firing, AcceptedRun | None]:
+    if isinstance(due, DueChange):
+        return _start_change(transaction, due, FiringOutcome.SUBMITTED), None
+    result = _submit_due_run(transaction, due, limits)
+    if isinstance(result, RequestError):
+        return build_refused_firing(schedule, due.fire_at, result), None
+    return _build_firing(schedule, due.fire_at, FiringOutcome.SUBMITTED, result), result
+
+
+def _start_change(transaction: Transaction, due: DueChange, outcome: FiringOutcome) -> Firing:
+    put_firing(transaction, due.firing)
+    return Firing(schedule_id=due.firing.schedule_id, fire_at=due.fire_at, outcome=outcome, detail=due.detail)
 
 
 def _submit_due_run(transaction: Transaction, due: DueRun, limits: SubmitLimits) -> AcceptedRun | RequestError:

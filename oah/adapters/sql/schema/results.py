@@ -51,7 +51,7 @@ repository_usage = Table(
     Column("unpriced_tokens", BigInteger),
 )
 
-# The pull requests that sessions have opened. They outlive their sessions. Only a watch updates their state.
+# The pull requests that sessions have opened. They outlive their sessions. A watch or a change updates their state.
 pull_requests = Table(
     "pull_requests",
     metadata,
@@ -62,6 +62,8 @@ pull_requests = Table(
     Column("opened_on", Date, nullable=False),
     Column("state", Text, nullable=False),
     Column("ended_on", Date),
+    # The number of passed, failed and pending checks at the watch's last read.
+    Column("checks", Json),
 )
 
 # The completed reviews of watched repositories, their new findings, and the earlier ones that they found fixed.

@@ -13,13 +13,13 @@ from sqlalchemy import Row, RowMapping, bindparam, or_, select, text, update
 from oah.adapters.sql.db.decoding import decode_readable, row_decoder
 from oah.adapters.sql.db.text import sanitize_json
 from oah.adapters.sql.db.transaction import Repository, Transaction, pick_columns
+from oah.adapters.sql.pull_requests import record_state
 from oah.adapters.sql.runs.sessions import insert_session
 from oah.adapters.sql.runs.submit import submit_in_transaction
 from oah.adapters.sql.runs.uploads import add_upload
-from oah.adapters.sql.schema.results import pull_requests
 from oah.adapters.sql.schema.runs import ACTIVE, runs, sessions
 from oah.adapters.sql.schema.watches import watch_threads, watches
-from oah.adapters.sql.workspace_usage import add_review, read_today
+from oah.adapters.sql.workspace_usage import add_review
 from oah.core.model.forge import Attachment, ItemKind, ItemRef
 from oah.core.model.repository import Checkout, GitRepository, decode_repository, from_stored
 from oah.core.model.review import Finding, ReviewDraft, ReviewTally
@@ -41,6 +41,7 @@ from oah.core.model.watch import (
     Watch,
     read_pull_request_number,
 )
+from oah.core.options import CHANGE
 from oah.errors import RequestError
 from oah.ports.store.types import AcceptedRun, NewRun, SubmitLimits
 
@@ -79,14 +80,9 @@ class ThreadRepository(Repository):
         return {ItemRef(ItemKind(row["kind"]), row["number"]): (row["version"], _mark_from_row(row)) for row in rows}
 
     def record_outcome(self, watch: Watch, number: int, state: str) -> None:
-        """Record a pull request's state. It rarely changes, so a read precedes the write."""
+        """Record a pull request's state."""
         key = {"workspace_id": watch.workspace_id, "repository": watch.name, "number": number}
-        with self._database.read() as connection:
-            if connection.scalar(select(pull_requests.c.state).filter_by(**key)) in (None, state):
-                return
-        with self._database.write() as connection:
-            ended_on = None if state == "open" else read_today(connection)
-            connection.execute(update(pull_requests).filter_by(**key).values(state=state, ended_on=ended_on))
+        record_state(self._database, key, state)
 
     def get_thread(self, watch: Watch, ref: ItemRef) -> Thread:
         """Return a thread. One that was never saved has version 0."""
@@ -128,10 +124,11 @@ class ThreadRepository(Repository):
     def list_proposals(self, watch: Watch, *, without_agents: Collection[str]) -> list[Proposal]:
         """List the open sessions that have checked out the repository, oldest first."""
         repository = sessions.c.options["repository"]
+        is_in_change = sessions.c.options[(CHANGE, "name")].as_string().is_not(None)
         query = (
             select(sessions.c.id, repository, sessions.c.checkout, sessions.c.actor)
             .filter_by(workspace_id=watch.workspace_id, state="open", closed_at=None)
-            .where(sessions.c.checkout.is_not(None), sessions.c.agent.not_in(without_agents))
+            .where(sessions.c.checkout.is_not(None), or_(sessions.c.agent.not_in(without_agents), is_in_change))
             .where(sessions.c.options[("repository", "name")].as_string() == watch.name)
             .order_by(sessions.c.id)
         )

@@ -9,6 +9,7 @@ import { finishSso } from "./lib/sso.js";
 import { startTheme } from "./lib/theme.js";
 import { Approvals } from "./pages/approvals.js";
 import { Bus } from "./pages/bus.js";
+import { Change, Changes } from "./pages/changes.js";
 import { Fleet } from "./pages/fleet.js";
 import { Home } from "./pages/home.js";
 import { Login, TerminalLogin } from "./pages/login.js";
@@ -27,6 +28,7 @@ const SECTIONS = {
   overview: { title: "Overview", page: Overview },
   runs: { title: "Runs", page: Runs, detail: Run },
   sessions: { title: "Sessions", page: Sessions, detail: Session },
+  changes: { title: "Changes", page: Changes, detail: Change },
   approvals: { title: "Approvals", page: Approvals },
   recovery: { title: "Recovery", page: Recovery },
   fleet: { title: "Fleet", page: Fleet, scope: "operate" },

@@ -28,6 +28,7 @@ from oah.cli.errors import Exit, print_error, print_file_warnings, print_run_war
 from oah.cli.grouped_help import GroupedCommand
 from oah.cli.output import emit_json, json_option, write_text
 from oah.cli.spec_options import Spec, run_options, session_options, to_submit_arguments
+from oah.cli.task_choice import show_id
 from oah.cli.unsaved_files import warn_about_unsaved_files
 from oah.cli.waiting import report_waiting
 from oah.errors import NotFound, OahError
@@ -187,7 +188,7 @@ def _detach(server: ExecServer, session: documents.Session, run: documents.Submi
         emit_json(run)
     else:
         click.echo(run["id"])
-    click.echo(f"the task continues; return to it with: oah exec --follow --session {session['id']}", err=True)
+    click.echo(f"the task continues; return to it with: oah exec --follow --session {show_id(session['id'])}", err=True)
 
 
 def _return_to_task(connection: Connection, options: ExecOptions) -> None:
@@ -243,7 +244,7 @@ def _exit_unless_completed(outcome: _Outcome, explain_key: Callable[[], str | No
 def _choose_selector(session_id: str, options: ExecOptions, *, stays_open: bool, typed: bool) -> str | None:
     """Return the option to suggest for the next prompt. A person needs no ID, unless they work with IDs."""
     if stays_open and (not typed or options.keep or options.session):
-        return f"--session {session_id}"
+        return f"--session {show_id(session_id)}"
     return "-c" if typed else None
 
 

@@ -12,9 +12,10 @@ from oah.cli.connection import Connection, pass_connection
 from oah.cli.errors import Exit, print_error, print_run_warnings, print_warning
 from oah.cli.needs import Need, needs
 from oah.cli.output import emit_json, format_cell, json_option
+from oah.cli.task_choice import can_ask, choose_session, name_session, show_id
 from oah.cli.waiting import report_waiting
 from oah.core.parsing.patch import FilePatch, split_patch
-from oah.errors import Conflict, InvalidRequest, NotFound
+from oah.errors import Conflict, InvalidRequest, NotFound, OahError
 
 if TYPE_CHECKING:
     from oah.core import documents
@@ -46,7 +47,7 @@ def diff(connection: Connection, /, run_id: str | None, *, stat: bool) -> None:
     summary = connection.client.run(run_id)["diff"]
     assert summary is not None  # Otherwise, the run has no patch either.
     if stat:
-        _list_files(split_patch(patch), err=True)  # Scripts read the total from standard output.
+        list_files(split_patch(patch), err=True)  # Scripts read the total from standard output.
     if stat or not patch or summary["warning"] or summary["since_attempt"] > 1:
         click.echo(describe_diff(summary), err=not stat)
     if not stat:
@@ -60,11 +61,11 @@ def diff(connection: Connection, /, run_id: str | None, *, stat: bool) -> None:
 def session_diff(connection: Connection, /, session_id: str | None, *, stat: bool) -> None:
     """Print a session's whole change since its base commit.
 
-    SESSION can be left out if only one has a worktree of this checkout.
+    Without SESSION, it is the one with a worktree of this checkout. A terminal offers a choice among several.
     """
     patch = _fetch_change(connection, _choose_session(connection, session_id))
     if stat:
-        _list_files(split_patch(patch), err=False)
+        list_files(split_patch(patch), err=False)
     else:
         click.echo(patch, nl=False)
 
@@ -76,17 +77,23 @@ def apply(connection: Connection, /, session_id: str | None) -> None:
     """Merge a session's change into the current checkout.
 
     Your own edits and renames are kept, and nothing is staged or committed. Exits with 1 if files have conflict
-    markers. Afterwards, `oah session discard` removes a session's worktree. SESSION can be left out if only one has a
-    worktree of this checkout.
+    markers. Afterwards, `oah session discard` removes a session's worktree. Without SESSION, it is the one with a
+    worktree of this checkout. A terminal offers a choice among several.
     """
     from oah.cli.local_checkout import apply_patch
     from oah.cli.local_worktree import LocalWorktree
+    from oah.core.model.task import APPLIED
 
-    session_id = _choose_session(connection, session_id)
+    session = connection.client.session(_choose_session(connection, session_id))
+    session_id = session["id"]
     patch = _fetch_change(connection, session_id)
     conflicts = apply_patch(patch, Path.cwd(), session_id)
+    if not (session.get("active_run_id") or session["queued_count"]):
+        with suppress(OahError):  # Only the list of sessions depends on it, and a key may be read-only.
+            metadata = {**session["metadata"], APPLIED: _get_last_run_id(session)}
+            connection.client.update_session(session_id, metadata=metadata)
     files = split_patch(patch)
-    _list_files(files, err=False)
+    list_files(files, err=False)
     worktree = LocalWorktree(session_id, Path.cwd(), None)
     if commits := worktree.list_own_commits():
         click.echo(
@@ -108,8 +115,8 @@ def discard(connection: Connection, /, session_id: str | None, *, force: bool) -
     """Close a session, and delete its worktree and branch.
 
     Run this on the machine that has the repository. Changes that are neither applied to it nor on another branch are
-    refused without --force. Ignored files are deleted. Without --force, SESSION can be left out if only one has a
-    worktree of this checkout.
+    refused without --force. Ignored files are deleted. Without --force, SESSION can be left out as for `oah session
+    apply`.
     """
     from oah.cli.local_worktree import LocalWorktree
 
@@ -117,7 +124,7 @@ def discard(connection: Connection, /, session_id: str | None, *, force: bool) -
         raise click.UsageError("--force needs a SESSION")
     client = connection.client
     session = client.session(_choose_session(connection, session_id))
-    name = f"session {session['id']}"
+    name = f"session {name_session(session)}"
     if not session["worktree"]:
         raise Conflict(f"{name} has no worktree", hint="close it with `oah session close`")
     if session["active_run_id"] or session["queued_count"]:
@@ -154,27 +161,30 @@ def _find_last_run(connection: Connection) -> str:
     # A server of 0.3.0 or earlier ignores the filter.
     if run is None or not (connection.is_private or client.session(run["session_id"])["cwd"] == here):
         raise NotFound(f"no run has worked in {here}", hint="name one from `oah run list`")
-    click.echo(f"using run {run['id']}", err=True)
+    click.echo(f"using run {show_id(run['id'])}", err=True)
     return run["id"]
 
 
 def _choose_session(connection: Connection, session_id: str | None) -> str:
-    """Return the named session, or else the only one with a worktree of this checkout. Raises OahError."""
+    """Return the named session, or else one with a worktree of this checkout. Raises OahError."""
     from oah.cli.local_worktree import list_worktree_sessions
 
     if session_id is not None:
         return session_id
-    found = []
+    found: list[documents.Session] = []
     for candidate in list_worktree_sessions(Path.cwd()):
         with suppress(NotFound):  # It belongs to another server, or to the original of a copied project.
-            found.append(connection.client.session(candidate)["id"])
+            found.append(connection.client.session(candidate))
     if not found:
         hint = "name one from `oah session list`; `oah run diff` shows the changes made in the checkout itself"
         raise InvalidRequest("no session has a worktree of this checkout", hint=hint)
+    if len(found) > 1 and can_ask():
+        return choose_session(connection.client, found, f"{click.get_current_context().info_name} which?")["id"]
     if len(found) > 1:
-        raise InvalidRequest("several sessions have a worktree of this checkout", hint=f"name one: {', '.join(found)}")
-    click.echo(f"using session {found[0]}", err=True)
-    return found[0]
+        hint = f"name one: {', '.join(map(name_session, found))}"
+        raise InvalidRequest("several sessions have a worktree of this checkout", hint=hint)
+    click.echo(f"using session {name_session(found[0])}", err=True)
+    return found[0]["id"]
 
 
 def is_discarded(session: documents.Session) -> bool:
@@ -225,7 +235,7 @@ def print_preview(patch: str) -> None:
             for line in lines:
                 printable = "".join(each if each.isprintable() or each == "\t" else "\ufffd" for each in line)
                 click.secho(printable, fg={"+": "green", "-": "red", "@": "cyan"}.get(line[:1]), err=True)
-    _list_files(files, err=True)
+    list_files(files, err=True)
 
 
 def print_repository_results(run: RunReport, *, err: bool) -> None:
@@ -250,7 +260,8 @@ def _fetch_change(connection: Connection, session_id: str) -> bytes:
     return patch
 
 
-def _list_files(files: list[FilePatch], *, err: bool) -> None:
+def list_files(files: list[FilePatch], *, err: bool) -> None:
+    """Print each file with its kind of change and its line counts."""
     for file in files:
         counts = "binary" if file.binary else f"+{file.insertions} -{file.deletions}"
         name = f"{file.old_path} -> {file.path}" if file.old_path else file.path

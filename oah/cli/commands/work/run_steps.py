@@ -3,22 +3,29 @@
 from __future__ import annotations
 
 import difflib
-from collections.abc import Mapping
+import sys
+from collections.abc import Callable, Mapping
+from functools import partial
 from typing import TYPE_CHECKING
 
 import click
 
 from oah.cli.arguments import DURATION, read_text
+from oah.cli.confirmation import discard_typed_input
 from oah.cli.connection import Connection, pass_connection
-from oah.cli.output import emit_json, field, format_cell, json_option, print_list
-from oah.errors import Conflict
+from oah.cli.output import emit_json, field, format_cell, id_cell, json_option, print_list
+from oah.cli.task_choice import can_ask, choose_session, name_session
+from oah.errors import Conflict, NotFound, OahError
 
 if TYPE_CHECKING:
+    from oah.client import Client
     from oah.core import documents
+
+_MAX_CHOICES = 50
 
 
 @click.command("input")
-@click.argument("run_id", metavar="RUN")
+@click.argument("run_id", metavar="[RUN]", required=False)
 @click.argument("text", metavar="[TEXT|-]", required=False)
 @click.option("--choice", metavar="KEY", help="Answer with the choice that has this key, instead of TEXT.")
 @click.option("--question", type=click.IntRange(1), help="Answer only if the pending question has this number.")
@@ -27,7 +34,7 @@ if TYPE_CHECKING:
 def give_input(
     connection: Connection,
     /,
-    run_id: str,
+    run_id: str | None,
     text: str | None,
     *,
     choice: str | None,
@@ -37,10 +44,25 @@ def give_input(
     """Send input to a waiting run.
 
     Pass TEXT, - for standard input, or --choice. Without any of these, the pending question and its choices are shown.
+    RUN can also be the run's session. In a terminal, leave it out to choose an open question and type the answer.
     """
     if text is not None and choice is not None:
         raise click.UsageError("TEXT and --choice cannot be used together")
-    input_text = choice if text is None else read_text(text)
+    if run_id is None and not can_ask():
+        raise click.UsageError("Missing argument 'RUN'.")
+    answer = choice if text is None else read_text(text)
+    if run_id is None:
+        run = _choose_waiting_run(connection.client)
+        run_id = run["id"]
+        question = question or (run["question"]["number"] if run["question"] else None)
+        answer = _ask_for_answer(run) if answer is None else answer
+    send = partial(_give_input, connection, input_text=answer, question=question, as_json=as_json)
+    _by_run_or_session(connection.client, run_id, send)
+
+
+def _give_input(
+    connection: Connection, run_id: str, *, input_text: str | None, question: int | None, as_json: bool
+) -> None:
     client = connection.client
     if connection.is_private:
         from oah.cli.commands.work.lost_questions import restore_question
@@ -55,7 +77,46 @@ def give_input(
     if as_json:
         emit_json(response)
     else:
-        click.echo(f"{response['id']} {response['delivery']}")
+        click.echo(f"{id_cell('id')(response)} {response['delivery']}")
+
+
+def _by_run_or_session(client: Client, name: str, call: Callable[[str], None]) -> None:
+    """Call a function with a run's ID. A session, which its list shows instead, stands for its active run."""
+    try:
+        call(name)
+        return
+    except NotFound as error:
+        try:
+            session = client.session(name)
+        except OahError:
+            raise error from None
+    if session["active_run_id"] is None:
+        raise Conflict(f"session {name_session(session)} has no run that waits for input", code="run_not_waiting")
+    call(session["active_run_id"])
+
+
+def _choose_waiting_run(client: Client) -> documents.RunDetail:
+    runs = (client.run(each["id"]) for each in client.runs(status=["waiting_tool"], limit=_MAX_CHOICES))
+    waiting = {each["session_id"]: each for each in runs if _needs_input(each)}
+    if not waiting:
+        raise Conflict("no run is waiting for input", code="run_not_waiting")
+    sessions = [client.session(each) for each in waiting]
+    session = sessions[0] if len(sessions) == 1 else choose_session(client, sessions, "answer which?")
+    click.echo(f"session {name_session(session)} asks:", err=True)
+    return waiting[session["id"]]
+
+
+def _needs_input(run: documents.RunDetail) -> bool:
+    question = run["question"]
+    return not question["answered"] if question else get_announced_wait(run) is not None
+
+
+def _ask_for_answer(run: documents.RunDetail) -> str:
+    question = run["question"]
+    lines = format_question(question) if question else [format_cell(get_announced_wait(run))]
+    click.echo("\n".join(lines), err=True)
+    discard_typed_input(sys.stdin.fileno())
+    return str(click.prompt("answer", err=True))
 
 
 def _show_question(run: documents.RunDetail, *, as_json: bool) -> None:

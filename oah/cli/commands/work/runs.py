@@ -41,6 +41,7 @@ from oah.cli.output import (
     field,
     format_age,
     format_cell,
+    id_cell,
     json_option,
     print_item,
     print_list,
@@ -65,8 +66,8 @@ _LOG_READ_SECONDS = 1.0
 """How long `logs` reads from an unfinished run when `--follow` is not set."""
 
 _COLUMNS: Sequence[Column[documents.Run]] = (
-    ("RUN", field("id")),
-    ("SESSION", field("session_id")),
+    ("RUN", id_cell("id")),
+    ("SESSION", id_cell("session_id")),
     ("STATUS", field("status")),
     ("CLASS", field("class")),
     ("ATTEMPT", field("attempt")),

@@ -27,7 +27,7 @@ _COLUMNS: Sequence[Column[documents.Schedule]] = (
     ("CRON", field("cron")),
     ("ZONE", field("timezone")),
     ("OVERLAP", field("overlap")),
-    ("SESSION", lambda item: item.get("session_id") or f"new {(item.get('session') or {}).get('agent', '')}"),
+    ("SESSION", lambda item: item.get("session_id") or _describe_new_sessions(item)),
     ("NEXT", lambda item: "paused" if item.get("paused") else item.get("next_at") or "never"),
     ("LAST", lambda item: format_age(item.get("last_at"))),
 )
@@ -38,6 +38,9 @@ _FIRING_COLUMNS: Sequence[Column[documents.Firing]] = (
     ("DETAIL", field("detail")),
 )
 _OVERLAPS = click.Choice(["skip", "queue", "cancel_previous"])
+_change_option = click.option(
+    "--change", metavar="NAME", help="Run this change. --repo is then a pattern, or several with commas."
+)
 _scheduled_run_options = run_options(without=("run_at", "delay_seconds", "deadline", "on_busy", "parent_run_id"))
 
 
@@ -53,6 +56,7 @@ def schedule() -> None:
 @click.option("--session", "session_id", metavar="SESSION", help="Submit every run to this session.")
 @click.option("--timezone", "-z", type=TIMEZONE, help="Time zone, such as Europe/Berlin. Default: UTC.")
 @click.option("--overlap", type=_OVERLAPS, help="Action if the previous run has not finished. Default: skip.")
+@_change_option
 @click.option("--paused", is_flag=True, help="Create the schedule paused. Start it with `oah schedule resume`.")
 @session_options()
 @_scheduled_run_options
@@ -125,6 +129,7 @@ def show(connection: Connection, /, name: str, *, as_json: bool) -> None:
 @click.option("--overlap", type=_OVERLAPS, help="Action if the previous run has not finished.")
 @click.option("--name", "renamed", help="New name.")
 @click.option("--session", "session_id", metavar="SESSION", help="Submit every run to this session.")
+@_change_option
 @click.option("--input", "text", help="New input, or - to read standard input.")
 @session_options()
 @_scheduled_run_options
@@ -194,13 +199,13 @@ def delete(connection: Connection, /, name: str, *, as_json: bool) -> None:
 def trigger(connection: Connection, /, name: str, *, as_json: bool) -> None:
     """Submit a schedule's run now and print the run ID.
 
-    The regular fire times are unaffected.
+    The regular fire times are unaffected. A schedule for a change prints a summary instead.
     """
     firing = connection.client.trigger_schedule(name)
     if as_json:
         emit_json(firing)
     else:
-        click.echo(firing["run_id"])
+        click.echo(firing["run_id"] or firing["detail"])
 
 
 @schedule.command()
@@ -230,6 +235,10 @@ def preview(connection: Connection, /, cron: str, *, timezone: str | None, count
     click.echo(found["told"])
     for fire_time in found["times"]:
         click.echo(fire_time)
+
+
+def _describe_new_sessions(item: documents.Schedule) -> str:
+    return f"change {item['change']}" if item.get("change") else f"new {(item.get('session') or {}).get('agent', '')}"
 
 
 def _print_result(document: Any, outcome: str, *, as_json: bool) -> None:

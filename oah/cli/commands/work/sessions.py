@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
@@ -20,11 +21,22 @@ from oah.cli.commands.work.files import discard_uploads, download, files, upload
 from oah.cli.commands.work.session_messages import messages, send, wake
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.near_misses import AdvisingGroup
-from oah.cli.output import Column, emit_json, field, format_age, json_option, print_item, print_list
+from oah.cli.output import (
+    Column,
+    emit_json,
+    field,
+    format_age,
+    id_cell,
+    json_option,
+    print_item,
+    print_limit_notice,
+    print_list,
+)
 from oah.cli.spec_options import (
     Spec,
     session_options,
 )
+from oah.cli.task_table import print_next_steps, print_tasks
 from oah.cli.unknown_pool import warn_about_unknown_pool
 from oah.cli.unsaved_files import warn_about_unsaved_files
 
@@ -97,10 +109,19 @@ def fork(connection: Connection, /, session_id: str, *, as_json: bool, **options
 @json_option
 @pass_connection
 def list_(connection: Connection, /, *, limit: int, as_json: bool, **options: Any) -> None:
-    """List sessions, newest first."""
-    print_list(
-        connection.client.sessions(limit=limit + 1, **omit_unset(**options)), _COLUMNS, as_json=as_json, limit=limit
-    )
+    """List sessions, newest first.
+
+    A terminal shows where each task stands: its state, an open question, the size of its diff and its pull request.
+    """
+    is_terminal = sys.stdout.isatty() and not as_json
+    found = connection.client.sessions(limit=limit + 1, tasks=is_terminal, **omit_unset(**options))
+    tasks = [each["task"] for each in found[:limit] if "task" in each]
+    if not tasks:  # A server of 0.6.0 or earlier describes none.
+        print_list(found, _COLUMNS, as_json=as_json, limit=limit)
+        return
+    print_tasks(tasks, by_repository=False)
+    print_limit_notice(len(found), limit)
+    print_next_steps(tasks)
 
 
 @session.command()
@@ -121,7 +142,7 @@ def show(connection: Connection, /, session_id: str, *, as_json: bool) -> None:
 def queue(connection: Connection, /, session_id: str, *, as_json: bool) -> None:
     """List active and queued runs in execution order."""
     columns = (
-        ("RUN", field("id")),
+        ("RUN", id_cell("id")),
         ("STATUS", field("status")),
         ("CLASS", field("class")),
         ("POSITION", field("position")),

@@ -10,7 +10,7 @@ from typing import Any, cast
 
 from oah.core.model.repository import SESSION_PLACEHOLDER, decode_repository, encode_repository
 from oah.core.model.session import Session
-from oah.core.options import AUTOMATIC_REVIEW, NEEDS_RELEASE, RepositoryOptions, SessionOptions
+from oah.core.options import AUTOMATIC_REVIEW, CHANGE, NEEDS_RELEASE, RepositoryOptions, SessionOptions
 
 _STARTING_POINT = ("ref", "base", "branch", "pull_request", "directory", "pool")
 """These fields say where a session works. They never change, because its commits and conversation depend on them."""
@@ -49,7 +49,7 @@ def follow(
 def for_fork(source: Session) -> SessionOptions:
     """Return the options of a fork, which never pushes to the branch or the pull request of its source.
 
-    Its pushes are not held, because no issue could release them and only a key can create it.
+    Its pushes are not held, because no issue could release them and only a key can create it. It belongs to no change.
     """
     option, checkout = source.options.get("repository"), source.checkout
     if not isinstance(option, dict):
@@ -59,5 +59,6 @@ def for_fork(source: Session) -> SessionOptions:
         fields |= {"branch": checkout.branch, "base": checkout.base_branch}
     if "branch" in fields and SESSION_PLACEHOLDER not in fields["branch"]:
         fields["branch"] += f"-{SESSION_PLACEHOLDER}"
-    options = {name: value for name, value in source.options.items() if name not in (NEEDS_RELEASE, AUTOMATIC_REVIEW)}
+    internal = (NEEDS_RELEASE, AUTOMATIC_REVIEW, CHANGE)
+    options = {name: value for name, value in source.options.items() if name not in internal}
     return cast(SessionOptions, {**options, "repository": fields})

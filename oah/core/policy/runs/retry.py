@@ -40,6 +40,18 @@ OPT_IN_RETRY_CODES = frozenset(
     }
 )
 """Codes retried only if listed in `on`, because another attempt would probably fail or take as long again."""
+PUBLISH_PACED = "publish_paced"
+"""A change's run gives up its slot until the forge's limits allow its publication. Every policy retries that."""
+UNATTENDED_RETRIES = {
+    "max_retries": 10,
+    "retry": {
+        "on": ["repository_unreachable", "provider_unavailable", "provider_rate_limit"],
+        "initial_seconds": 5,
+        "factor": 2,
+        "max_seconds": 300,
+    },
+}
+"""Fields for the runs that nobody attends, with which they wait out an outage of about 25 minutes."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -116,6 +128,14 @@ def decide(view: View, rules: Rules, *, chance: float) -> Decision:
     if view.left is not None and delay >= view.left:
         return GiveUp(Reason.DEADLINE)
     return Retry(delay)
+
+
+def allow_pacing(rules: Rules, view: View) -> Rules:
+    """Return the rules for an attempt. One that waits for its turn to publish always gets another."""
+    if view.error_code != PUBLISH_PACED:
+        return rules
+    retries = max(rules.max_retries, view.failed_attempts + 1)
+    return Rules(max_retries=retries, initial=timedelta(seconds=30), jitter=0.5)
 
 
 def is_retryable(code: str | None, rules: Rules) -> bool:

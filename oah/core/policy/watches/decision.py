@@ -23,6 +23,7 @@ from oah.core.model.forge import Check, Item
 from oah.core.model.run import RunStatus
 from oah.core.model.watch import (
     CLOSED,
+    MAX_AUTOMATIC_TURNS,
     REBASED,
     REOPENED,
     Note,
@@ -36,6 +37,7 @@ from oah.core.model.watch import (
 from oah.core.policy.watches import (
     automatic_reviews,
     base_branch,
+    change_repairs,
     holds,
     line_replies,
     questions,
@@ -59,7 +61,6 @@ from oah.core.policy.watches.view import (
     respond,
 )
 
-MAX_AUTOMATIC_TURNS = 3
 MAX_REVIEW_TURNS = 10
 """Maximum consecutive runs for reviews without a `/oah` comment.
 
@@ -308,7 +309,7 @@ def _start_run(view: View) -> Action | None:
         *(_check_key(item, each) for each in failures),
         *([_conflict_key(item)] if conflict else []),
     )
-    if not causes or ((thread.stalled or view.is_stopped) and not requests):
+    if not causes or ((thread.stalled or view.is_stopped) and not requests) or change_repairs.is_halted(view, requests):
         return None
     if not requests and thread.automatic_turns >= MAX_AUTOMATIC_TURNS:
         note = Note(f"stalled-{digest(*causes)}", texts.write_stalled(MAX_AUTOMATIC_TURNS))
@@ -320,7 +321,8 @@ def _start_run(view: View) -> Action | None:
     if only_retries and not has_unfinished:
         return respond(replace(thread, lifted_stop=thread.stopped_at), causes, texts.NOTHING_TO_RETRY)
     thread = _handle(thread, causes, requests)
-    return Submit(thread=thread, causes=causes, requests=requests, failures=failures, conflict=conflict)
+    action = Submit(thread=thread, causes=causes, requests=requests, failures=failures, conflict=conflict)
+    return change_repairs.apply_rules(view, action)
 
 
 def _pause_reviews(thread: Thread, causes: tuple[str, ...]) -> Action | None:

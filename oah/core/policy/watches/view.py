@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 
+from oah.core.model.change import RepairRules
 from oah.core.model.forge import Check, Comment, Item, Person, Revision
 from oah.core.model.ids import SessionId
 from oah.core.model.review import FileDiff, ReviewDraft, ReviewTally
@@ -102,6 +103,7 @@ class Submit:
         base: The branch that a writer has chosen for an issue's work.
         is_review: Whether the run gets a session of its own, which publishes nothing.
         releases: The held commit that the run pushes, without a turn of the agent.
+        change: The rules of the named change that has opened the pull request.
     """
 
     thread: Thread
@@ -113,6 +115,7 @@ class Submit:
     base: str | None = None
     is_review: bool = False
     releases: str | None = None
+    change: RepairRules | None = None
 
     @property
     def is_automatic_review(self) -> bool:

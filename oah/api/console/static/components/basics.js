@@ -6,10 +6,10 @@ import { html, useEffect } from "../lib/preact.js";
 import { currentRoute, href } from "../lib/router.js";
 
 const TONES = {
-  good: ["completed", "idle", "open", "active", "requeued", "redriven", "live", "check_passed"],
-  info: ["running", "busy", "started", "starting", "in_control", "working"],
-  warn: ["waiting_tool", "quarantined", "cordoned", "draining", "paused", "stopping", "reconnecting", "waiting"],
-  bad: ["failed", "timed_out", "dead", "denied", "refused", "worker_lost", "check_failed"],
+  good: ["completed", "idle", "open", "active", "requeued", "redriven", "live", "check_passed", "merged"],
+  info: ["running", "busy", "started", "starting", "in_control", "working", "ready"],
+  warn: ["waiting_tool", "quarantined", "cordoned", "draining", "paused", "stopping", "reconnecting", "waiting", "needs_answer"],
+  bad: ["failed", "timed_out", "dead", "denied", "refused", "worker_lost", "check_failed", "rejected"],
 };
 
 export const toneOf = (state) => Object.keys(TONES).find((tone) => TONES[tone].includes(state)) ?? "neutral";

@@ -7,6 +7,7 @@ const PATHS = {
   overview: "M4 4h6v9H4zM14 4h6v4h-6zM4 17h6v3H4zM14 12h6v8h-6z",
   runs: "M7 4l13 8-13 8z",
   sessions: "M4 5h16v11H9l-5 4z",
+  changes: "M6 3v12M6 15a3 3 0 1 0 0 6 3 3 0 0 0 0-6M18 3a3 3 0 1 0 0 6 3 3 0 0 0 0-6M18 9c0 5-4 8-9 9",
   approvals: `${CIRCLE}M8 12l3 3 5-6`,
   recovery: "M4 4v5h5M4.5 9a8 8 0 1 1 0 6",
   fleet: "M4 4h16v6H4zM4 14h16v6H4zM8 7h.1M8 17h.1",

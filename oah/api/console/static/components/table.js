@@ -89,12 +89,12 @@ function Filter({ name, value = "", label, options, placeholder = "Any" }) {
   </div>`;
 }
 
-/** `fields` maps URL parameters to `{label, options, placeholder}`. Falsy entries are left out. */
-export function Filters({ fields }) {
+/** `fields` maps URL parameters to `{label, options, placeholder}`. Falsy entries are left out. Clearing leaves `keep`. */
+export function Filters({ fields, keep = {} }) {
   const { path, query } = currentRoute();
   const shown = Object.entries(fields).filter(([, field]) => field);
   return html`<div class="filters" role="search">
     ${shown.map(([name, field]) => html`<${Filter} key=${name} name=${name} value=${query[name]} ...${field} />`)}
-    ${shown.some(([name]) => query[name]) && html`<a class="button" href=${href(path, { tab: query.tab })}>Clear</a>`}
+    ${shown.some(([name]) => query[name]) && html`<a class="button" href=${href(path, { tab: query.tab, ...keep })}>Clear</a>`}
   </div>`;
 }

@@ -1,0 +1,152 @@
+"""Read the sessions, runs and pull requests of many tasks with a fixed number of queries."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from dataclasses import asdict
+from typing import Any
+
+from sqlalchemy import ColumnElement, Connection, Row, and_, func, null, select, text, update
+
+from oah.adapters.sql.columns import in_values
+from oah.adapters.sql.db.decoding import decode_readable, row_decoder
+from oah.adapters.sql.db.rows import SESSION_COLUMNS, session_from_row, to_datetime
+from oah.adapters.sql.db.transaction import Repository, pick_columns
+from oah.adapters.sql.pull_requests import record_state
+from oah.adapters.sql.schema.results import pull_requests
+from oah.adapters.sql.schema.runs import ACTIVE, run_steps, runs, sessions
+from oah.adapters.sql.schema.watches import watches
+from oah.core.model.ids import RunId, SessionId
+from oah.core.model.report import report_from_dict
+from oah.core.model.run import RunStatus
+from oah.core.model.step import StepKind
+from oah.core.model.task import CheckCounts, PullRequestRecord, RunBrief, Work
+from oah.core.model.watch import read_pull_request_number
+from oah.ports.store.changes import PullRequestKey
+
+_RUN_COLUMNS = ("id", "status", "created_at", "actor", "error_code", "error_message", "report")
+
+
+class TaskRepository(Repository):
+    """Implements `TaskStore`."""
+
+    def read_work(self, session_ids: Collection[SessionId]) -> dict[SessionId, Work]:
+        """Describe the sessions that exist."""
+        with self._database.read() as connection:
+            chosen = in_values(connection, sessions.c.id, session_ids)
+            rows = connection.execute(select(*pick_columns(sessions, SESSION_COLUMNS), *_select_runs()).where(chosen))
+            found = decode_readable(lambda row: (session_from_row(row[: len(SESSION_COLUMNS)]), row), rows)
+            run_ids = {each for _, row in found for each in (row.active, row.last, row.captured, row.published) if each}
+            briefs = _read_briefs(connection, run_ids)
+            waiting = [each.id for each in briefs.values() if each.status is RunStatus.WAITING_TOOL]
+            questions = _read_questions(connection, waiting)
+        return {
+            session.id: Work(
+                session=session,
+                first_prompt=row.first_prompt,
+                active=briefs.get(row.active),
+                last=briefs.get(row.last),
+                captured=briefs.get(row.captured),
+                published=briefs.get(row.published),
+                question=questions.get(row.active),
+            )
+            for session, row in found
+        }
+
+    def read_pull_requests(self, keys: Collection[PullRequestKey]) -> dict[PullRequestKey, PullRequestRecord]:
+        """Return the last known state of each pull request."""
+        c = pull_requests.c
+        is_watched = and_(watches.c.workspace_id == c.workspace_id, watches.c.name == c.repository)
+        query = select(c.workspace_id, c.repository, c.number, c.state, c.checks, watches.c.id)
+        with self._database.read() as connection:
+            query = query.outerjoin(watches, is_watched).where(
+                in_values(connection, c.workspace_id, {key[0] for key in keys}),
+                in_values(connection, c.repository, {key[1] for key in keys}),
+                in_values(connection, c.number, {read_pull_request_number(key[2]) or 0 for key in keys}),
+            )
+            rows = {tuple(row[:3]): row for row in connection.execute(query)}
+        return {key: _record_from_row(key[2], rows.get(tuple(_identify(key).values()))) for key in keys}
+
+    def record_state(self, key: PullRequestKey, state: str) -> None:
+        """Record that a pull request is open, merged or closed, if a session has opened it."""
+        record_state(self._database, _identify(key), state)
+
+    def record_checks(self, key: PullRequestKey, checks: CheckCounts | None) -> None:
+        """Record a pull request's checks. They rarely change, so a read precedes the write."""
+        row, value = _identify(key), checks and asdict(checks)
+        with self._database.read() as connection:
+            stored = connection.execute(select(pull_requests.c.checks).filter_by(**row)).first()
+        if stored is not None and stored.checks != value:
+            with self._database.write() as connection:
+                connection.execute(update(pull_requests).filter_by(**row).values(checks=value or null()))
+
+
+def _select_runs() -> list[ColumnElement[Any]]:
+    """Build the columns with each session's first prompt and the IDs of the runs that `Work` has."""
+    own = runs.c.session_id == sessions.c.id
+    newest = select(runs.c.id).where(own).order_by(runs.c.created_at.desc(), runs.c.id.desc()).limit(1)
+    # A requeued run ends after newer ones.
+    last_ended = newest.where(runs.c.ended_at.is_not(None)).order_by(None).order_by(runs.c.ended_at.desc())
+    has_diff, has_publication = (
+        runs.c.report[path].as_string().is_not(None)
+        for path in (("session_diff", "since_attempt"), ("publication", "branch"))
+    )
+    first = select(func.substr(runs.c.input, 1, 200)).where(own).order_by(runs.c.created_at, runs.c.id).limit(1)
+    queries = {
+        "first_prompt": first,
+        "active": select(runs.c.id).where(own, text(ACTIVE)),
+        "last": newest,
+        "captured": last_ended.where(has_diff),
+        "published": last_ended.where(has_publication, runs.c.status == RunStatus.COMPLETED.value),
+    }
+    return [query.scalar_subquery().label(name) for name, query in queries.items()]
+
+
+def _read_briefs(connection: Connection, run_ids: Collection[RunId]) -> dict[RunId, RunBrief]:
+    query = select(*pick_columns(runs, _RUN_COLUMNS)).where(in_values(connection, runs.c.id, run_ids))
+    return {each.id: each for each in decode_readable(_brief_from_row, connection.execute(query))}
+
+
+def _read_questions(connection: Connection, run_ids: Collection[RunId]) -> dict[RunId, str]:
+    """Return the text of each run's latest wait, if that needs a person."""
+    c = run_steps.c
+    is_open = (in_values(connection, c.run_id, run_ids), c.kind == StepKind.WAIT.value, c.ended_at.is_(None))
+    rows = connection.execute(select(c.run_id, c.name, c.data).where(*is_open).order_by(c.run_id, c.number))
+    latest = {row.run_id: row for row in rows}
+    return {run_id: text for run_id, text in decode_readable(_question_from_row, latest.values()) if text is not None}
+
+
+@row_decoder
+def _question_from_row(row: Row[Any]) -> tuple[RunId, str | None]:
+    if not row.data.keys().isdisjoint(("answer", "withdrawn", "children")):
+        return row.run_id, None
+    return row.run_id, str(row.data["question"]["text"] if "question" in row.data else row.name)
+
+
+@row_decoder
+def _brief_from_row(row: Row[Any]) -> RunBrief:
+    report = report_from_dict(row.report)
+    return RunBrief(
+        id=row.id,
+        status=RunStatus(row.status),
+        created_at=to_datetime(row.created_at),
+        actor=row.actor,
+        error_code=row.error_code,
+        error_message=row.error_message,
+        diff=report.session_diff,
+        warnings=report.warnings,
+    )
+
+
+def _identify(key: PullRequestKey) -> Mapping[str, Any]:
+    workspace_id, repository, url = key
+    return {"workspace_id": workspace_id, "repository": repository, "number": read_pull_request_number(url)}
+
+
+def _record_from_row(url: str, row: Any) -> PullRequestRecord:
+    if row is None:
+        return PullRequestRecord(url=url)
+    is_watched = row.id is not None
+    has_checks = is_watched and isinstance(row.checks, dict)
+    checks = CheckCounts(*(row.checks.get(name, 0) for name in CheckCounts.__slots__)) if has_checks else None
+    return PullRequestRecord(url=url, state=row.state, checks=checks, is_watched=is_watched)

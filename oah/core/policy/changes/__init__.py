@@ -1,0 +1,1 @@
+"""Pure decisions about named changes: their repositories, states, actions and pace."""

@@ -1,0 +1,211 @@
+"""Decide what an action on a change does in one repository.
+
+Each decision depends only on the task's current state, so a request that is repeated or interrupted does no harm.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from typing import Any
+
+from oah.core.model.change import Member, MemberKey, Result, StartRequest, read_mark
+from oah.core.model.ids import RunId
+from oah.core.model.run import RunStatus
+from oah.core.model.schedule import Overlap
+from oah.core.model.task import Task, TaskState, Work
+from oah.core.model.usage import UNKNOWN_USAGE
+from oah.core.policy.changes.requests import digest_options, digest_prompt, name_branch
+from oah.core.policy.changes.tasks import has_unpublished_work, is_open
+
+_TEXTS = ("title", "body", "draft")
+
+
+@dataclass(frozen=True, slots=True)
+class Leave:
+    """Do nothing, for the reason in `detail`."""
+
+    result: Result
+    detail: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Start:
+    """Give the prompt to a new session, which replaces any earlier one and perhaps `continues` its branch."""
+
+    continues: bool = False
+    detail: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Amend:
+    """Give the prompt to the open session."""
+
+    cancels: bool = False
+    detail: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Publish:
+    """Publish the open session's files without a turn."""
+
+    detail: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Requeue:
+    """Queue a finished run again."""
+
+    run_id: RunId
+    detail: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Resume:
+    """Allow automatic repairs again."""
+
+
+def plan_start(task: Task | None, request: StartRequest, *, agent: str) -> Start | Amend | Publish | Leave:
+    """Decide how a repository gets a prompt. `agent` is the one that a new session would have."""
+    if task is None or task.member is None or task.member.session_id is None or task.state is TaskState.CLOSED:
+        return Start()
+    if request.round is not None and request.round == task.member.round:
+        return Leave(Result.UNCHANGED, describe(task))
+    if task.state in (TaskState.MERGED, TaskState.REJECTED):
+        return _plan_after_ending(task, request)
+    is_repeated = request.round is None and digest_prompt(request) in task.member.prompts
+    if task.work is None or not is_open(task.work):
+        return Leave(Result.UNCHANGED, describe(task)) if is_repeated else Start(continues=True)
+    if _starts_afresh(task, task.member, request):
+        return Start()
+    if is_repeated:
+        return _plan_repetition(task, request)
+    return _plan_amendment(task, task.work, request, agent=agent)
+
+
+def _plan_after_ending(task: Task, request: StartRequest) -> Start | Leave:
+    """A schedule has new work after a merge. Only a person can overrule a rejection."""
+    is_overruled = request.round is not None and (request.overlap is None or task.state is TaskState.MERGED)
+    return Start(detail=f"after {describe(task)}") if is_overruled else Leave(Result.SKIPPED, describe(task))
+
+
+def _starts_afresh(task: Task, member: Member, request: StartRequest) -> bool:
+    """Return whether new options or a new round replace a session, which has nothing that is worth keeping."""
+    if task.has_open_pull_request or (request.round is None and member.options == digest_options(request)):
+        return False
+    is_only_prompt = member.prompts == (digest_prompt(request),)
+    is_empty = not (task.has_unpublished_work or has_pushed(task))
+    return task.state is TaskState.NO_CHANGE or (task.state is TaskState.FAILED and (is_empty or is_only_prompt))
+
+
+def _plan_repetition(task: Task, request: StartRequest) -> Publish | Leave:
+    publish = request.run.get("publish")
+    if publish is not None and isinstance(plan := plan_publish(task, publish), Publish):
+        return plan
+    is_outdated = task.member is not None and task.member.options != digest_options(request)
+    return Leave(Result.UNCHANGED, describe(task) + "; its session keeps the earlier options" * is_outdated)
+
+
+def _plan_amendment(task: Task, work: Work, request: StartRequest, *, agent: str) -> Start | Amend | Leave:
+    is_busy = task.state.is_unfinished
+    if is_busy and request.overlap is Overlap.SKIP:
+        return Leave(Result.SKIPPED, "the previous run has not ended")
+    if (current := work.session.lane.profile) != agent:
+        if is_busy or task.has_unpublished_work:
+            return Leave(Result.REFUSED, f"the agent '{current}' has unpublished work here; publish or close it first")
+        return Start(continues=has_pushed(task), detail=f"replaces the agent '{current}'")
+    is_outdated = task.member is not None and task.member.options != digest_options(request)
+    notes = [f"follows a run that has {describe(task)}"] * (task.state in (TaskState.FAILED, TaskState.STOPPED))
+    notes += ["its session keeps the earlier options"] * is_outdated
+    return Amend(cancels=is_busy and request.overlap is Overlap.CANCEL_PREVIOUS, detail="; ".join(notes))
+
+
+def renew_member(
+    task: Task | None, key: MemberKey, request: StartRequest, definition: Mapping[str, Any], *, continues: bool
+) -> Member:
+    """Return the member for a new session. Unless that `continues` a pushed branch, it gets the next one."""
+    earlier = task.member if task is not None and task.member is not None else Member(key=key)
+    member = replace(earlier, options=digest_options(request), earlier_usage=task.usage if task else UNKNOWN_USAGE)
+    if continues:
+        return member if task and task.has_open_pull_request else replace(member, pull_request_url=None)
+    number = earlier.branch_number + (task is not None and has_pushed(task))
+    branch = name_branch(request, definition, number)
+    return replace(member, branch=branch, branch_number=number, pull_request_url=None, prompts=())
+
+
+def has_pushed(task: Task) -> bool:
+    """Return whether the member's branch may exist on the server."""
+    if task.member is None or task.member.session_id is None:
+        return False
+    checkout = task.work.session.checkout if task.work else None
+    mark = read_mark(task.work.session) if task.work else None
+    return mark is None or mark.continues or bool(checkout and checkout.pushes)
+
+
+def plan_publish(task: Task, publish: Mapping[str, Any]) -> Publish | Leave:
+    """Decide whether a repository has work to publish. Failed work is left for a person to look at."""
+    work, state = task.work, task.state
+    if state in (TaskState.OPEN, TaskState.PUSHED) and is_open(work):
+        is_missing = state is TaskState.PUSHED and publish.get("pull_request")
+        is_edited = state is TaskState.OPEN and any(publish.get(name) is not None for name in _TEXTS)
+        return Publish() if is_missing or is_edited else Leave(Result.UNCHANGED, describe(task))
+    if state is TaskState.READY and work and has_unpublished_work(work, is_proposed=task.has_open_pull_request):
+        is_empty = task.diff is not None and task.diff.files == 0
+        return Publish("closes the pull request, because the change is empty" if is_empty else "")
+    return Leave(Result.UNCHANGED if state is TaskState.NO_CHANGE else Result.SKIPPED, describe(task))
+
+
+def plan_requeue(task: Task) -> Requeue | Resume | Leave:
+    """Decide how failed or stopped work continues."""
+    if task.member is not None and task.member.session_id is None:
+        return Leave(Result.SKIPPED, "it never started; start the change again")
+    if task.state in (TaskState.FAILED, TaskState.STOPPED) and task.run is not None:
+        return Requeue(task.run.id, task.run.error_code or task.run.status)
+    if task.member is not None and task.member.is_stopped and task.has_open_pull_request and is_open(task.work):
+        return Resume()
+    return Leave(Result.UNCHANGED, describe(task))
+
+
+def has_finished_turn(task: Task) -> bool:
+    """Return whether the task's run ended after its turn, through no fault of that turn."""
+    checkout = task.work.session.checkout if task.work else None
+    turn = checkout.finished_turn if checkout else None
+    return turn is not None and task.run is not None and turn.run_id == task.run.id
+
+
+def may_have_unrecorded_pull_request(task: Task) -> bool:
+    """Return whether the last run has pushed, and then ended without knowing the result of its next request."""
+    session = task.work.session if task.work else None
+    if session is None or session.checkout is None or task.run is None or task.run.status is RunStatus.COMPLETED:
+        return False
+    has_token = session.repository is not None and session.repository.token_secret is not None
+    return has_token and session.checkout.published_commit is not None and has_finished_turn(task)
+
+
+def needs_stop(task: Task) -> bool:
+    """Return whether a run is unfinished, or a repair could still start."""
+    is_armed = task.member is not None and not task.member.is_stopped and is_open(task.work)
+    return task.state.is_unfinished or (is_armed and task.has_open_pull_request)
+
+
+def loses_work(task: Task) -> bool:
+    """Return whether closing gives up files that the server does not have."""
+    is_empty = task.diff is not None and task.diff.files == 0
+    return any(each.active for each in task.works) or (task.has_unpublished_work and not is_empty)
+
+
+def describe_loss(task: Task) -> str:
+    """Name the work that closing gives up."""
+    diff = task.diff
+    if not task.has_unpublished_work or diff is None or not diff.files:
+        return "unfinished work"
+    return f"unpublished work in a diff of {diff.files} file{'s' * (diff.files != 1)}"
+
+
+def describe(task: Task) -> str:
+    """Name a task's state, with its error code or its pull request."""
+    state = task.state.replace("_", " ")
+    if task.state is TaskState.FAILED and task.run is not None and task.run.error_code:
+        return f"{state} with {task.run.error_code}"
+    has_link = task.state in (TaskState.OPEN, TaskState.MERGED, TaskState.REJECTED)
+    return f"{state} {task.pull_request.url}" if task.pull_request and has_link else state

@@ -1,0 +1,111 @@
+"""Turn a request for a change into repositories, branches, run fields and a ceiling for the cost."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from collections.abc import Collection, Mapping, Sequence
+from fnmatch import fnmatchcase
+from typing import Any
+
+from oah.core.model.change import RUN_METADATA_KEY, Ceiling, Change, StartRequest
+from oah.core.model.repository import SESSION_PLACEHOLDER
+from oah.core.model.run import RunClass
+from oah.core.model.watch import MAX_AUTOMATIC_TURNS
+from oah.core.policy.runs.retry import UNATTENDED_RETRIES
+from oah.errors import InvalidRequest
+
+_METERED_LIMITS = ("max_cost_usd", "max_tokens")
+_LIMITS = (*_METERED_LIMITS, "timeout_seconds", "idle_timeout_seconds", "step_timeout_seconds", "model_timeout_seconds")
+_NOT_INHERITED = ("input", "publish", "attachments", "output_schema", "command")
+_DESCRIPTIVE = ("title", "labels", "metadata")
+_MAX_NAMED = 20
+
+
+def select_repositories(patterns: Sequence[str], names: Collection[str], *, strict: bool = True) -> list[str]:
+    """Return the names that match a pattern, in order. With `strict`, each pattern must match, to catch typos."""
+    known = set(names)
+    selected: set[str] = set()
+    for pattern in patterns:
+        matches = [pattern] if pattern in known else [name for name in known if fnmatchcase(name, pattern)]
+        if strict and not matches:
+            listed = ", ".join(sorted(known)[:_MAX_NAMED]) + ", ..." * (len(known) > _MAX_NAMED)
+            message = f"no repository matches '{pattern[:80]}'"
+            raise InvalidRequest(message, code="unknown_repository", hint=f"known: {listed or '-'}")
+        selected.update(matches)
+    return sorted(selected)
+
+
+def inherit(change: Change | None, session: Mapping[str, Any], run: Mapping[str, Any]) -> tuple[Any, Any]:
+    """Complete a start's options with those of the last one. Another agent inherits only the repository's options."""
+    if change is None:
+        return session, run
+    earlier = change.session
+    if session.get("agent", earlier.get("agent")) != earlier.get("agent"):
+        earlier = {name: value for name, value in earlier.items() if name in ("repository", *_DESCRIPTIVE)}
+    return _merge(earlier, session), _merge(change.run, run)
+
+
+def keep_for_later(request: StartRequest) -> Change:
+    """Return the change with the options that its next start inherits. It never inherits a request to publish."""
+    run = {name: value for name, value in request.run.items() if name not in _NOT_INHERITED}
+    return Change(
+        workspace_id=request.workspace_id, name=request.name, session=request.session, run=run, created_by=request.by
+    )
+
+
+def _merge(earlier: Mapping[str, Any], later: Mapping[str, Any]) -> dict[str, Any]:
+    merged = {**earlier, **later}
+    for name, value in later.items():
+        if isinstance(value, dict) and isinstance(earlier.get(name), dict):
+            merged[name] = earlier[name] | value
+    return merged
+
+
+def digest_prompt(request: StartRequest) -> str:
+    """Identify a prompt with its attachments."""
+    return _digest([request.run["input"], request.run.get("attachments")])
+
+
+def digest_options(request: StartRequest) -> str:
+    """Identify the session options that can affect the work."""
+    return _digest({name: value for name, value in request.session.items() if name not in _DESCRIPTIVE})
+
+
+def _digest(value: object) -> str:
+    return hashlib.sha256(json.dumps(value, sort_keys=True).encode()).hexdigest()[:24]
+
+
+def name_branch(request: StartRequest, definition: Mapping[str, Any], number: int) -> str:
+    """Name a change's branch after the change, within the repository's own rule. Later branches get a number."""
+    requested = (request.session.get("repository") or {}).get("branch")
+    template: str = requested or definition.get("branch") or SESSION_PLACEHOLDER
+    return template.replace(SESSION_PLACEHOLDER, request.name) + (f"-{number}" if number > 1 else "")
+
+
+def read_limits(run: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the run fields that bound a run's cost and duration."""
+    return {name: run[name] for name in _LIMITS if run.get(name) is not None}
+
+
+def tighten(limits: Mapping[str, Any], others: Mapping[str, Any]) -> dict[str, Any]:
+    """Combine two sets of limits, keeping the lower value of each."""
+    given = [read_limits(limits), read_limits(others)]
+    return {name: min(each[name] for each in given if name in each) for name in given[0] | given[1]}
+
+
+def build_run_fields(run: Mapping[str, Any], *, is_script: bool, is_scheduled: bool) -> dict[str, Any]:
+    """Add a change's defaults to run fields. A script uses no model, so its usage limits apply only to repairs."""
+    retries = {} if run.keys() & UNATTENDED_RETRIES.keys() else UNATTENDED_RETRIES
+    given = {name: value for name, value in run.items() if not (is_script and name in _METERED_LIMITS)}
+    metadata = {**run.get("metadata", {}), RUN_METADATA_KEY: {"scheduled": is_scheduled}}
+    return {"class": RunClass.BACKGROUND.value, **retries, **given, "metadata": metadata}
+
+
+def find_ceiling(limits: Mapping[str, Any], *, is_script: bool, watch_limits: Mapping[str, Any] | None) -> Ceiling:
+    """Return the most that one run and its automatic repairs cost. `watch_limits` is None if none can follow."""
+    each_repair = 0 if watch_limits is None else tighten(limits, watch_limits).get("max_cost_usd")
+    return Ceiling(
+        run=0 if is_script else limits.get("max_cost_usd"),
+        repairs=None if each_repair is None else each_repair * MAX_AUTOMATIC_TURNS,
+    )

@@ -1,0 +1,87 @@
+"""Storage for named changes, for the tasks that their table shows, and for the pace of requests to forges."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Protocol
+
+from oah.core.model.change import Change, Member, MemberKey, PendingFiring
+from oah.core.model.ids import SessionId, WorkspaceId
+from oah.core.model.session import Session
+from oah.core.model.task import CheckCounts, PullRequestRecord, Work
+from oah.core.model.usage import Usage
+from oah.core.policy.changes.pacing import RequestKind, Window
+from oah.ports.store.types import AcceptedRun, NewRun, SubmitLimits
+
+PullRequestKey = tuple[WorkspaceId, str, str]
+"""A workspace, the name of a repository in it, and a pull request's URL."""
+
+
+@dataclass(frozen=True, slots=True)
+class DueChange:
+    """A schedule's firing of a change. `detail` summarizes it for the schedule's history."""
+
+    fire_at: datetime
+    firing: PendingFiring
+    detail: str
+
+
+class ChangeStore(Protocol):
+    """Stores changes and their members."""
+
+    def put_change(self, change: Change) -> None:
+        """Create a change, or replace its options."""
+
+    def find_change(self, workspace_id: WorkspaceId, name: str) -> Change | None:
+        """Return a change, if it exists."""
+
+    def list_changes(self, workspace_id: WorkspaceId | None) -> list[tuple[Change, int]]:
+        """List the changes of one workspace or of all with the number of their members, newest first."""
+
+    def list_members(self, workspace_id: WorkspaceId, name: str, only: Collection[str] | None = None) -> list[Member]:
+        """List a change's members by repository, or `only` those of some repositories."""
+
+    def submit(self, member: Member, run: NewRun, session: Session | None, limits: SubmitLimits) -> AcceptedRun | None:
+        """Save a member, a run and any new session atomically, and allow repairs again.
+
+        Returns None and changes nothing if the member's version is outdated. A refused run raises `RequestError`.
+        """
+
+    def record_refusal(self, key: MemberKey, reason: str) -> None:
+        """Record why a start was not accepted. This creates the member if it is missing."""
+
+    def set_stopped(self, key: MemberKey, *, is_stopped: bool) -> None:
+        """Turn a member's automatic repairs off or on."""
+
+    def mark_withdrawn(self, key: MemberKey) -> None:
+        """Record that the change is about to close its own pull request."""
+
+    def attach_repair(self, key: MemberKey, session_id: SessionId, *, earlier_usage: Usage) -> None:
+        """Record the session that the watch is about to create for a member."""
+
+    def list_firings(self, schedule_id: str | None = None) -> list[PendingFiring]:
+        """List the unfinished firings of all schedules, or of one."""
+
+    def advance_firing(self, firing: PendingFiring, done: Collection[str]) -> None:
+        """Remove repositories from a firing, unless a later one has replaced it."""
+
+    def reserve_request(self, forge: str, kind: RequestKind, window: Window, *, patience: float) -> float:
+        """Reserve a request to the forge at an origin and return the wait, as `pacing.reserve` does."""
+
+
+class TaskStore(Protocol):
+    """Reads the facts of many tasks. Each method makes a fixed number of queries."""
+
+    def read_work(self, session_ids: Collection[SessionId]) -> dict[SessionId, Work]:
+        """Describe the sessions that exist."""
+
+    def read_pull_requests(self, keys: Collection[PullRequestKey]) -> dict[PullRequestKey, PullRequestRecord]:
+        """Return the last known state of each pull request."""
+
+    def record_state(self, key: PullRequestKey, state: str) -> None:
+        """Record that a pull request is open, merged or closed, if a session has opened it."""
+
+    def record_checks(self, key: PullRequestKey, checks: CheckCounts | None) -> None:
+        """Record the checks of a pull request that a session has opened. None means that they are not known."""

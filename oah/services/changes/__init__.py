@@ -1,0 +1,1 @@
+"""Use cases of named changes, which apply one prompt or script to many repositories."""

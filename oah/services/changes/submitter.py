@@ -1,0 +1,126 @@
+"""Build and store the sessions and runs of a change's members."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, replace
+from typing import Any
+
+from oah.core.model.change import Ceiling, ChangeMark, Member, StartRequest, add_mark, read_mark
+from oah.core.model.ids import EpochId, RunId
+from oah.core.model.session import Session
+from oah.core.model.task import Task
+from oah.core.model.watch import Watch
+from oah.core.options import RunOptions
+from oah.core.policy.access import admission
+from oah.core.policy.changes import requests
+from oah.core.policy.repositories.publishing import subject
+from oah.core.policy.watches.setup import list_script_agents
+from oah.core.specs.run import RunSpec
+from oah.core.specs.session import SessionSpec
+from oah.errors import LeaseError, Unavailable
+from oah.ports.broker.protocol import Broker
+from oah.ports.clock import Clock, Ids
+from oah.ports.store.protocol import NewRun, Store, SubmitLimits
+from oah.ports.telemetry import Telemetry
+from oah.services.runs import cancel, sessions, submit
+
+PUBLISH_INPUT = "Publish the changes"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ChangeSubmitter:
+    """`agents` returns the allowed profiles; None allows any. Methods raise `RequestError` or `Unavailable`."""
+
+    store: Store
+    broker: Broker
+    clock: Clock
+    ids: Ids
+    telemetry: Telemetry
+    epoch: Callable[[], EpochId | None]
+    rules: admission.Rules
+    limits: SubmitLimits
+    agents: Callable[[], frozenset[str]] | None = None
+
+    def prepare_session(self, request: StartRequest, member: Member, *, continues: bool = False) -> Session:
+        """Build an unsaved session on a member's branch."""
+        overrides = request.session.get("repository") or {}
+        repository = {**overrides, "name": member.key.repository, "branch": member.branch}
+        session = sessions.prepare(
+            self.store,
+            self.clock,
+            self.ids,
+            SessionSpec.parse({**request.session, "repository": repository}, "session"),
+            workspace_id=request.workspace_id,
+            agents=self.agents,
+            rules=self.rules,
+            by=request.by,
+        )
+        is_script = session.lane.profile in list_script_agents(self.rules)
+        # The title is the fallback for the commit's subject and the pull request's title, which a command must not be.
+        title = session.title or (request.name if is_script else subject(request.run["input"]))
+        mark = ChangeMark(
+            name=request.name, is_script=is_script, continues=continues, pull_request_url=member.pull_request_url
+        )
+        return add_mark(replace(session, title=title), mark)
+
+    def prepare_run(self, session: Session, run: Mapping[str, Any], *, by: str, is_scheduled: bool = False) -> NewRun:
+        """Build an unsaved run with a change's defaults."""
+        fields = requests.build_run_fields(run, is_script=is_script(session), is_scheduled=is_scheduled)
+        spec = RunSpec.parse(fields, "run")
+        submit.check_agent_options(spec, self.rules, lambda: session)
+        return submit.prepare(
+            self.store.runs,
+            self.clock,
+            self.ids,
+            spec,
+            session_id=session.id,
+            workspace_id=session.workspace_id,
+            rules=self.rules,
+            by=by,
+        )
+
+    def prepare_publication(self, member: Member, session: Session, publish: Mapping[str, Any], *, by: str) -> NewRun:
+        """Build a run that only publishes, within the member's limits."""
+        run = {**member.limits, "input": PUBLISH_INPUT, "publish": {**publish, "skip_agent": True}}
+        return self.prepare_run(session, run, by=by)
+
+    def commit(self, member: Member, run: NewRun, new_session: Session | None = None) -> RunId | None:
+        """Store and enqueue a run. Return None if another request has changed the member first."""
+        accepted = self.store.changes.submit(member, run, new_session, self.limits)
+        if accepted is None:
+            return None
+        self.telemetry.count("oah_runs_submitted_total", class_=str(run.run_class))
+        with contextlib.suppress(Unavailable, LeaseError):  # The relay retries.
+            submit.enqueue_accepted(self.broker, self.store, self.epoch(), [accepted])
+        return accepted.run.id
+
+    def cancel_runs(self, task: Task, *, by: str) -> None:
+        """Cancel the unfinished runs of a task's sessions."""
+        for work in task.works:
+            session = work.session
+            queue = self.store.runs.list_session_queue(session.id, limit=self.limits.queued_per_session + 1)
+            if run_ids := [each.id for each in queue]:
+                cancel.cancel_many(self.store, self.broker, self.epoch(), run_ids, session.workspace_id, by=by)
+
+    def close_sessions(self, task: Task, *, by: str) -> None:
+        """Close a task's sessions, and cancel any run that they still have."""
+        for work in task.works:
+            session = work.session
+            sessions.close(
+                self.store, self.broker, self.epoch(), session.id, session.workspace_id, cancelling=True, by=by
+            )
+
+
+def is_script(session: Session) -> bool:
+    """Return whether a change's session executes its input."""
+    mark = read_mark(session)
+    return mark is not None and mark.is_script
+
+
+def find_ceiling(member: Member, session: Session, run: RunOptions, watch: Watch | None) -> Ceiling:
+    """Return the most that a run costs, and the repairs of its pull request."""
+    proposes = run.get("publish", {}).get("pull_request") or member.pull_request_url is not None
+    watch_limits = watch.run if watch is not None and proposes and "publish" in run else None
+    return requests.find_ceiling(member.limits, is_script=is_script(session), watch_limits=watch_limits)

@@ -1,0 +1,158 @@
+"""Apply a change's rules during one attempt of one of its sessions.
+
+The API decides from the last known state of a pull request. Only the worker sees the branch and the forge just before
+it pushes, so the rules that protect other people's work are enforced here.
+"""
+
+from __future__ import annotations
+
+from oah.core.model.branches import Branches
+from oah.core.model.change import RUN_METADATA_KEY, ChangeMark, MemberKey
+from oah.core.model.repository import Checkout, GitRepository
+from oah.core.model.run import Run
+from oah.core.model.watch import RUN_METADATA_KEY as WATCH_METADATA_KEY
+from oah.core.policy.changes.pacing import RequestKind
+from oah.core.policy.repositories.publishing import pushed_commits
+from oah.errors import AgentError
+from oah.ports.repositories import Clone, Forge, Remote
+from oah.ports.store.changes import ChangeStore, TaskStore
+from oah.services.repositories.attempt import AttemptTools, CheckoutRecord, read_token, retry
+from oah.services.repositories.member_forge import MemberForge
+
+_MAX_PAUSE_SECONDS = 20
+"""A run that would wait longer for its turn gives up its slot, and resumes in another attempt."""
+
+
+def continue_checkout(mark: ChangeMark | None, checkout: Checkout | None) -> Checkout | None:
+    """Give a session that replaces an earlier one that session's pull request."""
+    if checkout is None and mark is not None and mark.pull_request_url is not None:
+        return Checkout(base_commit="", pull_request_url=mark.pull_request_url)
+    return checkout
+
+
+class ChangeGuard:
+    """Methods raise AgentError. A run that a person has submitted may propose ended work again, as in any session."""
+
+    def __init__(
+        self,
+        key: MemberKey,
+        mark: ChangeMark,
+        run: Run,
+        repository: GitRepository,
+        *,
+        forge: Forge,
+        remote: Remote,
+        tools: AttemptTools,
+        changes: ChangeStore,
+        tasks: TaskStore,
+    ) -> None:
+        self.mark = mark
+        self._key = key
+        self._repository = repository
+        self._branch = repository.branch_of(run.session_id)
+        self._forge = forge
+        self._remote = remote
+        self._tools = tools
+        self._changes = changes
+        self._tasks = tasks
+        record = run.metadata.get(RUN_METADATA_KEY)
+        self._is_own_run = isinstance(record, dict)
+        self._is_automatic = self._is_own_run or WATCH_METADATA_KEY in run.metadata
+        self._is_scheduled = isinstance(record, dict) and record.get("scheduled") is True
+        self._only_publishes = run.options.get("publish", {}).get("skip_agent", False)
+        self._has_pulled = False  # A turn that continues after an interruption keeps its files.
+        self._state: str | None = None
+
+    def prepare_turn(self, clone: Clone, record: CheckoutRecord) -> None:
+        """End a run whose pull request has ended. Otherwise merge the base, so that it works on current files."""
+        if not self._is_own_run:
+            return
+        if (url := record.state.pull_request_url) is not None and self._state is not None:
+            self._require_open(record, url, self._state)
+        base = self._remote.base_head()
+        if not self._has_pulled or self._only_publishes or base is None or clone.contains(base):
+            return
+        try:
+            clone.merge(base)
+        except AgentError as error:
+            record.warn(f"the run started without the new commits of `{self._remote.base_branch()}`: {error.message}")
+
+    def refuse_existing_branch(self, checkout: Checkout) -> None:
+        """Keep a new clone from continuing a branch that the change did not create."""
+        retry(self._tools, self._remote.ensure_fetched)
+        if self._remote.has_branch() and not (self.mark.continues or checkout.pushes):
+            raise self._refuse_branch()
+
+    def inspect(self, branches: Branches, record: CheckoutRecord, *, pushing: bool) -> None:
+        """Refuse a branch that somebody has created since the checkout, and a push to an ended pull request."""
+        state = record.state
+        reachable = {branches.remote, *branches.history(branches.remote)}
+        is_own = self.mark.continues or state.published_commit or not reachable.isdisjoint(pushed_commits(state))
+        if branches.remote is not None and not is_own:
+            raise self._refuse_branch()
+        self._has_pulled = True
+        if branches.pull_request is None or state.pull_request_url is None:
+            return
+        self._state = branches.pull_request.status
+        self._open().record_state(state.pull_request_url, self._state)
+        if pushing:
+            self._require_open(record, state.pull_request_url, self._state)
+
+    def withdraw(self, record: CheckoutRecord) -> None:
+        """Close the pull request of a change that has become empty. Later work gets a new one."""
+        url = record.state.pull_request_url
+        if url is None:
+            return
+        self.await_turn("write")
+        if retry(self._tools, lambda: self._open().read_state(url)) == "open":
+            retry(self._tools, lambda: self._open().withdraw(url))
+            record.update(pull_request_url=None)
+            record.warn(f"the change has become empty, so {url} was closed")
+
+    def approve_creation(self, record: CheckoutRecord) -> None:
+        """Make sure that a new pull request does not replace an ended one, and wait for its turn."""
+        if (url := record.state.pull_request_url) is not None:
+            self._require_open(record, url, self._open().read_state(url))
+        self.await_turn("creation")
+
+    def await_turn(self, kind: RequestKind) -> None:
+        """Wait until the forge's limits allow a request. Raises `publish_paced` instead of a long wait."""
+        wait = retry(self._tools, lambda: self._open().reserve(kind, patience=_MAX_PAUSE_SECONDS))
+        if wait > 0:
+            self._tools.show(f"waiting {wait:.0f} s to stay within the forge's rate limits\n")
+            self._tools.pause(wait)
+
+    def _require_open(self, record: CheckoutRecord, url: str, state: str) -> None:
+        if state == "open" or not self._is_automatic or (state == "merged" and self._is_scheduled):
+            return
+        key = self._key
+        members = self._changes.list_members(key.workspace_id, key.change, [key.repository])
+        if state == "closed" and any(each.is_withdrawn for each in members):  # A lost attempt has closed it.
+            record.update(pull_request_url=None)
+            return
+        raise AgentError(
+            f"{url} was {state}, so the change '{key.change}' adds nothing to it",
+            code="pull_request_ended",
+            hint="`oah change start --again` proposes the change again",
+        )
+
+    def _refuse_branch(self) -> AgentError:
+        return AgentError(
+            f"the branch `{self._branch}` exists, and the change '{self._key.change}' did not create it",
+            code="branch_refused",
+            hint="start the change again with another --branch, or delete that branch and requeue",
+        )
+
+    def _open(self) -> MemberForge:
+        """Read the token for each request, because that of a GitHub App expires."""
+        secret = self._repository.token_secret
+        if secret is None:
+            raise AgentError("a pull request needs a token", code="pull_request_failed")
+        return MemberForge(
+            key=self._key,
+            repository=self._repository,
+            token=read_token(self._tools, secret),
+            forge=self._forge,
+            changes=self._changes,
+            tasks=self._tasks,
+        )

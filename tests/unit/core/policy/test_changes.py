@@ -1,0 +1,256 @@
+"""Test the states of tasks, the plans of a change's actions, and the pace of its requests."""
+
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
+
+import pytest
+
+from oah.core.model.change import Change, ChangeMark, Member, MemberKey, Result, StartRequest, add_mark
+from oah.core.model.lane import Lane
+from oah.core.model.report import DiffSummary
+from oah.core.model.repository import Checkout
+from oah.core.model.run import RunStatus
+from oah.core.model.schedule import Overlap
+from oah.core.model.session import Session, SessionState
+from oah.core.model.task import APPLIED, CheckCounts, PullRequestRecord, RunBrief, Work
+from oah.core.model.usage import Usage
+from oah.core.policy.changes import pacing, plans, requests
+from oah.core.policy.changes.tasks import describe_task
+from oah.core.policy.runs import retry
+from tests.support.clock import ManualClock
+from tests.support.github_limits import Limits
+
+NOW = datetime(2030, 1, 1, tzinfo=UTC)
+KEY = MemberKey("ws", "bump", "shop")
+REQUEST = StartRequest(workspace_id="ws", name="bump", session={"agent": "shell"}, run={"input": "first"}, by="ann")
+SECOND = replace(REQUEST, run={"input": "second"})
+OTHER_OPTIONS = replace(REQUEST, session={"agent": "shell", "repository": {"check": "true"}})
+FIRING = replace(REQUEST, round="monday", overlap=Overlap.SKIP)
+MEMBER = Member(
+    key=KEY,
+    session_id="ses",
+    branch="bump",
+    prompts=(requests.digest_prompt(REQUEST),),
+    options=requests.digest_options(REQUEST),
+)
+
+
+def run(number=1, status="completed", files=1, digest="a"):
+    diff = None if files is None else DiffSummary(files=files, digest=digest if files else None)
+    return RunBrief(id=f"run{number}", status=RunStatus(status), created_at=NOW + timedelta(number), diff=diff)
+
+
+def work(last=None, *, published=None, is_open=True, question=None, **fields):
+    state = SessionState.OPEN if is_open else SessionState.CLOSED
+    checkout = published and Checkout(base_commit="base", pushes=["commit run1"], published_commit="commit")
+    session = Session("ses", "ws", Lane("default", "shell"), state, NOW, checkout=checkout, **fields)
+    return Work(
+        session=add_mark(session, ChangeMark(name="bump")),
+        active=last if last and last.status.active else None,
+        last=last,
+        captured=last if last and last.diff else published,
+        published=published,
+        question=question,
+    )
+
+
+def pull(state="open", **fields):
+    return PullRequestRecord(url="https://forge.test/pulls/1", state=state, **fields)
+
+
+PUBLISHED = work(run(), published=run())
+AMENDED = work(run(2, digest="b"), published=run())
+TASKS = {
+    "never started": describe_task(None, None, Member(key=KEY, refusal="full")),
+    "queued": describe_task(work(run(1, "queued", None), queued_count=1), None, MEMBER),
+    "working": describe_task(work(run(1, "running", None)), None, MEMBER),
+    "asking": describe_task(work(run(1, "waiting_tool", None), question="May I?"), None, MEMBER),
+    "failed": describe_task(work(run(1, "failed")), None, MEMBER),
+    "timed out": describe_task(work(run(1, "timed_out")), None, MEMBER),
+    "stopped": describe_task(work(run(1, "cancelled", None)), None, MEMBER),
+    "ready": describe_task(work(run()), None, MEMBER),
+    "empty": describe_task(work(run(files=0)), None, MEMBER),
+    "pushed": describe_task(PUBLISHED, None, MEMBER),
+    "open": describe_task(PUBLISHED, pull(), MEMBER),
+    "red": describe_task(PUBLISHED, pull(checks=CheckCounts(failed=1)), MEMBER),
+    "answered": describe_task(work(run(2), published=run()), pull(), MEMBER),
+    "amended": describe_task(AMENDED, pull(), MEMBER),
+    "undone": describe_task(work(run(2, files=0), published=run()), pull(), MEMBER),
+    "merged": describe_task(AMENDED, pull("merged"), MEMBER),
+    "rejected": describe_task(PUBLISHED, pull("closed"), MEMBER),
+    "pruned after a rejection": describe_task(None, pull("closed"), MEMBER),
+    "withdrawn": describe_task(None, pull("closed"), replace(MEMBER, is_withdrawn=True)),
+    "open without a session": describe_task(work(run(), published=run(), is_open=False), pull(), MEMBER),
+    "repairing": describe_task(PUBLISHED, pull(), MEMBER, work(run(2, "running", None))),
+    "new session": describe_task(work(), None),
+    "session without a diff": describe_task(work(run(files=None), is_open=False), None),
+    "session after its merge": describe_task(AMENDED, pull("merged")),
+    "applied": describe_task(work(run(), metadata={APPLIED: "run1"}), None),
+    "continued after applying": describe_task(work(run(2), metadata={APPLIED: "run1"}), None),
+}
+
+
+@pytest.mark.parametrize(
+    ("state", "needs_user", "names"),
+    [
+        ("failed", True, ["never started", "failed", "timed out"]),
+        ("needs_answer", True, ["asking"]),
+        ("ready", True, ["ready", "amended", "undone", "session after its merge", "continued after applying"]),
+        ("open", True, ["red"]),
+        ("open", False, ["open", "answered", "open without a session"]),
+        ("queued", False, ["queued"]),
+        ("working", False, ["working", "repairing"]),
+        ("stopped", False, ["stopped"]),
+        ("no_change", False, ["empty"]),
+        ("pushed", False, ["pushed"]),
+        ("merged", False, ["merged"]),
+        ("rejected", False, ["rejected", "pruned after a rejection"]),
+        ("closed", False, ["withdrawn"]),
+        ("idle", False, ["new session"]),
+        ("done", False, ["session without a diff"]),
+        ("applied", False, ["applied"]),
+    ],
+)
+def test_state_of_a_task(state, needs_user, names):
+    assert [name for name, task in TASKS.items() if (task.state, task.needs_user) == (state, needs_user)] == names
+
+
+def test_cost_covers_repairs_and_replaced_sessions():
+    member = replace(MEMBER, earlier_usage=Usage(cost_usd=4))
+    task = describe_task(work(usage=Usage(cost_usd=1)), None, member, work(usage=Usage(cost_usd=2)))
+    assert task.usage.cost_usd == 7
+
+
+def summarize(plan):
+    if isinstance(plan, plans.Leave):
+        return plan.result
+    return "continue" if getattr(plan, "continues", False) else type(plan).__name__.lower()
+
+
+@pytest.mark.parametrize(
+    ("name", "expected"),
+    [
+        # The same request, a second prompt, other options, --again, and a schedule's firing.
+        ("never started", "start start start start start"),
+        ("working", "unchanged amend unchanged amend skipped"),
+        ("failed", "unchanged amend start start start"),
+        ("ready", "unchanged amend unchanged amend amend"),
+        ("empty", "unchanged amend start start start"),
+        ("open", "unchanged amend unchanged amend amend"),
+        ("merged", "skipped skipped skipped start start"),
+        ("rejected", "skipped skipped skipped start skipped"),
+        ("pruned after a rejection", "skipped skipped skipped start skipped"),
+        ("withdrawn", "start start start start start"),
+        ("open without a session", "unchanged continue unchanged continue continue"),
+    ],
+)
+def test_plan_of_a_start(name, expected):
+    asked = (REQUEST, SECOND, OTHER_OPTIONS, replace(REQUEST, round="again"), FIRING)
+    assert [summarize(plans.plan_start(TASKS[name], each, agent="shell")) for each in asked] == expected.split()
+
+
+def test_round_is_applied_once():
+    task = describe_task(PUBLISHED, pull(), replace(MEMBER, round=FIRING.round))
+    assert summarize(plans.plan_start(task, FIRING, agent="shell")) is Result.UNCHANGED
+
+
+def test_prompt_for_another_agent_never_reaches_a_script_session():
+    for name in ("working", "ready", "open", "empty", "failed", "amended"):
+        assert summarize(plans.plan_start(TASKS[name], SECOND, agent="coder")) in ("refused", "start", "continue")
+
+
+def test_tasks_on_which_the_other_actions_work():
+    members = {name: task for name, task in TASKS.items() if task.member}
+
+    def select(test):
+        return [name for name, task in members.items() if test(task)]
+
+    publish = select(lambda task: isinstance(plans.plan_publish(task, {"pull_request": True}), plans.Publish))
+    assert publish == ["ready", "pushed", "amended", "undone"]
+    assert select(lambda task: isinstance(plans.plan_requeue(task), plans.Requeue)) == [
+        "failed",
+        "timed out",
+        "stopped",
+    ]
+    assert select(plans.loses_work) == [
+        "working",
+        "asking",
+        "failed",
+        "timed out",
+        "ready",
+        "amended",
+        "merged",
+        "repairing",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("repository", "definition", "number", "branch"),
+    [
+        ({}, {}, 1, "bump"),
+        ({}, {"branch": "feature/{session}"}, 1, "feature/bump"),
+        ({"branch": "mine"}, {"branch": "feature/{session}"}, 3, "mine-3"),
+    ],
+)
+def test_name_of_the_branch(repository, definition, number, branch):
+    assert requests.name_branch(replace(REQUEST, session={"repository": repository}), definition, number) == branch
+
+
+def test_later_start_inherits_options_but_not_those_of_another_agent():
+    session = {"agent": "coder", "model": "m", "env": {"A": "1"}, "repository": {"check": "true"}}
+    first = replace(REQUEST, session=session, run={"input": "a", "publish": {}, "max_cost_usd": 2})
+    change = requests.keep_for_later(first)
+    assert change == Change(workspace_id="ws", name="bump", session=session, run={"max_cost_usd": 2}, created_by="ann")
+    assert requests.inherit(change, {"env": {"B": "2"}}, {})[0] == session | {"env": {"A": "1", "B": "2"}}
+    assert requests.inherit(change, {"agent": "shell"}, {})[0] == {"agent": "shell", "repository": {"check": "true"}}
+
+
+@pytest.mark.parametrize(
+    ("limit", "is_script", "watch", "expected"),
+    [
+        (2, False, None, (2, 0)),
+        (2, False, {"max_cost_usd": 1}, (2, 3)),
+        (2, True, {}, (0, 6)),
+        (None, False, {"max_cost_usd": 5}, (None, 15)),
+        (None, True, {}, (0, None)),
+    ],
+)
+def test_ceiling_of_the_cost(limit, is_script, watch, expected):
+    ceiling = requests.find_ceiling({"max_cost_usd": limit}, is_script=is_script, watch_limits=watch)
+    assert (ceiling.run, ceiling.repairs) == expected
+
+
+def test_thousand_publications_and_constant_reads_stay_within_the_limits_of_github():
+    clock, times, left = ManualClock(), {"read": [], "write": [], "creation": []}, 1000
+    limits, start = Limits(clock), clock.seconds
+
+    def take(kind):
+        window = pacing.find_window("github", kind)
+        times[kind], wait = pacing.reserve(times[kind], window, now=clock.seconds, patience=0)
+        return wait == 0
+
+    while left:
+        while take("read"):
+            limits.refuse("GET", "core")
+        while left and take("write") and take("creation"):
+            left -= 1
+            for method in ("GET",) * 8 + ("POST",):
+                limits.refuse(method, "core")
+        clock.seconds += 5
+    assert (limits.refused, clock.seconds - start < 2.2 * 3600) == (0, True)
+
+
+def test_reservations_wait_in_order_and_survive_a_clock_that_moves_back():
+    window, times, waits = pacing.Window(2, 10), [], []
+    for _ in range(7):
+        times, wait = pacing.reserve(times, window, now=1000, patience=20)
+        waits.append(wait)
+    assert waits == [0, 0, 10, 10, 20, 20, 30]
+    assert pacing.reserve(times, window, now=100, patience=0) == ([100], 0)
+
+
+@pytest.mark.parametrize(("failures", "is_retried"), [(0, True), (50, True), (100, False)])
+def test_paced_run_is_retried_whatever_its_policy_says(failures, is_retried):
+    view = retry.View(status=RunStatus.FAILED, error_code=retry.PUBLISH_PACED, failed_attempts=failures)
+    rules = retry.allow_pacing(retry.Rules(max_retries=0, on=frozenset()), view)
+    assert isinstance(retry.decide(view, rules, chance=0), retry.Retry) is is_retried
