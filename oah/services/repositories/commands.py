@@ -82,6 +82,7 @@ class RepositoryCommands:
         if not passed:
             excerpt = policy.keep_both_ends(output, policy.MAX_ERROR_CHARACTERS)
             hint = "allow the hosts that it needs with --setup-host" if self._tools.has_refused_hosts() else None
+            hint = hint or self._environment.explain_other_file()
             raise AgentError(f"the setup `{command}` failed: {excerpt}", code="setup_failed", hint=hint)
         for text in commands.describe_ended_processes(output):
             self._record.warn(text)

@@ -81,6 +81,14 @@ class SessionEnvironment:
         known = self._record.state.environment
         if known is None or (known.path, known.text) != (copy.path, copy.text):
             self.current = self._resolve(copy)
+        directory = self._stored.directory
+        if directory and directory != definition.get("directory"):
+            own = remote.read_file(found.ref, [f"{directory}/{FILE_NAME}"])
+            if own.commit:
+                self._tools.warn(
+                    f"{own.path} does not apply, because only a stored --subdirectory chooses the file;"
+                    " store that directory as a repository of its own"
+                )
         if copy != known:
             self._record.update(environment=copy)
 
@@ -101,6 +109,20 @@ class SessionEnvironment:
             self._tools.warn(
                 f"{FILE_NAME}: {name} refers to ${unknown}, which the session lacks; write $$ for a dollar sign"
             )
+
+    def explain_other_file(self) -> str | None:
+        """Return a hint if the setup comes from a file that differs from the one in the session's starting commit."""
+        known = self._record.state.environment
+        if known is None or not (known.text and self.has_setup_from_file and self._remote.has_fetched()):
+            return None
+        with contextlib.suppress(AgentError, InvalidRequest):
+            own = self._remote.read_file(self._record.state.base_commit, [known.path])
+            if read_file_text(own.path, own.content) != known.text:
+                return (
+                    f"the setup comes from {known.path} on {known.ref}, and this branch started with another version;"
+                    f" merge {known.ref}, or give a lasting branch its own file with --environment-branch"
+                )
+        return None
 
     def find_broken_edit(self) -> tuple[str, str] | None:
         """Return the path and the mistake of a file that the session has changed, and that would stop all sessions."""

@@ -402,3 +402,23 @@ def test_poetry_keeps_its_environment_in_the_project_unless_the_user_chose_a_pla
     site.server.on("main", f"echo > poetry.lock; {choice}")
     site.open_session(repository="shop")
     run(site, "grep 'in-project = true' seen" if has_default else "test ! -s seen")
+
+
+def test_file_of_a_subdirectory_that_is_not_the_stored_one_gives_a_warning(open_site):
+    site = open_site({"web/oah-env.toml": b'check = "false"\n', "docs/index": b"\n"})
+    site.client.set_repository("shop", **site.repository())
+    for directory, warnings in (("web", ["web/oah-env.toml does not apply"]), ("docs", [])):
+        site.open_session(repository={"name": "shop", "directory": directory})
+        assert [each.partition(",")[0] for each in site.run()["warnings"]] == warnings
+
+
+def test_setup_that_fails_on_an_older_branch_names_the_branch_that_it_comes_from(open_site):
+    site = open_site({"oah-env.toml": b'setup = "cat lock"\n', "lock": b"1\n"})
+    site.client.set_repository("shop", **site.repository())
+    site.server.on("main", "git push -q origin HEAD:refs/heads/old; mv lock lock2; sed -i s/lock/lock2/ oah-env.toml")
+    site.open_session(repository={"name": "shop", "ref": "old"})
+    assert "oah-env.toml on main, and this branch started with another version" in site.run()["error"]["message"]
+    site.server.on("main", "rm lock2")
+    site.open_session(repository="shop")
+    result = site.run()
+    assert (result["code"], "another version" in result["error"]["message"]) == ("setup_failed", False)

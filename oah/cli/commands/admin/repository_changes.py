@@ -20,6 +20,8 @@ if TYPE_CHECKING:
     from oah.core.policy.repositories.manifest import Entry
 
 _RUN_LIMITS = {"max_cost": "max_cost_usd", "max_tokens": "max_tokens", "run_timeout": "timeout_seconds"}
+_FIELD_NAMES = {"subdirectory": "directory", "timeout": "timeout_seconds", "reviews": "watch.reviews"}
+"""The fields whose options have another name."""
 
 
 def build_set_command(add: click.Command) -> click.Command:
@@ -63,7 +65,7 @@ def _set(
     if not (given or unset):
         raise click.UsageError("nothing to change: pass at least one option")
     for path in unset:
-        reduced = without(remaining, path) or without(remaining, path.replace("-", "_"))
+        reduced = without(remaining, path) or without(remaining, _FIELD_NAMES.get(path, path.replace("-", "_")))
         if reduced is None or path == "url":
             raise click.BadParameter(f"{name} has no optional field {path}", param_hint="--unset")
         remaining = reduced

@@ -153,6 +153,8 @@ def try_(
         repository={"name": name, "environment_file": text, "check": "", **({"ref": ref} if ref else {})},
         shows_output=not as_json,
     )
+    if not as_json:
+        click.echo(f"trying {file} on the server's {ref or 'base branch'}, without your other local changes", err=True)
     result = trial.run(effective)
     if as_json:
         emit_json(result)
