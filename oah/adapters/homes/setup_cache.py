@@ -32,7 +32,6 @@ from oah.adapters.homes.uv_builds import adopt_build, list_builds
 from oah.adapters.homes.workdir.agent_user import AgentUser
 from oah.core.model.repository import GitRepository
 from oah.core.model.session import Session, secret_names
-from oah.core.options import AUTOMATIC_REVIEW
 from oah.core.policy.repositories.environment import describe_setup_context
 from oah.core.policy.storage import bases
 from oah.core.policy.storage import setup_cache as policy
@@ -239,8 +238,6 @@ class BlobSetupCache:
             "tools": _digest_tools(self._search_path),
             "path_lengths": [len(os.fsencode(each)) for each in self._paths],
         }
-        if AUTOMATIC_REVIEW in self.session.options:  # Nobody has read the code that such a setup runs.
-            conditions["review"] = True
         return policy.name_key(self.session.workspace_id, repository.url, conditions)
 
     def _read_state(self) -> _State:

@@ -163,6 +163,8 @@ class AttemptFiles:
 
     def share_checkout(self, url: str, compare: CompareCommits) -> int | None:
         """Store a new clone once for the workspace. A failure is a warning. See `Homes.share_checkout`."""
+        if self.are_disposable:
+            return None
         try:
             return self._homes.share_checkout(self.session, self._rules, url, compare)
         except AgentError as error:

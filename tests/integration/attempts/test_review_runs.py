@@ -58,8 +58,16 @@ def test_automatic_review_is_refused_a_secret_that_is_no_longer_bound(site):
     assert (site.run(**REVIEW)["code"], site.agent.programs, site.commands.programs) == ("cannot_watch", [], [])
 
 
-def test_setup_of_an_automatic_review_is_cached_only_for_other_reviews(site):
-    for is_automatic in (True, False, True, False):
-        open_review(site, is_automatic=is_automatic, setup="echo > $HOME/built", setup_inputs=["app"])
-        assert site.run(**REVIEW)["error"] is None
-    assert len(site.commands.turns) == 2
+def test_automatic_review_uses_the_cached_setup_and_adds_nothing_to_the_shared_files(site):
+    def list_stored():
+        return [each for each in site.resources.blobs.keys() if each.startswith(("bases/", "homes/"))]  # noqa: SIM118
+
+    fields = {"setup": "echo > $HOME/built", "setup_inputs": ["app"]}
+    open_review(site, is_automatic=False, **fields)
+    assert site.run()["error"] is None
+    stored = list_stored()
+    site.server.on("main", "echo > other")
+    open_review(site, **fields)
+    site.agent.will("test -e $HOME/built -a -e other")
+    result = site.run(**REVIEW)
+    assert (result["error"], result["warnings"], len(site.commands.turns), list_stored()) == (None, [], 1, stored)

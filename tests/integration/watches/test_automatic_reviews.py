@@ -208,6 +208,7 @@ def test_second_review_resolves_the_fixed_finding_and_leaves_the_answered_ones(w
     assert (fixed.resolved, f"**Fixed** as of {pull.head[:12]}" in fixed.text) == (can_resolve, not can_resolve)
     assert (disputed.resolved, own.resolved, len(summaries(pull)), len(line_comments(pull))) == (False, False, 1, 5)
     assert all(each in status(pull) for each in ("No new findings", "Better.", "Fixed: [`a.py:1`]", "0.50 USD"))
+    assert "not known to be fixed: 2." in status(pull)
 
     push(repo, pull)
     review(world, f'<fixed comment="{fixed.id}"/>', tag(1, "It is back"))
@@ -371,3 +372,11 @@ def test_key_that_is_no_longer_bound_stops_reviews_and_the_status_says_so(world,
     world.poll(8)
     assert (world.runs(), len(pull.comments), "bound to its origin" in status(pull)) == ([], 1, True)
     assert b'oah_watch_reviews_total{outcome="failed"} 1.0' in world.telemetry.exposition()[0]
+
+
+def test_prompt_marks_an_empty_description_and_names_no_review_that_was_not_posted(world, repo):
+    pull = repo.open(branch="topic", body="")
+    review(world, CLEAN)
+    push(repo, pull)
+    rest(world)
+    assert world.prompt().endswith("by ann:\n\n(It is empty.)") and "earlier reviews" not in world.prompt()

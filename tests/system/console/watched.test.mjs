@@ -38,4 +38,5 @@ test("a reply names the lines that it answers", () => {
   assert.equal(untag({}, reply), reply);
   const ranged = '<line-comment line="2-3" path="b.py" severity="high">\nLow\n<suggestion>\nx = 1\n</suggestion>\n</line-comment>';
   assert.equal(untag(reviewed, ranged), "\n**On `b.py:2-3`:**\n(high) Low\n\n```\nx = 1\n```\n");
+  assert.equal(untag(reviewed, '<fixed comment="7"/><no-findings/>'), "\nThe finding in comment 7 is fixed.\nNo new findings.");
 });

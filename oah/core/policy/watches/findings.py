@@ -74,6 +74,11 @@ def count_new(draft: ReviewDraft, item: Item, diffs: Sequence[FileDiff]) -> int:
     return sum(not is_repeated for _, _, is_repeated in _classify(draft, item, diffs))
 
 
+def has_review(item: Item) -> bool:
+    """Return whether OAH has posted a review on a pull request."""
+    return any(map(_is_of_review, item.comments))
+
+
 def list_open(item: Item, fixed: Collection[int]) -> list[Comment]:
     """Return OAH's comments on lines that have a finding, apart from the `fixed` ones."""
     return [each for each in item.comments if each.kind == "line" and _is_of_review(each) and each.id not in fixed]

@@ -70,6 +70,7 @@ class Passage:
         parts = (
             self.heading,
             visible.text and quote(visible.text),
+            "(It is empty.)" if self.key == "description" and self.heading.endswith(":") and not self.source else "",
             attached and f"Attached: {attached}",
             "(OAH removed text that the page does not show.)" if visible.withheld else "",
             self.omission and f"({self.omission})",

@@ -13,7 +13,7 @@ from oah.core.model.forge import Attachment, Check, Item
 from oah.core.model.watch import LABEL
 from oah.core.parsing.ci_log import excerpt_failure
 from oah.core.parsing.forge_text import fence, one_line, printable, quote, span
-from oah.core.policy.watches import line_replies
+from oah.core.policy.watches import findings, line_replies
 from oah.core.policy.watches.passages import Passage, name_comment, name_passage
 from oah.core.policy.watches.view import Submit, digest
 
@@ -218,7 +218,7 @@ def _write_review_rules(item: Item, action: Submit) -> str:
         parts.append(_WITHOUT_SECRETS)
     if past is not None and past.commit not in (None, item.head):
         parts.append(_SINCE_LAST_REVIEW.format(commit=one_line(past.commit or "")))
-    if past is not None:
+    if findings.has_review(item):
         parts.append(_LATER_REVIEW_RULES)
     return "\n\n".join(parts)
 

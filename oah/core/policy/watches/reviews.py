@@ -96,7 +96,9 @@ def collect(view: View, review: Review, result: RunResult) -> Record:
         return Record(replace(thread, outbox=(*thread.outbox, note), verdict=""), tally)
     if thread.automatic is not None and thread.automatic.state == "withdrawn" and not is_complete:
         return Record(thread, tally)
-    verdict = texts.write_verdict(review.commit, replace(result, reply=reply.summary), fixed, len(reply.findings))
+    unfixed = len(findings.list_open(view.item, past.fixed))
+    result = replace(result, reply=reply.summary)
+    verdict = texts.write_verdict(review.commit, result, fixed, repeated=len(reply.findings), unfixed=unfixed)
     return Record(replace(thread, verdict=verdict), tally)
 
 

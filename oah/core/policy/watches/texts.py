@@ -70,7 +70,8 @@ def write_outcome(thread: Thread, result: RunResult) -> str:
     if result.error.startswith("repository_ref_not_found") and thread.ref.is_issue:
         parts.append(_BASE_HINT)
     parts += list(dict.fromkeys(thread.omissions))[:_MAX_WARNINGS]
-    parts.append(_describe_push(thread, result))
+    if not thread.has_automatic_run:
+        parts.append(_describe_push(thread, result))
     if thread.ref.is_issue and result.pull_request_url:
         parts.append(f"Pull request: {result.pull_request_url}")
     parts.append(_describe_choices(thread, result))
@@ -126,7 +127,7 @@ def write_review_refusal(reason: str) -> str:
     return f"OAH could not start the review:\n\n{_show(reason)}"
 
 
-def write_verdict(commit: str, result: RunResult, fixed: Sequence[Comment], repeated: int) -> str:
+def write_verdict(commit: str, result: RunResult, fixed: Sequence[Comment], *, repeated: int, unfixed: int) -> str:
     """Write the part of the status that stands for an automatic review without new findings."""
     if result.status is not RunStatus.COMPLETED:
         error = _show(result.error or result.status)
@@ -135,6 +136,7 @@ def write_verdict(commit: str, result: RunResult, fixed: Sequence[Comment], repe
         f"**No new findings in {commit[:12]}.**",
         defuse(result.reply, _MAX_QUOTED_CHARACTERS),
         describe_fixed(fixed),
+        f"Earlier findings that are not known to be fixed: {unfixed}." if unfixed else "",
         f"The session has {repeated} finding(s) on code that an earlier review commented on." if repeated else "",
         *_describe_warnings(result.warnings),
     )

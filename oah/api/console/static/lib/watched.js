@@ -50,7 +50,9 @@ export function untag(run, reply) {
   };
   return reply
     .replace(/^<reply-to comment="\D*(\d+)">(.*?)<\/reply-to>/gms, (_, number, text) => section(findPlace(number), text))
-    .replace(/(?<!`)<line-comment\s([^<>]*)>(.*?)<\/line-comment>/gs, finding);
+    .replace(/(?<!`)<line-comment\s([^<>]*)>(.*?)<\/line-comment>/gs, finding)
+    .replace(/(?<!`)<fixed\s[^<>\d]*(\d+)[^<>]*>(?:<\/fixed>)?/g, "\nThe finding in comment $1 is fixed.")
+    .replace(/(?<!`)<no-findings ?\/?>(?:<\/no-findings>)?/g, "\nNo new findings.");
 }
 
 export const issueName = ({ labels }) => labels[ISSUE_LABEL] && `Issue #${labels[ISSUE_LABEL]}`;
