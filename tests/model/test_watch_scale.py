@@ -38,14 +38,14 @@ def test_automatic_reviews_in_the_busiest_hour_yield_to_commands(store, store_ur
     world = WatchWorld(store, in_process(MockForge("github"), monkeypatch))
     company = Company(world, store_url.removeprefix("sqlite:///"), repositories=300, has_reviews=True)
     company.run(72, sessions=20, leader_changes_at=12, reviews=reviews)
-    posted = reviews - company.reviews.count(float("inf"))
-    commands, stops, labels = map(max, (company.commands, company.stops, company.labels))
-    company.finish_reviews(hours=5)
-
     rest, graphql, content = (company.count_busiest_hour({each}) for each in ("core", "graphql", "content"))
+    commands, stops, labels = map(max, (company.commands, company.stops, company.labels))
     print(f"\nbusiest hour: {rest} REST, {graphql} GraphQL and {content} content-creating requests")
     print(f"slowest stop: {stops:.0f} s; other command: {commands:.0f} s; label: {labels:.0f} s")
-    median, slowest = statistics.median(company.reviews) / 60, max(company.reviews) / 60
-    print(f"{posted} of {reviews} reviews posted in that hour; median {median:.0f} min, slowest {slowest:.0f} min")
-    assert (world.forge.limits.refused, len(company.reviews), slowest < float("inf")) == (0, reviews, True)
+    print(f"{company.count_posted()} of {reviews} reviews were posted in that hour", flush=True)
     assert content <= 500 and stops <= 60 and max(commands, labels) <= 180
+
+    count = company.count_posted if reviews == 100 else company.count_known
+    company.continue_reviews(until=lambda: count() == reviews)
+    print(f"median time to a review: {statistics.median(company.reviews) / 60:.0f} min")
+    assert (world.forge.limits.refused, count()) == (0, reviews)

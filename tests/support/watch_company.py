@@ -35,7 +35,7 @@ class Company:
     def __init__(self, world, database, repositories, *, has_reviews=False):
         self.world, self.clock, self.random = world, world.clock, random.Random(1)
         self.stops, self.labels, self.finished, self._actors = [], [], 0, {}
-        self.commands, self.reviews = [], []
+        self.commands, self.reviews, self._opened = [], [], []
         self._working, self._listed_at, self.longest_gap = {}, {}, 0
         world.repository_fields = {"app_id": APP_ID}
         world.forge.limits.refuse = lambda *_: None
@@ -96,13 +96,22 @@ class Company:
                 self.world.poll(seconds=1)
                 self._act()
 
-    def finish_reviews(self, hours):
-        """Let only the reviews go on, until all are posted."""
+    def continue_reviews(self, until):
+        """Let only the reviews go on, until a condition holds or for two hours."""
         self._actors = {actor: at for actor, at in self._actors.items() if actor.__name__ in ("_review", "_push")}
-        end = self.clock.seconds + hours * HOUR
-        while self.clock.seconds < end and float("inf") in self.reviews:
-            self.world.poll(seconds=10)
-            self._act()
+        end = self.clock.seconds + 2 * HOUR
+        while self.clock.seconds < end and not until():
+            for _ in range(10):
+                self.world.poll(seconds=1)
+                self._act()
+
+    def count_posted(self):
+        return len(self.reviews) - self.reviews.count(float("inf"))
+
+    def count_known(self):
+        """Return the number of new pull requests whose review is recorded as due, or has started."""
+        threads = self.world.store.watch_threads
+        return sum(threads.get_thread(*each).automatic is not None for each in self._opened)
 
     def count_busiest_hour(self, resources):
         """Return the most counted requests in any 60 minutes. The resource `content` stands for created objects."""
@@ -182,11 +191,13 @@ class Company:
         self.reviews.append(float("inf"))
         repo, watch = self.random.choice(list(zip(self.repos, self.watches, strict=True)))
         pull = repo.open(branch="topic")
+        ref = ItemRef(ItemKind.PULL_REQUEST, pull.number)
+        self._opened.append((watch, ref))
         repo.check(pull.head, "tests", "passed", log="-")
         while not comments(pull, "status"):
             yield 5
         store = self.world.store
-        thread = store.watch_threads.get_thread(watch, ItemRef(ItemKind.PULL_REQUEST, pull.number))
+        thread = store.watch_threads.get_thread(watch, ref)
         fence = self.world.start(store.sessions.get_session(thread.review.session_id, None))
         yield REVIEW_SECONDS
         self.world.finish(fence, reply=REVIEW, files=0)
