@@ -51,7 +51,7 @@ class Trial:
         session_id = client.create_session(**self.session, repository=repository)["id"]
         try:
             run_id = client.submit(session_id, script, max_retries=0)["id"]
-            with report_waiting(client, run_id):
+            with report_waiting(client, run_id, ends_with_command=True):
                 for event in client.stream(run_id):
                     if self.shows_output and event.type == "run.output":
                         write_text(event.data["text"])

@@ -22,7 +22,9 @@ _MAX_POLL_SECONDS = 5.0
 
 
 @contextmanager
-def report_waiting(client: Client, run_id: str, *, queued_only: bool = False) -> Iterator[None]:
+def report_waiting(
+    client: Client, run_id: str, *, queued_only: bool = False, ends_with_command: bool = False
+) -> Iterator[None]:
     """Print the run's ID and each change of its wait reason while the block waits for the run.
 
     Wait reasons are computed on request and produce no events, so a thread polls for them. Nothing is printed inside a
@@ -46,7 +48,8 @@ def report_waiting(client: Client, run_id: str, *, queued_only: bool = False) ->
     try:
         yield
     except KeyboardInterrupt:
-        click.echo(f"stopped waiting; the run continues: oah run show {run_id}", err=True)
+        fate = "cancelling the run" if ends_with_command else f"the run continues: oah run show {run_id}"
+        click.echo(f"stopped waiting; {fate}", err=True)
         raise
     except TimeoutError:
         raise OahError(f"timed out waiting for {run_id}", hint=f"the run continues: oah run wait {run_id}") from None

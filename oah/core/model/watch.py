@@ -169,11 +169,13 @@ class AutomaticReview:
     """The latest commit for which a review without a request was considered, and when OAH first saw it.
 
     A `withdrawn` review is being cancelled, and is due again afterwards. `done` includes a commit that needs none.
+    `base` was the pull request's target, with which its changes differ too.
     """
 
     commit: str
     state: Literal["due", "running", "withdrawn", "done"]
     seen_at: datetime
+    base: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -183,6 +185,7 @@ class PastReviews:
     Attributes:
         session_id: The last one's session.
         commit: The last commit whose review has completed. `changes` is a digest of its diff, if that is known.
+        base: The pull request's target during that review.
         fixed: The IDs of the findings' comments that a later review has found to be fixed.
     """
 
@@ -191,6 +194,7 @@ class PastReviews:
     usage: Usage
     changes: str | None = None
     fixed: tuple[int, ...] = ()
+    base: str = ""
 
 
 @dataclass(frozen=True, slots=True)

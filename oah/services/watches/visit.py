@@ -123,7 +123,7 @@ class Visit:
         listed_at = self._read_clock()
         memory.listing = Listing(listed_at, listed_at - started_at, self._project.list_quotas())
         new = memory.changes.update(changes, self._now)
-        if any(each.ref in self._threads for each in new):
+        if any(self._rank(each.ref) < Priority.NEW for each in new):
             memory.keep_active(self._now + _ACTIVE_TIME)
         if self._watch.woken or any(not (each.is_open or each.ref.is_issue) for each in new):
             self._schedule.bring_survey_forward()
@@ -181,7 +181,8 @@ class Visit:
     def _rank(self, ref: ItemRef) -> Priority:
         if ref in self._working:
             return Priority.WORKING
-        return Priority.FOLLOWED if ref in self._threads else Priority.NEW
+        thread = self._threads.get(ref)
+        return Priority.NEW if thread is None or (thread.awaits_review and not thread.is_live) else Priority.FOLLOWED
 
     def _rank_recheck(self, ref: ItemRef) -> Priority:
         thread = self._threads.get(ref)

@@ -207,12 +207,15 @@ def test_second_review_resolves_the_fixed_finding_and_leaves_the_answered_ones(w
     can_resolve = (kind, version) != ("gitea", "1.25.5")
     assert (fixed.resolved, f"**Fixed** as of {pull.head[:12]}" in fixed.text) == (can_resolve, not can_resolve)
     assert (disputed.resolved, own.resolved, len(summaries(pull)), len(line_comments(pull))) == (False, False, 1, 5)
-    assert all(each in status(pull) for each in ("No new findings", "Better.", "Fixed: [`a.py:1`]", "0.50 USD"))
+    assert all(
+        each in status(pull)
+        for each in ("findings only on code", "Still wrong", "Better.", "Fixed: [`a.py:1`]", "0.50 USD")
+    )
     assert "not known to be fixed: 2." in status(pull)
 
     push(repo, pull)
     review(world, f'<fixed comment="{fixed.id}"/>', tag(1, "It is back"))
-    assert ("It is back" in line_comments(pull)[-1].text, "No new findings" in status(pull)) == (True, False)
+    assert ("It is back" in line_comments(pull)[-1].text, "Still wrong" in status(pull)) == (True, False)
     assert (count(world), world.errors()) == (ReviewCounts(3, 4, 1), [])
 
 
@@ -380,3 +383,37 @@ def test_prompt_marks_an_empty_description_and_names_no_review_that_was_not_post
     push(repo, pull)
     rest(world)
     assert world.prompt().endswith("by ann:\n\n(It is empty.)") and "earlier reviews" not in world.prompt()
+
+
+def test_change_of_the_base_gives_a_review_of_all_changes(world, repo):
+    pull = repo.open(branch="topic", base="release")
+    review(world, CLEAN)
+    repo.update(pull, base="main", files=pull.files | {"release.py": DIFF})
+    world.poll()
+    push(repo, pull)
+    review(world, CLEAN)
+    assert ("origin/main...HEAD" in world.prompt(), "last review covered" in world.prompt()) == (True, False)
+    repo.update(pull, base="older", files=pull.files | {"older.py": DIFF})
+    rest(world)
+    assert len(world.runs()) == 3
+
+
+@pytest.mark.parametrize("trigger", ["opened", "pushed"])
+def test_review_that_closing_has_cancelled_follows_a_reopening(world, repo, trigger):
+    world.watch_with_reviews(repo, trigger)
+    pull = repo.open(branch="topic")
+    rest(world)
+    for state in ("closed", "open"):
+        repo.update(pull, state=state)
+        rest(world)
+    assert [each.status for each in world.runs()] == [RunStatus.CANCELLED, RunStatus.QUEUED]
+
+
+def test_retry_repeats_a_failed_review_under_the_same_restrictions(world, repo):
+    pull = repo.open(branch="topic")
+    review(world, "", error="provider_quota")
+    world.say(repo, pull, "/oah retry")
+    assert ([each.run_class for each in world.runs()], comments(pull, "declined")) == ([RunClass.BACKGROUND] * 2, [])
+    review(world, CLEAN)
+    world.say(repo, pull, "/oah retry")
+    assert (len(world.runs()), len(comments(pull, "declined"))) == (2, 1)

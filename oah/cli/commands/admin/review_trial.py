@@ -29,7 +29,7 @@ def try_review(
     source = rules_file or "the server's rules"
     click.echo(f"reviewing pull request {number} with {source}, in run {run['id']}; nothing is posted", err=True)
     try:
-        with report_waiting(client, run["id"]):
+        with report_waiting(client, run["id"], ends_with_command=True):
             client.wait(run["id"], timeout=None)
         result = client.result(run["id"])
     finally:

@@ -29,7 +29,7 @@ def has_new_commit(view: View) -> bool:
         return False
     if trigger.event == "opened":
         return known is None and item.created_at >= trigger.since
-    return item.updated_at >= trigger.since and (known is None or (known.state == "done" and known.commit != item.head))
+    return item.updated_at >= trigger.since and (known is None or (known.state == "done" and _is_outdated(known, view)))
 
 
 def predates_trigger(view: View) -> bool:
@@ -48,7 +48,7 @@ def track(view: View) -> Action | None:
             return Record(replace(thread, automatic=None))
         if view.is_stopped or _is_reviewed(view):
             return Record(_mark(view, "done"))
-        return None if known.commit == item.head else Record(_mark(view, "due"))
+        return Record(_mark(view, "due")) if _is_outdated(known, view) else None
     if view.trigger is None or not has_new_commit(view):
         return None
     is_old = predates_trigger(view) and (view.committed_at is None or view.committed_at < view.trigger.since)
@@ -61,7 +61,7 @@ def can_start(view: View) -> bool:
     """Return whether the due review can start now."""
     thread = view.thread
     due = thread.automatic
-    if due is None or due.state != "due" or due.commit != view.item.head or view.now - due.seen_at < REST:
+    if due is None or due.state != "due" or _is_outdated(due, view) or view.now - due.seen_at < REST:
         return False
     is_busy = thread.run_id is not None or thread.review is not None or (thread.is_live and view.session.busy)
     is_posting = bool(thread.resolving) or any(each.key not in view.refused for each in thread.outbox)
@@ -74,21 +74,34 @@ def start(view: View) -> Action | None:
         return None
     past, head = view.thread.past_reviews, view.item.head
     if past is not None and past.changes is not None and past.changes == findings.digest_changes(view.diff):
-        return Record(replace(_mark(view, "done"), past_reviews=replace(past, commit=head)))
+        return Record(replace(_mark(view, "done"), past_reviews=replace(past, commit=head, base=view.item.base)))
     thread = replace(_mark(view, "running"), reports=True)
     return Submit(thread=thread, causes=(f"commit:{head}",), is_review=True)
 
 
 def withdraw(view: View) -> Action | None:
-    """Give up a running review for a writer's request, or for a push that gets a review of its own."""
+    """Give up a running review for a writer's request, a closed pull request, or a push that gets its own review."""
     thread = view.thread
     running = thread.automatic
     if running is None or running.state != "running" or thread.run_id is None:
         return None
-    is_outdated = view.trigger is not None and view.trigger.event == "pushed" and running.commit != view.item.head
-    if not (is_outdated or _has_request(view)):
+    is_outdated = view.trigger is not None and view.trigger.event == "pushed" and _is_outdated(running, view)
+    if not (is_outdated or view.item.state != "open" or _has_request(view)):
         return None
     return Record(replace(thread, automatic=replace(running, state="withdrawn")))
+
+
+def retry(view: View) -> Action | None:
+    """Make a failed or stopped review due again, if `/oah retry` has nothing else to repeat."""
+    thread, requests = view.thread, view.requests
+    if view.trigger is None or {each.command for each in requests} != {"retry"} or not _is_reviewable(view):
+        return None
+    has_other_work = thread.run_id or thread.unfinished or view.session.failure or view.session.unpushed
+    if not thread.verdict or _is_reviewed(view) or has_other_work or (thread.is_live and view.is_stopped):
+        return None
+    due = AutomaticReview(view.item.head, "due", view.now - REST, view.item.base)
+    handled = (*thread.handled, *(each.key for each in requests))
+    return Record(replace(thread, active=True, automatic=due, handled=handled, lifted_stop=thread.stopped_at))
 
 
 def conclude(thread: Thread) -> Thread:
@@ -122,7 +135,11 @@ def _is_reviewable(view: View) -> bool:
 
 def _is_reviewed(view: View) -> bool:
     past = view.thread.past_reviews
-    return past is not None and past.commit == view.item.head
+    return past is not None and (past.commit, past.base) == (view.item.head, view.item.base)
+
+
+def _is_outdated(review: AutomaticReview, view: View) -> bool:
+    return (review.commit, review.base) != (view.item.head, view.item.base)
 
 
 def _has_request(view: View) -> bool:
@@ -132,4 +149,4 @@ def _has_request(view: View) -> bool:
 
 
 def _mark(view: View, state: Literal["due", "running", "done"]) -> Thread:
-    return replace(view.thread, automatic=AutomaticReview(view.item.head, state, view.now))
+    return replace(view.thread, automatic=AutomaticReview(view.item.head, state, view.now, view.item.base))

@@ -95,6 +95,7 @@ def decide(view: View) -> Action | None:
         _track_conflict,
         holds.release,
         base_branch.change,
+        automatic_reviews.retry,
         reviews.start,
         _start_run,
         automatic_reviews.track,

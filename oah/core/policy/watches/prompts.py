@@ -216,7 +216,7 @@ def _write_review_rules(item: Item, action: Submit) -> str:
     parts = [_REVIEW_RULES.format(head=one_line(item.head), base=one_line(base))]
     if action.is_automatic_review:
         parts.append(_WITHOUT_SECRETS)
-    if past is not None and past.commit not in (None, item.head):
+    if past is not None and past.commit not in (None, item.head) and past.base == item.base:
         parts.append(_SINCE_LAST_REVIEW.format(commit=one_line(past.commit or "")))
     if findings.has_review(item):
         parts.append(_LATER_REVIEW_RULES)

@@ -84,7 +84,9 @@ def collect(view: View, review: Review, result: RunResult) -> Record:
         fixed=(*past.fixed, *(each.id for each in fixed)),
     )
     if is_complete:
-        past = replace(past, commit=review.commit, changes=findings.digest_changes(view.diff))
+        base = thread.automatic.base if thread.automatic and thread.has_automatic_run else view.item.base
+        changes = findings.digest_changes(view.diff) if base == view.item.base else None
+        past = replace(past, commit=review.commit, changes=changes, base=base)
     draft = _write_draft(thread, review, result, reply, fixed, past)
     new = findings.count_new(draft, view.item, view.diff or ())
     tally = ReviewTally(_name_outcome(result), result.actor, new, len(fixed))
@@ -98,7 +100,9 @@ def collect(view: View, review: Review, result: RunResult) -> Record:
         return Record(thread, tally)
     unfixed = len(findings.list_open(view.item, past.fixed))
     result = replace(result, reply=reply.summary)
-    verdict = texts.write_verdict(review.commit, result, fixed, repeated=len(reply.findings), unfixed=unfixed)
+    verdict = texts.write_verdict(
+        review.commit, result, fixed, repeated=findings.write_plainly(reply.findings), unfixed=unfixed
+    )
     return Record(replace(thread, verdict=verdict), tally)
 
 

@@ -40,7 +40,7 @@ BASE_OF_PULL_REQUEST = (
 )
 _HOW_TO_ANSWER = "To answer, start a comment with `/oah`."
 _HOW_TO_RESPOND = "The next review reads your replies. A comment that starts with `/oah` lets OAH change the branch."
-_HOW_TO_REVIEW = "Comment `/oah review` to ask for another."
+_HOW_TO_REPEAT = "Comment `/oah retry` to repeat it."
 _BASE_HINT = "If the base branch is wrong, choose another with `/oah base BRANCH`."
 _SETUP_HINT = "If the setup needs a host that the agent may not reach, allow it with `oah repo add --setup-host`."
 
@@ -92,7 +92,7 @@ def _describe_choices(thread: Thread, result: RunResult) -> str:
         return "The work waits for a writer, as OAH's next comment explains."
     if thread.has_automatic_run:
         is_complete = result.status is RunStatus.COMPLETED
-        return _HOW_TO_RESPOND if is_complete else _HOW_TO_REVIEW
+        return _HOW_TO_RESPOND if is_complete else "Comment `/oah review` to ask for another."
     if result.status is not RunStatus.COMPLETED:
         return "Comment `/oah retry` to repeat the request, or `/oah` with other instructions."
     return _HOW_TO_ANSWER if result.pushed is None and thread.ended is None else ""
@@ -127,17 +127,25 @@ def write_review_refusal(reason: str) -> str:
     return f"OAH could not start the review:\n\n{_show(reason)}"
 
 
-def write_verdict(commit: str, result: RunResult, fixed: Sequence[Comment], *, repeated: int, unfixed: int) -> str:
-    """Write the part of the status that stands for an automatic review without new findings."""
+def write_verdict(
+    commit: str, result: RunResult, fixed: Sequence[Comment], *, repeated: Sequence[str], unfixed: int
+) -> str:
+    """Write the part of the status that stands for an automatic review that has posted nothing.
+
+    `repeated` has its findings on code that already has one. They are shown, because they may be other faults.
+    """
     if result.status is not RunStatus.COMPLETED:
         error = _show(result.error or result.status)
-        return f"The review of {commit[:12]} did not complete:\n\n{error}\n\n{_HOW_TO_REVIEW}"
+        return f"The review of {commit[:12]} did not complete:\n\n{error}\n\n{_HOW_TO_REPEAT}"
+    shown = [each for each in repeated if len(each) <= _MAX_NAMES_CHARACTERS][:_MAX_WARNINGS]
+    scope = "findings only on code that an earlier review commented on" if repeated else ""
     parts = (
-        f"**No new findings in {commit[:12]}.**",
+        f"**The review of {commit[:12]} has {scope}.**" if scope else f"**No new findings in {commit[:12]}.**",
         defuse(result.reply, _MAX_QUOTED_CHARACTERS),
+        *shown,
+        f"Only the session has all {len(repeated)} findings." if len(shown) < len(repeated) else "",
         describe_fixed(fixed),
         f"Earlier findings that are not known to be fixed: {unfixed}." if unfixed else "",
-        f"The session has {repeated} finding(s) on code that an earlier review commented on." if repeated else "",
         *_describe_warnings(result.warnings),
     )
     return "\n\n".join(filter(None, parts))

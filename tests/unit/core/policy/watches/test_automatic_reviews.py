@@ -16,7 +16,7 @@ RUNNING = {"review": Review("v", "h1"), "run_id": "r"}
 
 
 def known(commit, state, at=NOW - REST):
-    return {"automatic": AutomaticReview(commit, state, at)}
+    return {"automatic": AutomaticReview(commit, state, at, "main")}
 
 
 @pytest.mark.parametrize(
@@ -43,13 +43,14 @@ def known(commit, state, at=NOW - REST):
         ({"thread": known("h1", "due"), "item": {"is_draft": True}}, "forgotten"),
         ({"thread": known("h1", "due") | {"stopped_at": NOW}}, "done"),
         ({"thread": {"stopped_at": NOW}}, "done"),
-        ({"thread": {"past_reviews": PastReviews("v", "h1", UNKNOWN_USAGE)}}, "done"),
+        ({"thread": {"past_reviews": PastReviews("v", "h1", UNKNOWN_USAGE, base="main")}}, "done"),
+        ({"thread": {"past_reviews": PastReviews("v", "h1", UNKNOWN_USAGE, base="release")}}, "due"),
         ({"thread": RUNNING}, "unchanged"),
     ],
 )
 def test_head_commit_is_tracked(fields, result):
     action = automatic_reviews.track(view(PULL, **{"trigger": PUSHED, **fields}))
-    expected = {"unchanged": "unchanged", "forgotten": None}.get(result, AutomaticReview("h1", result, NOW))
+    expected = {"unchanged": "unchanged", "forgotten": None}.get(result, AutomaticReview("h1", result, NOW, "main"))
     assert (action.thread.automatic if action else "unchanged") == expected
 
 
