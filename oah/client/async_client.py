@@ -104,6 +104,7 @@ class AsyncClient:
     delete_repository = awaitable(Client.delete_repository)
     watch_repository = awaitable(Client.watch_repository)
     unwatch_repository = awaitable(Client.unwatch_repository)
+    try_review = awaitable(Client.try_review)
     watches = awaitable(Client.watches)
     session_diff = awaitable(Client.session_diff)
     publish = awaitable(Client.publish)

@@ -67,12 +67,19 @@ def test_conflict_keeps_both_versions(change, name):
     assert {"mine", "agent", "======="} <= set((repo / name).read_text().split())
 
 
+def connect(session, patch):
+    """Return a connection to a server that has one idle session."""
+    client = Mock(session_diff=lambda _: patch, runs=lambda **_: [])
+    client.session.return_value = session | {"title": None, "active_run_id": None, "queued_count": 0}
+    return Connection(open_client=lambda *_: client, url="http://127.0.0.1:1")
+
+
 def test_conflict_in_text_does_not_mention_binary_files(change, monkeypatch):
     repo, patch = change
     (repo / "a").write_text("mine\n2\n3\n4\n")
     monkeypatch.chdir(repo)
-    monkeypatch.setattr(changes, "_fetch_change", lambda *_: patch)
-    result = CliRunner().invoke(changes.apply, ["ses_1"])
+    session = {"id": "ses_1", "worktree": {"repo": str(repo)}, "metadata": {}}
+    result = CliRunner().invoke(changes.apply, ["ses_1"], obj=connect(session, patch))
     assert (result.exit_code, result.stderr) == (1, "error: resolve the conflicts in a\n")
 
 
@@ -229,9 +236,7 @@ def test_apply_and_discard_say_how_to_keep_the_agents_commits(change, worktree, 
     git(worktree.directory, "commit", "-qm", "Explain the work")
     monkeypatch.chdir(repo)
     session = {"id": "ses_1", "worktree": {"repo": str(repo)}, "directory": str(worktree.directory), "metadata": {}}
-    connection = Connection(open_client=lambda *_: client, url="http://127.0.0.1:1")
-    client = Mock(session_diff=lambda _: patch, runs=lambda **_: [])
-    client.session.return_value = session | {"active_run_id": None, "queued_count": 0}
+    connection = connect(session, patch)
     assert "without the agent's 1 commit;" in CliRunner().invoke(changes.apply, ["ses_1"], obj=connection).stderr
     restore = CliRunner().invoke(changes.discard, ["ses_1"], obj=connection).stderr.partition("run: git ")[2]
     git(repo, *restore.split())
