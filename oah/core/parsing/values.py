@@ -114,3 +114,10 @@ def unquote(text: str) -> str:
 def split_patterns(text: str) -> list[str]:
     """Split a list of patterns that commas separate."""
     return [each.strip() for each in text.split(",") if each.strip()]
+
+
+def parse_name(text: str) -> str:
+    """Return a name that is valid in a URL's path and as a branch. Raises ValueError."""
+    if not re.fullmatch(r"[a-z0-9][a-z0-9._-]{0,62}", text) or re.search(r"\.\.|\.(lock)?\Z", text):
+        raise ValueError("expected a branch name of at most 63 lower-case letters, digits, '.', '_' and '-'")
+    return text

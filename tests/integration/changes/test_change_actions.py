@@ -161,15 +161,23 @@ def test_actions_leave_forks_and_sessions_with_the_label_alone(world):
 
 def test_requeue_after_a_stop_repeats_every_cancelled_prompt_in_order(world):
     shop = world.add("shop")
-    world.start("echo 1 >> log")
-    world.start("echo 2 >> log", pr=True)
+    agent = {"session": {"agent": AGENT}}
+    world.start("echo 1 >> log", **agent)
+    world.start("echo 2 >> log", pr=True, **agent)
     assert results(world.client.stop_change(NAME, dry_run=True)) == {"shop": "stopped"}
     assert world.states() == {"shop": "queued"}
     world.client.stop_change(NAME)
-    assert (world.states(), world.start("echo 2 >> log")) == ({"shop": "stopped"}, {"shop": "unchanged"})
+    assert (world.states(), world.start("echo 2 >> log", **agent)) == ({"shop": "stopped"}, {"shop": "unchanged"})
     assert results(world.client.requeue_change(NAME)) == {"shop": "requeued"}
     assert (world.settle(), shop.read(NAME, "log")) == ({"shop": "open"}, "1\n2\n")
     assert results(world.client.requeue_change(NAME)) == {"shop": "unchanged"}
+
+
+def test_script_is_refused_until_the_one_before_it_has_ended(world):
+    world.add("shop")
+    world.start("echo 1 > first")
+    assert world.start("echo 2 > second", pr=True) == {"shop": "refused"}
+    assert (world.settle(), world.start("echo 2 > second", pr=True)) == ({"shop": "ready"}, {"shop": "amended"})
 
 
 def test_requeue_after_the_push_opens_the_pull_request_without_repeating_the_script(world):

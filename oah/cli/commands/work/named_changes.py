@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
-from oah.cli.arguments import DURATION, file_option, omit_unset, read_input, workspace_option
+from oah.cli.arguments import DURATION, Parsed, file_option, omit_unset, read_input, workspace_option
 from oah.cli.commands.work.changes import list_files
 from oah.cli.confirmation import confirm
 from oah.cli.connection import Connection, pass_connection
@@ -22,7 +22,7 @@ from oah.cli.spec_options import Spec, run_options, session_options
 from oah.cli.task_table import describe_counts, format_cost, name_some, print_change
 from oah.cli.waiting import progress_bar
 from oah.core.parsing.patch import split_patch
-from oah.core.parsing.values import split_patterns
+from oah.core.parsing.values import parse_name, split_patterns
 from oah.errors import OahError, RequestError
 
 if TYPE_CHECKING:
@@ -41,7 +41,7 @@ _PLANS = {
     "closed": "to close",
 }
 
-_name_argument = click.argument("name", metavar="CHANGE")
+_name_argument = click.argument("name", metavar="CHANGE", type=Parsed("change", parse_name))
 _repo_option = click.option(
     "--repo",
     "repositories",
@@ -331,8 +331,8 @@ class _Invocation:
             _print_results(result["items"], dry_run=False, err=False, without=planned if is_shown else set())
         self._finish(result)
 
-    def read_table(self) -> tuple[documents.Change, Exit]:
-        """Return the table, after any wait, and the exit status for it."""
+    def read_table(self, chosen: Container[str] | None = None) -> tuple[documents.Change, Exit]:
+        """Return the table, after any wait, and the exit status for all repositories or the `chosen` ones."""
         if not self._waits:
             return self._client.change(self._name, workspace=self._workspace), Exit.DONE
         try:
@@ -343,7 +343,8 @@ class _Invocation:
         except KeyboardInterrupt:
             click.echo(f"stopped waiting; the runs continue: oah change show {self._name} --wait", err=True)
             raise
-        is_complete = table["totals"]["states"].keys().isdisjoint(("failed", "stopped", "needs_answer"))
+        states = {each["state"] for each in table["items"] if chosen is None or each["repository"] in chosen}
+        is_complete = states.isdisjoint(("failed", "stopped", "needs_answer"))
         return table, Exit.DONE if is_complete else Exit.FAILED
 
     def _wait(self) -> documents.Change:
@@ -383,7 +384,7 @@ class _Invocation:
         code = Exit.FAILED if any(each["result"] == "refused" for each in result["items"]) else Exit.DONE
         table = None
         if self._waits:
-            table, waited = self.read_table()
+            table, waited = self.read_table({each["repository"] for each in result["items"]})
             code = code or waited
         if self._as_json:
             emit_json({**result, **omit_unset(change=table)})

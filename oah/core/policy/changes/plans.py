@@ -19,6 +19,8 @@ from oah.core.policy.changes.requests import digest_options, digest_prompt, name
 from oah.core.policy.changes.tasks import has_unpublished_work, is_open
 
 _TEXTS = ("title", "body", "draft")
+_LATE = ("check_", "hook_", "publish_", "pull_request_", "repository_")
+"""The starts of the error codes that no script causes by ending early."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,10 +116,27 @@ def _plan_amendment(task: Task, work: Work, request: StartRequest, *, agent: str
         if is_busy or task.has_unpublished_work:
             return Leave(Result.REFUSED, f"the agent '{current}' has unpublished work here; publish or close it first")
         return Start(continues=has_pushed(task), detail=f"replaces the agent '{current}'")
+    if (refusal := _refuse_after_script(task, work, request)) is not None:
+        return refusal
     is_outdated = task.member is not None and task.member.options != digest_options(request)
     notes = [f"follows a run that has {describe(task)}"] * (task.state in (TaskState.FAILED, TaskState.STOPPED))
     notes += ["its session keeps the earlier options"] * is_outdated
     return Amend(cancels=is_busy and request.overlap is Overlap.CANCEL_PREVIOUS, detail="; ".join(notes))
+
+
+def _refuse_after_script(task: Task, work: Work, request: StartRequest) -> Leave | None:
+    """Refuse a script that could publish the half-finished work of an earlier one. An agent knows its earlier turn."""
+    mark = read_mark(work.session)
+    if mark is None or not mark.is_script or request.round is not None:
+        return None
+    if work.active or work.session.queued_count:
+        return Leave(Result.REFUSED, "its last script has not ended; wait for that, and start again")
+    last = work.last
+    is_cut_short = last and last.status is not RunStatus.COMPLETED and not (last.error_code or "").startswith(_LATE)
+    if is_cut_short and task.state in (TaskState.FAILED, TaskState.STOPPED) and task.has_unpublished_work:
+        remedy = "requeue it, close it to start over, or pass --again to build on them"
+        return Leave(Result.REFUSED, f"its last script has {describe(task)} and left files; {remedy}")
+    return None
 
 
 def renew_member(
@@ -152,6 +171,8 @@ def plan_publish(task: Task, publish: Mapping[str, Any]) -> Publish | Leave:
     if state is TaskState.READY and work and has_unpublished_work(work, is_proposed=task.has_open_pull_request):
         is_empty = task.diff is not None and task.diff.files == 0
         return Publish("closes the pull request, because the change is empty" if is_empty else "")
+    if state in (TaskState.MERGED, TaskState.REJECTED) and task.has_unpublished_work:
+        return Leave(Result.SKIPPED, f"{describe(task)}; to propose its later work, start that with --again")
     return Leave(Result.UNCHANGED if state is TaskState.NO_CHANGE else Result.SKIPPED, describe(task))
 
 

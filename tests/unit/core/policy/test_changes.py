@@ -14,6 +14,7 @@ from oah.core.model.schedule import Overlap
 from oah.core.model.session import Session, SessionState
 from oah.core.model.task import APPLIED, CheckCounts, PullRequestRecord, RunBrief, Work
 from oah.core.model.usage import Usage
+from oah.core.parsing.values import parse_name
 from oah.core.policy.changes import pacing, plans, requests
 from oah.core.policy.changes.tasks import describe_task
 from oah.core.policy.runs import retry
@@ -147,6 +148,36 @@ def summarize(plan):
 def test_plan_of_a_start(name, expected):
     asked = (REQUEST, SECOND, OTHER_OPTIONS, replace(REQUEST, round="again"), FIRING)
     assert [summarize(plans.plan_start(TASKS[name], each, agent="shell")) for each in asked] == expected.split()
+
+
+@pytest.mark.parametrize(
+    ("last", "expected"),
+    [
+        (run(1, "running", None), "refused"),
+        (run(1, "failed"), "refused"),
+        (run(1, "cancelled"), "refused"),
+        (run(1, "failed", files=0), "amend"),
+        (replace(run(1, "failed"), error_code="check_failed"), "amend"),
+        (run(), "amend"),
+    ],
+)
+def test_script_never_builds_on_half_finished_files_unless_the_caller_insists(last, expected):
+    agents = work(last)
+    scripts = replace(agents, session=add_mark(agents.session, ChangeMark(name="bump", is_script=True)))
+    task = describe_task(scripts, None, MEMBER)
+    assert summarize(plans.plan_start(task, SECOND, agent="shell")) == expected
+    assert summarize(plans.plan_start(task, replace(SECOND, round="again"), agent="shell")) in ("amend", "start")
+
+
+def test_publishing_names_the_way_to_propose_work_that_follows_a_merge():
+    assert "--again" in plans.plan_publish(TASKS["merged"], {}).detail
+
+
+@pytest.mark.parametrize("name", ["feat/x", "a b", "x.lock", "a..b", "a.", "-a", "A"])
+def test_name_must_suit_a_path_and_a_branch(name):
+    assert parse_name("py3.13_a-b") == "py3.13_a-b"
+    with pytest.raises(ValueError, match="expected a branch name"):
+        parse_name(name)
 
 
 def test_round_is_applied_once():
