@@ -1,7 +1,5 @@
 """One installation's repositories stay within GitHub's quota, and commands stay quick, without a webhook."""
 
-import statistics
-
 import pytest
 
 from tests.support.mock_forge import MockForge, in_process
@@ -38,6 +36,7 @@ def test_automatic_reviews_in_the_busiest_hour_yield_to_commands(store, store_ur
     world = WatchWorld(store, in_process(MockForge("github"), monkeypatch))
     company = Company(world, store_url.removeprefix("sqlite:///"), repositories=300, has_reviews=True)
     company.run(72, sessions=20, leader_changes_at=12, reviews=reviews)
+    ended_at = world.clock.seconds
     rest, graphql, content = (company.count_busiest_hour({each}) for each in ("core", "graphql", "content"))
     commands, stops, labels = map(max, (company.commands, company.stops, company.labels))
     print(f"\nbusiest hour: {rest} REST, {graphql} GraphQL and {content} content-creating requests")
@@ -45,7 +44,6 @@ def test_automatic_reviews_in_the_busiest_hour_yield_to_commands(store, store_ur
     print(f"{company.count_posted()} of {reviews} reviews were posted in that hour", flush=True)
     assert content <= 500 and stops <= 60 and max(commands, labels) <= 180
 
-    count = company.count_posted if reviews == 100 else company.count_known
-    company.continue_reviews(until=lambda: count() == reviews)
-    print(f"median time to a review: {statistics.median(company.reviews) / 60:.0f} min")
-    assert (world.forge.limits.refused, count()) == (0, reviews)
+    company.continue_reviews(until=lambda: company.count_posted() >= 100)
+    print(f"100 reviews were posted within {(world.clock.seconds - ended_at) / 60:.0f} more minutes")
+    assert (world.forge.limits.refused, company.count_posted() >= 100) == (0, True)

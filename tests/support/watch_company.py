@@ -35,7 +35,7 @@ class Company:
     def __init__(self, world, database, repositories, *, has_reviews=False):
         self.world, self.clock, self.random = world, world.clock, random.Random(1)
         self.stops, self.labels, self.finished, self._actors = [], [], 0, {}
-        self.commands, self.reviews, self._opened = [], [], []
+        self.commands, self.reviews = [], []
         self._working, self._listed_at, self.longest_gap = {}, {}, 0
         world.repository_fields = {"app_id": APP_ID}
         world.forge.limits.refuse = lambda *_: None
@@ -107,11 +107,6 @@ class Company:
 
     def count_posted(self):
         return len(self.reviews) - self.reviews.count(float("inf"))
-
-    def count_known(self):
-        """Return the number of new pull requests whose review is recorded as due, or has started."""
-        threads = self.world.store.watch_threads
-        return sum(threads.get_thread(*each).automatic is not None for each in self._opened)
 
     def count_busiest_hour(self, resources):
         """Return the most counted requests in any 60 minutes. The resource `content` stands for created objects."""
@@ -192,7 +187,6 @@ class Company:
         repo, watch = self.random.choice(list(zip(self.repos, self.watches, strict=True)))
         pull = repo.open(branch="topic")
         ref = ItemRef(ItemKind.PULL_REQUEST, pull.number)
-        self._opened.append((watch, ref))
         repo.check(pull.head, "tests", "passed", log="-")
         while not comments(pull, "status"):
             yield 5

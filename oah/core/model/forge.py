@@ -84,11 +84,12 @@ class PullSummary:
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """An entry in the list of recently updated items."""
+    """An entry in the list of recently updated items. `is_untouched` marks a new pull request without any comment."""
 
     ref: ItemRef
     updated_at: datetime
     is_open: bool
+    is_untouched: bool = False
 
 
 @dataclass(frozen=True, slots=True)

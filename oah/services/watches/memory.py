@@ -174,6 +174,7 @@ class WatchMemory:
         was_refused: Whether the forge has refused a request, so that facts about its other repositories may not apply.
         verified_address: The address that is known to lead to the watched project.
         listing: The last poll's list of changes, or None before the first.
+        unread_reviews: The new pull requests that the last poll has left to a recheck.
     """
 
     def __init__(self) -> None:
@@ -181,6 +182,7 @@ class WatchMemory:
         self.was_refused = False
         self.verified_address: GitUrl | None = None
         self.listing: Listing | None = None
+        self.unread_reviews: set[ItemRef] = set()
         self.changes = RecentChanges()
         self.schedule = ReadSchedule()
         self._active_until = _LONG_AGO
@@ -190,7 +192,7 @@ class WatchMemory:
     @property
     def due_reviews(self) -> int:
         """The number of automatic reviews that had not started at the last visit."""
-        return sum(each.awaits_review for each in self._threads.values())
+        return len(self.unread_reviews) + sum(each.awaits_review for each in self._threads.values())
 
     def is_active(self, now: datetime) -> bool:
         """Return whether the repository is polled at the full rate."""

@@ -104,7 +104,8 @@ class Observer:
             is_old = bool(author) and automatic_reviews.predates_trigger(view)
             view = replace(view, writers=view.writers | author, committed_at=self._committed_at if is_old else None)
         if view.thread.awaits_review:
-            view = replace(view, has_review_quota=find_shortage(self._project.list_quotas(), Priority.REVIEW) is None)
+            shortage = find_shortage(self._project.list_quotas(), Priority.REVIEW, self._now)
+            view = replace(view, has_review_quota=shortage is None)
         return replace(view, diff=self._diff) if reviews.needs_diff(view) else view
 
     @cached_property

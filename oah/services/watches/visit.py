@@ -12,6 +12,7 @@ from oah.core.model.forge import ItemKind, ItemRef, PullSummary
 from oah.core.model.repository import GitRepository
 from oah.core.model.watch import Proposal, Thread, Watch
 from oah.core.policy.watches import reading
+from oah.core.policy.watches.automatic_reviews import REST
 from oah.core.policy.watches.budget import Priority, find_shortage
 from oah.errors import AgentError, OahError, Unavailable
 from oah.ports.projects import Project
@@ -98,7 +99,13 @@ class Visit:
         if has_changes:
             news.update(self._list_new_proposals())
         due = news | {each.ref for each in memory.changes.list_unsettled()}
-        ranked = sorted(due, key=lambda each: (schedule.has_failed(each), self._rank(each), each not in news, each))
+        memory.unread_reviews = postponed = self._list_postponed()
+        for ref in (each for each in postponed if not schedule.is_scheduled(each)):
+            schedule.schedule(ref, self._now + REST)
+        news -= postponed
+        ranked = sorted(
+            due - postponed, key=lambda each: (schedule.has_failed(each), self._rank(each), each not in news, each)
+        )
         read = self._read_all({each: self._rank(each) for each in ranked}, has_time)
         schedule.has_backlog = bool(news - read) and not self.errors
         memory.changes.settle(read, self._now, self._project.settle_time)
@@ -109,7 +116,10 @@ class Visit:
         self._require_quota(Priority.RECHECK)
         if self._schedule.is_survey_due(self._now):
             self._survey(survey_interval)
-        self._read_all({ref: self._rank_recheck(ref) for ref in self._schedule.list_for_recheck(self._now)}, has_time)
+        due = {ref: self._rank_recheck(ref) for ref in self._schedule.list_for_recheck(self._now)}
+        read = self._read_all(due, has_time) & self._memory.unread_reviews
+        self._memory.changes.settle(read, self._now, self._project.settle_time)
+        self._memory.unread_reviews -= read
 
     @cached_property
     def _proposals(self) -> list[Proposal]:
@@ -128,6 +138,17 @@ class Visit:
         if self._watch.woken or any(not (each.is_open or each.ref.is_issue) for each in new):
             self._schedule.bring_survey_forward()
         return bool(changes)
+
+    def _list_postponed(self) -> set[ItemRef]:
+        """Return the new pull requests that cannot have a request, but may be due for a review.
+
+        A recheck reads them, so they take neither time nor quota from commands. The cursor waits for that.
+        """
+        if self._watch.reviews is None:
+            return set()
+        unknown = {each.ref for each in self._memory.changes.list_unsettled() if each.is_untouched}
+        unknown -= self._threads.keys() | self._schedule.list_for_poll()
+        return {ref for ref in unknown if all(each.number != ref.number for each in self._proposals)}
 
     def _has_local_news(self, thread: Thread) -> bool:
         """Return whether OAH's own records ask for a read. An idle thread that has no record waits for a recheck."""
@@ -186,10 +207,11 @@ class Visit:
 
     def _rank_recheck(self, ref: ItemRef) -> Priority:
         thread = self._threads.get(ref)
-        return Priority.REVIEW if thread and thread.awaits_review and not thread.is_surveyed else Priority.RECHECK
+        is_due = thread is not None and thread.awaits_review and not thread.is_surveyed
+        return Priority.REVIEW if is_due or ref in self._memory.unread_reviews else Priority.RECHECK
 
     def _require_quota(self, priority: Priority) -> None:
-        if (quota := find_shortage(self._project.list_quotas(), priority)) is not None:
+        if (quota := find_shortage(self._project.list_quotas(), priority, self._now)) is not None:
             raise AgentError(
                 f"the forge's quota of {quota.limit:,} requests is down to the reserve for working sessions",
                 code="rate_limited",

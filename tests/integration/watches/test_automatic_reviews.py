@@ -268,7 +268,7 @@ def test_change_of_leader_gives_one_review(world, repo, step):
             raise KeyboardInterrupt
 
     pull = repo.open(branch="topic")
-    world.poll()
+    world.say(repo, pull, "Please have a look")
     if step == "due":  # The pull request is no longer among the listed changes.
         world.store.watches.end_poll(world.store.watches.list_watches(None)[0], world.clock.now().replace(2100), None)
         world.leader = world.new_leader()
@@ -326,6 +326,7 @@ def test_findings_on_oahs_own_pull_request_start_no_fix(world, repo):
 @pytest.mark.parametrize("kind", ["github"])
 def test_review_waits_for_the_quota_through_a_change_of_leader_and_a_command_does_not(world, repo):
     waiting, asked = repo.open(branch="topic"), repo.open(branch="other", by="robot")
+    world.say(repo, waiting, "Please have a look")
     world.forge.limits.count("core", 3300)
     world.say(repo, asked, "/oah review")
     world.poll(25)
@@ -417,3 +418,19 @@ def test_retry_repeats_a_failed_review_under_the_same_restrictions(world, repo):
     review(world, CLEAN)
     world.say(repo, pull, "/oah retry")
     assert (len(world.runs()), len(comments(pull, "declined"))) == (2, 1)
+
+
+@pytest.mark.parametrize("kind", ["github"])
+def test_new_pull_request_is_not_even_read_while_the_quota_is_low_unless_it_gets_a_comment(world, repo):
+    world.forge.limits.count("core", 3300)
+    unread, asked = repo.open(branch="topic"), repo.open(branch="other")
+    world.poll()
+    world.say(repo, asked, "/oah review")
+    world.poll(10)
+    world.leader = world.new_leader()
+    rest(world)
+    assert [each for each in world.forge.requests if each[1].endswith(f"pulls/{unread.number}")] == []
+    assert (len(world.runs()), world.errors()) == (1, [])
+    assert b"oah_watch_reviews_waiting 1.0" in world.telemetry.exposition()[0]
+    world.poll(6, seconds=900)
+    assert (len(world.runs()), world.sessions()[-1].repository.ref) == (2, unread.head)

@@ -55,6 +55,7 @@ class HubProject(ABC):
                 ItemRef(ItemKind.PULL_REQUEST if each.get("pull_request") else ItemKind.ISSUE, int(each["number"])),
                 parse_time(each["updated_at"]),
                 is_open=each["state"] == "open",
+                is_untouched=_is_untouched(each),
             )
             for each in self._api.pages("issues", state="all", since=format_time(since))
         ]
@@ -207,6 +208,11 @@ class HubProject(ABC):
     def _find_labelling(self, number: int) -> Labelling | None: ...
     @abstractmethod
     def _read_conflict(self, pull_request: Any) -> bool | None: ...
+
+
+def _is_untouched(issue: Any) -> bool:
+    is_new = issue["created_at"] == issue["updated_at"] and issue.get("comments") == 0
+    return is_new and bool(issue.get("pull_request")) and not issue["labels"]
 
 
 def _read_issue_branch(issue: Any) -> str:

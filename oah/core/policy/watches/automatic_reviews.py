@@ -54,7 +54,9 @@ def track(view: View) -> Action | None:
     is_old = predates_trigger(view) and (view.committed_at is None or view.committed_at < view.trigger.since)
     if is_old or item.author not in view.writers or view.is_stopped or _is_reviewed(view):
         return Record(_mark(view, "done"))
-    return Record(replace(_mark(view, "due"), active=True))
+    # A pull request without any update has had its commit from the start.
+    seen_at = min(item.created_at, view.now) if item.updated_at == item.created_at else view.now
+    return Record(replace(thread, active=True, automatic=AutomaticReview(item.head, "due", seen_at, item.base)))
 
 
 def can_start(view: View) -> bool:

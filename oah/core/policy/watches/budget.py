@@ -7,7 +7,7 @@ commands, their replies, and the pull requests that workers publish with the sam
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from datetime import timedelta
+from datetime import datetime, timedelta
 from enum import IntEnum
 from statistics import median_low
 
@@ -35,18 +35,23 @@ class Priority(IntEnum):
 
 
 _KEPT_SHARES = {Priority.FOLLOWED: 0.1, Priority.NEW: 0.2, Priority.RECHECK: 0.3, Priority.REVIEW: 0.35}
+_HOURLY_SHARE = 0.55
+"""Reviews also leave this share for each hour until the reset, because people's work goes on after they have stopped."""
 _KEPT_CONTENT_SHARE = 0.5
 """This leaves room for the reviews that have started, and for comments that an earlier leader or a worker has made."""
 
 
-def find_shortage(quotas: Iterable[Quota], priority: Priority) -> Quota | None:
+def find_shortage(quotas: Iterable[Quota], priority: Priority, now: datetime) -> Quota | None:
     """Return the quota that is too low for a request of this priority."""
-    return next((each for each in quotas if each.remaining < _find_kept_share(each, priority) * each.limit), None)
+    return next((each for each in quotas if each.remaining < _find_kept_share(each, priority, now) * each.limit), None)
 
 
-def _find_kept_share(quota: Quota, priority: Priority) -> float:
+def _find_kept_share(quota: Quota, priority: Priority, now: datetime) -> float:
     if quota.resource.startswith("content"):
         return _KEPT_CONTENT_SHARE if priority is Priority.REVIEW else 0
+    if quota.resource == _REST and priority is Priority.REVIEW:
+        hours_left = min(max((quota.resets_at - now) / timedelta(hours=1), 0), 1)
+        return _KEPT_SHARES[priority] + _HOURLY_SHARE * hours_left
     return _KEPT_SHARES.get(priority, 0) if quota.resource == _REST or priority >= Priority.RECHECK else 0
 
 

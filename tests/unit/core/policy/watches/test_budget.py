@@ -25,7 +25,7 @@ from tests.support.watch_views import NOW
 )
 def test_low_quota_holds_back_the_least_urgent_reads(resource, remaining, lowest):
     quotas = [Quota(resource, 5000, remaining, NOW)]
-    assert [each for each in Priority if not find_shortage(quotas, each)] == [p for p in Priority if p <= lowest]
+    assert [each for each in Priority if not find_shortage(quotas, each, NOW)] == [p for p in Priority if p <= lowest]
 
 
 @pytest.mark.parametrize(("watches", "quiet", "survey"), [(1, 30, 300), (75, 30, 300), (300, 120, 900)])
@@ -37,3 +37,9 @@ def test_intervals_grow_only_among_many_repositories_and_ignore_one_slow_request
 
 def test_interval_is_unchanged_before_the_first_measurement():
     assert compute_quiet_interval(timedelta(seconds=30), [], 300) == timedelta(seconds=30)
+
+
+@pytest.mark.parametrize(("minutes_left", "needed"), [(-5, 350), (30, 625), (60, 900), (90, 900)])
+def test_reviews_leave_more_of_the_quota_the_longer_it_must_last(minutes_left, needed):
+    quotas = [[Quota("core", 1000, each, NOW + timedelta(minutes=minutes_left))] for each in (needed - 1, needed + 1)]
+    assert [find_shortage(each, Priority.REVIEW, NOW) is None for each in quotas] == [False, True]
