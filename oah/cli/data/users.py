@@ -55,7 +55,10 @@ def stop_servers(data_dir: Path, announce: Callable[[str], object] = str) -> boo
             locks.lock(file, shared=True)
     if interrupted or earlier > 0:
         runs = "unfinished runs" if interrupted else "any unfinished runs"
-        print_warning(f"{runs} have returned to their queues; continue with `oah exec --follow` or `oah up`")
+        print_warning(
+            f"{runs} have returned to their queues, and `oah run list --status queued` shows them;"
+            " continue each with `oah exec --follow --session ID`, or all with `oah up`"
+        )
     return link is not None or bool(logs)
 
 

@@ -41,6 +41,9 @@ def restore_question(connection: Connection, run_id: str, number: int | None, *,
         if _find_last_wait(client, run, after=lost["number"]) is None:  # Another command may have resumed it.
             next((each for each in events if each.type == "run.waiting_tool"), None)
     current = _find_last_wait(client, run, after=lost["number"])
+    if current is None and answers:
+        message = "the run has ended without asking again, so nothing was approved or answered"
+        raise Conflict(message, code="run_not_waiting", hint=f"see what it did with `oah run show {run['id']}`")
     if current is None:
         return number  # The run has ended.
     if answers and _describe(current) != _describe(lost):

@@ -36,7 +36,7 @@ class Priority(IntEnum):
 
 _KEPT_SHARES = {Priority.FOLLOWED: 0.1, Priority.NEW: 0.2, Priority.RECHECK: 0.3, Priority.REVIEW: 0.35}
 _HOURLY_SHARE = 0.55
-"""Reviews also leave this share for each hour until the reset, because people's work goes on after they have stopped."""
+"""Reviews also leave this share for each hour until the reset, because people's work needs it until then."""
 _KEPT_CONTENT_SHARE = 0.5
 """This leaves room for the reviews that have started, and for comments that an earlier leader or a worker has made."""
 
