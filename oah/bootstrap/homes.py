@@ -18,7 +18,7 @@ from oah.core.model.home import HomeRules
 from oah.core.policy.maintenance.retention import get_home_retention
 from oah.core.policy.storage.snapshots import needs_disk_space
 from oah.ports.homes import Homes
-from oah.ports.spares import Spares
+from oah.ports.spare_directories import SpareDirectories
 from oah.services.maintenance.home_cleanup import HomeCleanup
 from oah.settings import Settings
 from oah.worker.capacity.disk_eviction import DiskEviction
@@ -53,7 +53,7 @@ def build_home_directories(settings: Settings, granted: Callable[[], Sequence[Pa
 
 
 def build_disk_eviction(
-    resources: ProcessResources, homes: Homes, spares: Spares, rules: Callable[[str], HomeRules | None]
+    resources: ProcessResources, homes: Homes, spares: SpareDirectories, rules: Callable[[str], HomeRules | None]
 ) -> DiskEviction:
     """Build the eviction of directories from this host's disks."""
     settings = resources.settings

@@ -11,7 +11,7 @@ from datetime import timedelta
 from oah.bootstrap.api import build_api_service
 from oah.bootstrap.resources import open_resources
 from oah.core.model.duty import Duty
-from oah.core.policy.providers.grant import Grant
+from oah.core.policy.providers.caller_keys import CallerKeys
 from oah.errors import OahError, Unavailable
 from oah.runtime.gc_tuning import freeze_gc, pause_gc
 from oah.runtime.group import ComponentGroup
@@ -25,10 +25,10 @@ _START_SECONDS = 120
 class EmbeddedServer:
     """The worker is built when it is first needed, because many commands only read the data."""
 
-    def __init__(self, settings: Settings, name: str, *, find_grant: Callable[[str], Grant | None]) -> None:
+    def __init__(self, settings: Settings, name: str, *, find_caller_keys: Callable[[str], CallerKeys | None]) -> None:
         self._name = name
         self._starting = threading.Lock()
-        self._find_grant = find_grant
+        self._find_caller_keys = find_caller_keys
         self._resources = open_resources(settings.model_copy(update={"embedded_workers": 0}), process="api")
         server, self._gate = build_api_service(self._resources, api_only=False)
         self._api = ComponentGroup([server, self._gate], clock=self._resources.clock)
@@ -61,7 +61,7 @@ class EmbeddedServer:
             worker = SessionWorker(
                 self._resources,
                 self._name,
-                find_grant=self._find_grant,
+                find_caller_keys=self._find_caller_keys,
                 on_drain=self._api.request_stop,
                 lends_path=False,  # It is the PATH of the first caller.
             )

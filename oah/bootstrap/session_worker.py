@@ -15,7 +15,7 @@ from oah.bootstrap.worker import build_worker, find_unusable_profiles
 from oah.core.dialogue.profiles import PROFILES_DIR
 from oah.core.model.duty import Duty
 from oah.core.parsing.git_url import URL_SCHEMES
-from oah.core.policy.providers.grant import Grant
+from oah.core.policy.providers.caller_keys import CallerKeys
 from oah.runtime.component import Component
 from oah.runtime.gc_tuning import collect_garbage
 from oah.runtime.loop import Loop
@@ -34,7 +34,7 @@ class SessionWorker:
         resources: ProcessResources,
         name: str,
         *,
-        find_grant: Callable[[str], Grant | None],
+        find_caller_keys: Callable[[str], CallerKeys | None],
         on_drain: Callable[[], None],
         lends_path: bool,
     ) -> None:
@@ -47,7 +47,7 @@ class SessionWorker:
             resources,
             endpoint=endpoint,
             on_drain=on_drain,
-            find_grant=find_grant,
+            find_caller_keys=find_caller_keys,
             served_pools=self._pools,
             lends_path=lends_path,
         )

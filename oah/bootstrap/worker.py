@@ -47,7 +47,7 @@ from oah.bootstrap.resources import (
     run_process,
 )
 from oah.bootstrap.sandbox import build_sandbox, prepare_isolation
-from oah.bootstrap.spares import build_spares, may_keep_spares
+from oah.bootstrap.spare_directories import build_spares, may_keep_spares
 from oah.bootstrap.startup import build_startup_gate, list_store_failures
 from oah.bootstrap.webhooks import create_http_sender
 from oah.bootstrap.workdir import build_change_tracker, build_checkouts, build_host_directories, build_setup_caches
@@ -62,7 +62,7 @@ from oah.core.model.resources import ResourceLimits
 from oah.core.parsing.names import did_you_mean
 from oah.core.policy.dispatch import claim_order
 from oah.core.policy.fleet import pressure
-from oah.core.policy.providers.grant import Grant
+from oah.core.policy.providers.caller_keys import CallerKeys
 from oah.core.policy.runs import retry
 from oah.ports.agent import AgentFactory
 from oah.ports.blobs import Blobs
@@ -98,7 +98,7 @@ class Programs:
 class ProcessCallbacks:
     """The calls from a worker to the process around it. `WorkerContext` describes each."""
 
-    find_grant: Callable[[str], Grant | None]
+    find_caller_keys: Callable[[str], CallerKeys | None]
     address: Callable[[], str | None]
     api_url: Callable[[], str | None]
     has_viewer: Callable[[SessionId], bool]
@@ -111,7 +111,7 @@ def build_worker(
     endpoint: PrivateEndpoint | None = None,
     api_url: Callable[[], str | None] | None = None,
     on_drain: Callable[[], None] | None = None,
-    find_grant: Callable[[str], Grant | None] = lambda _: None,
+    find_caller_keys: Callable[[str], CallerKeys | None] = lambda _: None,
     served_pools: ServedPools | None = None,
     lends_path: bool = True,
 ) -> Worker:
@@ -143,7 +143,7 @@ def build_worker(
     )
     programs = Programs(catalogue=loaded, host=host, monitor=host.resources, agents=agents, commands=commands)
     callbacks = ProcessCallbacks(
-        find_grant=partial(_find_grant_with_path, settings, find_grant, inherit=lends_path),
+        find_caller_keys=partial(_find_caller_keys_with_path, settings, find_caller_keys, inherit=lends_path),
         address=(lambda: None) if endpoint is None else endpoint.address,
         api_url=api_url or (lambda: settings.api_url),
         has_viewer=lambda session: endpoint is not None and endpoint.component.has_viewer(session),
@@ -177,12 +177,14 @@ def build_worker(
     return worker
 
 
-def _find_grant_with_path(
-    settings: Settings, find: Callable[[str], Grant | None], session_id: str, *, inherit: bool
-) -> Grant | None:
-    """Complete the caller's `PATH`. A grant without one gets the worker's."""
-    grant = find(session_id)
-    return grant and replace(grant, path=agent_path(settings, grant.path, inherit=inherit or not grant.path))
+def _find_caller_keys_with_path(
+    settings: Settings, find: Callable[[str], CallerKeys | None], session_id: str, *, inherit: bool
+) -> CallerKeys | None:
+    """Complete the caller's `PATH`. A caller without one gets the worker's."""
+    caller_keys = find(session_id)
+    return caller_keys and replace(
+        caller_keys, path=agent_path(settings, caller_keys.path, inherit=inherit or not caller_keys.path)
+    )
 
 
 def build_worker_context(
@@ -294,7 +296,7 @@ def build_worker_context(
         sole_session=SoleSession(settings.data_dir, resources.telemetry) if section.single_use else None,
         served_pools=served_pools,
         on_ready=identity.mark_ready,
-        find_grant=callbacks.find_grant,
+        find_caller_keys=callbacks.find_caller_keys,
         address=callbacks.address,
         api_url=callbacks.api_url,
         has_viewer=callbacks.has_viewer,
@@ -457,7 +459,7 @@ def _build_agent_factories(
     return AgentsByProfile(pty, NoopAgentFactory()), commands
 
 
-def run_worker(settings: Settings, *, find_grant: Callable[[str], Grant | None] = lambda _: None) -> int:
+def run_worker(settings: Settings, *, find_caller_keys: Callable[[str], CallerKeys | None] = lambda _: None) -> int:
     """Run `oah-worker` and return its exit code."""
     require_redis_server(settings, "oah-worker")
     resources = open_resources(settings, process="worker")
@@ -470,7 +472,9 @@ def run_worker(settings: Settings, *, find_grant: Callable[[str], Grant | None] 
         stuck=lambda: worker.liveness.stuck(),
         pages={"/pool": lambda: worker.slot_scaler.view()},
     )
-    worker = build_worker(resources, endpoint=endpoint, on_drain=lambda: _request_stop(group), find_grant=find_grant)
+    worker = build_worker(
+        resources, endpoint=endpoint, on_drain=lambda: _request_stop(group), find_caller_keys=find_caller_keys
+    )
     startup_gate = build_startup_gate(resources, "worker-prelude", resources.store.migrate, lambda: [worker])
     collector = Loop("gc", collect_garbage, interval=timedelta(minutes=1), clock=resources.clock)
     group = ComponentGroup([collector, endpoint.component, startup_gate], clock=resources.clock)

@@ -1,4 +1,4 @@
-"""Read the grant that this process's environment gives a session, for a supervisor that has none from a command.
+"""Read the keys that this process's environment gives a session, for a supervisor that has none from a command.
 
 Standard input has the session's document. Standard output gets `secrets`, or `error` and `hint`, as JSON.
 """
@@ -14,9 +14,9 @@ from oah.errors import OahError
 
 
 def main() -> None:
-    """Print the encoded grant. The argument is the data directory."""
+    """Print the encoded keys. The argument is the data directory."""
     try:
-        json.dump({"secrets": build_handover(json.load(sys.stdin), Path(sys.argv[1])).grant.encode()}, sys.stdout)
+        json.dump({"secrets": build_handover(json.load(sys.stdin), Path(sys.argv[1])).caller_keys.encode()}, sys.stdout)
     except OahError as error:
         json.dump({"error": error.message, "hint": error.hint}, sys.stdout)
 

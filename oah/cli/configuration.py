@@ -13,7 +13,7 @@ import click
 
 from oah.cli.arguments import read_file
 from oah.cli.connection import load_client_settings
-from oah.cli.environment import parse_env_file
+from oah.cli.env_options import parse_env_file
 from oah.cli.errors import print_warning
 from oah.cli.output import emit_json, field, json_option, print_table
 from oah.core.parsing.masking import MASK, mask_text, mask_url

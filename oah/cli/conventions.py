@@ -15,7 +15,7 @@ from oah.cli.arguments import IDENTIFIER, TEXT, Choice, ChoiceList, read_ids
 from oah.cli.commands.serve import ServeCommand
 from oah.cli.completers import AGENT, RUN, SESSION
 from oah.cli.connection import Connection
-from oah.cli.environment import env_file_option, platform_env_option
+from oah.cli.env_options import env_file_option, platform_env_option
 
 _COMPLETED = {"agent": AGENT, "spec_agent": AGENT, "session": SESSION, "session_id": SESSION, "run_id": RUN}
 _IDENTIFIERS = frozenset({"session", "parent", "letter", "lease", "workspace", "agent", "pool", "address"})

@@ -15,7 +15,7 @@ from oah import __version__
 from oah.cli.colour import choose_colour
 from oah.cli.command_tree import LazyCommands
 from oah.cli.connection import Connection
-from oah.cli.environment import env_file_option
+from oah.cli.env_options import env_file_option
 from oah.cli.errors import OneLineErrors
 from oah.cli.near_misses import AdvisingGroup
 from oah.runtime.gc_tuning import tune_gc_for_command

@@ -14,7 +14,7 @@ import click
 
 from oah.cli.commands.serve import ServeCommand
 from oah.cli.connection import load_settings
-from oah.cli.supervisor.control import request_grant
+from oah.cli.supervisor.control import request_caller_keys
 from oah.core.model.duty import Duty
 from oah.runtime.gc_tuning import pause_gc
 
@@ -35,7 +35,11 @@ def session_worker_run(ctx: click.Context, /, name: str, lifeline: int) -> None:
         settings = load_settings()
         resources = open_resources(settings, process="worker")
         worker = SessionWorker(
-            resources, name, find_grant=partial(request_grant, settings.data_dir), on_drain=_stop, lends_path=True
+            resources,
+            name,
+            find_caller_keys=partial(request_caller_keys, settings.data_dir),
+            on_drain=_stop,
+            lends_path=True,
         )
         threading.Thread(target=_follow, args=(lifeline, worker.assign), name="parent-watch", daemon=True).start()
         gate = build_startup_gate(resources, "worker-prelude", resources.store.migrate, lambda: worker.components)

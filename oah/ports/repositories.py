@@ -19,10 +19,10 @@ from oah.core.model.session import Session
 from oah.core.parsing.git_url import GitUrl
 from oah.core.policy.repositories.change_texts import ChangeSummary, Text
 from oah.core.policy.storage.checkout_changes import CheckoutChanges
-from oah.core.policy.storage.spares import SeedUse
+from oah.core.policy.storage.spare_directories import SeedUse
 from oah.errors import AgentError
 from oah.ports.homes import CheckoutSource, PreparedHome
-from oah.ports.spares import Seed
+from oah.ports.spare_directories import Seed
 
 SecretScanner = Callable[[Iterable[bytes]], str | None]
 """Returns the name of a known secret that a stream contains."""

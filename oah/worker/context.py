@@ -22,7 +22,7 @@ from oah.core.policy.dispatch import claim_order
 from oah.core.policy.fleet import pressure
 from oah.core.policy.fleet.pressure import Usage
 from oah.core.policy.isolation.protection import list_run_warnings
-from oah.core.policy.providers.grant import Grant
+from oah.core.policy.providers.caller_keys import CallerKeys
 from oah.core.policy.runs import auto_answer
 from oah.core.policy.runs.auto_answer import Rule
 from oah.core.policy.runs.retry import Rules as RetryRules
@@ -37,7 +37,7 @@ from oah.ports.proxy import Proxy, TicketOffice
 from oah.ports.repositories import Checkouts, Forge, SetupCaches
 from oah.ports.resources import Container, ResourceMonitor
 from oah.ports.secrets import Secrets
-from oah.ports.spares import Spares
+from oah.ports.spare_directories import SpareDirectories
 from oah.ports.store.protocol import Store
 from oah.ports.telemetry import Telemetry
 from oah.ports.terminal import AgentHost
@@ -209,7 +209,7 @@ class WorkerContext:
     directories: LocalDirectories
     changes: ChangeTracker
     repositories: RepositoryAdapters | None = None
-    spares: Spares | None = None
+    spares: SpareDirectories | None = None
     keeps_spares: bool = False
     """Whether the worker builds spare directories. It may do so only if no session can see them."""
     cleanup: Callable[[], object]
@@ -222,7 +222,7 @@ class WorkerContext:
     read_blob: Callable[[str], bytes | None]
     secrets: Secrets
     key_ids: Callable[[], frozenset[str]]
-    find_grant: Callable[[str], Grant | None]
+    find_caller_keys: Callable[[str], CallerKeys | None]
     """Returns the keys and rules of the user whose `oah exec` started a session, if this worker can get them."""
     start_proxy: Callable[[TicketOffice], Proxy] | None
     has_private_networks: bool = False

@@ -20,7 +20,7 @@ from oah.adapters.homes.snapshots.access import BlobSnapshots
 from oah.adapters.homes.snapshots.format import Snapshot
 from oah.adapters.homes.snapshots.store import zstd
 from oah.errors import AgentError, Conflict, Unavailable
-from oah.services.maintenance.base_collection import collect_base, list_expired_bases
+from oah.services.maintenance.shared_base_collection import collect_base, list_expired_bases
 from tests.support.blob_damage import DAMAGES
 from tests.support.moving_session import Killed, MovingSession
 

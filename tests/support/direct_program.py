@@ -7,7 +7,7 @@ from contextlib import suppress
 from oah.adapters.agents.direct.claude import ClaudeClient
 from oah.adapters.agents.direct.codex import CodexClient
 from oah.adapters.agents.direct.connection import LineConnection
-from oah.core.dialogue.direct.claude_grants import Site
+from oah.core.dialogue.direct.claude_permissions import Site
 from oah.core.dialogue.protocol.permissions import PermissionPrompt
 
 

@@ -96,7 +96,7 @@ def epochs() -> Scripted:
 
 
 NO_PROCESS = {
-    "find_grant": lambda session_id: None,
+    "find_caller_keys": lambda session_id: None,
     "address": lambda: None,
     "api_url": lambda: None,
     "has_viewer": lambda session_id: False,

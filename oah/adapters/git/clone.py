@@ -22,7 +22,7 @@ from oah.adapters.git.summary import parse_summary
 from oah.adapters.homes.workdir.agent_user import AgentUser
 from oah.core.policy.repositories.change_texts import ChangeSummary
 from oah.core.policy.repositories.publishing import REVIEW_FILE
-from oah.core.policy.storage.bases import LOSS_NOTE
+from oah.core.policy.storage.shared_bases import LOSS_NOTE
 from oah.core.policy.storage.snapshots import REBUILDABLE_NAMES
 from oah.errors import AgentError
 from oah.ports.repositories import CloneState, ReportAdditions

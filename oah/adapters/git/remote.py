@@ -29,13 +29,13 @@ from oah.adapters.git.transport import GitTransport
 from oah.adapters.git.tree_reader import read_files
 from oah.adapters.homes.layout import staging
 from oah.core.model.branches import EMPTY_TREE, PLACEHOLDER_COMMIT, PLACEHOLDER_TEXT, Branches
-from oah.core.model.environment import MAX_FILE_BYTES
+from oah.core.model.environment_file import MAX_FILE_BYTES
 from oah.core.parsing.git_url import parse_git_url
 from oah.core.policy.storage.checkout_changes import CheckoutChanges, summarize_changes
-from oah.core.policy.storage.spares import SeedUse
+from oah.core.policy.storage.spare_directories import SeedUse
 from oah.errors import AgentError
 from oah.ports.repositories import CheckedOut, Salvaged, SecretScanner, ServerBranch, ServerFile, TouchedFiles
-from oah.ports.spares import Seed
+from oah.ports.spare_directories import Seed
 
 _LFS_POINTER = re.compile(r"\nversion https://git-lfs\S+\noid sha256:([0-9a-f]{64})\nsize \d+\n")
 _SUBMODULE_ENTRY = re.compile(r"(?:^|\0)160000 commit (\w+)\t([^\0]+)")

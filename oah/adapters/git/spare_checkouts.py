@@ -14,10 +14,10 @@ from oah.adapters.git.command import OBJECT_ID
 from oah.adapters.git.remote import require_allowed
 from oah.adapters.git.transport import GitTransport
 from oah.core.model.repository import GitRepository
-from oah.core.policy.storage.spares import SpareKey
+from oah.core.policy.storage.spare_directories import SpareKey
 from oah.errors import AgentError
 from oah.ports.repositories import StoredHistory
-from oah.ports.spares import Proceed
+from oah.ports.spare_directories import Proceed
 
 _SHA1_DIGITS = 40
 
@@ -61,7 +61,7 @@ class GitSpareCheckouts:
         finish: Callable[[], None],
         proceed: Proceed,
     ) -> None:
-        """See ports.spares.SpareCheckouts. LFS files and submodules need a credential, so the claim adds them."""
+        """See `SpareCheckouts`. LFS files and submodules need a credential, so the claim adds them."""
         require_allowed(key.url, self.allowed)
         if not OBJECT_ID.fullmatch(commit):
             raise AgentError("the stored checkout has an invalid commit", code="repository_failed")

@@ -11,7 +11,6 @@ from pathlib import Path
 from oah.adapters.homes.config import HomeDirectories
 from oah.adapters.homes.layout import baseline_directory, discard, staging
 from oah.adapters.homes.session_trees import SessionTrees
-from oah.adapters.homes.snapshots.bases import claim_bases
 from oah.adapters.homes.snapshots.format import (
     BASELINE,
     GIT_STATE,
@@ -25,6 +24,7 @@ from oah.adapters.homes.snapshots.format import (
 from oah.adapters.homes.snapshots.index import IndexWriter
 from oah.adapters.homes.snapshots.reader import TreeReader
 from oah.adapters.homes.snapshots.scan import TreeTooLarge, measure_files
+from oah.adapters.homes.snapshots.shared_bases import claim_bases
 from oah.adapters.homes.snapshots.writer import matches_index, save_tree
 from oah.core.model.artifact import is_checkpoint_key
 from oah.core.model.checkpoint import TurnPosition

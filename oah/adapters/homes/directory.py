@@ -20,7 +20,7 @@ from oah.adapters.homes.cleanup import list_homes, modified_at
 from oah.adapters.homes.config import HomeDirectories
 from oah.adapters.homes.layout import pinned, sidecar
 from oah.adapters.homes.pending_setup import PendingSetup
-from oah.adapters.homes.rebuild import BaseLost, name_paths
+from oah.adapters.homes.rebuild import SharedBaseLost, name_paths
 from oah.adapters.homes.recovery import Recovered, Recovery, is_loss_accepted
 from oah.adapters.homes.repairs import remove_git_locks
 from oah.adapters.homes.session_trees import SavedSnapshot, SessionTrees, list_paths
@@ -103,7 +103,7 @@ class DirectoryHomes:
             lacking = {name: PendingSetup(path).list_lost() for name, path in trees.paths.items()}
             if tmp is not None:
                 config.user.make_directory(tmp)
-        except BaseLost as error:
+        except SharedBaseLost as error:
             raise self._wait_for_base(session, str(error)) from error
         except (OSError, ValueError, Unavailable) as error:
             raise AgentError(f"cannot prepare the session's files: {error}", code="home_unavailable") from error

@@ -23,11 +23,11 @@ from pathlib import Path
 
 from oah.adapters.homes.pending_setup import SetupNote
 from oah.adapters.homes.shared_checkouts import select_shared_files
-from oah.adapters.homes.snapshots.format import BaseDamaged, Chunk, Node, Tree, outline_part
+from oah.adapters.homes.snapshots.format import Chunk, Node, SharedBaseDamaged, Tree, outline_part
 from oah.adapters.homes.snapshots.scan import TreeRules, TreeTooLarge
 from oah.adapters.homes.snapshots.store import PackStore
 from oah.adapters.homes.snapshots.substitutes import Substitutes, find_indexed_parts
-from oah.core.policy.storage.bases import LOSS_NOTE, is_from_checkout, is_from_setup, is_git_store, is_shared
+from oah.core.policy.storage.shared_bases import LOSS_NOTE, is_from_checkout, is_from_setup, is_git_store, is_shared
 from oah.core.policy.storage.snapshots import rebuildable_directory
 from oah.errors import AgentError
 from oah.files.atomic import write_atomic
@@ -38,7 +38,7 @@ _MAX_REASON_CHARACTERS = 200
 _CACHED_PACKS = 4
 
 
-class BaseLost(Exception):
+class SharedBaseLost(Exception):
     """The content of a damaged base is not available anywhere else."""
 
 
@@ -61,7 +61,9 @@ class RebuiltTree:
 
 
 class Rebuild:
-    """Lives for one restore. Methods raise BaseLost, SnapshotDamaged for a session's own blob, OSError or Unavailable.
+    """Lives for one restore.
+
+    Methods raise SharedBaseLost, SnapshotDamaged for a session's own blob, OSError or Unavailable.
 
     Attributes:
         shared_files: For each tree with a base, the files whose whole content came from it.
@@ -148,7 +150,7 @@ class Rebuild:
         parts = {}
         for reference in tree.manifest:
             chunk = Chunk.decode(reference)
-            with contextlib.suppress(BaseDamaged):
+            with contextlib.suppress(SharedBaseDamaged):
                 text = self._store.extract(read_pack(chunk.pack), chunk).decode()
                 parts[reference] = list(map(Node.decode, text.splitlines()))
         return parts | find_indexed_parts(directory, tree.manifest.keys() - parts.keys())
@@ -162,7 +164,7 @@ class Rebuild:
         for name, chunks in by_pack.items():
             try:
                 self._store.check_pack(name, chunks)
-            except BaseDamaged:
+            except SharedBaseDamaged:
                 damaged |= chunks
         return damaged
 
@@ -216,7 +218,7 @@ class Rebuild:
         reason = "" if self._clone_failure is None else f" ({self._clone_failure[:_MAX_REASON_CHARACTERS]})"
         problem = f"git cannot supply {content}{reason}"
         if not self._accepts_loss:
-            raise BaseLost(f"{self._damage}, and {problem}")
+            raise SharedBaseLost(f"{self._damage}, and {problem}")
         self.losses.append(f"git cannot supply {content}" if self.losses else problem)
         self.omitted += paths
 

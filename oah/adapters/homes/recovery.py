@@ -8,9 +8,9 @@ from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from pathlib import Path
 
-from oah.adapters.homes.rebuild import BaseLost, Rebuild
+from oah.adapters.homes.rebuild import Rebuild, SharedBaseLost
 from oah.adapters.homes.session_trees import DESCRIPTIONS, SessionTrees, list_paths
-from oah.adapters.homes.snapshots.format import HOME, WORK, BaseDamaged, Snapshot, SnapshotDamaged
+from oah.adapters.homes.snapshots.format import HOME, WORK, SharedBaseDamaged, Snapshot, SnapshotDamaged
 from oah.core.model.artifact import accepted_loss_key, blob_generation, is_snapshot_key, snapshot_timestamp
 from oah.core.model.home import EMPTY_SNAPSHOT, FileWarning, FileWarningCode, HomeMode, SessionHome, describe_way_back
 from oah.errors import AgentError
@@ -44,7 +44,7 @@ class Recovery:
 
     It prefers this host's copy, then the snapshot recorded in SQL, then the newest complete snapshot.
     With `hold`, it raises AgentError `files_missing` once, instead of continuing with older files or none.
-    A damaged base never leads to an older snapshot. Its content is replaced, or else BaseLost is raised.
+    A damaged base never leads to an older snapshot. Its content is replaced, or else SharedBaseLost is raised.
     """
 
     def __init__(
@@ -59,7 +59,7 @@ class Recovery:
         self._needed = [name for name in trees.paths if not self._is_current(name)]
 
     def run(self) -> Recovered:
-        """Restore the directories that are not current. Raises BaseLost, OSError or OahError."""
+        """Restore the directories that are not current. Raises SharedBaseLost, OSError or OahError."""
         recovered, key = self._recover(), self._previous.snapshot
         is_incomplete = recovered.snapshot != key or recovered.kept
         if not (key and is_snapshot_key(key) and is_incomplete):
@@ -118,15 +118,15 @@ class Recovery:
     def _restore(self, key: str, snapshot: Snapshot, names: Collection[str]) -> Recovered:
         try:
             return Recovered(warnings=self._trees.restore(snapshot, names))
-        except BaseDamaged as error:
+        except SharedBaseDamaged as error:
             damage = str(error)
         accepts_loss = is_loss_accepted(self._trees, self._previous)
         with self._trees.open_scratch() as scratch:
             rebuild = Rebuild(self._trees.store, self._source, scratch, damage=damage, accepts_loss=accepts_loss)
             try:
                 warnings = self._trees.restore(snapshot, names, rebuild)
-            except BaseDamaged as error:  # A pack was damaged after the rebuild had checked it.
-                raise BaseLost(str(error)) from error
+            except SharedBaseDamaged as error:  # A pack was damaged after the rebuild had checked it.
+                raise SharedBaseLost(str(error)) from error
         if rebuild.losses:
             warning = FileWarning(FileWarningCode.LOST, f"{damage}, and {'; '.join(rebuild.losses)}")
             return Recovered(omitted=tuple(rebuild.omitted), kept=(key,), warnings=[*warnings, warning])

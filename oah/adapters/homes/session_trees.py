@@ -14,12 +14,12 @@ from oah.adapters.homes.layout import discard, is_gathered, scatter, sidecar, st
 from oah.adapters.homes.pending_setup import PendingSetup
 from oah.adapters.homes.rebuild import Rebuild
 from oah.adapters.homes.repairs import relocate_home, relocate_references
-from oah.adapters.homes.snapshots.bases import claim_bases
 from oah.adapters.homes.snapshots.format import GIT_STATE, HOME, WORK, Snapshot, Tree
 from oah.adapters.homes.snapshots.index import IndexWriter
 from oah.adapters.homes.snapshots.reader import TreeReader, TreeSource
 from oah.adapters.homes.snapshots.removal import SavedFiles
 from oah.adapters.homes.snapshots.scan import TreeRules, TreeTooLarge
+from oah.adapters.homes.snapshots.shared_bases import claim_bases
 from oah.adapters.homes.snapshots.store import SnapshotStore
 from oah.adapters.homes.snapshots.writer import save_tree
 from oah.core.model.artifact import is_checkpoint_key

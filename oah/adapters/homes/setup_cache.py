@@ -23,18 +23,18 @@ from typing import Any
 from oah.adapters.homes.layout import discard, resolve_path, staging
 from oah.adapters.homes.setup_entries import SetupEntry, list_entries
 from oah.adapters.homes.snapshots import overlay
-from oah.adapters.homes.snapshots.bases import BaseStore, list_offers, offer_base
 from oah.adapters.homes.snapshots.format import HOME, WORK, Snapshot, SnapshotDamaged
 from oah.adapters.homes.snapshots.scan import TreeRules, TreeTooLarge
+from oah.adapters.homes.snapshots.shared_bases import SharedBaseStore, list_offers, offer_base
 from oah.adapters.homes.snapshots.store import PackStore, SnapshotStore
 from oah.adapters.homes.snapshots.stored_index import merge_index
 from oah.adapters.homes.uv_builds import adopt_build, list_builds
 from oah.adapters.homes.workdir.agent_user import AgentUser
 from oah.core.model.repository import GitRepository
 from oah.core.model.session import Session, secret_names
-from oah.core.policy.repositories.environment import describe_setup_context
-from oah.core.policy.storage import bases
+from oah.core.policy.repositories.repository_environment import describe_setup_context
 from oah.core.policy.storage import setup_cache as policy
+from oah.core.policy.storage import shared_bases
 from oah.core.policy.storage.uv_builds import find_outdating_change
 from oah.errors import AgentError, Unavailable
 from oah.ports.blobs import Blobs
@@ -358,8 +358,8 @@ class BlobSetupCache:
         store = SnapshotStore(self.host.blobs, entry)
         packs: PackStore = store
         if self.shares:
-            subject = bases.name_subject(self.session.workspace_id, bases.SETUP_SUBJECT)
-            packs = BaseStore.create(self.host.blobs, subject, _BASE_LIFETIME)
+            subject = shared_bases.name_subject(self.session.workspace_id, shared_bases.SETUP_SUBJECT)
+            packs = SharedBaseStore.create(self.host.blobs, subject, _BASE_LIFETIME)
         try:
             snapshot = Snapshot({name: writer.save(packs) for name, writer in writers.items()}, "", None)
         except (OSError, TreeTooLarge):

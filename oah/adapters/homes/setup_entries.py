@@ -15,7 +15,7 @@ from oah.core.model.artifact import home_archive_prefix
 from oah.core.policy.storage import setup_cache as policy
 from oah.core.policy.storage.uv_builds import UvBuild
 from oah.ports.blobs import Blobs
-from oah.ports.spares import Proceed
+from oah.ports.spare_directories import Proceed
 
 
 def list_entries(blobs: Blobs, directory: str) -> list[str]:

@@ -14,17 +14,17 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from oah.adapters.homes.snapshots.bases import BaseStore, offer_base
-from oah.adapters.homes.snapshots.format import BaseDamaged, Chunk, Node, Tree
+from oah.adapters.homes.snapshots.format import Chunk, Node, SharedBaseDamaged, Tree
 from oah.adapters.homes.snapshots.index import NO_SIGNATURE, IndexPart, IndexWriter, index_path, read_parts
 from oah.adapters.homes.snapshots.scan import Entry, TreeRules, walk
+from oah.adapters.homes.snapshots.shared_bases import SharedBaseStore, offer_base
 from oah.adapters.homes.snapshots.stored_index import Signer, read_unsigned_parts, write_index
 from oah.adapters.homes.snapshots.writer import save_tree, weigh
-from oah.core.policy.storage import bases as policy
+from oah.core.policy.storage import shared_bases as policy
 from oah.core.policy.storage.checkout_changes import is_in_git
 from oah.ports.blobs import Blobs
 from oah.ports.homes import CompareCommits
-from oah.ports.spares import Proceed
+from oah.ports.spare_directories import Proceed
 
 _SHARED_IN_GIT = ("objects", "lfs", "modules", "packed-refs")
 _GIT_PACK = re.compile(r"\.git/objects/pack/(pack-\w+\.(?:pack|idx))")
@@ -37,7 +37,7 @@ _MAX_UNMATCHED_BYTES = 512 * 1024
 class StoredCheckout:
     """A checkout of a known commit. Methods raise SnapshotDamaged, OSError or Unavailable."""
 
-    base: BaseStore
+    base: SharedBaseStore
     tree: Tree
     commit: str
 
@@ -103,30 +103,30 @@ class SharedCheckouts:
         offer_base(top, tree)
         return checkout_ns
 
-    def _open_base(self, subject: str) -> tuple[BaseStore, list[Tree]]:
+    def _open_base(self, subject: str) -> tuple[SharedBaseStore, list[Tree]]:
         """Return the base to add to, with its checkouts. Listing those may retire a base."""
-        if (base := BaseStore.find(self._blobs, subject)) is not None:
+        if (base := SharedBaseStore.find(self._blobs, subject)) is not None:
             checkouts = base.list_checkouts()
             if base.is_open():
                 return base, checkouts
-        return BaseStore.create(self._blobs, subject, policy.CHECKOUT_LIFETIME), []
+        return SharedBaseStore.create(self._blobs, subject, policy.CHECKOUT_LIFETIME), []
 
     def list_stored(self, *, workspace_id: str, url: str) -> list[StoredCheckout]:
         """Return a repository's recent checkouts, newest first. Those of release 0.5.0 name no commit."""
-        base = BaseStore.find(self._blobs, policy.name_subject(workspace_id, url))
+        base = SharedBaseStore.find(self._blobs, policy.name_subject(workspace_id, url))
         if base is None:
             return []
         return [StoredCheckout(base, tree, tree.commit) for tree in base.list_checkouts() if tree.commit]
 
     def copy_history(self, into: Path, *, workspace_id: str, url: str) -> str:
         """Write the git packs of the newest checkout to a directory, and return its packed refs."""
-        base = BaseStore.find(self._blobs, policy.name_subject(workspace_id, url))
+        base = SharedBaseStore.find(self._blobs, policy.name_subject(workspace_id, url))
         if base is None or not (checkouts := base.list_checkouts()):
             return ""
         return _copy_history(base, checkouts[0], into)
 
 
-def _copy_history(base: BaseStore, checkout: Tree, into: Path) -> str:
+def _copy_history(base: SharedBaseStore, checkout: Tree, into: Path) -> str:
     refs = b""
     for node in map(Node.decode, base.read_manifest(checkout)):
         if node.path == ".git/packed-refs":
@@ -141,7 +141,11 @@ def _copy_history(base: BaseStore, checkout: Tree, into: Path) -> str:
 
 
 def _match_stored(
-    base: BaseStore, earlier: Sequence[Tree], checkout: Tree, entries: Sequence[Entry], compare: CompareCommits | None
+    base: SharedBaseStore,
+    earlier: Sequence[Tree],
+    checkout: Tree,
+    entries: Sequence[Entry],
+    compare: CompareCommits | None,
 ) -> list[IndexPart]:
     """Return an index from the stored checkout of the same commit, or else the newest. Without one, all is read."""
     candidates = [tree for tree in earlier if tree.commit]
@@ -162,7 +166,7 @@ def _match_stored(
         if sum(weigh(entry) for entry in unmatched if not entry.skipped) > _MAX_UNMATCHED_BYTES:
             others = [reference for reference in _merge(earlier).manifest if reference not in parts]
             parts |= {part.reference: part for part in read_unsigned_parts(base, others)}
-    except BaseDamaged:
+    except SharedBaseDamaged:
         return []
     return list(parts.values())
 

@@ -17,7 +17,7 @@ from oah.core.model.ids import SessionId, WorkspaceId
 from oah.core.model.report import DiffSummary, report_from_dict
 from oah.core.model.repository import Checkout, FileCopy, decode_repository, encode_repository, from_stored
 from oah.core.policy.repositories.definitions import follow
-from oah.core.policy.storage.spares import SpareKey
+from oah.core.policy.storage.spare_directories import SpareKey
 from oah.errors import NotFound
 from oah.ports.store.types import RunFence
 

@@ -15,7 +15,7 @@ from oah.cli.errors import OneLineErrors
 from oah.runtime.gc_tuning import pause_gc
 
 if TYPE_CHECKING:
-    from oah.core.policy.providers.grant import Grant
+    from oah.core.policy.providers.caller_keys import CallerKeys
     from oah.settings import Settings
 
 _PORT = click.IntRange(0, 65535)
@@ -57,13 +57,13 @@ def worker_run(ctx: click.Context, /, **options: Any) -> None:
         settings = _load_settings(worker=options)
         from oah.bootstrap.worker import run_worker
 
-        ctx.exit(run_worker(settings, find_grant=partial(_request_grant, settings.data_dir)))
+        ctx.exit(run_worker(settings, find_caller_keys=partial(_request_caller_keys, settings.data_dir)))
 
 
-def _request_grant(data_dir: Path, session_id: str) -> Grant | None:
-    from oah.cli.supervisor.control import request_grant  # Most workers never run a session of `oah exec`.
+def _request_caller_keys(data_dir: Path, session_id: str) -> CallerKeys | None:
+    from oah.cli.supervisor.control import request_caller_keys  # Most workers never run a session of `oah exec`.
 
-    return request_grant(data_dir, session_id)
+    return request_caller_keys(data_dir, session_id)
 
 
 @click.command("run", cls=ServeCommand)

@@ -25,7 +25,7 @@ from oah.files.atomic import write_atomic
 
 if TYPE_CHECKING:
     from oah.core import documents
-    from oah.core.policy.providers.grant import Grant
+    from oah.core.policy.providers.caller_keys import CallerKeys
 
 SOCKET_FILE = "supervisor.sock"
 _TOKEN_FILE = "supervisor.token"
@@ -38,29 +38,29 @@ class Handover:
 
     Attributes:
         session: The session's document.
-        variables: The variables from which `grant` can be read again. None stands for an unset one.
+        variables: The variables from which `caller_keys` can be read again. None stands for an unset one.
     """
 
     session: documents.Session
-    grant: Grant
+    caller_keys: CallerKeys
     variables: Mapping[str, str | None] = field(default_factory=dict, repr=False)
 
     def encode(self) -> dict[str, Any]:
         """Return the fields of the message."""
-        return {"session": self.session, "variables": dict(self.variables), "secrets": self.grant.encode()}
+        return {"session": self.session, "variables": dict(self.variables), "secrets": self.caller_keys.encode()}
 
     @classmethod
     def decode(cls, fields: Mapping[str, Any]) -> Handover:
         """Read the output of `encode`. An earlier release has its `PATH` only among the variables."""
-        grant = _decode_grant(fields["secrets"])
-        grant = replace(grant, path=grant.path or fields["variables"].get("PATH") or "")
-        return cls(session=fields["session"], grant=grant, variables=fields["variables"])
+        caller_keys = _decode_caller_keys(fields["secrets"])
+        caller_keys = replace(caller_keys, path=caller_keys.path or fields["variables"].get("PATH") or "")
+        return cls(session=fields["session"], caller_keys=caller_keys, variables=fields["variables"])
 
 
-def _decode_grant(entries: Mapping[str, str]) -> Grant:
-    from oah.core.policy.providers.grant import Grant  # A command loads this module before it starts a server.
+def _decode_caller_keys(entries: Mapping[str, str]) -> CallerKeys:
+    from oah.core.policy.providers.caller_keys import CallerKeys  # A command loads this module before its server.
 
-    return Grant.decode(entries)
+    return CallerKeys.decode(entries)
 
 
 class Channel:
@@ -179,7 +179,7 @@ class SupervisorLink:
         return link
 
     def serve(self, handover: Handover) -> None:
-        """Give the session its grant, and a ready worker until `close`. Raises Unavailable."""
+        """Give the session its caller's keys, and a ready worker until `close`. Raises Unavailable."""
         self._request(serve=handover.encode())
 
     def stay(self) -> None:
@@ -232,8 +232,8 @@ class SupervisorLink:
         raise Unavailable("the local server has stopped", hint="run the command again")
 
 
-def request_grant(data_dir: Path, session_id: str) -> Grant | None:
-    """Ask this user's supervisor, if there is one, for a session's grant. Raises AgentError or Unavailable."""
+def request_caller_keys(data_dir: Path, session_id: str) -> CallerKeys | None:
+    """Ask this user's supervisor, if there is one, for a session's caller keys. Raises AgentError or Unavailable."""
     with closing(Channel(socket.socket(socket.AF_UNIX))) as channel:
         if not _connect(channel.socket, data_dir):
             return None
@@ -245,7 +245,7 @@ def request_grant(data_dir: Path, session_id: str) -> Grant | None:
         raise AgentError(reply["error"], code="secret_missing", hint=reply["hint"])
     if "secrets" not in _check(reply):
         raise Unavailable(f"the supervisor did not send the user's settings for session {session_id}")
-    return _decode_grant(reply["secrets"]) if reply["secrets"] else None
+    return _decode_caller_keys(reply["secrets"]) if reply["secrets"] else None
 
 
 def _connect(connection: socket.socket, data_dir: Path) -> bool:

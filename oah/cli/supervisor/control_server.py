@@ -52,11 +52,11 @@ class ControlServer:
 
     def _answer_worker(self, channel: Channel, session_id: str) -> None:
         try:
-            grant = self._supervisor.share_grant(session_id)
+            caller_keys = self._supervisor.share_caller_keys(session_id)
         except (AgentError, Unavailable) as error:
             channel.send(error=error.message, hint=error.hint, final=isinstance(error, AgentError))
         else:
-            channel.send(secrets={} if grant is None else grant.encode())
+            channel.send(secrets={} if caller_keys is None else caller_keys.encode())
 
     def _converse(self, channel: Channel, visit: Visit) -> None:
         supervisor = self._supervisor

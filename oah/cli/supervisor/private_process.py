@@ -14,15 +14,15 @@ from typing import Any
 from oah.adapters.embedded.private import leave
 from oah.bootstrap.hardening import hide_process
 from oah.bootstrap.private_server import EmbeddedServer
+from oah.cli.supervisor.caller_key_cache import CallerKeyCache, CallerKeyReader
 from oah.cli.supervisor.control import listen
 from oah.cli.supervisor.control_server import ControlServer
-from oah.cli.supervisor.grants import GrantReader, Grants
 from oah.cli.supervisor.local_api import LocalApi
 from oah.cli.supervisor.log_output import InterruptCounter
 from oah.cli.supervisor.stack import StackPlan
 from oah.cli.supervisor.supervisor import Supervisor
 from oah.cli.supervisor.worker_process import WORKER_NAMES, lock_free_name
-from oah.core.policy.providers.grant import Grant
+from oah.core.policy.providers.caller_keys import CallerKeys
 from oah.core.policy.sessions.supervision import Ending, WithCommand
 from oah.errors import OahError
 from oah.runtime.running_stack import read_published_settings
@@ -47,8 +47,8 @@ def serve(connection: socket.socket) -> None:
 
 
 def _run(settings: Settings, config: Mapping[str, Any], connection: socket.socket) -> None:
-    def find_grant(session_id: str) -> Grant | None:
-        return supervisor.find_grant(session_id)
+    def find_caller_keys(session_id: str) -> CallerKeys | None:
+        return supervisor.find_caller_keys(session_id)
 
     interrupts = InterruptCounter()
     interrupts.install()
@@ -56,13 +56,15 @@ def _run(settings: Settings, config: Mapping[str, Any], connection: socket.socke
     name, name_lock = lock_free_name(data_dir, WORKER_NAMES)
     with name_lock, ExitStack() as cleanup:
         cleanup.callback(leave, data_dir)
-        server = EmbeddedServer(settings, name, find_grant=find_grant)
+        server = EmbeddedServer(settings, name, find_caller_keys=find_caller_keys)
         cleanup.callback(server.stop)
         server.start()
         listener, token = _listen(data_dir)
         api = LocalApi(StackPlan(data_dir, port=settings.api_port))
-        grants = Grants(GrantReader(data_dir, dict(os.environ), api.get_session))
-        supervisor = Supervisor(WithCommand(), data_dir=data_dir, token=token, api=api, grants=grants, worker=server)
+        key_cache = CallerKeyCache(CallerKeyReader(data_dir, dict(os.environ), api.get_session))
+        supervisor = Supervisor(
+            WithCommand(), data_dir=data_dir, token=token, api=api, key_cache=key_cache, worker=server
+        )
         control = ControlServer(supervisor, lambda: {"url": settings.api_url, "fingerprint": config["fingerprint"]})
         if not config["with_worker"]:
             _recover_runs(server, api)
@@ -90,7 +92,7 @@ def _recover_runs(server: EmbeddedServer, api: LocalApi) -> None:
 
 
 def _has_directory() -> bool:
-    """Return whether the working directory still exists. No grant could be read without it."""
+    """Return whether the working directory still exists. No caller's keys could be read without it."""
     try:
         return bool(os.getcwd())
     except FileNotFoundError:

@@ -1,7 +1,7 @@
 """Serve the sessions of `oah exec` for `oah up`, a terminal or a script. They differ only in their lifetime.
 
 The supervisor collects the demand, lets `decide` choose the pools, and gives them to the session worker. It keeps the
-callers' grants, which every worker requests at each run.
+callers' keys, which every worker requests at each run.
 """
 
 from __future__ import annotations
@@ -15,12 +15,12 @@ from datetime import timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
 
-from oah.cli.supervisor.control import Handover, read_token, request_grant
-from oah.cli.supervisor.grants import Grants
+from oah.cli.supervisor.caller_key_cache import CallerKeyCache
+from oah.cli.supervisor.control import Handover, read_token, request_caller_keys
 from oah.cli.supervisor.local_api import LocalApi
 from oah.cli.supervisor.stack import EXEC_LOCK_FILE
 from oah.core.model.duty import Duty
-from oah.core.policy.providers.grant import Grant
+from oah.core.policy.providers.caller_keys import CallerKeys
 from oah.core.policy.sessions import supervision
 from oah.core.policy.sessions.supervision import Demand, Ending, Exit, Forever, Lifetime, WhileUsed, WithCommand
 from oah.errors import OahError, Unavailable
@@ -85,7 +85,7 @@ class Supervisor:
         data_dir: Path,
         token: str | None,
         api: LocalApi,
-        grants: Grants,
+        key_cache: CallerKeyCache,
         worker: WorkerHost,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
@@ -93,7 +93,7 @@ class Supervisor:
         self._data_dir = data_dir
         self._token = token
         self._api = api
-        self._grants = grants
+        self._key_cache = key_cache
         self._worker = worker
         self._clock = clock
         self._records = ExecRecords(data_dir)
@@ -134,10 +134,10 @@ class Supervisor:
             return self._visits[-1]
 
     def serve(self, visit: Visit, handover: Handover) -> None:
-        """Keep a session's grant, and wait until a worker serves its pool. Raises OahError."""
+        """Keep a session's caller keys, and wait until a worker serves its pool. Raises OahError."""
         session = handover.session
         (self._data_dir / EXEC_LOCK_FILE).touch()
-        self._grants.remember(handover)
+        self._key_cache.remember(handover)
         with self._lock:
             self._track(session).followers.add(visit)
             self._step(refresh=True)  # A program may have been installed since the last command.
@@ -160,10 +160,10 @@ class Supervisor:
             self._step()
 
     def serve_all(self, shell: Mapping[str, str] | None, session_id: str | None) -> None:
-        """Run the work of all sessions from now on. See `Grants.offer` for the arguments. Raises Unavailable."""
+        """Run the work of all sessions from now on. See `CallerKeyCache.offer` for arguments. Raises Unavailable."""
         self._require_socket()
         if shell is not None:
-            self._grants.offer(shell, session_id)
+            self._key_cache.offer(shell, session_id)
         self.stay(supervision.OPEN)
 
     def end(self, ending: Ending) -> bool:
@@ -197,17 +197,17 @@ class Supervisor:
 
     # --- requests of workers ---
 
-    def find_grant(self, session_id: str) -> Grant | None:
-        """Return the grant of a session that `oah exec` has recorded. Raises AgentError or Unavailable."""
+    def find_caller_keys(self, session_id: str) -> CallerKeys | None:
+        """Return the caller keys of a session that `oah exec` has recorded. Raises AgentError or Unavailable."""
         if not self._records.has(session_id):
             return None
-        if not self._grants.knows(session_id) and self._read_ending() is Ending.REPLACED:
-            return request_grant(self._data_dir, session_id)  # Its command has talked to the next server.
-        return self._grants.find(session_id, may_reload=session_id not in self.list_sessions())
+        if not self._key_cache.knows(session_id) and self._read_ending() is Ending.REPLACED:
+            return request_caller_keys(self._data_dir, session_id)  # Its command has talked to the next server.
+        return self._key_cache.find(session_id, may_reload=session_id not in self.list_sessions())
 
-    def share_grant(self, session_id: str) -> Grant | None:
-        """Like `find_grant`, for the worker of another process. A server that works only for commands has none."""
-        return self.find_grant(session_id) if supervision.serves_all(self._lifetime) else None
+    def share_caller_keys(self, session_id: str) -> CallerKeys | None:
+        """Like `find_caller_keys`, for another process's worker. A server that works only for commands has none."""
+        return self.find_caller_keys(session_id) if supervision.serves_all(self._lifetime) else None
 
     # --- the loop ---
 
@@ -290,7 +290,7 @@ class Supervisor:
         self._sessions = served | {name: each for name, each in self._sessions.items() if each.is_wanted}
         duty = Duty(
             pools=tuple(pools),
-            paths=tuple(sorted(set(map(self._grants.get_path, served)))),
+            paths=tuple(sorted(set(map(self._key_cache.get_path, served)))),
             repositories=tuple(sorted({path for each in served.values() for path in each.repositories})),
         )
         if refresh or duty != self._duty:

@@ -22,9 +22,9 @@ import click
 from oah.adapters.processes.state_file import PoolStateFile
 from oah.cli.connection import read_admin_key
 from oah.cli.errors import Exit, OneLineErrors, print_error
+from oah.cli.supervisor.caller_key_cache import CallerKeyCache, CallerKeyReader
 from oah.cli.supervisor.control import listen
 from oah.cli.supervisor.control_server import ControlServer
-from oah.cli.supervisor.grants import GrantReader, Grants
 from oah.cli.supervisor.local_api import LocalApi
 from oah.cli.supervisor.log_output import InterruptCounter, LogOutput, report_child_exit, stop_stack
 from oah.cli.supervisor.stack import (
@@ -125,9 +125,9 @@ def _serve_sessions(plan: StackPlan, worker: WorkerProcess, lines: LogOutput, *,
     except OSError as error:
         lines.log(f"oah exec cannot pass its keys to this server: {error}")
     api = LocalApi(plan)
-    grants = Grants(GrantReader(plan.data_dir, plan.environment(), api.get_session))
-    grants.offer(plan.environment())
-    supervisor = Supervisor(Forever(), data_dir=plan.data_dir, token=token, api=api, grants=grants, worker=worker)
+    key_cache = CallerKeyCache(CallerKeyReader(plan.data_dir, plan.environment(), api.get_session))
+    key_cache.offer(plan.environment())
+    supervisor = Supervisor(Forever(), data_dir=plan.data_dir, token=token, api=api, key_cache=key_cache, worker=worker)
     if listener is not None and token is not None:
         ControlServer(supervisor, describe).accept(listener, token)
     threading.Thread(target=supervisor.run, name="supervisor", daemon=True).start()

@@ -7,7 +7,7 @@ from typing import Annotated, Self
 
 from pydantic import AfterValidator, BeforeValidator, Field, model_validator
 
-from oah.core.model.environment import FILE_NAME, MAX_FILE_BYTES
+from oah.core.model.environment_file import FILE_NAME, MAX_FILE_BYTES
 from oah.core.model.home import is_valid_git_ref
 from oah.core.model.lane import NAME_PATTERN
 from oah.core.model.repository import DEFAULT_BRANCH, DEFAULT_COMMAND_SECONDS, DEFAULT_FIX_TURNS, SESSION_PLACEHOLDER

@@ -8,7 +8,7 @@ from typing import Any, Protocol
 from oah.core.model.ids import SessionId, WorkspaceId
 from oah.core.model.report import DiffSummary
 from oah.core.model.repository import Checkout, FileCopy
-from oah.core.policy.storage.spares import SpareKey
+from oah.core.policy.storage.spare_directories import SpareKey
 from oah.ports.store.types import RunFence
 
 

@@ -44,7 +44,7 @@ class StartedSignIn:
 
 
 @dataclass(frozen=True, slots=True)
-class Grant:
+class WorkspaceAccess:
     """A scope in one workspace, or `admin` in none."""
 
     workspace_id: WorkspaceId | None
@@ -56,7 +56,7 @@ class Admission:
     """An authenticated person, the access of this sign-in, and the names of all workspaces that they may choose."""
 
     person: Person
-    grant: Grant
+    access: WorkspaceAccess
     workspaces: Sequence[str] = ()
 
 
@@ -107,14 +107,14 @@ class SingleSignOn:
         """Choose the named workspace, that of the linked page, or the first one. Raises `Forbidden` (`no_access`)."""
         rules = match_rules(person, self.rules)
         if any(rule.scope is Scope.ADMIN for rule in rules):
-            return Admission(person, Grant(None, Scope.ADMIN))
-        grants = self._resolve_grants(rules)
+            return Admission(person, WorkspaceAccess(None, Scope.ADMIN))
+        allowed = self._resolve_workspaces(rules)
         wanted = workspace or self._find_linked_workspace(return_to)
-        chosen = [grant for name, grant in grants.items() if wanted in (name, grant.workspace_id)]
+        chosen = [access for name, access in allowed.items() if wanted in (name, access.workspace_id)]
         if workspace and not chosen:
-            hint = f"your workspaces: {', '.join(grants)}"
+            hint = f"your workspaces: {', '.join(allowed)}"
             raise Forbidden(f"you have no access to the workspace '{workspace}'", code="no_access", hint=hint)
-        return Admission(person, next(iter(chosen or grants.values())), list(grants))
+        return Admission(person, next(iter(chosen or allowed.values())), list(allowed))
 
     def issue_token(self, admission: Admission) -> str:
         """Sign a browser in and return its token. Nobody learns the secret of the key behind it."""
@@ -141,9 +141,9 @@ class SingleSignOn:
             redirect_uri=self.console_url, state=derive(b"state"), nonce=derive(b"nonce"), verifier=derive(b"verifier")
         )
 
-    def _resolve_grants(self, rules: Sequence[AccessRule]) -> Mapping[str, Grant]:
+    def _resolve_workspaces(self, rules: Sequence[AccessRule]) -> Mapping[str, WorkspaceAccess]:
         """Return the highest scope in each existing workspace, by the workspace's name."""
-        grants = {}
+        allowed = {}
         for rule in rules:
             try:
                 found = self.store.access.get_workspace(rule.workspace)
@@ -151,11 +151,11 @@ class SingleSignOn:
                 log.warning("OAH_OIDC__ACCESS names the workspace '%s', which does not exist", rule.workspace)
                 continue
             scopes = (each.scope for each in rules if each.workspace in (found.id, found.name))
-            grants[found.name] = Grant(found.id, highest_scope(scopes))
-        if not grants:
+            allowed[found.name] = WorkspaceAccess(found.id, highest_scope(scopes))
+        if not allowed:
             message = f"your workspace '{rules[0].workspace}' does not exist"
             raise Forbidden(message, code="no_access", hint="ask an administrator to create it")
-        return grants
+        return allowed
 
     def _find_linked_workspace(self, address: str) -> WorkspaceId | None:
         if link := _LINK.search(address):
@@ -171,8 +171,8 @@ class SingleSignOn:
             KeyId(self.ids.new("key")),
             digest,
             name=name,
-            workspace_id=admission.grant.workspace_id,
-            scopes=frozenset({admission.grant.scope}),
+            workspace_id=admission.access.workspace_id,
+            scopes=frozenset({admission.access.scope}),
             expires_at=self.clock.now() + self.lifetime,
             person=name,
             sign_in=kind,

@@ -11,7 +11,7 @@ from datetime import timedelta
 from oah.core.model.artifact import HOMES_ROOT, accepted_loss_key, is_snapshot_key
 from oah.core.model.session import SessionState
 from oah.core.policy.maintenance.retention import StorageKind
-from oah.core.policy.storage import bases
+from oah.core.policy.storage import shared_bases
 from oah.errors import Conflict, NotFound, Unavailable
 from oah.ports.blobs import Blobs
 from oah.ports.clock import Clock
@@ -19,9 +19,9 @@ from oah.ports.store.protocol import AccessStore
 from oah.ports.store.session_storage import SessionStorageStore
 from oah.ports.telemetry import Telemetry
 from oah.ports.workdir import DamagedBlob, Snapshots
-from oah.services.maintenance.base_collection import collect_base, list_expired_bases
 from oah.services.maintenance.idle_sessions import IdleSessionCloser
 from oah.services.maintenance.orphans import Orphans
+from oah.services.maintenance.shared_base_collection import collect_base, list_expired_bases
 
 log = logging.getLogger(__name__)
 NO_WORKSPACE = "-"
@@ -71,7 +71,7 @@ class SessionStorage:
             row.sessions += 1
             row.session_bytes += by_session.pop(session.id)
         usage[NO_WORKSPACE].session_bytes += by_session.total()
-        for workspace_id, size in self._sum_sizes(bases.ROOT).items():
+        for workspace_id, size in self._sum_sizes(shared_bases.ROOT).items():
             usage[names.get(workspace_id, NO_WORKSPACE)].shared_bytes += size
         return usage
 
@@ -100,9 +100,9 @@ class SessionStorage:
         """Read all bases and the snapshots that open and closed sessions need, and return the damaged blobs."""
         damaged = self.snapshots.verify(self.sessions.read_usable_sessions(self.home_retention))
         # A session that has saved meanwhile may have deleted the checkpoint that was being read.
-        suspects = sorted({name for blob in damaged if not bases.is_shared(blob.key) for name in blob.sessions})
+        suspects = sorted({name for blob in damaged if not shared_bases.is_shared(blob.key) for name in blob.sessions})
         own = self.snapshots.verify(self.sessions.read_sessions(suspects), check_bases=False)
-        return [*(blob for blob in damaged if bases.is_shared(blob.key)), *own]
+        return [*(blob for blob in damaged if shared_bases.is_shared(blob.key)), *own]
 
     def has_only_unknown_sessions(self) -> bool:
         """Return whether the store has sessions, and the database knows none of them."""
@@ -111,9 +111,9 @@ class SessionStorage:
 
     def count_sessions_at_risk(self) -> int:
         """Count the open sessions whose current snapshots need a pack with a damage mark. This reads no pack."""
-        marked = bases.list_marked_packs(self.blobs.keys(bases.ROOT))
-        pins = (pin for base in bases.list_bases(marked) for pin in self.blobs.keys(base + bases.PINS))
-        pinning = self.sessions.read_sessions(sorted(set(map(bases.read_pinning_session, pins))))
+        marked = shared_bases.list_marked_packs(self.blobs.keys(shared_bases.ROOT))
+        pins = (pin for base in shared_bases.list_bases(marked) for pin in self.blobs.keys(base + shared_bases.PINS))
+        pinning = self.sessions.read_sessions(sorted(set(map(shared_bases.read_pinning_session, pins))))
         return sum(each.state is SessionState.OPEN and self.snapshots.refers_to(each, marked) for each in pinning)
 
     def accept_loss(self, session_id: str) -> None:
@@ -127,7 +127,7 @@ class SessionStorage:
             raise NotFound(f"session {session_id} does not exist")
         home = session.home
         keys = () if home is None else home.kept
-        marked = bases.list_marked_packs(self.blobs.keys(bases.ROOT))
+        marked = shared_bases.list_marked_packs(self.blobs.keys(shared_bases.ROOT))
         if home is not None and home.snapshot is not None and self.snapshots.refers_to(session, marked):
             keys = (home.snapshot,)
         if not keys:

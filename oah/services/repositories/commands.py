@@ -12,12 +12,12 @@ from oah.core.model.repository import GitRepository
 from oah.core.policy.providers.proxy_routes import PROXY_HOST_VARIABLE
 from oah.core.policy.repositories import commands, dependencies
 from oah.core.policy.repositories import publishing as policy
-from oah.core.policy.repositories.environment import describe_setup_context
+from oah.core.policy.repositories.repository_environment import describe_setup_context
 from oah.core.policy.storage.setup_cache import RESTORED
 from oah.errors import AgentError
 from oah.ports.repositories import Clone, Remote, ReportAdditions, SetupCache
 from oah.services.repositories.attempt import AttemptTools, CheckoutRecord, digest_text
-from oah.services.repositories.environment import SessionEnvironment
+from oah.services.repositories.session_environment import SessionEnvironment
 
 _MAX_OUTPUT_CHARACTERS = 8_000
 

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
-from oah.core.model.environment import FILE_NAME
+from oah.core.model.environment_file import FILE_NAME
 from oah.core.model.ids import WorkspaceId
 from oah.core.model.repository import GitRepository, decode_repository, from_stored
 from oah.core.model.session import Session, secret_names
@@ -20,7 +20,7 @@ from oah.ports.store.repositories import RepositoryStore
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Grants:
+class StoredDefinitions:
     """What the stored definitions give a session besides its own repository.
 
     Attributes:
@@ -35,13 +35,15 @@ class Grants:
     teams: Sequence[GitRepository] = ()
 
 
-def read_grants(store: RepositoryStore, workspace_id: WorkspaceId, repository: GitRepository) -> Grants:
+def read_stored_definitions(
+    store: RepositoryStore, workspace_id: WorkspaceId, repository: GitRepository
+) -> StoredDefinitions:
     """Return what a session of this repository gets in its next run."""
     if repository.name is None:
-        return Grants(definition={})
+        return StoredDefinitions(definition={})
     stored = store.list_repositories(workspace_id)
     names = [name for name in dict.fromkeys(repository.reads) if name != repository.name]
-    return Grants(
+    return StoredDefinitions(
         definition=stored.get(repository.name, {}),
         reads=[from_stored(GitRepository, stored[name]) for name in names if name in stored],
         unknown=[name for name in names if name not in stored],

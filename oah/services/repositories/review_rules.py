@@ -8,7 +8,7 @@ from oah.core.model.review import MAX_RULES_CHARACTERS, RULES_FILE
 from oah.core.parsing.toml_file import decode_file
 from oah.errors import InvalidRequest
 from oah.services.repositories.attempt import AttemptTools, retry
-from oah.services.repositories.environment import SessionEnvironment
+from oah.services.repositories.session_environment import SessionEnvironment
 
 
 def read_review_rules(environment: SessionEnvironment, tools: AttemptTools) -> str:

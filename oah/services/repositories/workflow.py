@@ -31,14 +31,14 @@ from oah.ports.repositories import (
     SessionShell,
     SetupCache,
 )
-from oah.ports.spares import Seed
+from oah.ports.spare_directories import Seed
 from oah.services.repositories.attempt import AttemptTools, CheckoutRecord, digest_text, read_token, retry
 from oah.services.repositories.branch_sync import BranchSync
 from oah.services.repositories.change_guard import ChangeGuard
 from oah.services.repositories.commands import RepositoryCommands
 from oah.services.repositories.descriptions import Descriptions, PublishRequest
-from oah.services.repositories.environment import SessionEnvironment
 from oah.services.repositories.sensitive_changes import SensitiveChanges
+from oah.services.repositories.session_environment import SessionEnvironment
 
 T = TypeVar("T")
 _FAULTS_OF_THE_TURN = (

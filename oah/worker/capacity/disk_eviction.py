@@ -16,7 +16,7 @@ from oah.core.policy.fleet.pressure import Resource
 from oah.errors import NotFound, Unavailable
 from oah.ports.clock import Clock
 from oah.ports.homes import Homes
-from oah.ports.spares import Spares
+from oah.ports.spare_directories import SpareDirectories
 from oah.ports.store.protocol import Store
 from oah.ports.telemetry import Telemetry
 from oah.worker.context import WorkerContext
@@ -39,7 +39,7 @@ class DiskEviction:
     homes: Homes
     rules: Callable[[str], HomeRules | None]
     needs_space: Callable[[], bool]
-    spares: Spares
+    spares: SpareDirectories
     clock: Clock
     telemetry: Telemetry
     _lock: threading.Lock = field(default_factory=threading.Lock)

@@ -1,4 +1,7 @@
-"""Decide when a worker builds and deletes its spare directories. `oah.core.policy.storage.spares` has the rules."""
+"""Decide when a worker builds and deletes its spare directories.
+
+`oah.core.policy.storage.spare_directories` has the rules.
+"""
 
 from __future__ import annotations
 
@@ -10,11 +13,11 @@ from contextlib import contextmanager
 from oah.core.model.home import HomeMode
 from oah.core.model.repository import GitRepository
 from oah.core.model.session import Session
-from oah.core.policy.storage import spares as policy
-from oah.core.policy.storage.spares import SpareKey
+from oah.core.policy.storage import spare_directories as policy
+from oah.core.policy.storage.spare_directories import SpareKey
 from oah.errors import AgentError, Unavailable
 from oah.ports.homes import PreparedHome
-from oah.ports.spares import Abandoned, Claim, Spares
+from oah.ports.spare_directories import Abandoned, Claim, SpareDirectories
 from oah.worker.context import WorkerContext
 from oah.worker.state.assignments import Assignment
 
@@ -31,7 +34,7 @@ class SpareKeeper:
     def __init__(
         self,
         context: WorkerContext,
-        spares: Spares,
+        spares: SpareDirectories,
         *,
         working: Callable[[], Sequence[Assignment]],
         is_under_pressure: Callable[[], bool],

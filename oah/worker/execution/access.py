@@ -114,9 +114,9 @@ class SessionAccess:
         started = assignment.started
         caller = None
         links_settings = False
-        grant = self.callers.find_grant(started.session) if has_program else None
-        if grant is not None:
-            caller = grant.caller
+        caller_keys = self.callers.find_caller_keys(started.session) if has_program else None
+        if caller_keys is not None:
+            caller = caller_keys.caller
             links_settings = any(caller.home_links.values())  # The link to a login, added next, names no provider.
             rules = self.providers.get_rules(started.session)
             caller = apply_login(started.session, caller, rules)
@@ -126,7 +126,9 @@ class SessionAccess:
         def resolve() -> Access:
             try:
                 known = RUN_KEY_MASK if previous is None else previous.mask
-                variables = resolve_variables(started.session, self.secrets, grant.keys if grant else {}, known)
+                variables = resolve_variables(
+                    started.session, self.secrets, caller_keys.keys if caller_keys else {}, known
+                )
             except AgentError:
                 on_unreadable_secret()
                 raise
@@ -137,11 +139,11 @@ class SessionAccess:
             except AgentError as error:  # It may quote an address that comes from a secret.
                 hide = variables.mask.text
                 raise AgentError(hide(error.message), code=error.code, hint=error.hint and hide(error.hint)) from None
-            if grant is None:
+            if caller_keys is None:
                 return access
-            access = replace(access, path=grant.path, distrusts_project=grant.distrusts_project)
-            access = _add_user(access, grant.user, has_bound_key=bool(variables.bound))
-            configuration = grant.configuration
+            access = replace(access, path=caller_keys.path, distrusts_project=caller_keys.distrusts_project)
+            access = _add_user(access, caller_keys.user, has_bound_key=bool(variables.bound))
+            configuration = caller_keys.configuration
             return access if configuration is None else self._add_configuration(access, configuration, started.run)
 
         return outlast_outage(resolve)

@@ -7,29 +7,29 @@ from contextlib import suppress
 
 from oah.core.model.ids import SessionId
 from oah.core.model.session import Session
-from oah.core.policy.providers.grant import Grant
+from oah.core.policy.providers.caller_keys import CallerKeys
 from oah.errors import NotFound
 from oah.ports.store.protocol import Store
 from oah.runtime.exec_records import ExecRecords
 
 
 class Callers:
-    """Gives a user's grant only to a session that `oah exec` recorded as its own, and to its children and forks.
+    """Gives a user's keys only to a session that `oah exec` recorded as its own, and to its children and forks.
 
-    The records are files in the data directory. `request` asks the supervisor for the grant of a recorded session.
+    The records are files in the data directory. `request` asks the supervisor for a recorded session's keys.
     """
 
-    def __init__(self, store: Store, records: ExecRecords, request: Callable[[str], Grant | None]) -> None:
+    def __init__(self, store: Store, records: ExecRecords, request: Callable[[str], CallerKeys | None]) -> None:
         self._store = store
         self._records = records
         self._request = request
 
-    def find_grant(self, session: Session) -> Grant | None:
-        """Return the grant, or None if the session has no caller. Raises AgentError or Unavailable."""
+    def find_caller_keys(self, session: Session) -> CallerKeys | None:
+        """Return the caller's keys, or None if the session has no caller. Raises AgentError or Unavailable."""
         if self._records.exist():
             for session_id in self._list_lineage(session):
-                if self._records.has(session_id) and (grant := self._request(session_id)):
-                    return grant
+                if self._records.has(session_id) and (caller_keys := self._request(session_id)):
+                    return caller_keys
         return None
 
     def _list_lineage(self, session: Session) -> Iterator[SessionId]:

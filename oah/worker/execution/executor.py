@@ -79,7 +79,7 @@ class AttemptExecutor:
         self._services = AttemptServices(
             hooks=hooks,
             access=SessionAccess(
-                callers=Callers(store, records, context.find_grant),
+                callers=Callers(store, records, context.find_caller_keys),
                 secrets=context.secrets,
                 providers=providers,
                 networks=NetworkAccess(context, providers.start_proxy),

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from oah.core.policy.providers.proxy_routes import PROXY_URL_VARIABLE
 from oah.ports.repositories import Clone, Mirrors, Remote, SetupCache
-from oah.ports.spares import Claim
+from oah.ports.spare_directories import Claim
 from oah.services.repositories.attempt import retry
 from oah.services.repositories.workflow import RepositoryWorkflow
 from oah.worker.capacity.spare_keeper import SpareKeeper

@@ -11,13 +11,13 @@ from oah.core.dialogue.instructions import join_instructions
 from oah.core.dialogue.trusted_config import BranchConfig, BranchReader, name_instruction_files
 from oah.core.model.project_config import NO_CONFIG, ConfigSource
 from oah.core.model.repository import GitRepository
-from oah.core.policy.repositories.environment import describe_situation
 from oah.core.policy.repositories.publishing import describe_git_workflow
+from oah.core.policy.repositories.repository_environment import describe_situation
 from oah.errors import AgentError
 from oah.ports.repositories import Mirrors, SessionShell
 from oah.ports.telemetry import Telemetry
 from oah.services.repositories.attempt import retry
-from oah.services.repositories.definitions import Grants
+from oah.services.repositories.definitions import StoredDefinitions
 from oah.services.repositories.workflow import RepositoryWorkflow
 from oah.worker.context import ProfileRules
 from oah.worker.execution.agent_launcher import ProjectLaunch
@@ -33,7 +33,7 @@ class AttemptProject:
 
     def __init__(
         self,
-        grants: Grants,
+        definitions: StoredDefinitions,
         *,
         mirrors: Mirrors,
         shell: SessionShell,
@@ -41,7 +41,7 @@ class AttemptProject:
         profile: ProfileRules,
         telemetry: Telemetry,
     ) -> None:
-        self._grants = grants
+        self._definitions = definitions
         self._mirrors = mirrors
         self._shell = shell
         self._tools = tools
@@ -53,12 +53,12 @@ class AttemptProject:
 
     def copy_repositories(self) -> None:
         """Update the session's copies of the repositories that it may read, and delete all others."""
-        grants, tools = self._grants, self._tools
-        teams = grants.teams if self._profile.takes_instructions or self._profile.skills_directory else ()
-        self._mirrors.keep_only(mirrors=_list_names(grants.reads), teams=_list_names(teams))
-        for name in grants.unknown:
+        definitions, tools = self._definitions, self._tools
+        teams = definitions.teams if self._profile.takes_instructions or self._profile.skills_directory else ()
+        self._mirrors.keep_only(mirrors=_list_names(definitions.reads), teams=_list_names(teams))
+        for name in definitions.unknown:
             self._report_failure(name, "no repository has that name")
-        for each in grants.reads:
+        for each in definitions.reads:
             with self._copying(each):
                 self._try(partial(self._mirrors.update, each, partial(tools.credential_of, each)))
                 self._readable.append(each.url)

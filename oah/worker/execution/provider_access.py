@@ -52,7 +52,7 @@ class ProxiedEnvironment:
 
 
 @dataclass(frozen=True, slots=True)
-class _Grant:
+class _SessionRoutes:
     """A session's placeholders by variable, the route of each placeholder, and the attempt charged for the usage."""
 
     placeholders: Mapping[str, str]
@@ -69,8 +69,8 @@ class ProviderAccess:
         self._starting = threading.Lock()
         self._proxy: Proxy | None = None
         self._lock = threading.Lock()
-        self._grants: dict[SessionId, _Grant] = {}
-        self._by_placeholder: dict[str, _Grant] = {}
+        self._by_session: dict[SessionId, _SessionRoutes] = {}
+        self._by_placeholder: dict[str, _SessionRoutes] = {}
 
     def grant(
         self, started: StartedRun, fence: RunFence, variables: Variables, *, had_agent: bool, links_settings: bool
@@ -95,7 +95,7 @@ class ProviderAccess:
         provider = resolve_provider(rules, {**session.env, **variables.env})
         # An agent without a model uses no tokens, so its ancestors' limits and the workspace's budget do not apply.
         limited = needs_limits and self._check_limits(started, provider)
-        earlier = self._grants.get(session.id) if had_agent else None
+        earlier = self._by_session.get(session.id) if had_agent else None
         env = {**rules.env, **variables.env}
         has_own_settings = links_settings or bool(env.get(rules.settings_variable))
         has_key = any(map(env.get, provider.keys))
@@ -108,18 +108,18 @@ class ProviderAccess:
             return ProxiedEnvironment(variables.env, variables.mask)
         url = self.start_proxy().url
         requests = self._open_requests(started, fence, plan, earlier, limited=limited)
-        grant = self._build_grant(requests, plan, provider, env, bound, earlier)
-        self._replace(session.id, grant)
+        routing = self._build_session_routes(requests, plan, provider, env, bound, earlier)
+        self._replace(session.id, routing)
         return ProxiedEnvironment(
             env={
                 **variables.env,
-                **grant.placeholders,
+                **routing.placeholders,
                 PROXY_URL_VARIABLE: url,
                 PROXY_HOST_VARIABLE: url.rpartition("/")[2],
                 **describe_provider(plan, provider, env),
                 **exempt_loopback(env),
             },
-            mask=variables.mask.including(grant.routes),
+            mask=variables.mask.including(routing.routes),
             proxy_url=None if plan.model_path is None else url + plan.model_path,
             requests=requests,
             has_bound_provider=any(name in origins for name in provider.keys),
@@ -135,7 +135,7 @@ class ProviderAccess:
             self._proxy.stop()
 
     def _must_stay(
-        self, started: StartedRun, rules: ProviderRules, earlier: _Grant | None, *, has_own_settings: bool
+        self, started: StartedRun, rules: ProviderRules, earlier: _SessionRoutes | None, *, has_own_settings: bool
     ) -> bool:
         """Return whether model requests must pass the proxy even without a limit, because earlier ones did.
 
@@ -169,15 +169,15 @@ class ProviderAccess:
             raise AgentError(error.message, code=error.code)
         return True
 
-    def _build_grant(
+    def _build_session_routes(
         self,
         requests: ProviderRequests,
         plan: RoutePlan,
         provider: Provider,
         env: Mapping[str, str],
         bound: Mapping[str, ResolvedSecret],
-        earlier: _Grant | None,
-    ) -> _Grant:
+        earlier: _SessionRoutes | None,
+    ) -> _SessionRoutes:
         kept = {} if earlier is None else earlier.placeholders
         placeholders = {name: kept.get(name) or format_placeholder(self._context.ids.nonce()) for name in plan.origins}
         routes = {
@@ -188,10 +188,10 @@ class ProviderAccess:
             else Route(origin, env[name].strip(), is_model=True)
             for name, origin in plan.origins.items()
         }
-        return _Grant(placeholders, routes, requests)
+        return _SessionRoutes(placeholders, routes, requests)
 
     def _open_requests(
-        self, started: StartedRun, fence: RunFence, plan: RoutePlan, earlier: _Grant | None, *, limited: bool
+        self, started: StartedRun, fence: RunFence, plan: RoutePlan, earlier: _SessionRoutes | None, *, limited: bool
     ) -> ProviderRequests:
         """Return the attempt's meter, which all of its agents share."""
         if earlier is not None and earlier.requests.fence == fence:
@@ -209,15 +209,15 @@ class ProviderAccess:
             telemetry=context.telemetry,
         )
 
-    def _replace(self, session_id: SessionId, grant: _Grant | None) -> None:
-        """Replace a session's grant, and forget those of sessions that have left this worker."""
+    def _replace(self, session_id: SessionId, routing: _SessionRoutes | None) -> None:
+        """Replace a session's routes, and forget those of sessions that have left this worker."""
         with self._lock:
-            grants = {name: each for name, each in self._grants.items() if name != session_id and self._is_live(each)}
-            self._grants = grants if grant is None else {**grants, session_id: grant}
-            self._by_placeholder = {name: each for each in self._grants.values() for name in each.routes}
+            live = {name: each for name, each in self._by_session.items() if name != session_id and self._is_live(each)}
+            self._by_session = live if routing is None else {**live, session_id: routing}
+            self._by_placeholder = {name: each for each in self._by_session.values() for name in each.routes}
 
-    def _is_live(self, grant: _Grant) -> bool:
-        return self._table.has_session(grant.requests.fence.session_id)
+    def _is_live(self, routing: _SessionRoutes) -> bool:
+        return self._table.has_session(routing.requests.fence.session_id)
 
     def start_proxy(self) -> Proxy:
         """Return the proxy, and start it if necessary. Raises AgentError `proxy_failed`."""
@@ -229,11 +229,11 @@ class ProviderAccess:
             return self._proxy
 
     def _issue_ticket(self, placeholders: Set[str]) -> Ticket | None:
-        grant = self._by_placeholder.get(min(placeholders, default=""))
-        if grant is None or not placeholders <= grant.routes.keys() or not self._is_live(grant):
+        routing = self._by_placeholder.get(min(placeholders, default=""))
+        if routing is None or not placeholders <= routing.routes.keys() or not self._is_live(routing):
             return None
-        routes = {name: grant.routes[name] for name in placeholders}
-        return grant.requests.open(routes) if len({route.origin for route in routes.values()}) == 1 else None
+        routes = {name: routing.routes[name] for name in placeholders}
+        return routing.requests.open(routes) if len({route.origin for route in routes.values()}) == 1 else None
 
 
 def _has_own_limit(started: StartedRun) -> bool:

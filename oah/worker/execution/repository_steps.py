@@ -29,7 +29,7 @@ from oah.ports.repositories import Clone, Remote
 from oah.ports.telemetry import Telemetry
 from oah.services.repositories.change_guard import ChangeGuard, continue_checkout
 from oah.services.repositories.continuation import resolve_pull_request
-from oah.services.repositories.definitions import read_grants, read_repository
+from oah.services.repositories.definitions import read_repository, read_stored_definitions
 from oah.services.repositories.descriptions import PublishRequest
 from oah.services.repositories.review_rules import read_review_rules
 from oah.services.repositories.sensitive_changes import SensitiveChanges
@@ -113,9 +113,9 @@ class Repositories:
         repository, checkout = resolve_pull_request(repository, session.checkout, adapters.forge, tools)
         session = replace(session, checkout=continue_checkout(read_mark(session), checkout))
         history = partial(files.copy_history, repository.url)
-        grants = read_grants(control.store.repositories, session.workspace_id, repository)
+        definitions = read_stored_definitions(control.store.repositories, session.workspace_id, repository)
         clone, remote = adapters.checkouts.open(
-            session, files.home, repository, tools.credential, tools, access.env, history, grants.reads
+            session, files.home, repository, tools.credential, tools, access.env, history, definitions.reads
         )
         shell, mirrors = adapters.checkouts.open_support(session, files.home, tools)
         if (files.home.restored or files.home.cwd_is_older) and clone.exists():
@@ -129,7 +129,7 @@ class Repositories:
             forge=adapters.forge,
             tools=tools,
             shell=shell,
-            definition=grants.definition,
+            definition=definitions.definition,
             from_forge=from_forge,
             closes=read_issue_number(session.labels),
             sensitive=SensitiveChanges(
@@ -138,7 +138,7 @@ class Repositories:
             change=_guard_change(session, repository, remote, tools),
         )
         project = AttemptProject(
-            grants, mirrors=mirrors, shell=shell, tools=tools, profile=profile, telemetry=self.telemetry
+            definitions, mirrors=mirrors, shell=shell, tools=tools, profile=profile, telemetry=self.telemetry
         )
         start = None
         if is_new and not clone.exists():

@@ -12,7 +12,7 @@ from oah.adapters.system.ids import SystemIds
 from oah.bootstrap.storage import build_storage_upkeep
 from oah.cli.main import oah
 from oah.core.model.artifact import blob_generation
-from oah.core.policy.storage import bases
+from oah.core.policy.storage import shared_bases
 from oah.errors import Conflict, RequestError
 from tests.support import eventually
 from tests.support.blob_damage import DAMAGES
@@ -61,9 +61,13 @@ def check_work(site, script=":"):
     return [each["code"] for each in result["file_warnings"]]
 
 
-def list_packs(site, kind=bases.is_shared):
+def list_packs(site, kind=shared_bases.is_shared):
     blobs = site.resources.blobs
-    keys = (key for key in blobs.keys("bases/") if f"/{bases.PACKS}" in key and not key.endswith(bases.DAMAGE_SUFFIX))
+    keys = (
+        key
+        for key in blobs.keys("bases/")
+        if f"/{shared_bases.PACKS}" in key and not key.endswith(shared_bases.DAMAGE_SUFFIX)
+    )
     return sorted(filter(kind, keys), key=blobs.size)
 
 
@@ -139,7 +143,7 @@ def test_session_that_joined_unnoticed_damage_and_its_fork_keep_their_work(site)
 @pytest.mark.parametrize("chosen", [slice(-1, None), slice(None)])
 def test_setup_runs_again_and_keeps_the_sessions_edits(site, chosen):
     work(site, f"{WORK}; echo patched > node_modules/b; touch node_modules/new", **SETUP)
-    for pack in list_packs(site, bases.is_from_setup)[chosen]:
+    for pack in list_packs(site, shared_bases.is_from_setup)[chosen]:
         DAMAGES["truncated"](site.resources.blobs, pack)
     move(site)
     script = "test -s node_modules/a; grep -q patched node_modules/b; test -e node_modules/new; test -s ~/tool"
@@ -157,7 +161,7 @@ def test_repeated_setup_overwrites_no_file_of_the_session(site, chosen):
     edits += "; rm -r conf/deleted sample ~/deleted"
     state = "{ cat conf/env ~/tool log emptied; readlink link; ls . conf; }"
     work(site, f"{WORK}; {edits}; touch lock; {state} > ~/edits", **SETUP | {"setup": setup})
-    for pack in list_packs(site, bases.is_from_setup)[chosen]:
+    for pack in list_packs(site, shared_bases.is_from_setup)[chosen]:
         DAMAGES["removed"](site.resources.blobs, pack)
     move(site)
     script = f"{state} | diff - ~/edits; test -s node_modules/a; test ! -e ~/deleted"
@@ -168,7 +172,7 @@ def test_repeated_setup_overwrites_no_file_of_the_session(site, chosen):
 def test_failed_setup_overwrites_nothing(site):
     blocker = site.root / "blocker"
     work(site, f"{WORK}; echo patched > node_modules/b", **SETUP | {"setup": f"test ! -e {blocker}; {INSTALL}"})
-    pack = list_packs(site, bases.is_from_setup)[-1]
+    pack = list_packs(site, shared_bases.is_from_setup)[-1]
     DAMAGES["removed"](site.resources.blobs, pack)
     blocker.touch()
     move(site)
@@ -198,7 +202,7 @@ def test_session_waits_without_git_and_recovers_with_the_blob(site, command, cap
     assert report.exit_code == 1 and "oah_sessions_on_damaged_bases 1.0" in site.client.metrics()
 
     blobs.put(pack, content)
-    assert command("blobs verify").exit_code == 0 and not bases.list_marked_packs(blobs.keys("bases/"))
+    assert command("blobs verify").exit_code == 0 and not shared_bases.list_marked_packs(blobs.keys("bases/"))
     site.agent.will(f"{STATE} | diff - ~/state")
     result = site.run()
     assert (result["code"], result["file_warnings"]) == (None, [])
@@ -206,7 +210,7 @@ def test_session_waits_without_git_and_recovers_with_the_blob(site, command, cap
 
 def test_accepted_loss_keeps_own_files_and_names_the_way_back(site, command):
     work(site, f"{WORK}; cp node_modules/a changed; echo tail >> changed", **SETUP | {"setup": LARGE_INSTALL})
-    blobs, pack = site.resources.blobs, list_packs(site, bases.is_from_setup)[-1]
+    blobs, pack = site.resources.blobs, list_packs(site, shared_bases.is_from_setup)[-1]
     content = blobs.get(pack)
     blobs.delete(pack)
     move(site)

@@ -12,11 +12,11 @@ import pytest
 
 from oah.adapters.homes import setup_cache, spare_storage
 from oah.adapters.homes.snapshots import writer
-from oah.bootstrap import spares as bootstrap
+from oah.bootstrap import spare_directories as bootstrap
 from oah.bootstrap.homes import build_disk_eviction
 from oah.core.policy.fleet.container_limits import Limited, Supply
 from oah.core.policy.fleet.pressure import Usage
-from oah.core.policy.storage import bases
+from oah.core.policy.storage import shared_bases
 from tests.support import eventually
 from tests.support.blob_damage import DAMAGES
 from tests.support.lfs_server import format_pointer, lfs_server
@@ -279,7 +279,7 @@ def test_session_does_without_the_lost_part_of_a_spare(shop, lost, outcome):
 def test_work_survives_a_base_that_was_damaged_after_the_build(shop, damage):
     site, blobs = shop.site, shop.site.resources.blobs
     shop.prepare()
-    for pack in [key for key in blobs.keys(bases.ROOT) if f"/{bases.PACKS}" in key]:
+    for pack in [key for key in blobs.keys(shared_bases.ROOT) if f"/{shared_bases.PACKS}" in key]:
         DAMAGES[damage](blobs, pack)
     assert shop.run(f"{INSTALLED}; echo work | tee mine lib/code ~/note") == ("used", False)
     shop.replace_worker(keeps_spares=False)
@@ -293,7 +293,11 @@ def test_damaged_setup_fails_the_build_and_the_pods_session_runs_the_setup(shop)
     shop.start_worker(keeps_spares=False)
     shop.run()
     shop.site.worker.stop()
-    for pack in [key for key in blobs.keys(bases.ROOT) if f"/{bases.PACKS}" in key and bases.is_from_setup(key)]:
+    for pack in [
+        key
+        for key in blobs.keys(shared_bases.ROOT)
+        if f"/{shared_bases.PACKS}" in key and shared_bases.is_from_setup(key)
+    ]:
         DAMAGES["changed"](blobs, pack)
     shop.start_pod()
     shop.await_builds(1, "failed")

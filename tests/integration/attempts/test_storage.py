@@ -17,7 +17,7 @@ from oah.cli.doctor.work_health import check_work_health
 from oah.cli.main import oah
 from oah.core.policy.maintenance.retention import RetentionKind
 from oah.errors import Conflict
-from oah.services.maintenance.base_collection import collect_base, list_expired_bases
+from oah.services.maintenance.shared_base_collection import collect_base, list_expired_bases
 from tests.support import eventually
 
 pytestmark = pytest.mark.expensive

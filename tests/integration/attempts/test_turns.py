@@ -11,7 +11,7 @@ from oah.core.model.usage import Usage
 from oah.core.model.user_configuration import OwnPermissions, UserConfiguration
 from oah.core.model.user_environment import UserEnvironment
 from oah.core.policy.providers.caller import Caller
-from oah.core.policy.providers.grant import Grant
+from oah.core.policy.providers.caller_keys import CallerKeys
 from oah.errors import AgentError, InvalidRequest
 from oah.ports.agent import RESUME_REFUSED, ResumeInfo
 from oah.runtime.exec_records import ExecRecords
@@ -191,7 +191,7 @@ def test_agent_that_ignores_a_reached_limit_is_interrupted(site):
 def test_callers_settings_reach_the_agent_and_keep_its_conversation_off_the_proxy(site, fields, code):
     site.open_session("codex-acp", env={"OPENAI_API_KEY": "dummy-key", "OPENAI_BASE_URL": "http://127.0.0.1:9"})
     caller = Caller(session_id=site.session, env={"LANG": "C"}, **fields)
-    worker = site.start_worker(find_grant=lambda _: Grant(caller=caller))
+    worker = site.start_worker(find_caller_keys=lambda _: CallerKeys(caller=caller))
     ExecRecords(worker.disk).add(site.session, "default")
     site.agent.will(reply(usage=Usage(input_tokens=1)))
     site.run()
@@ -206,8 +206,8 @@ def test_only_the_commands_own_unrestricted_session_runs_as_its_user(site, case)
     fields = {"bound": {"env": {"KEY": {"secret": "KEY"}}}, "hosts": {"allowed_hosts": []}}
     site.open_session(**fields.get("hosts" if case == "explicit" else case, {}))
     user = UserEnvironment(is_explicit=case == "explicit", variables={"TOKEN": "passed-value"}, credentials=["TOKEN"])
-    grant = Grant(caller=Caller(session_id=site.session), user=user)
-    ExecRecords(site.start_worker(find_grant=lambda _: grant).disk).add(site.session, "default")
+    caller_keys = CallerKeys(caller=Caller(session_id=site.session), user=user)
+    ExecRecords(site.start_worker(find_caller_keys=lambda _: caller_keys).disk).add(site.session, "default")
     if case == "fork":
         site.session = site.client.fork_session(site.session)["id"]
     site.agent.will(reply("passed-value"))
@@ -223,8 +223,8 @@ def test_own_permissions_apply_only_to_the_users_prompts_without_deny_rules(site
     assert site.client.update_session(site.session, own_permissions=True)["permissions"] == "ask"
     own = OwnPermissions(actor="schedule:nightly" if case == "other actor" else site.client.identity()["actor"])
     caller = Caller(session_id=site.session)
-    grant = Grant(caller=caller, user=UserEnvironment(), configuration=UserConfiguration(own=own))
-    ExecRecords(site.start_worker(find_grant=lambda _: grant).disk).add(site.session, "default")
+    caller_keys = CallerKeys(caller=caller, user=UserEnvironment(), configuration=UserConfiguration(own=own))
+    ExecRecords(site.start_worker(find_caller_keys=lambda _: caller_keys).disk).add(site.session, "default")
     if case == "fork":
         site.session = site.client.fork_session(site.session)["id"]
     elif case in ("edit", "ask"):
@@ -243,18 +243,18 @@ def test_own_permissions_apply_only_to_the_users_prompts_without_deny_rules(site
 @pytest.mark.parametrize(("key", "shown"), [("placeholder", True), ("dummy-Zq81mVx07LbT", False)])
 def test_callers_key_is_masked_unless_it_is_a_plain_word(site, key, shown):
     site.open_session(env={"ANTHROPIC_API_KEY": {"secret": "mine"}})
-    grant = Grant(caller=Caller(session_id=site.session), keys={"mine": key})
-    ExecRecords(site.start_worker(find_grant=lambda _: grant).disk).add(site.session, "default")
+    caller_keys = CallerKeys(caller=Caller(session_id=site.session), keys={"mine": key})
+    ExecRecords(site.start_worker(find_caller_keys=lambda _: caller_keys).disk).add(site.session, "default")
     site.agent.will(reply(key))
     assert (site.run()["output"] == key) == shown
 
 
 def test_agent_gets_its_callers_path(site):
     site.open_session()
-    grants = {site.session: Grant(caller=Caller(session_id=site.session), path="/first")}
-    ExecRecords(site.start_worker(find_grant=grants.get).disk).add(site.session, "default")
+    keys_by_session = {site.session: CallerKeys(caller=Caller(session_id=site.session), path="/first")}
+    ExecRecords(site.start_worker(find_caller_keys=keys_by_session.get).disk).add(site.session, "default")
     site.run()
-    grants[site.session] = Grant(caller=Caller(session_id=site.session), path="/second")
+    keys_by_session[site.session] = CallerKeys(caller=Caller(session_id=site.session), path="/second")
     site.run()
     site.open_session()
     site.run()
@@ -262,14 +262,14 @@ def test_agent_gets_its_callers_path(site):
 
 
 def test_repositorys_setup_gets_its_callers_path_and_is_cached_by_the_programs_there(site, tmp_path):
-    grants = {}
-    worker = site.start_worker(find_grant=grants.get)
+    keys_by_session = {}
+    worker = site.start_worker(find_caller_keys=keys_by_session.get)
     for name in ("first", "first", "second"):
         (tmp_path / name).mkdir(exist_ok=True)
         if not (tool := tmp_path / name / "tool").exists():
             tool.touch()
         site.open_session(repository=site.repository(setup="true", setup_inputs=["app"]))
-        grants[site.session] = Grant(caller=Caller(session_id=site.session), path=str(tool.parent))
+        keys_by_session[site.session] = CallerKeys(caller=Caller(session_id=site.session), path=str(tool.parent))
         ExecRecords(worker.disk).add(site.session, "default")
         assert site.run()["warnings"] == []
     assert [turn.spec.path for turn in site.commands.turns] == [str(tmp_path / "first"), str(tmp_path / "second")]

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from oah.adapters.git.clone import GitClone
-from oah.core.policy.storage.bases import SETUP_SUBJECT, name_subject
+from oah.core.policy.storage.shared_bases import SETUP_SUBJECT, name_subject
 from tests.support.git_repos import create_repository, git
 from tests.support.git_server import BRANCH
 from tests.support.published_session import PublishedSession

@@ -53,8 +53,8 @@ class User:
 
     def serve(self, session, exported):
         shown = {**session, "env": dict.fromkeys(session["env"])}
-        grant = self.export(exported, session["agent"]).build_grant(shown, self.home)
-        return grant.caller, grant.keys
+        caller_keys = self.export(exported, session["agent"]).build_caller_keys(shown, self.home)
+        return caller_keys.caller, caller_keys.keys
 
     def launch(self, session, exported):
         """Update the agent's home as a worker does, and return it."""

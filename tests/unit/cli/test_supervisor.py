@@ -12,9 +12,9 @@ import pytest
 
 from oah.cli.commands.start.private_server import PrivateHost
 from oah.cli.supervisor import control, local_api
-from oah.cli.supervisor.control import Handover, SupervisorLink, request_grant
+from oah.cli.supervisor.caller_key_cache import FRESH_SECONDS, CallerKeyCache
+from oah.cli.supervisor.control import Handover, SupervisorLink, request_caller_keys
 from oah.cli.supervisor.control_server import ControlServer
-from oah.cli.supervisor.grants import FRESH_SECONDS, Grants
 from oah.cli.supervisor.private_launch import compute_fingerprint
 from oah.cli.supervisor.stack import StackPlan
 from oah.cli.supervisor.supervisor import Supervisor
@@ -22,7 +22,7 @@ from oah.cli.supervisor.worker_process import WorkerProcess
 from oah.core.model.duty import Duty
 from oah.core.model.user_environment import UserEnvironment
 from oah.core.policy.providers.caller import Caller
-from oah.core.policy.providers.grant import Grant
+from oah.core.policy.providers.caller_keys import CallerKeys
 from oah.core.policy.sessions.supervision import IDLE, Ending, Forever, WhileUsed, WithCommand
 from oah.errors import AgentError, InvalidRequest, Unavailable
 from oah.runtime.exec_records import ExecRecords
@@ -32,14 +32,14 @@ POOLS = {"ses_a": "private-aaaaaaaaaaaa", "ses_b": "private-bbbbbbbbbbbb"}
 A, B = POOLS.values()
 
 
-def grant(session_id, key):
-    return Grant(caller=Caller(session_id=session_id), keys={"CALLER_KEY": key}, path=f"/bin/{key}")
+def caller_keys(session_id, key):
+    return CallerKeys(caller=Caller(session_id=session_id), keys={"CALLER_KEY": key}, path=f"/bin/{key}")
 
 
-def read_grant(session_id, variables):
+def read_caller_keys(session_id, variables):
     if variables["KEY"] == "broken":
         raise AgentError("cannot read the rules", code="secret_missing")
-    return grant(session_id, variables["KEY"])
+    return caller_keys(session_id, variables["KEY"])
 
 
 class Worker:
@@ -75,12 +75,18 @@ class Machine:
 
     def start(self, lifetime, *, shell=None, listens=True):
         listener, token = control.listen(self.data_dir) if listens else (None, None)
-        grants, worker = Grants(read_grant, clock=lambda: self.now), Worker()
+        key_cache, worker = CallerKeyCache(read_caller_keys, clock=lambda: self.now), Worker()
         if shell:
-            grants.offer(shell)
+            key_cache.offer(shell)
         api = local_api.LocalApi(StackPlan(self.data_dir))
         supervisor = Supervisor(
-            lifetime, data_dir=self.data_dir, token=token, api=api, grants=grants, worker=worker, clock=lambda: self.now
+            lifetime,
+            data_dir=self.data_dir,
+            token=token,
+            api=api,
+            key_cache=key_cache,
+            worker=worker,
+            clock=lambda: self.now,
         )
         server = ControlServer(supervisor, lambda: self.greeting)
         self.cleanup.callback(lambda: [each.close() for each in server._watchers])
@@ -91,7 +97,9 @@ class Machine:
 
     def handover(self, session_id, key):
         variables = {"KEY": key, "PATH": f"/bin/{key}"}
-        return Handover(session=self.sessions[session_id], grant=grant(session_id, key), variables=variables)
+        return Handover(
+            session=self.sessions[session_id], caller_keys=caller_keys(session_id, key), variables=variables
+        )
 
     def serve(self, supervisor, session_id, key):
         visit = supervisor.admit()
@@ -113,7 +121,7 @@ def test_two_scripts_share_a_server_until_the_last_one_leaves_and_keep_their_own
     supervisor, worker = machine.start(WithCommand())
     first, second = machine.serve(supervisor, "ses_a", "one"), machine.serve(supervisor, "ses_b", "two")
     assert worker.duty == Duty(pools=(A, B), paths=("/bin/one", "/bin/two"))
-    assert list(map(supervisor.find_grant, POOLS)) == [grant("ses_a", "one"), grant("ses_b", "two")]
+    assert list(map(supervisor.find_caller_keys, POOLS)) == [caller_keys("ses_a", "one"), caller_keys("ses_b", "two")]
     assert (supervisor.leave(first, finished=True), worker.duty) == (False, Duty(pools=(B,), paths=("/bin/two",)))
     assert (supervisor.leave(second, finished=True), supervisor.admit()) == (True, None)
 
@@ -121,17 +129,20 @@ def test_two_scripts_share_a_server_until_the_last_one_leaves_and_keep_their_own
 def test_session_without_a_caller_gets_no_other_callers_keys(machine):
     supervisor, _ = machine.start(WhileUsed())
     machine.serve(supervisor, "ses_a", "one")
-    assert (supervisor.find_grant("ses_b"), request_grant(machine.data_dir, "ses_a")) == (None, None)
+    assert (supervisor.find_caller_keys("ses_b"), request_caller_keys(machine.data_dir, "ses_a")) == (None, None)
     supervisor.serve_all({"KEY": "console"}, None)
-    assert list(map(supervisor.find_grant, POOLS)) == [grant("ses_a", "one"), grant("ses_b", "console")]
-    assert supervisor.find_grant("ses_unrecorded") is None
+    assert list(map(supervisor.find_caller_keys, POOLS)) == [
+        caller_keys("ses_a", "one"),
+        caller_keys("ses_b", "console"),
+    ]
+    assert supervisor.find_caller_keys("ses_unrecorded") is None
 
 
 def test_each_submitting_shell_gives_its_keys_to_the_session_that_it_names(machine):
     supervisor, _ = machine.start(WithCommand())
     supervisor.serve_all({"KEY": "one"}, "ses_a")
     supervisor.serve_all({"KEY": "two"}, "ses_b")
-    assert list(map(supervisor.find_grant, POOLS)) == [grant("ses_a", "one"), grant("ses_b", "two")]
+    assert list(map(supervisor.find_caller_keys, POOLS)) == [caller_keys("ses_a", "one"), caller_keys("ses_b", "two")]
 
 
 @pytest.mark.parametrize(
@@ -172,13 +183,17 @@ def test_detached_run_ends_with_its_callers_keys_although_up_has_taken_over(mach
         supervisor.poll()
     assert (private_worker.duty.pools, up_worker.duty.pools, private.admit()) == ((A,), (), None)
     machine.serve(up, "ses_b", "two")
-    assert list(map(private.find_grant, POOLS)) == [grant("ses_a", "one"), grant("ses_b", "two")]
+    assert list(map(private.find_caller_keys, POOLS)) == [caller_keys("ses_a", "one"), caller_keys("ses_b", "two")]
 
     machine.sessions["ses_a"]["queued_count"] = 0
     private.poll()
     machine.busy = {A: 0}
     up.poll()
-    assert (private.is_over, up_worker.duty.pools, up.find_grant("ses_a")) == (True, (A, B), grant("ses_a", "up"))
+    assert (private.is_over, up_worker.duty.pools, up.find_caller_keys("ses_a")) == (
+        True,
+        (A, B),
+        caller_keys("ses_a", "up"),
+    )
 
 
 def test_run_that_is_detached_during_a_poll_is_served_to_its_end(machine, monkeypatch):
@@ -221,7 +236,7 @@ def test_command_repeats_its_requests_to_each_server_that_replaces_a_lost_one(ma
             host.link._channel.socket.shutdown(socket.SHUT_RDWR)
             eventually(lambda worker=worker: worker.duty.pools == (A, B))
             with host._lock:  # The last request has had its answer.
-                assert (supervisor.find_grant("ses_a"), supervisor.stays) == (grant("ses_a", "one"), True)
+                assert (supervisor.find_caller_keys("ses_a"), supervisor.stays) == (caller_keys("ses_a", "one"), True)
 
 
 @pytest.mark.parametrize("has_runs", [True, False])
@@ -253,15 +268,18 @@ def test_server_without_a_socket_cannot_stay(machine):
     assert supervisor.leave(visit, finished=True)
 
 
-def test_old_grant_is_read_again_with_the_last_commands_variables_and_keeps_its_environment(machine):
-    grants, user = Grants(read_grant, clock=lambda: machine.now), UserEnvironment(variables={"EDITOR": "vi"})
-    grants.offer({"KEY": "up"})
-    given = replace(grant("ses_a", "command"), user=user)
-    grants.remember(replace(machine.handover("ses_a", "shell"), grant=given))
-    assert grants.find("ses_a", may_reload=True) == given
+def test_old_caller_keys_are_read_again_with_the_last_commands_variables_and_keep_the_user_environment(machine):
+    key_cache, user = (
+        CallerKeyCache(read_caller_keys, clock=lambda: machine.now),
+        UserEnvironment(variables={"EDITOR": "vi"}),
+    )
+    key_cache.offer({"KEY": "up"})
+    given = replace(caller_keys("ses_a", "command"), user=user)
+    key_cache.remember(replace(machine.handover("ses_a", "shell"), caller_keys=given))
+    assert key_cache.find("ses_a", may_reload=True) == given
     machine.now += FRESH_SECONDS + 1
-    assert grants.find("ses_a", may_reload=False) == given
-    assert grants.find("ses_a", may_reload=True) == replace(grant("ses_a", "shell"), user=user)
+    assert key_cache.find("ses_a", may_reload=False) == given
+    assert key_cache.find("ses_a", may_reload=True) == replace(caller_keys("ses_a", "shell"), user=user)
 
 
 def test_command_is_served_until_its_connection_ends(machine):
@@ -289,18 +307,18 @@ def test_command_gets_the_error_of_a_worker_that_cannot_start_and_no_other_comma
     assert SupervisorLink.connect(machine.data_dir) is None
 
 
-def test_worker_gets_grants_until_the_supervisor_exits(machine, monkeypatch):
+def test_worker_gets_caller_keys_until_the_supervisor_exits(machine, monkeypatch):
     supervisor, _ = machine.start(Forever(), shell={"KEY": "broken"})
     machine.serve(supervisor, "ses_a", "one")
     supervisor.end(Ending.STOPPED)
     assert SupervisorLink.connect(machine.data_dir) is None
-    assert request_grant(machine.data_dir, "ses_a") == grant("ses_a", "one")
+    assert request_caller_keys(machine.data_dir, "ses_a") == caller_keys("ses_a", "one")
     with pytest.raises(AgentError, match="cannot read the rules"):
-        request_grant(machine.data_dir, "ses_b")
+        request_caller_keys(machine.data_dir, "ses_b")
     monkeypatch.setattr(control, "read_token", lambda _: "guessed")
     with pytest.raises(Unavailable):
-        request_grant(machine.data_dir, "ses_a")
-    assert request_grant(machine.data_dir.parent, "ses_a") is None
+        request_caller_keys(machine.data_dir, "ses_a")
+    assert request_caller_keys(machine.data_dir.parent, "ses_a") is None
 
 
 def test_no_link_without_the_token_or_to_another_user(machine, monkeypatch):
@@ -315,7 +333,7 @@ def test_no_link_without_the_token_or_to_another_user(machine, monkeypatch):
 def test_handover_of_an_earlier_release_is_understood():
     secrets = {"CALLER_ENVIRONMENT": '{"session_id": "ses_a"}', "CALLER_KEY": "one"}
     handover = Handover.decode({"session": {}, "variables": {"PATH": "/bin/one"}, "secrets": secrets})
-    assert handover.grant == grant("ses_a", "one")
+    assert handover.caller_keys == caller_keys("ses_a", "one")
     assert handover.encode().keys() == {"session", "variables", "secrets"}
 
 

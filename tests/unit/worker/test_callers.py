@@ -39,5 +39,5 @@ def test_only_a_recorded_session_and_its_descendants_get_the_keys(tmp_path, reco
     if recorded:
         records.add("ses_own", "private-0123456789ab")
     callers = Callers(STORE, records, lambda _: KEYS)
-    served = [name for name in ORIGINS if callers.find_grant(get_session(name)) == KEYS]
+    served = [name for name in ORIGINS if callers.find_caller_keys(get_session(name)) == KEYS]
     assert served == (["ses_own", "ses_child", "ses_fork"] if recorded else [])

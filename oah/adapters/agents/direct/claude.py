@@ -9,7 +9,7 @@ from oah.adapters.agents.direct.base import CAPABILITIES, DirectClient, OnRespon
 from oah.adapters.agents.direct.connection import LineConnection
 from oah.adapters.agents.protocol.interface import Call
 from oah.core.dialogue.direct import claude
-from oah.core.dialogue.direct.claude_grants import Site
+from oah.core.dialogue.direct.claude_permissions import Site
 from oah.core.dialogue.direct.content import build_form
 from oah.core.dialogue.protocol.fields import Json, get_list, get_object, get_text
 from oah.core.dialogue.protocol.steps import SUBAGENT_FIELD

@@ -13,7 +13,7 @@ from oah.adapters.agents.direct.codex import CodexClient
 from oah.adapters.agents.direct.connection import LineConnection
 from oah.adapters.agents.drivers.agent_files import write_private_file
 from oah.adapters.agents.protocol.interface import Connected
-from oah.core.dialogue.direct.claude_grants import Site
+from oah.core.dialogue.direct.claude_permissions import Site
 from oah.core.dialogue.protocol.fields import Json, get_object
 from oah.core.dialogue.protocol.rules import ProtocolRules
 from oah.ports.agent import AgentSpec

@@ -19,7 +19,7 @@ from datetime import datetime
 from typing import Any, NamedTuple
 
 from oah.core.model.checkpoint import TurnPosition
-from oah.core.policy.storage.bases import is_git_store, is_shared
+from oah.core.policy.storage.shared_bases import is_git_store, is_shared
 
 CHUNK_BYTES = 512 * 1024
 HOME, WORK, GIT_STATE, BASELINE = "home", "work", "git", "baseline"
@@ -39,7 +39,7 @@ class SnapshotDamaged(Exception):
         self.key = key
 
 
-class BaseDamaged(SnapshotDamaged):
+class SharedBaseDamaged(SnapshotDamaged):
     """That blob belongs to a base, so its content may be available elsewhere."""
 
 

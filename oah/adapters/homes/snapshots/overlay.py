@@ -26,7 +26,7 @@ from oah.adapters.homes.snapshots.stored_index import Signer, read_unsigned_part
 from oah.adapters.homes.snapshots.writer import save_tree
 from oah.adapters.homes.workdir.agent_user import AgentUser
 from oah.core.policy.storage.setup_cache import list_untouched
-from oah.ports.spares import Proceed
+from oah.ports.spare_directories import Proceed
 
 
 def list_signatures(root: Path, skipped: Collection[str]) -> dict[str, str]:

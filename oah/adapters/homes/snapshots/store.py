@@ -15,7 +15,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 
-from oah.adapters.homes.snapshots.format import BaseDamaged, Chunk, Snapshot, SnapshotDamaged, Tree, hash_chunk
+from oah.adapters.homes.snapshots.format import Chunk, SharedBaseDamaged, Snapshot, SnapshotDamaged, Tree, hash_chunk
 from oah.core.model.artifact import (
     blob_generation,
     home_archive_prefix,
@@ -24,7 +24,7 @@ from oah.core.model.artifact import (
     pack_name,
     snapshot_name,
 )
-from oah.core.policy.storage import bases
+from oah.core.policy.storage import shared_bases
 from oah.core.policy.storage.snapshots import (
     find_expired_snapshots,
     find_garbage,
@@ -70,15 +70,15 @@ class PackStore:
 
     def has_own_packs(self, packs: Iterable[str]) -> bool:
         """Return whether all the packs exist that do not belong to a base."""
-        return self.has_packs(pack for pack in packs if not bases.is_shared(pack))
+        return self.has_packs(pack for pack in packs if not shared_bases.is_shared(pack))
 
     def is_usable(self, pack: str) -> bool:
         """Return whether a pack exists and has no damage mark. This reads no pack."""
         key = self._locate(pack)
         listing = self._list(_directory_of(key))
-        if key + bases.DAMAGE_SUFFIX in listing:
+        if key + shared_bases.DAMAGE_SUFFIX in listing:
             return False
-        if key not in listing and bases.is_shared(key) and self._blobs.size(key) is None:
+        if key not in listing and shared_bases.is_shared(key) and self._blobs.size(key) is None:
             self._report_damage(key, "is missing")
         return key in listing
 
@@ -143,7 +143,7 @@ class PackStore:
             yield from part.decode().splitlines()
 
     def _locate(self, name: str) -> str:
-        return name if bases.is_shared(name) else self._prefix + name
+        return name if shared_bases.is_shared(name) else self._prefix + name
 
     def _list(self, prefix: str) -> set[str]:
         if prefix not in self._listings:
@@ -168,19 +168,19 @@ class PackStore:
     def _report_damage(self, key: str, problem: str) -> SnapshotDamaged:
         """Return the error for a blob, after retiring its base if it has one."""
         message = f"blob {key} {problem}"
-        if not bases.is_shared(key):
+        if not shared_bases.is_shared(key):
             return SnapshotDamaged(message, key=key)
-        [base], mark = bases.list_bases([key]), key + bases.DAMAGE_SUFFIX
+        [base], mark = shared_bases.list_bases([key]), key + shared_bases.DAMAGE_SUFFIX
         listing = self._listings.get(_directory_of(key), self._marks)
         if mark not in listing:
             listing.add(mark)
             with contextlib.suppress(OahError):  # The next process that reads the blob tries again.
-                if self._blobs.size(base + bases.MARKER) is not None:
+                if self._blobs.size(base + shared_bases.MARKER) is not None:
                     log.warning("retiring the base %s: %s", base, message)
-                    self._blobs.delete(base + bases.MARKER)
-                if key.startswith(base + bases.PACKS):
+                    self._blobs.delete(base + shared_bases.MARKER)
+                if key.startswith(base + shared_bases.PACKS):
                     self._blobs.put(mark, message.encode())
-        return BaseDamaged(message, key=key)
+        return SharedBaseDamaged(message, key=key)
 
 
 class SnapshotStore(PackStore):
@@ -194,13 +194,13 @@ class SnapshotStore(PackStore):
     def claim(self, packs: Collection[str]) -> bool:
         """Pin the bases of these packs, and return whether the session's snapshots may refer to them."""
         pinned = self._pin(packs)
-        return all(self._blobs.size(base + bases.MARKER) for base in pinned) and self.has_packs(packs)
+        return all(self._blobs.size(base + shared_bases.MARKER) for base in pinned) and self.has_packs(packs)
 
     def _pin(self, packs: Iterable[str]) -> set[str]:
-        needed = bases.list_bases(packs)
+        needed = shared_bases.list_bases(packs)
         for base in needed:
             self.write(_PIN_HOLDER, b"")
-            self._blobs.put(bases.name_pin(base, self._session_id, secrets.token_hex(4)), b"pin")
+            self._blobs.put(shared_bases.name_pin(base, self._session_id, secrets.token_hex(4)), b"pin")
         return needed
 
     def newest_first(self) -> list[str]:
@@ -259,7 +259,7 @@ class SnapshotStore(PackStore):
         packs, name = self.load(key).packs, key.removeprefix(self._prefix)
         other._pin(packs)
         with ThreadPoolExecutor(_COPY_THREADS) as pool:
-            list(pool.map(copy, (pack for pack in packs if not bases.is_shared(pack))))
+            list(pool.map(copy, (pack for pack in packs if not shared_bases.is_shared(pack))))
         copy(name)  # This also proves that the source still held its bases after they were pinned.
         return other._prefix + name
 

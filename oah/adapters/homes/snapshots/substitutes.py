@@ -15,9 +15,9 @@ from pathlib import Path
 from oah.adapters.homes.snapshots.format import CHECKOUT_TIME, Chunk, Node, hash_chunk
 from oah.adapters.homes.snapshots.index import index_path, parse_rows, read_index, read_parts
 from oah.adapters.homes.snapshots.scan import Entry, ParentOpener, TreeRules, read_chunks, walk
-from oah.core.policy.storage import bases
+from oah.core.policy.storage import shared_bases
 
-_PACK_PREFIX = f"{bases.ROOT}-/substitutes/"
+_PACK_PREFIX = f"{shared_bases.ROOT}-/substitutes/"
 
 
 class Substitutes:

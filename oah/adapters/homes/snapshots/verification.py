@@ -7,13 +7,13 @@ import functools
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 
-from oah.adapters.homes.snapshots.bases import BaseStore
 from oah.adapters.homes.snapshots.format import Chunk, Node, SnapshotDamaged, Tree
+from oah.adapters.homes.snapshots.shared_bases import SharedBaseStore
 from oah.adapters.homes.snapshots.store import PackStore, SnapshotStore
 from oah.core.model.artifact import accepted_loss_key, home_archive_prefix, is_snapshot_key
 from oah.core.model.ids import SessionId
 from oah.core.model.session import Session
-from oah.core.policy.storage import bases
+from oah.core.policy.storage import shared_bases
 from oah.ports.blobs import Blobs
 from oah.ports.workdir import DamagedBlob
 
@@ -40,16 +40,16 @@ class Verification:
         return [
             DamagedBlob(key=key, problem=problem, sessions=tuple(dict.fromkeys(self._users[key])))
             for key, problem in sorted(self._problems.items())
-            if check_bases or not bases.is_shared(key)
+            if check_bases or not shared_bases.is_shared(key)
         ]
 
     def _check_snapshot(self, session_id: SessionId, key: str) -> None:
         store, known = SnapshotStore(self._blobs, session_id), len(self._problems)
         with self._recording():
             snapshot = store.read_record(key)
-            for pack in filter(bases.is_shared, snapshot.packs):
+            for pack in filter(shared_bases.is_shared, snapshot.packs):
                 self._users[pack].append(session_id)
-            own: dict[str, set[Chunk]] = {pack: set() for pack in snapshot.packs if not bases.is_shared(pack)}
+            own: dict[str, set[Chunk]] = {pack: set() for pack in snapshot.packs if not shared_bases.is_shared(pack)}
             for tree in snapshot.trees.values():
                 self._read_tree(store, tree, own)
             for pack, chunks in own.items():
@@ -60,18 +60,18 @@ class Verification:
                 self._users[damaged].append(session_id)
 
     def _check_bases(self) -> None:
-        keys = set(self._blobs.keys(bases.ROOT))
-        for base in bases.list_bases(keys):
-            store = BaseStore(self._blobs, base)
-            for key in store.list_checkout_keys() if base + bases.MARKER in keys else ():
+        keys = set(self._blobs.keys(shared_bases.ROOT))
+        for base in shared_bases.list_bases(keys):
+            store = SharedBaseStore(self._blobs, base)
+            for key in store.list_checkout_keys() if base + shared_bases.MARKER in keys else ():
                 with self._recording():
                     self._read_tree(store, store.read_checkout(key), {})
-        reader, marked = PackStore(self._blobs, bases.ROOT), bases.list_marked_packs(keys)
-        for pack in sorted({*self._shared_chunks, *filter(bases.is_shared, self._users), *marked}):
+        reader, marked = PackStore(self._blobs, shared_bases.ROOT), shared_bases.list_marked_packs(keys)
+        for pack in sorted({*self._shared_chunks, *filter(shared_bases.is_shared, self._users), *marked}):
             with self._recording():
                 reader.check_pack(pack, self._shared_chunks[pack])
             if pack in marked and pack not in self._problems:
-                self._blobs.delete(pack + bases.DAMAGE_SUFFIX)
+                self._blobs.delete(pack + shared_bases.DAMAGE_SUFFIX)
 
     def _read_tree(self, store: PackStore, tree: Tree, own: dict[str, set[Chunk]]) -> None:
         """Verify a tree's manifest, and note the chunks that it names."""
@@ -80,13 +80,13 @@ class Verification:
             if reference in self._shared_parts:
                 continue
             part = Chunk.decode(reference)
-            if bases.is_shared(part.pack):
+            if shared_bases.is_shared(part.pack):
                 self._shared_parts.add(reference)
                 self._shared_chunks[part.pack].add(part)
             with self._recording():
                 for line in store.extract(read_pack(part.pack), part).decode().splitlines():
                     for chunk in map(Chunk.decode, Node.decode(line).chunks):
-                        (self._shared_chunks if bases.is_shared(chunk.pack) else own)[chunk.pack].add(chunk)
+                        (self._shared_chunks if shared_bases.is_shared(chunk.pack) else own)[chunk.pack].add(chunk)
 
     @contextlib.contextmanager
     def _recording(self) -> Iterator[None]:

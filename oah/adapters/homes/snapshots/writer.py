@@ -13,7 +13,15 @@ from functools import cached_property, partial
 from itertools import zip_longest
 from pathlib import Path
 
-from oah.adapters.homes.snapshots.format import CHECKOUT_TIME, BaseDamaged, Chunk, Node, Tree, hash_chunk, outline_part
+from oah.adapters.homes.snapshots.format import (
+    CHECKOUT_TIME,
+    Chunk,
+    Node,
+    SharedBaseDamaged,
+    Tree,
+    hash_chunk,
+    outline_part,
+)
 from oah.adapters.homes.snapshots.index import (
     LAST_PART,
     NO_SIGNATURE,
@@ -41,7 +49,7 @@ from oah.adapters.homes.snapshots.scan import (
     walk_position,
 )
 from oah.adapters.homes.snapshots.store import PackStore
-from oah.core.policy.storage.bases import is_from_checkout, is_shared
+from oah.core.policy.storage.shared_bases import is_from_checkout, is_shared
 from oah.core.policy.storage.snapshots import choose_omissions, rebuildable_directory
 
 PACK_BYTES = 4 * 1024 * 1024
@@ -319,7 +327,7 @@ class _KnownFiles:
         self._load(read_index(self._path))
         # The index describes the first tree.
         for tree in self._trees[1:] if self._path.exists() else self._trees:
-            with contextlib.suppress(BaseDamaged):  # The files that remain unknown are stored again.
+            with contextlib.suppress(SharedBaseDamaged):  # The files that remain unknown are stored again.
                 self._load((NO_SIGNATURE, line) for line in self._store.read_manifest(tree))
 
     def _load(self, rows: Iterable[tuple[str, str]]) -> None:

@@ -12,13 +12,13 @@ from oah.cli.connection import Connection, pass_connection
 from oah.cli.errors import Exit, print_error, print_run_warnings, print_warning
 from oah.cli.needs import Need, needs
 from oah.cli.output import emit_json, format_cell, json_option, print_table, write_text
-from oah.core.model.environment import FILE_NAME, MAX_FILE_BYTES
+from oah.core.model.environment_file import FILE_NAME, MAX_FILE_BYTES
 from oah.errors import NotFound
 
 if TYPE_CHECKING:
     from oah.client import Client
     from oah.core import documents
-    from oah.core.policy.repositories.environment import Environment, Setting
+    from oah.core.policy.repositories.repository_environment import RepositoryEnvironment, Setting
     from oah.core.policy.repositories.manifest import Entry
 
 _TRIAL_FIELDS = ("env", "pool", "allowed_hosts", "max_memory_bytes", "max_processes")
@@ -84,9 +84,9 @@ def _fetch_server_file(client: Client, name: str, workspace: str | None) -> tupl
     return found["path"], found["text"]
 
 
-def _resolve(name: str, entry: Entry, path: str, text: str, defaults: dict[str, Any]) -> Environment:
+def _resolve(name: str, entry: Entry, path: str, text: str, defaults: dict[str, Any]) -> RepositoryEnvironment:
     from oah.core.model.repository import GitRepository, from_stored
-    from oah.core.policy.repositories.environment import resolve_environment
+    from oah.core.policy.repositories.repository_environment import resolve_environment
     from oah.core.specs.environment_file import parse_environment_file
 
     return resolve_environment(

@@ -30,8 +30,8 @@ from oah.core.policy.providers.caller import (
     list_exported_endpoints,
     refer_to,
 )
+from oah.core.policy.providers.caller_keys import CallerKeys
 from oah.core.policy.providers.choice import UserProvider
-from oah.core.policy.providers.grant import Grant
 from oah.core.policy.providers.resolution import resolve_provider
 from oah.errors import InvalidRequest
 
@@ -192,9 +192,9 @@ class CallerEnvironment:
                 hint=f"export the helper's output as {layout.key}, or {layout.variable} to let the program run it",
             )
 
-    def build_grant(
+    def build_caller_keys(
         self, session: documents.Session, data_dir: Path, *, program: str = "", inherited: Collection[str] = ()
-    ) -> Grant:
+    ) -> CallerKeys:
         """Return the session's keys and rules, and report unused settings. Raises InvalidRequest."""
         checkout, directory = find_checkout(session), session["metadata"].get(_SETTINGS_DIRECTORY)
         loaded = linked = None
@@ -235,10 +235,10 @@ class CallerEnvironment:
         if len(caller.encode()) > _MAX_VARIABLE_BYTES:
             raise InvalidRequest(f"the rules in {settings.source} exceed {_MAX_VARIABLE_BYTES} bytes")
         keys = {SECRET_PREFIX + name: value for name, value in {**choice.values, **logins}.items()}
-        return Grant(caller=caller, keys=keys)
+        return CallerKeys(caller=caller, keys=keys)
 
     def variables(self, session: documents.Session) -> dict[str, str | None]:
-        """Return the variables on which `build_grant` and the agent's program depend, with None for unset ones."""
+        """Return the variables that `build_caller_keys` and the agent's program read, with None for unset ones."""
         names = (*_PLACES, *_INHERITED, *self._names, *(self._layout.env if self._layout else ()))
         settings = self._read_provider_settings(find_checkout(session), session["metadata"].get(_SETTINGS_DIRECTORY))
         provider = UserProvider(self._rules, os.environ, settings.variables).list_sources()

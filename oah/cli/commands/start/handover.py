@@ -32,8 +32,12 @@ def build_handover(session: documents.Session, data_dir: Path) -> Handover:
         inherited = reader.entries
         distrusts = reader.distrusts_project()
         print_once(data_dir, *dict.fromkeys(reader.notices), again=not session.get("last_run"))
-    grant = caller.build_grant(session, data_dir, program=stamp_program(profile), inherited=inherited)
-    grant = replace(
-        grant, path=os.environ.get("PATH", ""), user=user, configuration=configuration, distrusts_project=distrusts
+    caller_keys = caller.build_caller_keys(session, data_dir, program=stamp_program(profile), inherited=inherited)
+    caller_keys = replace(
+        caller_keys,
+        path=os.environ.get("PATH", ""),
+        user=user,
+        configuration=configuration,
+        distrusts_project=distrusts,
     )
-    return Handover(session=session, grant=grant, variables=caller.variables(session))
+    return Handover(session=session, caller_keys=caller_keys, variables=caller.variables(session))

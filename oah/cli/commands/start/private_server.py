@@ -182,7 +182,7 @@ class PrivateHost:
         return self._cleanup.enter_context(Client(self.link.url, read_admin_key(self.data_dir)))
 
     def serve(self, handover: Handover) -> None:
-        """Give a session its grant and a ready worker. Raises Unavailable."""
+        """Give a session its caller's keys and a ready worker. Raises Unavailable."""
         self._request(lambda link: link.serve(handover))
 
     def provide_worker(self, session: documents.Session) -> None:

@@ -2,7 +2,12 @@
 
 from __future__ import annotations
 
-from oah.core.dialogue.direct.claude_grants import Site, list_grants, list_plan_grants, select_mode
+from oah.core.dialogue.direct.claude_permissions import (
+    Site,
+    list_lasting_permissions,
+    list_plan_permissions,
+    select_mode,
+)
 from oah.core.dialogue.direct.content import ModelQuestion, quote_file, read_answers
 from oah.core.dialogue.direct.decisions import Decision, ToolRequest
 from oah.core.dialogue.protocol.fields import Json, get_list, get_object, get_text
@@ -90,11 +95,11 @@ def parse_tool_request(request: Json, site: Site) -> ToolRequest:
     approval = allow
     if name == "ExitPlanMode":
         approval = {**allow, "updatedPermissions": [select_mode("default")]}
-        grants = list_plan_grants(site, has_plan=bool(get_text(given, "plan").strip()))
+        offered = list_plan_permissions(site, has_plan=bool(get_text(given, "plan").strip()))
     else:
-        grants = list_grants(request, site)
+        offered = list_lasting_permissions(request, site)
     refusal = _PLAN_REFUSAL if name == "ExitPlanMode" else _REFUSAL
-    lasting = (Decision("allow_always", each.label, {**allow, "updatedPermissions": each.updates}) for each in grants)
+    lasting = (Decision("allow_always", each.label, {**allow, "updatedPermissions": each.updates}) for each in offered)
     decisions = (Decision("allow_once", "Yes", approval), *lasting, Decision("reject_once", "No", refusal))
     return ToolRequest(call, decisions, refusal)
 

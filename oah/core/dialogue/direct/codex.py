@@ -171,7 +171,7 @@ def parse_approval(params: Json) -> ToolRequest:
 def _parse_decision(offered: object, params: Json) -> Decision | None:
     response = {"decision": offered}
     if offered == "acceptForSession":
-        return Decision("allow_always", f"Yes, and {_describe_session_grant(params)}", response)
+        return Decision("allow_always", f"Yes, and {_describe_lasting_permission(params)}", response)
     match get_text(offered, "applyNetworkPolicyAmendment", "network_policy_amendment", "action"):
         case "allow":
             return Decision("allow_always", "Yes, and allow this host in the future", response)
@@ -188,7 +188,7 @@ def _parse_decision(offered: object, params: Json) -> Decision | None:
     return None
 
 
-def _describe_session_grant(params: Json) -> str:
+def _describe_lasting_permission(params: Json) -> str:
     if params.get("networkApprovalContext"):
         return "allow this host for this conversation"
     if params.get("additionalPermissions"):

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from fnmatch import fnmatchcase
 from string import Template
 
-from oah.core.model.environment import VARIABLE_NAME, is_reserved_variable
+from oah.core.model.environment_file import VARIABLE_NAME, is_reserved_variable
 from oah.core.model.provider_rules import ProviderRules
 from oah.core.policy.providers.resolution import resolve_provider
 

@@ -28,7 +28,7 @@ class Site:
 
 
 @dataclass(frozen=True, slots=True)
-class Grant:
+class LastingPermission:
     """A choice's label, and the program's permission updates for it."""
 
     label: str
@@ -51,17 +51,20 @@ def select_mode(mode: str) -> Json:
     return {"type": "setMode", "mode": mode, "destination": "session"}
 
 
-def list_plan_grants(site: Site, *, has_plan: bool) -> list[Grant]:
+def list_plan_permissions(site: Site, *, has_plan: bool) -> list[LastingPermission]:
     """Return the wider approvals of a plan. Each allows at most as much as the adapter's choice with its number."""
     edits = select_mode("acceptEdits")
-    grants = [Grant("Yes, auto-accept edits", [edits])] if has_plan else []
-    grants.append(Grant("Yes, and use auto mode", [edits, select_mode("auto")]))  # Some models have no auto mode.
+    offered = [LastingPermission("Yes, auto-accept edits", [edits])] if has_plan else []
+    # Some models have no auto mode.
+    offered.append(LastingPermission("Yes, and use auto mode", [edits, select_mode("auto")]))
     if site.offers_bypass:
-        grants.append(Grant("Yes, auto-accept edits and commands", [edits, _allow("Bash", destination="session")]))
-    return grants
+        offered.append(
+            LastingPermission("Yes, auto-accept edits and commands", [edits, _allow("Bash", destination="session")])
+        )
+    return offered
 
 
-def list_grants(request: Json, site: Site) -> list[Grant]:
+def list_lasting_permissions(request: Json, site: Site) -> list[LastingPermission]:
     """Return the lasting permissions to offer for a `can_use_tool` request."""
     tool = get_text(request, "tool_name")
     if request.get("suppress_always_allow_rule") or request.get("matched_ask_rule") or tool == "EnterPlanMode":
@@ -69,9 +72,9 @@ def list_grants(request: Json, site: Site) -> list[Grant]:
     if tool in ("Bash", "SandboxNetworkAccess", *_READING_TOOLS, *_WRITING_TOOLS) or tool.startswith("mcp__"):
         updates = get_list(request, "permission_suggestions")
         label = _describe_suggestion(request, _read_suggestion(updates), site)
-        return [Grant(label, updates)] if label else []
+        return [LastingPermission(label, updates)] if label else []
     return [
-        Grant(f"Yes, and don't ask again for {subject}", [_allow(tool, pattern)])
+        LastingPermission(f"Yes, and don't ask again for {subject}", [_allow(tool, pattern)])
         for subject, pattern in _list_own_rules(request)
     ]
 

@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from fnmatch import fnmatchcase
 from typing import Any
 
-from oah.core.model.environment import FILE_NAME, EnvironmentFile
+from oah.core.model.environment_file import FILE_NAME, EnvironmentFile
 from oah.core.model.repository import GitRepository
 from oah.core.policy.repositories.dependencies import describe_inputs
 
@@ -30,7 +30,7 @@ class Setting:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Environment:
+class RepositoryEnvironment:
     """The effective definition.
 
     Attributes:
@@ -53,7 +53,7 @@ def resolve_environment(
     stored_env: Mapping[str, Any],
     defaults: Mapping[str, Any],
     watch: Mapping[str, Any],
-) -> Environment:
+) -> RepositoryEnvironment:
     """Combine the sources.
 
     Args:
@@ -78,7 +78,7 @@ def resolve_environment(
     )
     if file.instructions:  # They are added to the stored ones.
         settings[FILE_NAME] = Setting("instructions", file.instructions, file.places.get("instructions", FILE_NAME))
-    return Environment(
+    return RepositoryEnvironment(
         repository=repository,
         instructions=file.instructions or "",
         settings=list(settings.values()),

@@ -1,7 +1,7 @@
 """Interfaces to the files that a worker prepares before a new session needs them.
 
-`oah.core.policy.storage.spares` defines the terms. No fault of a spare reaches a session, which then builds its own
-files.
+`oah.core.policy.storage.spare_directories` defines the terms. No fault of a spare reaches a session, which then
+builds its own files.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal, Protocol
 
-from oah.core.policy.storage.spares import SeedUse, SpareKey
+from oah.core.policy.storage.spare_directories import SeedUse, SpareKey
 
 Proceed = Callable[[], None]
 """Called between the steps of a long operation. It may wait, and it raises to end the operation."""
@@ -48,7 +48,7 @@ class Claim(Protocol):
         """Count the claim, and remember the cache entry that its session needed."""
 
 
-class Spares(Protocol):
+class SpareDirectories(Protocol):
     """A worker's spare directories. Thread-safe, but only one thread may build."""
 
     def claim(self, key: SpareKey, *, may_cache: bool) -> AbstractContextManager[Claim]:

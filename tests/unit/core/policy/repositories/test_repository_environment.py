@@ -4,9 +4,9 @@ import tomllib
 
 import pytest
 
-from oah.core.model.environment import FILE_NAME, MAX_FILE_BYTES, EnvironmentFile
+from oah.core.model.environment_file import FILE_NAME, MAX_FILE_BYTES, EnvironmentFile
 from oah.core.model.repository import GitRepository
-from oah.core.policy.repositories.environment import (
+from oah.core.policy.repositories.repository_environment import (
     DEFAULTS,
     STORED,
     WATCH,

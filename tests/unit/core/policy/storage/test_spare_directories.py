@@ -3,11 +3,11 @@
 import pytest
 
 from oah.core.policy.fleet.pressure import Usage
-from oah.core.policy.storage import spares
+from oah.core.policy.storage import spare_directories
 from oah.core.policy.storage.checkout_changes import summarize_changes
 from oah.core.policy.storage.setup_cache import MAX_AGE
 from oah.core.policy.storage.snapshots import needs_disk_space
-from oah.core.policy.storage.spares import SetupChoice, SpareKey
+from oah.core.policy.storage.spare_directories import SetupChoice, SpareKey
 
 OLD, MIDDLE, NEW = (f"setups/r/{key}/{seconds}000-n" for seconds, key in enumerate("abc", 1))
 KEYS = [SpareKey("default", f"https://git.test/{number}") for number in range(6)]
@@ -27,28 +27,28 @@ GIB = 2**30
     ],
 )
 def test_guess_is_a_new_entry_or_else_the_last_sessions(entries, last, expected):
-    assert spares.guess_entry(entries, last, now=10) == expected
-    assert spares.guess_entry(entries, last, now=10 + MAX_AGE.total_seconds()) is None
+    assert spare_directories.guess_entry(entries, last, now=10) == expected
+    assert spare_directories.guess_entry(entries, last, now=10 + MAX_AGE.total_seconds()) is None
 
 
 @pytest.mark.parametrize(("entries", "expected"), [([], False), ([OLD], False), ([OLD, NEW], True)])
 def test_only_a_later_entry_outdates_a_spare(entries, expected):
-    assert spares.is_outdated(SetupChoice(OLD, frozenset({OLD, MIDDLE})), entries) is expected
+    assert spare_directories.is_outdated(SetupChoice(OLD, frozenset({OLD, MIDDLE})), entries) is expected
 
 
 def test_spares_are_kept_for_a_few_recent_repositories():
     used_at = {key: float(number) for number, key in enumerate(KEYS)}
-    assert spares.choose_recent(used_at, now=6) == KEYS[:1:-1]
-    assert spares.choose_recent(used_at, now=4 + spares.MAX_IDLE.total_seconds()) == KEYS[5:]
+    assert spare_directories.choose_recent(used_at, now=6) == KEYS[:1:-1]
+    assert spare_directories.choose_recent(used_at, now=4 + spare_directories.MAX_IDLE.total_seconds()) == KEYS[5:]
 
 
 @pytest.mark.parametrize(("served", "expected"), [([], []), ([0, 1, 1], [1]), ([2, 1, 1, 2], [2])])
 def test_pod_prepares_the_most_served_repository(served, expected):
-    assert spares.choose_most_served([KEYS[each] for each in served]) == [KEYS[each] for each in expected]
+    assert spare_directories.choose_most_served([KEYS[each] for each in served]) == [KEYS[each] for each in expected]
 
 
 def test_spares_take_a_fixed_share_of_the_disk_at_most():
-    assert [spares.find_size_limit(100, single_use=each) for each in (False, True)] == [25, 50]
+    assert [spare_directories.find_size_limit(100, single_use=each) for each in (False, True)] == [25, 50]
 
 
 @pytest.mark.parametrize(
@@ -64,7 +64,7 @@ def test_spares_take_a_fixed_share_of_the_disk_at_most():
     ],
 )
 def test_spares_go_before_any_session_is_evicted(usage, adding, expected):
-    assert spares.has_room(usage, pressure=0.95, adding=adding) is expected
+    assert spare_directories.has_room(usage, pressure=0.95, adding=adding) is expected
     assert not needs_disk_space(usage, pressure=0.95)
 
 
@@ -109,4 +109,4 @@ def test_changed_rules_may_change_any_file(path):
     ],
 )
 def test_claim_counts_as_used_only_with_its_setup(seed_use, held, needed, is_restored, outcome):
-    assert spares.classify_claim(seed_use, held=held, needed=needed, is_restored=is_restored) == outcome
+    assert spare_directories.classify_claim(seed_use, held=held, needed=needed, is_restored=is_restored) == outcome

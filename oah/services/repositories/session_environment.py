@@ -9,12 +9,12 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from typing import Any
 
-from oah.core.model.environment import FILE_NAME, MAX_FILE_BYTES, EnvironmentFile
+from oah.core.model.environment_file import FILE_NAME, MAX_FILE_BYTES, EnvironmentFile
 from oah.core.model.repository import FileCopy, GitRepository
 from oah.core.policy.repositories import commands
 from oah.core.policy.repositories import variables as policy
-from oah.core.policy.repositories.environment import (
-    Environment,
+from oah.core.policy.repositories.repository_environment import (
+    RepositoryEnvironment,
     choose_file_ref,
     list_file_paths,
     resolve_environment,
@@ -185,7 +185,7 @@ class SessionEnvironment:
     def _has_server_file(self) -> bool:
         return self._stored.name is not None and self._stored.environment_file is None
 
-    def _resolve(self, copy: FileCopy | None) -> Environment:
+    def _resolve(self, copy: FileCopy | None) -> RepositoryEnvironment:
         if self._stored.environment_file is not None:
             copy = FileCopy(path=FILE_NAME, text=self._stored.environment_file)
         file = EnvironmentFile()

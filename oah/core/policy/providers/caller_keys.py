@@ -17,7 +17,7 @@ _DISTRUST = "USER_DISTRUSTS_PROJECT"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Grant:
+class CallerKeys:
     """A caller's keys, `PATH` and settings for one session.
 
     Attributes:
@@ -42,7 +42,7 @@ class Grant:
         return entries | ({_DISTRUST: "true"} if self.distrusts_project else {})
 
     @classmethod
-    def decode(cls, entries: Mapping[str, str]) -> Grant:
+    def decode(cls, entries: Mapping[str, str]) -> CallerKeys:
         """Deserialize the output of `encode`."""
         keys = dict(entries)
         caller = Caller.decode(keys.pop(_CALLER))

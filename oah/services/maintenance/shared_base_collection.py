@@ -1,9 +1,12 @@
-"""Delete the expired bases that no session needs. `oah.core.policy.storage.bases` explains the order of the steps."""
+"""Delete the expired shared bases that no session needs.
+
+`oah.core.policy.storage.shared_bases` explains the order of the steps.
+"""
 
 from __future__ import annotations
 
 from oah.core.model.artifact import home_archive_prefix
-from oah.core.policy.storage import bases as policy
+from oah.core.policy.storage import shared_bases as policy
 from oah.ports.blobs import Blobs
 
 

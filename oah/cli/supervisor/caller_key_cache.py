@@ -1,4 +1,4 @@
-"""Keep the callers' grants in a supervisor's memory, for the workers that ask for them."""
+"""Keep the callers' keys in a supervisor's memory, for the workers that ask for them."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from oah.cli.supervisor.control import Handover
-from oah.core.policy.providers.grant import Grant
+from oah.core.policy.providers.caller_keys import CallerKeys
 from oah.errors import AgentError, Unavailable
 
 if TYPE_CHECKING:
     from oah.core import documents
 
 FRESH_SECONDS = 300
-"""An older grant is read again, because the user may have changed their rules."""
+"""Older keys are read again, because the user may have changed their rules."""
 _REMEMBERED_SESSIONS = 1_000
 _READ_SECONDS = 120
 
@@ -29,21 +29,23 @@ Variables = Mapping[str, str | None]
 
 @dataclass(frozen=True, slots=True, eq=False)
 class _Entry:
-    """A session's source of variables and its latest grant. `command` is the grant that `oah exec` has brought."""
+    """A session's source of variables and its latest keys. `command` has the keys that `oah exec` has brought."""
 
     variables: Variables = field(repr=False)
-    grant: Grant | None = None
+    caller_keys: CallerKeys | None = None
     read_at: float = 0.0
-    command: Grant | None = None
+    command: CallerKeys | None = None
 
 
-class Grants:
+class CallerKeyCache:
     """Thread-safe. A session has the variables of its last `oah exec`, or else those of a shell that was offered.
 
-    `read` builds the grant that some variables give a session.
+    `read` builds the keys that some variables give a session.
     """
 
-    def __init__(self, read: Callable[[str, Variables], Grant], *, clock: Callable[[], float] = time.monotonic) -> None:
+    def __init__(
+        self, read: Callable[[str, Variables], CallerKeys], *, clock: Callable[[], float] = time.monotonic
+    ) -> None:
         self._read = read
         self._clock = clock
         self._lock = threading.Lock()
@@ -51,8 +53,8 @@ class Grants:
         self._shell: Variables | None = None
 
     def remember(self, handover: Handover) -> None:
-        """Use a command's grant for its session's next runs."""
-        entry = _Entry(handover.variables, handover.grant, self._clock(), command=handover.grant)
+        """Use a command's keys for its session's next runs."""
+        entry = _Entry(handover.variables, handover.caller_keys, self._clock(), command=handover.caller_keys)
         with self._lock:
             self._store(handover.session["id"], entry)
 
@@ -73,24 +75,24 @@ class Grants:
         entry = self._entries.get(session_id) or _Entry(self._shell or {})
         return entry.variables.get("PATH") or ""
 
-    def find(self, session_id: str, *, may_reload: bool) -> Grant | None:
-        """Return the session's grant, or None if it has no caller. Raises AgentError or Unavailable."""
+    def find(self, session_id: str, *, may_reload: bool) -> CallerKeys | None:
+        """Return the session's caller keys, or None if it has no caller. Raises AgentError or Unavailable."""
         with self._lock:
             if session_id not in self._entries and self._shell is not None:
                 self._store(session_id, _Entry(self._shell))
             entry = self._entries.get(session_id)
         if entry is None:
             return None
-        if entry.grant is not None and not (may_reload and self._clock() - entry.read_at > FRESH_SECONDS):
-            return entry.grant
-        grant = self._read(session_id, entry.variables)
+        if entry.caller_keys is not None and not (may_reload and self._clock() - entry.read_at > FRESH_SECONDS):
+            return entry.caller_keys
+        caller_keys = self._read(session_id, entry.variables)
         if entry.command is not None:  # The variables are only a part of the command's shell.
-            grant = replace(grant, user=entry.command.user)
+            caller_keys = replace(caller_keys, user=entry.command.user)
         with self._lock:
             current = self._entries.get(session_id, entry)
             if current is entry:
-                self._store(session_id, replace(entry, grant=grant, read_at=self._clock()))
-        return grant if current is entry else current.grant or grant
+                self._store(session_id, replace(entry, caller_keys=caller_keys, read_at=self._clock()))
+        return caller_keys if current is entry else current.caller_keys or caller_keys
 
     def _store(self, session_id: str, entry: _Entry) -> None:
         self._entries.pop(session_id, None)
@@ -100,15 +102,15 @@ class Grants:
 
 
 @dataclass(frozen=True, slots=True)
-class GrantReader:
-    """Reads a grant in a process with the caller's variables, which are applied to `environment`."""
+class CallerKeyReader:
+    """Reads `CallerKeys` in a process with the caller's variables, which are applied to `environment`."""
 
     data_dir: Path
     environment: Mapping[str, str] = field(repr=False)
     get_session: Callable[[str], documents.Session]
 
-    def __call__(self, session_id: str, variables: Variables) -> Grant:
-        """Return the session's grant. Raises AgentError or Unavailable."""
+    def __call__(self, session_id: str, variables: Variables) -> CallerKeys:
+        """Return the session's caller keys. Raises AgentError or Unavailable."""
         env = {name: value for name, value in {**self.environment, **variables}.items() if value is not None}
         try:
             done = subprocess.run(
@@ -124,4 +126,4 @@ class GrantReader:
         reply = json.loads(done.stdout)
         if "error" in reply:
             raise AgentError(reply["error"], code="secret_missing", hint=reply["hint"])
-        return Grant.decode(reply["secrets"])
+        return CallerKeys.decode(reply["secrets"])

@@ -24,15 +24,15 @@ from oah.adapters.homes.snapshots.scan import TreeTooLarge
 from oah.adapters.homes.snapshots.store import PackStore
 from oah.adapters.homes.spare_storage import SpareStorage
 from oah.adapters.homes.workdir.agent_user import AgentUser
-from oah.core.policy.storage import spares as policy
+from oah.core.policy.storage import spare_directories as policy
 from oah.core.policy.storage.setup_cache import name_repository
-from oah.core.policy.storage.spares import SeedUse, SetupChoice, SpareKey
+from oah.core.policy.storage.spare_directories import SeedUse, SetupChoice, SpareKey
 from oah.errors import OahError, Unavailable
 from oah.ports.blobs import Blobs
-from oah.ports.spares import Abandoned, BuildOutcome, Proceed, Seed, SpareCheckouts
+from oah.ports.spare_directories import Abandoned, BuildOutcome, Proceed, Seed, SpareCheckouts
 from oah.ports.telemetry import Telemetry
 
-log = logging.getLogger(__name__)
+log = logging.getLogger("oah.adapters.homes.spares")  # Log filters may use the name that this module had in 0.6.0.
 CLAIMS, BUILDS = "oah_spare_claims_total", "oah_spare_builds_total"
 _FAILURES = (OahError, OSError, SnapshotDamaged, TreeTooLarge, ValueError, RuntimeError)  # The last: no thread started.
 _BLOCK_BYTES = 4096
@@ -75,8 +75,8 @@ class SpareLimits:
     has_room: Callable[[int], bool]
 
 
-class SpareDirectories:
-    """Implements `Spares`. `storage` has an entry for the working directories and one for the homes."""
+class LocalSpareDirectories:
+    """Implements `SpareDirectories`. `storage` has an entry for the working directories and one for the homes."""
 
     def __init__(
         self,
@@ -104,7 +104,7 @@ class SpareDirectories:
 
     @contextlib.contextmanager
     def claim(self, key: SpareKey, *, may_cache: bool) -> Iterator[SpareClaim]:
-        """See ports.spares.Spares."""
+        """See ports.spare_directories.SpareDirectories."""
         with contextlib.ExitStack() as cleanup:
             claim = SpareClaim(self, key)
             try:
@@ -114,7 +114,7 @@ class SpareDirectories:
             yield claim
 
     def build(self, key: SpareKey, proceed: Proceed) -> BuildOutcome:
-        """See ports.spares.Spares."""
+        """See ports.spare_directories.SpareDirectories."""
         outcome: BuildOutcome
         try:
             outcome = self._build(key, proceed)
@@ -130,7 +130,7 @@ class SpareDirectories:
         return outcome
 
     def keep_only(self, keys: Collection[SpareKey]) -> bool:
-        """See ports.spares.Spares."""
+        """See ports.spare_directories.SpareDirectories."""
         with self._lock:
             others = self._ready.keys() - keys
         for key in others:
@@ -138,7 +138,7 @@ class SpareDirectories:
         return self._sweep()
 
     def release_space(self, *, force: bool = False) -> bool:
-        """See ports.spares.Spares."""
+        """See ports.spare_directories.SpareDirectories."""
         if force:
             self._must_free.set()  # A build notices a full disk itself, but not a pod's limit.
         if not self._ready or (not force and self._limits.has_room(0)):
@@ -148,7 +148,7 @@ class SpareDirectories:
         return True
 
     def close(self, *, may_linger: bool) -> None:
-        """See ports.spares.Spares. The large part is not deleted here, so that the worker's exit stays quick."""
+        """See `SpareDirectories`. The large part is not deleted here, so that the worker's exit stays quick."""
         with self._lock:
             self._ready.clear()
         work, home = self._storage[WORK].close(), self._storage[HOME].close()
@@ -281,7 +281,7 @@ class SpareDirectories:
 class _Prefetch:
     """Unpacks a cache entry in a thread, while git checks out. Raises OSError or RuntimeError if it cannot start."""
 
-    def __init__(self, spares: SpareDirectories, entry: str) -> None:
+    def __init__(self, spares: LocalSpareDirectories, entry: str) -> None:
         self.entry = entry
         self.files = spares.allocate()
         self._spares = spares
@@ -328,7 +328,7 @@ class _Prefetch:
 class SpareClaim:
     """Implements `Claim`."""
 
-    def __init__(self, spares: SpareDirectories, key: SpareKey) -> None:
+    def __init__(self, spares: LocalSpareDirectories, key: SpareKey) -> None:
         self._spares = spares
         self._key = key
         self._known: frozenset[str] | None = None
@@ -357,17 +357,17 @@ class SpareClaim:
 
     @property
     def seed(self) -> Seed | None:
-        """See ports.spares.Claim."""
+        """See ports.spare_directories.Claim."""
         return Seed(self._spare.files.checkout, self._spare.commit) if self._spare else None
 
     def move_index(self, top: Path) -> None:
-        """See ports.spares.Claim."""
+        """See ports.spare_directories.Claim."""
         if (seed := self.seed) is not None:
             with contextlib.suppress(OSError):
                 index_path(seed.path).rename(index_path(top))
 
     def find_setup(self, entry: str, proceed: Proceed) -> Mapping[str, Path] | None:
-        """See ports.spares.Claim."""
+        """See ports.spare_directories.Claim."""
         if self._prefetch is not None:
             return self._prefetch.wait_for(entry, proceed)
         if self._spare is None or self._spare.setup.entry != entry:
@@ -378,7 +378,7 @@ class SpareClaim:
         return None
 
     def record(self, seed_use: SeedUse, entry: str | None, *, is_restored: bool) -> None:
-        """See ports.spares.Claim."""
+        """See ports.spare_directories.Claim."""
         held = self._spare.setup.entry if self._spare else None
         outcome = policy.classify_claim(self._fault or seed_use, held=held, needed=entry, is_restored=is_restored)
         self._spares.record_claim(self._key, outcome, None if self._known is None else SetupChoice(entry, self._known))

@@ -6,18 +6,18 @@ import shutil
 
 from oah.adapters.git.spare_checkouts import GitSpareCheckouts
 from oah.adapters.homes.snapshots.format import HOME, WORK
+from oah.adapters.homes.spare_directories import LocalSpareDirectories, SpareLimits
 from oah.adapters.homes.spare_storage import SpareStorage, locate_spares
-from oah.adapters.homes.spares import SpareDirectories, SpareLimits
 from oah.adapters.system.host_stats import read_disk_usage
 from oah.bootstrap.homes import build_home_directories
 from oah.bootstrap.resources import ProcessResources
 from oah.bootstrap.sandbox import build_sandbox, find_isolation_gap
 from oah.bootstrap.workdir import build_checkouts
-from oah.core.policy.storage import spares as policy
+from oah.core.policy.storage import spare_directories as policy
 from oah.settings import Settings
 
 
-def build_spares(resources: ProcessResources, worker_id: str) -> SpareDirectories:
+def build_spares(resources: ProcessResources, worker_id: str) -> LocalSpareDirectories:
     """Build a worker's spare directories. Even without spares, new sessions unpack their setups there."""
     settings = resources.settings
     section, roots, checkouts = settings.worker, build_home_directories(settings), build_checkouts(settings)
@@ -30,7 +30,7 @@ def build_spares(resources: ProcessResources, worker_id: str) -> SpareDirectorie
         usages = map(read_disk_usage, (roots.work, roots.own))
         return all(policy.has_room(each, pressure=section.pressure.disk, adding=adding) for each in usages)
 
-    return SpareDirectories(
+    return LocalSpareDirectories(
         {WORK: SpareStorage(roots.work, worker_id), HOME: SpareStorage(roots.own, worker_id)},
         resources.blobs,
         git=GitSpareCheckouts(caches=checkouts.caches, allowed=checkouts.allowed, search_path=checkouts.search_path),

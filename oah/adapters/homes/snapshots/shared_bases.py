@@ -1,6 +1,6 @@
 """Write bases, and let a session's first snapshot build on them.
 
-`oah.core.policy.storage.bases` explains the protocol.
+`oah.core.policy.storage.shared_bases` explains the protocol.
 """
 
 from __future__ import annotations
@@ -16,17 +16,17 @@ from pathlib import Path
 from oah.adapters.homes.layout import sidecar
 from oah.adapters.homes.snapshots.format import SnapshotDamaged, Tree
 from oah.adapters.homes.snapshots.store import PackStore, SnapshotStore
-from oah.core.policy.storage import bases as policy
+from oah.core.policy.storage import shared_bases as policy
 from oah.ports.blobs import Blobs
 
 _RECENT_CHECKOUTS = 20
 
 
-class BaseStore(PackStore):
+class SharedBaseStore(PackStore):
     """The blobs of one base, for the duration of one operation. Methods raise SnapshotDamaged or Unavailable."""
 
     @classmethod
-    def create(cls, blobs: Blobs, subject_prefix: str, lifetime: timedelta) -> BaseStore:
+    def create(cls, blobs: Blobs, subject_prefix: str, lifetime: timedelta) -> SharedBaseStore:
         """Start an empty base."""
         expires_at = time.time() + lifetime.total_seconds()
         base = policy.name_base(subject_prefix, expires_at=expires_at, nonce=secrets.token_hex(4))
@@ -34,7 +34,7 @@ class BaseStore(PackStore):
         return cls(blobs, base)
 
     @classmethod
-    def find(cls, blobs: Blobs, subject_prefix: str) -> BaseStore | None:
+    def find(cls, blobs: Blobs, subject_prefix: str) -> SharedBaseStore | None:
         """Return the newest base that takes new sessions."""
         markers = (key for key in blobs.keys(subject_prefix) if key.endswith(f"/{policy.MARKER}"))
         base = max(policy.list_bases(markers), default=None)
