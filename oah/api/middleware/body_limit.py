@@ -1,4 +1,9 @@
-"""Read a request's whole body before its route runs, within the limits on size and memory."""
+"""Read a request's whole body before its route runs, within the limits on size and memory.
+
+All bodies of one process share `KEYED_BYTES`, or eight times the limit of one body if that is more. JSON counts with
+its estimated size after parsing. The large bodies of one key get half of the space that other keys leave. A body that
+has been arriving for ten seconds gets a 503 if another request needs its space.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Turn bus requests into runs, and ended runs into responses."""
+"""Turn bus requests into runs, and ended runs into responses.
+
+A run is created in the transaction that consumes its request. Workers do nothing for the bus: this runtime queries for
+ended runs while it has open requests.
+"""
 
 from __future__ import annotations
 

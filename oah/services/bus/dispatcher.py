@@ -1,4 +1,11 @@
-"""Publish an outbox to the broker, and publish again what the broker has lost."""
+"""Publish an outbox to the broker, and publish again what the broker has lost.
+
+A batch is leased on the database's clock, and only the holder of the latest token can record its result.
+
+A stream's generation changes when the stream is recreated, or when the broker restarts or fails over. A sender keeps
+every ACKED message until it has seen the stream consumed past it. If the generation changes first, it sends those
+messages again, ahead of newer ones.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,12 @@
-"""Check first-hop messages and decide their second hop."""
+"""Check first-hop messages and decide their second hop.
+
+A message is identified by its workspace, correlation id and kind. The relay stores it as RECEIVED in the transaction
+that adds its second hop to the outbox, and acknowledges the broker entry afterwards. The row becomes CONSUMED when that
+hop is ACKED. After a crash, either hop can arrive twice.
+
+A request's `after` names the previous unanswered request of its route. If the two go to different runtimes, the relay
+removes `after`, because the second runtime never sees the first request.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Keep a turn's log up to date while the program runs."""
+"""Keep a turn's log up to date while the program runs.
+
+Drivers follow logs instead of installing hooks. Logs need no change to the program's configuration, and hooks lack
+token counts and, in some programs, errors.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,7 @@
 
 A program whose queries go unanswered may start late or exit. Advertising an unsupported feature would make it emit
 sequences that the emulator cannot handle. The replies therefore describe a plain 256-colour xterm and nothing more.
+A reply never contains text that the program chose.
 """
 
 from __future__ import annotations
