@@ -76,7 +76,7 @@ class ScaleSettings(Section):
     down_cooldown_seconds: float = Field(default=15, ge=0)
     """Minimum time between any size change and the next scale-down."""
     memory_seconds: float = Field(default=600, ge=0)
-    """How long to avoid returning to a size that proved too small."""
+    """How long to avoid returning to a pool size that proved too small."""
     drain_seconds: float | None = Field(default=None, gt=0)
     """Time allowed for a worker being removed to finish its runs. None means unlimited."""
     drain_then: AtDeadline = AtDeadline.WAIT

@@ -76,7 +76,7 @@ class RetentionSettings(Section):
     recordings_days: float = Field(default=14, ge=0)
     """Applies to terminal recordings."""
     snapshots_days: float = Field(default=7, ge=0)
-    """How long a snapshot outlives the next one. Forks and database restores can go back this far."""
+    """How long a snapshot is kept after a newer one exists. Forks and database restores can go back this far."""
     homes_days: float = Field(default=7, ge=0)
     """Applies to the homes, snapshots and working directories of closed sessions.
 
@@ -101,7 +101,7 @@ class RetentionSettings(Section):
     idempotency_hours: float = Field(default=24, ge=24)
     """Applies to idempotency keys."""
     every_seconds: float = Field(default=60, gt=0)
-    """Interval between pruning passes. Snapshots, bases and idle sessions are examined in every 60th pass."""
+    """Interval between pruning passes. Snapshots, shared bases and idle sessions are examined in every 60th pass."""
     batch_rows: int = Field(default=500, ge=1, le=10_000)
     """Maximum rows deleted per transaction."""
     batches: int = Field(default=8, ge=1)
@@ -211,7 +211,7 @@ class MailSettings(Section):
     sweep_seconds: float = Field(default=1, gt=0, le=15)
     """Interval between checks for expired mailboxes, messages and leases."""
     wake_pause_seconds: float = Field(default=5, ge=0)
-    """Minimum interval between wakes that start an agent. It is always 5 after a missed steer, a redrive or a delay."""
+    """Minimum interval between starts of an agent for messages. Delayed, redriven and missed steer messages use 5."""
     wake_failures: int = Field(default=3, ge=1)
     """Consecutive failures after which a session's automatic wakes are disabled."""
     overdue_seconds: float = Field(default=60, gt=0)

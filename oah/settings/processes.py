@@ -72,7 +72,7 @@ class WorkerSettings(Section):
     wait_timeout_seconds: float = Field(default=86_400, gt=0)
     """Maximum wait for the answer to an agent's question. Profiles can override it."""
     sleep_seconds: float = Field(default=600, ge=0, le=10**9)
-    """Wait for an approval after which a run's processes stop until the answer. With 0, no run sleeps."""
+    """After waiting this long for an approval, a run sleeps: its processes stop until the answer. 0 disables this."""
     warm_idle_seconds: float = Field(default=600, gt=0)
     """How long an idle agent process is kept for its session's next run."""
     session_memory_bytes: int | None = Field(default=None, gt=0)
@@ -82,7 +82,7 @@ class WorkerSettings(Section):
     guard_limits: bool = True
     """Stop the largest session when the worker's container is about to run out of memory, processes or disk space."""
     disk_bytes: int | None = Field(default=None, ge=0)
-    """The pod's limit on ephemeral storage, which the Helm chart sets. The guard then acts before the kubelet does."""
+    """The pod's limit on ephemeral storage, so that `guard_limits` acts before the kubelet. The Helm chart sets it."""
     affinity_seconds: float = Field(default=2, ge=0)
     """How long a run waits for the worker that has its session's warm agent."""
     class_weights: ClassWeights = ClassWeights()
@@ -182,7 +182,7 @@ class ControllerSettings(Section):
     relay_seconds: float = Field(default=1, gt=0)
     """Interval between checks for runs that are stored in SQL but not enqueued in Redis."""
     relay_older_than_seconds: float = Field(default=2, ge=0)
-    """Minimum age of a run before the leader enqueues it in place of the API."""
+    """Minimum age of a run before the leader enqueues it because the API has not."""
 
 
 class JobsSettings(Section):

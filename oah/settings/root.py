@@ -109,7 +109,7 @@ class Settings(BaseSettings, Section):
     Of several keys separated by commas, the first encrypts. Defaults to the file `secrets.key` in the data directory.
     """
     secrets_dir: AbsolutePath | None = None
-    """Directory with one file per secret, for agent environments.
+    """Directory with one file per secret.
 
     A workspace's own secrets are in a subdirectory with its ID or name. They take precedence over the files at the top
     level, which take precedence over the worker's `OAH_SECRET_NAME` variables.
@@ -163,7 +163,7 @@ class Settings(BaseSettings, Section):
     tracing: TracingSettings = TracingSettings()
     gateway: GatewaySettings = GatewaySettings()
     gateway_port: int | None = Field(default=None, ge=0, le=65_535)
-    """Overrides `gateway.port`. Named for consistency with `api_port`."""
+    """Overrides `gateway.port`."""
 
     @classmethod
     def settings_customise_sources(

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 import click
 
 from oah.cli.main import oah
+from oah.cli.spec_options import RUN_OPTIONS, SESSION_OPTIONS
 from tests.support.source import ROOT
 
 PAGE = ROOT / "docs" / "reference" / "commands.md"
@@ -18,6 +19,11 @@ HEAD = (
 )
 EVERYWHERE = {"--json", "--help", "--limit", "--workspace"}
 """Options that many commands share; the page names them once."""
+GROUPS = {
+    "session options": [option.flag for option in SESSION_OPTIONS],
+    "run options": [option.flag for option in RUN_OPTIONS],
+}
+"""Options that the page lists once, for the commands that take most of a group."""
 
 
 def commands(group: click.Group = oah, path: str = "oah") -> Iterator[tuple[str, click.Command]]:
@@ -29,22 +35,38 @@ def commands(group: click.Group = oah, path: str = "oah") -> Iterator[tuple[str,
             yield f"{path} {name}", command
 
 
+def quote(names: list[str]) -> str:
+    """Format option names as a list in a sentence."""
+    return ", ".join(f"`{name}`" for name in names)
+
+
+def describe_options(names: list[str]) -> str:
+    """Name a command's own options, and then the groups that it takes."""
+    groups = ""
+    for title, group in GROUPS.items():
+        missing = [name for name in group if name not in names]
+        if len(missing) < len(group) / 3:
+            names = [name for name in names if name not in group]
+            groups += f" Takes the {title}{f', except {quote(missing)}' if missing else ''}."
+    return (f" Options: {quote(names)}." if names else "") + groups
+
+
 def row(path: str, command: click.Command) -> str:
     """One line of the table."""
     ctx = click.Context(command)
     arguments = [p.make_metavar(ctx) for p in command.params if isinstance(p, click.Argument)]
     names = [max(p.opts, key=len) for p in command.params if isinstance(p, click.Option) and not p.hidden]
-    options = [f"`{name}`" for name in names if name not in EVERYWHERE]
+    options = describe_options([name for name in names if name not in EVERYWHERE])
     words = " ".join((command.help or "").split("\n\n")[0].split())
     assert words, f"{path} has no help"
-    more = f" Options: {', '.join(options)}." if options else ""
     usage = " ".join([path, *arguments]).replace("|", "\\|")
-    return f"| `{usage}` | {words}{more} |\n"
+    return f"| `{usage}` | {words}{options} |\n"
 
 
 def table() -> str:
-    """The whole table."""
-    return HEAD + "".join(row(path, command) for path, command in commands())
+    """The groups of options, and the whole table."""
+    groups = "".join(f"The **{title}** are {quote(names)}.\n\n" for title, names in GROUPS.items())
+    return groups + HEAD + "".join(row(path, command) for path, command in commands())
 
 
 def page_with(text: str) -> str:

@@ -31,8 +31,8 @@ DRIVERS = {"Screen": "", "Headless": "-headless", "ACP": "-acp", "Direct": "-dir
 
 BEHAVIOURS = {
     "exact_reply": "Starts in a git repository; markdown, a long JSON line and 300 lines arrive exactly",
-    "usage": "Token counts and a model step",
-    "repeated_reply": "Each prompt is sent once in one conversation; the same reply twice",
+    "usage": "A run has token counts and a model step",
+    "repeated_reply": "Each prompt is sent once, and two equal replies both arrive",
     "long_prompt": "A 17 KB prompt with quotes arrives intact",
     "attach": "The terminal can be viewed and typed into",
     "approval": "A permission request becomes a question",
@@ -59,7 +59,7 @@ DAILY_AGENTS = [name + suffix for name in ("claude-code", "codex") for suffix in
 DAILY_WORK = {
     "subagent": "A run waits for its subagent, relays its question and counts its tokens",
     "background": "A background command ends within the run, or is stopped with a warning",
-    "tall_command": "A question has the whole of a command that is taller than the screen",
+    "tall_command": "A question shows the whole command, even if it is taller than the screen",
     "deny_rule": "A deny rule stops a command, also in a subagent and with `permissions=all`",
     "allow_rule": "An allow pattern approves a command only if it matches every line",
     "odd_prompts": "Prompts with `@path`, markup, tabs or a final backslash arrive, or the run warns",
@@ -75,7 +75,7 @@ DAILY_WORK = {
     "questions": "Questions take a choice, several choices or free text",
     "plan": "The approval of a plan has the whole plan",
     "plan_mode": "Plan mode outlasts a restart, and `permissions=plan` starts each run in it",
-    "startup_dialog": "A repository's MCP servers or hooks are a named question; cancel changes no settings",
+    "startup_dialog": "A startup dialog about MCP servers or hooks is a question; cancel changes no settings",
     "worktree": "`EnterWorktree` keeps the reply",
     "options": "`model`, `effort` and `instructions` reach the provider, also after a resume",
     "permissions": "`read_only` changes nothing; `edit` edits without a question",
@@ -99,10 +99,10 @@ DAILY_WORK = {
 
 RUN_ENDINGS = {
     "subagent_before_reply": "A subagent that ends before its parent's reply leaves the same files as without OAH",
-    "subagent_during_reply": "So does one that ends during that reply",
-    "subagent_after_reply": "So does one that ends after the parent has stopped to wait",
-    "late_command": "So does a background command that wakes the model after its reply",
-    "monitor": "So does a monitor, whose lines wake the model",
+    "subagent_during_reply": "The same, if the subagent ends during the reply",
+    "subagent_after_reply": "The same, if it ends after the parent has stopped waiting",
+    "late_command": "The same for a background command that wakes the model after its reply",
+    "monitor": "The same for a monitor whose output wakes the model",
     "subagent_command": "A subagent's background command is awaited, or gives a warning",
     "endless_monitor": "A monitor's lines do not extend the wait for background commands",
     "goal": "The model cannot set a goal that outlasts the run",
@@ -229,8 +229,7 @@ def render_page() -> str:
         "",
         "Each ✓ is a passed test that drives the real program through the API, against a mock model.",
         "Each test also checks that the model gets no request between runs.",
-        "`OAH_TEST_RECORD=1 make test-agents` records the results.",
-        "A number refers to a [limit](#limits). `python -m tests.support.conformance` generates this page.",
+        "A number refers to a [limit](#limits). `OAH_TEST_RECORD=1 make test-agents` records the results.",
         '`make test-agents AGENTS="codex pi" VERSIONS=newest` tests other versions, below `OAH_AGENTS_DIR`.',
     ]
     profiles = load_profiles()
@@ -242,10 +241,13 @@ def render_page() -> str:
             DAILY_AGENTS, {key: f"{text} (`{key}`)" for key, text in BEHAVIOURS.items()} | DAILY_WORK | RUN_ENDINGS
         ),
     ]
+    lines += ["", "## Other programs", "", "Of the tests above, these programs take the ones that have a short name."]
+    lines += ["The tables omit the tests that all of them pass."]
     for driver, suffix in DRIVERS.items():
         agents = [name + suffix for name in PROGRAMS if name + suffix in profiles.keys() - DAILY_AGENTS]
         if agents:
-            lines += ["", f"## Other programs: {driver}", "", *_table(agents, {key: f"`{key}`" for key in BEHAVIOURS})]
+            exceptions = {key: f"`{key}`" for key in BEHAVIOURS if any(_cell(each, key) != "✓" for each in agents)}
+            lines += ["", f"### {driver}", "", *_table(agents, exceptions)]
     lines += ["", "## Limits", "", *(f"{number}. {limit[2]}" for number, limit in enumerate(LIMITS, 1))]
     lines += [
         "",
@@ -255,8 +257,8 @@ def render_page() -> str:
         "",
         "§ The interrupted prompt cannot be removed, so it is sent again with a note to continue.",
         "",
-        "¶ These Codex profiles leave attachments to the model, and questions in its reply. `codex-headless`",
-        "fails as `subagent_unfinished` if the model does not wait.",
+        "¶ The model must open an attachment itself, and asks its questions in the reply. `codex-headless`",
+        "fails as `subagent_unfinished` if the model does not wait for its subagent.",
     ]
     return "\n".join(lines) + "\n"
 

@@ -1,4 +1,4 @@
-"""Find the error codes and their HTTP statuses in the source, and add each code's cause and remedy."""
+"""Find the error codes and their HTTP statuses in the source, and add each code's meaning."""
 
 import ast
 import re
@@ -16,7 +16,7 @@ GUIDE = Path(__file__).with_name("error_guide.toml")
 
 
 def error_codes():
-    """Return a row for each code: the code, its HTTP statuses, its cause and its remedy."""
+    """Return a row for each code: the code, its HTTP statuses and its meaning."""
     guide = tomllib.loads(GUIDE.read_text())
     statuses = {str(reason): set() for reason in TimeoutReason}
     for kind in vars(errors).values():
@@ -25,7 +25,7 @@ def error_codes():
     for code, callee in _uses():
         statuses.setdefault(code, set()).update(_statuses(callee))
     assert not (missing := sorted(statuses.keys() - guide.keys())), f"describe {missing} in {GUIDE}"
-    return [[f"`{code}`", ", ".join(sorted(statuses.get(code, ()))) or "-", *guide[code]] for code in sorted(guide)]
+    return [[f"`{code}`", ", ".join(sorted(statuses.get(code, ()))) or "-", guide[code]] for code in sorted(guide)]
 
 
 def _uses():

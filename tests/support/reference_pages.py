@@ -55,16 +55,20 @@ def routes() -> str:
 
 
 def sdk() -> str:
-    """Render the client's methods with their positional parameters."""
+    """Render the names of the client's methods, by subject."""
     rows = []
     for owner in Client.__mro__:
-        for name, method in vars(owner).items():
-            if inspect.isfunction(method) and not name.startswith("_"):
-                parameters = list(inspect.signature(method).parameters.values())[1:]
-                shown = dict.fromkeys(one.name if one.kind is one.POSITIONAL_OR_KEYWORD else "…" for one in parameters)
-                result = method.__annotations__["return"].replace("documents.", "")
-                rows.append([f"`{name}({', '.join(shown)})`", f"`{result}`", method.__doc__.splitlines()[0]])
-    return _table("Method | Returns | Purpose", rows)
+        names = [name for name, each in vars(owner).items() if inspect.isfunction(each) and not name.startswith("_")]
+        if names:
+            rows.append([_describe_subject(owner), ", ".join(f"`{name}`" for name in names)])
+    return _table("Subject | Methods", rows)
+
+
+def _describe_subject(owner: type) -> str:
+    if owner is Client:
+        return "Runs, the connection and server health"
+    subject = re.match(r"Client methods for (.+?)\.", owner.__doc__)[1]
+    return subject[0].upper() + subject[1:]
 
 
 def keys() -> str:
@@ -107,7 +111,7 @@ def events() -> str:
 TABLES: dict[str, tuple[Path, Callable[[], str]]] = {
     "settings": (REFERENCE / "settings.md", settings),
     "metrics": (REFERENCE / "metrics.md", metrics),
-    "errors": (REFERENCE / "errors.md", lambda: _table("Code | HTTP | Cause | Remedy", error_codes())),
+    "errors": (REFERENCE / "errors.md", lambda: _table("Code | HTTP | Meaning", error_codes())),
     "events": (REFERENCE / "events.md", events),
     "sdk": (REFERENCE / "sdk.md", sdk),
     "routes": (REFERENCE / "http.md", routes),

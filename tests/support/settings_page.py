@@ -13,9 +13,16 @@ from oah.settings import Settings
 from oah.settings.coercion import base_type, choices, is_section
 from oah.settings.sources import env_name
 
-TITLES = {"scale": "Scaling", "mail": "Mailboxes and messages", "retry": "Retries", "bus": "Event bus"}
-BOUNDS = {"ge": "≥", "gt": ">", "le": "≤", "lt": "<"}
-HEAD = "| Variable | Default | Allowed | Description |\n|---|---|---|---|\n"
+TITLES = {
+    "scale": "Scaling",
+    "mail": "Mailboxes and messages",
+    "retry": "Retries",
+    "bus": "Event bus",
+    "oidc": "Single sign-on",
+}
+SELF_EXPLANATORY = {"worker", "limits", "redis", "mail", "schedules", "watch", "bus", "gateway"}
+"""Sections whose docstring only repeats their title."""
+HEAD = "| Variable | Default | Description |\n|---|---|---|\n"
 
 
 def settings() -> str:
@@ -24,7 +31,8 @@ def settings() -> str:
     for name, info in Settings.model_fields.items():
         rows = "".join(_rows(Settings, (name,)))
         if is_section(info.annotation):
-            sections += f"\n## {TITLES.get(name, name.title())}\n\n{inspect.getdoc(info.annotation)}\n\n{HEAD}{rows}"
+            introduction = "" if name in SELF_EXPLANATORY else f"{inspect.getdoc(info.annotation)}\n\n"
+            sections += f"\n## {TITLES.get(name, name.title())}\n\n{introduction}{HEAD}{rows}"
         else:
             general += rows
     return f"## General\n\n{HEAD}{general}{sections}"
@@ -37,7 +45,7 @@ def _rows(model: type[BaseModel], path: tuple[str, ...]) -> Iterator[str]:
             yield from _rows(info.annotation, (*path, name))
     else:
         description = _docstrings(model).get(path[-1], "")
-        yield f"| `{env_name(path)}` | `{_default(info)}` | {_allowed(info)} | {description} |\n"
+        yield f"| `{env_name(path)}` | `{_default(info)}` | {description}{_describe_choices(info, description)} |\n"
 
 
 @cache
@@ -58,8 +66,9 @@ def _default(info: FieldInfo) -> str:
     return "none" if value is None else str(value)
 
 
-def _allowed(info: FieldInfo) -> str:
-    bounds = [
-        f"{sign} {getattr(rule, key)}" for rule in info.metadata for key, sign in BOUNDS.items() if hasattr(rule, key)
-    ]
-    return ", ".join([*bounds, *(f"`{each}`" for each in choices(base_type(info.annotation)))])
+def _describe_choices(info: FieldInfo, description: str) -> str:
+    """List a setting's choices, unless its description names them all."""
+    names = [f"`{each}`" for each in choices(base_type(info.annotation))]
+    if not description or all(name in description for name in names):
+        return ""
+    return f" One of {', '.join(names)}."

@@ -247,7 +247,7 @@ _MAINTENANCE = (
         what=of(*(kind.value for kind in (*RetentionKind, *StorageKind)), "directories"),
     ),
     counter("oah_unknown_directories_total", "Sessions whose old directories are kept because SQL does not know them"),
-    gauge("oah_sessions_on_damaged_bases", "Open sessions whose snapshots need a damaged blob of a base (leader)"),
+    gauge("oah_sessions_on_damaged_bases", "Open sessions whose snapshots need a damaged shared base (leader)"),
     gauge("oah_stored_bytes", "Size of stored session files (leader)", workspace=None, kind=of("sessions", "shared")),
 )  # fmt: skip
 
@@ -332,7 +332,7 @@ _WORKERS = (
         "1 while a failed check stops this worker from accepting runs",
         check=of("spawn", "files", "blobs", "secrets"),
     ),
-    counter("oah_repository_mirror_failures_total", "Granted or team repositories that a run could not update"),
+    counter("oah_repository_mirror_failures_total", "Failed updates of copies of other repositories"),
     counter("oah_checkout_share_failures_total", "New clones that could not be stored in a shared base"),
     counter(
         "oah_spare_claims_total",
@@ -383,7 +383,7 @@ _WORKERS = (
     ),
     counter(
         "oah_agent_protocol_warnings_total",
-        "Warnings of an agent program, its requests that OAH refused as unknown, and reports or answers that were lost",
+        "An agent program's warnings, its unknown requests, and reports or answers that were lost",
         profile=None,
     ),
     counter("oah_agent_stray_turns_total", "Turns that an agent began between runs and OAH interrupted", profile=None),
@@ -447,13 +447,13 @@ _EXTERNAL_IO = (
         account=None,
         resource=None,
     ),
-    counter("oah_watch_surveys_failed_total", "Failed surveys, after which each pull request is read (leader)"),
+    counter("oah_watch_surveys_failed_total", "Failed requests for a summary of all pull requests (leader)"),
     counter("oah_watch_reviews_unplaced_total", "Reviews whose comments on lines the forge refused (leader)"),
     counter("oah_watch_attachments_failed_total", "Attachments that a watched run did not get (leader)"),
     counter("oah_watch_polls_total", "Polls of watched repositories (leader)", outcome=of("ok", "failed")),
     counter(
         "oah_watch_runs_total",
-        "Runs that watching queued: for a request, for a check or conflict, or as an automatic review (leader)",
+        "Runs that watches queued. `automatic` means a failed check or a conflict (leader)",
         cause=of("request", "automatic", "review"),
     ),
     counter("oah_watch_reviews_total", "Reviews that ended (leader)", outcome=of("completed", "failed", "cancelled")),

@@ -97,7 +97,7 @@ def verify(connection: Connection, /, *, as_json: bool) -> None:
 @json_option
 @pass_connection
 def accept_loss(connection: Connection, /, session_id: str, *, as_json: bool) -> None:
-    """Let a session continue without the content of a damaged base.
+    """Let a session continue without the content of a damaged shared base.
 
     Its next run gets the home and all files that can still be read or rebuilt, and a warning that names the rest. The
     snapshot is kept until the session closes. If the session has already continued from an older snapshot, `verify`

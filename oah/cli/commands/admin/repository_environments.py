@@ -18,8 +18,8 @@ from oah.errors import NotFound
 if TYPE_CHECKING:
     from oah.client import Client
     from oah.core import documents
-    from oah.core.policy.repositories.repository_environment import RepositoryEnvironment, Setting
     from oah.core.policy.repositories.manifest import Entry
+    from oah.core.policy.repositories.repository_environment import RepositoryEnvironment, Setting
 
 _TRIAL_FIELDS = ("env", "pool", "allowed_hosts", "max_memory_bytes", "max_processes")
 """The options of a watch's sessions that also apply to a script."""
@@ -33,7 +33,7 @@ _VALUE_WIDTH = 70
 @json_option
 @pass_connection
 def show(connection: Connection, /, name: str, *, file: str | None, workspace: str | None, as_json: bool) -> None:
-    """Show a repository's effective environment, with the source of each value.
+    """Show a repository's effective setup, check and variables, and their sources.
 
     The server's file is the one that the repository's newest session has read.
     """

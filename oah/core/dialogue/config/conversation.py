@@ -21,25 +21,25 @@ class ResumeTable(Schema):
     """How a new process [continues the conversation](../explanation/homes.md) with the ID `{ref}`."""
 
     argv: SomeStrings
-    """Arguments that resume it."""
+    """Arguments that resume the conversation."""
     new: Strings = ()
-    """Arguments that start it with an ID from OAH."""
+    """Arguments that start a conversation with an ID from OAH."""
     capture: str = ""
     """Captures the ID from the screen."""
     record: HomePath = ""
     """Glob for the transcript, which is validated before resuming."""
     root: str = ""
-    """`VARIABLE=DIRECTORY`, if a variable moves that start of `record`."""
+    """`VARIABLE=DIRECTORY`, if that environment variable can relocate the directory with which `record` starts."""
     calls: Strings = ()
     """Paths to the IDs of tool calls, such as `content[type=tool_use].id`."""
     answers: Strings = ()
-    """Paths to the IDs in their results."""
+    """Paths to the same IDs in tool results."""
     dangling: Literal["cut", "fresh"] = "fresh"
-    """Remove a call without a result, or start a new conversation."""
+    """If a tool call has no result, `cut` removes it and `fresh` starts a new conversation."""
     refused: Strings = ()
     """Lines that report a failure to resume."""
     relocate: Strings = ()
-    """Globs below HOME to update after a move or fork: files that hold its paths, or directories named after them."""
+    """Globs below the home whose content or name has the session's paths. OAH updates them after a move or fork."""
     rebuilt: Strings = ()
     """Globs of files below HOME to delete when those paths change, because the program rebuilds them."""
     any_cwd: bool = False

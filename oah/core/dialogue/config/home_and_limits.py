@@ -42,13 +42,13 @@ class LimitsTable(Schema):
     """Limits for each process. Unset ones are the worker's."""
 
     open_files: _Limit = 0
-    """Descriptors."""
+    """Open file descriptors."""
     processes: _Limit = 0
-    """Per user."""
+    """Processes per user."""
     memory_bytes: _Limit = 0
     """Address space."""
     file_bytes: _Limit = 0
-    """Per file."""
+    """Size of one file."""
     cpu_seconds: _Limit = 0
     """CPU time."""
     core_bytes: _Limit = 0

@@ -12,7 +12,7 @@ from oah.core.parsing.validation import Schema
 
 
 class LaunchTable(Schema):
-    """What one option adds to the launch. Its value is `{value}`, or `{toml}` in TOML syntax."""
+    """What an option adds to the program's start. `{value}` is the option's value, and `{toml}` the same as TOML."""
 
     argv: Strings = ()
     """Arguments."""
@@ -30,7 +30,7 @@ class ProviderKindTable(Schema):
     name: str = Field(min_length=1)
     """The name that a session shows."""
     selector: str = Field(min_length=1)
-    """Variable that selects it, with `1`, `true`, `yes` or `on`."""
+    """Variable that selects this kind, with `1`, `true`, `yes` or `on`."""
     gateway_selector: str = ""
     """Variable that makes the program send one of `proxy.keys` instead of the cloud's credentials."""
     keys: Strings = ()
@@ -77,25 +77,26 @@ class ProxyTable(LaunchTable):
     ca_variables: Strings = ()
     """The program's own variables for a file of CA certificates. The proxy trusts them if the worker sets them."""
     gateway: LaunchTable | None = None
-    """Applies, with or without the proxy, if the session's key is for another host than that of `default_url`."""
+    """Applies if the session's provider is not at the host of `default_url`, with or without the proxy."""
     pin: LaunchTable | None = None
-    """Gives the proxy's variables, `{json}`, priority over a repository's settings. Extends an `--option={JSON}`."""
+    """Keeps a repository's settings from overriding the proxy's variables, `{json}`. Merges into an
+    `--option={JSON}`."""
     isolate: LaunchTable | None = None
-    """Makes the program ignore the provider in its settings. Applies with the proxy if their `env` has a key."""
+    """Makes the program ignore the provider in its settings, if their `env` has a key that would bypass the proxy's."""
     query: LaunchTable | None = None
     """Passes the parameters in the session's `OAH_PROVIDER_QUERY` as a table, with or without the proxy."""
     headers: LaunchTable | None = None
     """Passes the session's `OAH_PROVIDER_HEADERS` as a table that names a variable for each header."""
     kinds: Sequence[ProviderKindTable] = ()
     kinds_like: str = ""
-    """A built-in profile whose `kinds` follow this one's."""
+    """A built-in profile whose `kinds` are appended to this one's."""
 
 
 class PermissionsTable(Schema):
     """The permission levels."""
 
     read_only: LaunchTable | None = None
-    """OAH also denies every request."""
+    """The program may only read, and OAH denies every permission request."""
     plan: LaunchTable | None = None
     """The program changes nothing until its plan is approved. OAH keeps this level's `mode` across restarts."""
     ask: LaunchTable | None = None
@@ -103,11 +104,11 @@ class PermissionsTable(Schema):
     edit: LaunchTable | None = None
     """The program edits the working directory freely."""
     all: LaunchTable | None = None
-    """OAH also approves every request."""
+    """OAH approves every permission request."""
 
 
 class OptionsTable(Schema):
-    """Maps [portable options](../how-to/drive-real-agents.md#options) to the program. A missing one is refused."""
+    """Maps [session options](../how-to/drive-real-agents.md#options) to the program. OAH refuses unmapped ones."""
 
     model: LaunchTable | None = None
     """Selects the model."""
@@ -126,11 +127,12 @@ class OptionsTable(Schema):
     tool_hook: LaunchTable | None = None
     """Makes `sh "$OAH_SCRATCH/guard"` a `PreToolUse` hook, for deny rules and for the log `{scratch}/tools.jsonl`."""
     deny_rules: LaunchTable | None = None
-    """Closes the ways around that hook, if there are deny rules."""
+    """Applies if there are deny rules, to keep tool calls from bypassing `tool_hook`."""
     user_rules: LaunchTable | None = None
     """Passes the `permissions` of the caller's `settings.json` as `{json}`, which stays a table in `config`."""
     user_environment: LaunchTable | None = None
-    """Applies if the agent runs as its user. `{value}` is a shell script that unsets the withheld credentials."""
+    """Applies in the [user environment](../glossary.md). `{value}` is a shell script that unsets withheld
+    credentials."""
     own_permissions: LaunchTable | None = None
     """Supports `oah exec --permissions own`. `{value}` is the mode in the user's settings."""
     ignore_project: LaunchTable | None = None

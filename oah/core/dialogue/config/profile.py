@@ -153,7 +153,7 @@ class ProfileTable(Schema):
     )
     """Defaults to the file's name."""
     like: _String = ""
-    """A built-in profile to start from. This one's keys replace those of that profile, also inside each table."""
+    """A built-in profile to inherit from. Your keys override its keys, also inside tables."""
     kind: Kind = Field(strict=False, description=f"one of {', '.join(Kind)}")
     """The driver. `command` starts a process per run, and `marker` keeps an interpreter."""
     argv: list[str] = Field(default=[], description="a list of strings")
@@ -165,19 +165,19 @@ class ProfileTable(Schema):
     mount_points: list[Annotated[str, Field(pattern="^[^/]+$")]] = Field(default=[], description="a list of names")
     """Empty directories that a killed command may leave in the working directory. OAH removes new ones."""
     recommended: _Flag = False
-    """`oah exec` may choose it for its program."""
+    """`oah exec` may choose this profile if you name no agent."""
     supersedes: _String = ""
-    """A recommended profile before which this one is chosen, unless a file replaces that profile or its fallback."""
+    """A recommended profile over which `oah exec` [prefers](drivers.md#which-driver-is-chosen) this one."""
     fallback: _String = ""
     """The profile to choose if this one's program is missing."""
     fallback_permissions: Permissions | None = None
-    """This profile's default permission level, which `oah exec` gives the fallback if it chooses that."""
+    """The permission level that `oah exec` gives the `fallback`, so that both ask the same questions."""
     boot: _String = ""
     """Text written to `{scratch}/boot` before startup."""
     inject: _String = ""
     """Required for `marker`: the line that starts turn `{turn}`, with `{run}` and `{attempt}`."""
     interrupt_key: _String = "\x03"
-    """Interrupts a turn, which must then not report status 0."""
+    """Key that interrupts a turn. An interrupted turn must not report status 0."""
     quit: _String = ""
     """Input that ends the program."""
     failed_code: _String = "exit_nonzero"
@@ -195,13 +195,13 @@ class ProfileTable(Schema):
     wait_timeout_seconds: Annotated[float | None, _POSITIVE] = None
     """Longest wait for an answer."""
     input_eof_seconds: Annotated[float | None, _POSITIVE] = None
-    """When a script that waits for input gets end-of-file."""
+    """Time after which a script that waits for input gets end-of-file."""
     cpu_is_progress: _Flag = False
     """CPU use resets the idle timeout."""
     steer: _Flag = False
     """Text may be sent during a turn. The program must drop unread input afterwards."""
     messages: bool | None = Field(default=None, description="true or false")
-    """It receives messages. Off for `marker` and `command`, which would execute them."""
+    """The agent receives messages. Off for `marker` and `command`, which would execute them."""
     slot_weight: int = Field(default=1, gt=0, description="a whole number greater than 0")
     """Worker slots per agent."""
     memory_mib: int = Field(default=0, ge=0, description="a whole number of mebibytes")

@@ -16,25 +16,25 @@ class ComposerTable(Schema):
     """The program's input box."""
 
     start: NonEmpty
-    """Its first line. Group 1 is the text."""
+    """Pattern for the box's first line. Group 1 is the typed text."""
     never: str = ""
-    """Lookalikes of `start`."""
+    """Pattern that excludes false matches of `start`."""
     above: str = ""
     """Top border."""
     end: str = ""
     """Bottom border."""
     until: str = ""
-    """A bottom border that may be absent."""
+    """Without `end`, a blank line or this pattern ends the box."""
     hints: Strings = ()
-    """Text shown while it is empty."""
+    """Text that the empty box shows."""
     footer: int = 4
-    """Most lines below it."""
+    """Maximum number of non-blank lines below the box."""
     at_cursor: bool = False
-    """It is a plain prompt on the cursor's line."""
+    """The box is a plain prompt on the cursor's line."""
     paragraphs: bool = False
-    """Without `end`, it continues across blank lines to the cursor."""
+    """Without `end`, the box continues across blank lines to the cursor."""
     stacked: bool = False
-    """All of its lines match `start`."""
+    """Every line of the box matches `start`."""
 
 
 class DialogTable(Schema):
@@ -49,23 +49,23 @@ class DialogTable(Schema):
     top: str = ""
     """Top border."""
     inside: str = ""
-    """Every line between the borders."""
+    """Pattern for every line between the borders."""
     end: str = ""
     """Bottom border."""
     at_cursor: bool = False
-    """It is only the cursor's line."""
+    """The dialog is only the cursor's line."""
     choice: str = ""
     """Captures a choice's key and label. By default, a menu is detected."""
     offers: Mapping[str, str] = {}
-    """Fixed labels by key."""
+    """Choices as `KEY = LABEL`, if the dialog does not list them."""
     keys: Mapping[str, str] = {}
-    """Input to type, by key or `LABEL PREFIX*`."""
+    """Keystrokes that select a choice, by its key or by `LABEL PREFIX*`."""
     free: bool = False
     """Any text is an answer."""
     other: str = ""
     """Label of the menu entry that takes free text."""
     ticks: Strings = ()
-    """Animated lines."""
+    """Animated lines, whose changes do not make a new question."""
     shortened: Strings = ()
     """Lines which show that text is hidden. The tool's input is then read from the log."""
     tool: str = ""
@@ -80,25 +80,25 @@ class SubmitTable(Schema):
     clear: str = "\x15"
     """Clears a line."""
     commands: str = ""
-    """First characters of commands."""
+    """Characters that start a command of the program, such as `/`."""
     guard: str = ""
-    """Prefix that escapes them. Without it, such a prompt is refused."""
+    """Prefix that makes such a prompt plain text. Without it, the prompt is refused."""
     guards: Mapping[str, str] = {}
-    """Other prefixes, by a pattern for the prompt."""
+    """Prefixes to use instead of `guard`, by a pattern for the prompt."""
     words: Strings = ()
-    """Whole prompts that are commands."""
+    """Whole prompts that are commands, such as `exit`."""
     pad: str = ""
-    """Prompts that need a final space, so that the submit key accepts no completion."""
+    """Pattern for prompts that get a final space, so that the submit key does not autocomplete them."""
     placeholders: Strings = ()
-    """Text shown for a paste. Group 1 is its size."""
+    """Patterns for the summary that replaces a large paste. Group 1 is its size."""
     multiline: bool = False
     """Allow newlines outside a paste."""
     blind: bool = False
-    """Submit without seeing the text."""
+    """Submit even if the text does not appear in an input box."""
     window_seconds: float = 5
-    """Wait for the text to appear."""
+    """How long to wait for the text to appear."""
     patience_seconds: float = 10
-    """Wait for a user's draft to go."""
+    """How long to wait while an attached user's unsent text is in the box."""
 
 
 class ReplyTable(Schema):
@@ -111,7 +111,7 @@ class ReplyTable(Schema):
     noise: Strings = ()
     """Lines to drop."""
     stop: Strings = ()
-    """Lines that end it."""
+    """Lines that end the reply."""
     trim: str = ""
     """Group 1 is the part of a line to keep."""
 
@@ -130,7 +130,7 @@ class ScreenTable(Schema):
     busy: Strings = ()
     """Lines shown during work."""
     busy_above: int | None = None
-    """Most rows between such a line and the input box below it."""
+    """Maximum distance from a `busy` line down to the input box."""
     near: int = 24
     """Lines to search from the bottom."""
     menus: bool = False
@@ -138,15 +138,15 @@ class ScreenTable(Schema):
     idle_spinner: str = ""
     """Characters of an animation that continues while idle."""
     settle_seconds: float = 0.8
-    """Quiet time that ends a turn after a sign of its end."""
+    """Time without output that ends a turn, once the program looks finished."""
     unseen_seconds: float = 10
-    """Quiet time that ends a turn without one."""
+    """Time without output that ends a turn, if the program gave no sign of working or finishing."""
     unknown_seconds: float | None = None
-    """Quiet time before an unknown screen becomes a question: 20, or 0 (never) for a plain prompt."""
+    """Time without output before an unknown screen becomes a question. Default: 20, or never for a plain prompt."""
     still_seconds: float = 0
-    """The same for a frozen busy line."""
+    """Time without output before a screen with a `busy` line becomes a question."""
     banner: str = ""
-    """Line that must appear at startup, or else the wait is `unseen_seconds`."""
+    """Line that shows that startup is complete. Until it appears, OAH requires `unseen_seconds` without output."""
     ready_without: float = 60
     """Seconds until an unknown startup screen counts as ready."""
 

@@ -89,7 +89,7 @@ class SignalsTable(Schema):
     verify_prompt: bool = False
     """Fail the run if the logged prompt differs from the typed one."""
     prompt_noise: Strings = ()
-    """Text that this comparison ignores."""
+    """Text that `verify_prompt` ignores."""
 
     @model_validator(mode="after")
     def _require_one_source(self) -> Self:

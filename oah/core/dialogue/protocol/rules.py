@@ -23,13 +23,13 @@ class ProtocolRules(Schema):
     transcript: HomePath = ""
     """Glob for the append-only file of conversation `{ref}`. Without it, a rollback starts a new conversation."""
     transcript_root: str = ""
-    """`VARIABLE=DIRECTORY`, if a variable moves that start of `transcript`."""
+    """Like `resume.root`, for `transcript`."""
     continues: bool = False
     """The program can load a live copy of `transcript`. OAH then takes checkpoints and continues interrupted turns."""
     config: Mapping[str, Any] = {}
     """Configuration for every launch, which the options' `config` extends."""
     user_settings: Strings | None = None
-    """The keys that lead to the caller's own settings in that configuration. Without them, none are passed."""
+    """Path of keys in `config` at which the caller's own settings are inserted. Without it, none are passed."""
     config_env: str = ""
     """Variable that takes the options' `config` as JSON."""
     ignores_arguments: bool = False
@@ -45,13 +45,13 @@ class ProtocolRules(Schema):
     working_states: Strings = ()
     """In these states, a run continues after the prompt's response, and a turn between runs is interrupted."""
     error_prefixes: Strings = ()
-    """A last text chunk that starts so is an error."""
+    """Prefixes that mark a turn's last text chunk as an error."""
     relocate: Strings = ()
     """As in `[resume]`."""
     rebuilt: Strings = ()
     """As in `[resume]`."""
     notice_prefixes: Strings = ()
-    """Text chunks that start so are not part of the reply."""
+    """Prefixes of text chunks to leave out of the reply."""
 
     @property
     def reports_activity(self) -> bool:
