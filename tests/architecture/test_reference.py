@@ -1,4 +1,4 @@
-"""Check that the reference covers every command, route, metric, key and script."""
+"""Check that the reference covers every command, route and metric."""
 
 import re
 

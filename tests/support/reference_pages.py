@@ -1,4 +1,4 @@
-"""Tables of docs/reference/ that come from the code: metrics, routes, agents, Redis keys, scripts.
+"""Tables of docs/reference/ that come from the code: metrics, routes and agents.
 
 ``python -m tests.support.reference_pages`` writes them; a test compares. (Commands: ``commands_page``.)
 """
@@ -10,8 +10,6 @@ from pathlib import Path
 
 from oah.adapters.agents.profiles import load_profiles
 from oah.adapters.prometheus.metrics import METRICS
-from oah.adapters.redis.keys import KEYS
-from oah.adapters.redis.scripts import load
 from oah.api.all_routes import ROUTERS
 from oah.api.openapi.document import build_openapi
 from oah.client import Client
@@ -19,7 +17,7 @@ from oah.core.model.event import EventType
 from tests.support.error_codes import error_codes
 from tests.support.profile_page import profile_keys, signal_events
 from tests.support.settings_page import settings
-from tests.support.source import PACKAGE, ROOT
+from tests.support.source import ROOT
 
 REFERENCE = ROOT / "docs" / "reference"
 
@@ -71,26 +69,6 @@ def _describe_subject(owner: type) -> str:
     return subject[0].upper() + subject[1:]
 
 
-def keys() -> str:
-    """Render the Redis keys table."""
-    rows = [[f"`{key.pattern}`", key.kind, key.meaning, key.healer] for key in KEYS]
-    return _table("Key | Type | Contents | Repair", rows)
-
-
-def scripts() -> str:
-    """Every script, from its header."""
-    rows = []
-    for path in sorted((PACKAGE / "adapters" / "redis" / "lua").glob("*.lua")):
-        script = load(path.stem)
-        arguments = [" ".join(argument.name for argument in script.args)] if script.args else []
-        arguments += [f"each {group}: {' '.join(one.name for one in each)}" for group, each in script.groups.items()]
-        header = script.header
-        over = "yes" if script.over_maxmemory else "no"
-        words = [header["purpose"], header["repeatable"], header["returns"]]
-        rows.append([f"`{path.stem}`", over, ", ".join(arguments) or "-", *words])
-    return _table("Script | Runs at maxmemory | Arguments | Purpose | Safe to repeat | Returns", rows)
-
-
 def agents() -> str:
     """Every profile that ships."""
     rows = []
@@ -118,8 +96,6 @@ TABLES: dict[str, tuple[Path, Callable[[], str]]] = {
     "agents": (REFERENCE / "agents.md", agents),
     "profile-keys": (REFERENCE / "profiles.md", profile_keys),
     "signal-events": (REFERENCE / "profiles.md", signal_events),
-    "keys": (REFERENCE / "protocol.md", keys),
-    "scripts": (REFERENCE / "protocol.md", scripts),
 }
 
 
