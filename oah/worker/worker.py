@@ -3,6 +3,17 @@
 A worker moves from `starting` to `idle` or `busy`, and finally to `stopping`. Before the first claim, it kills the
 processes of earlier incarnations, delivers their spooled outcomes and recovers their runs. On shutdown it stops
 claiming, lets runs finish within the grace period and by default releases the rest without penalty.
+
+Its main threads are these:
+
+- The listener blocks on Redis until work or a command arrives.
+- The claimer starts runs, and the settler writes their output and outcomes. On SQLite they share a thread.
+- Each slot drives one agent. It uses SQL for related work such as message delivery, but never starts or settles a run.
+- One thread renews the leases in Redis and another the liveness marks in SQL, so one outage cannot block both.
+- Each turn that takes checkpoints has a thread for them. Each warm agent that reports its state has one that sleeps
+  until the program writes, and interrupts a turn between runs.
+- One thread each reads all terminals, polls for answers, repeats failed snapshots, scales the slots and sends the
+  heartbeat. The proxy starts with the first session that needs it.
 """
 
 from __future__ import annotations

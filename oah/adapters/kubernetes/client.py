@@ -1,4 +1,7 @@
-"""Minimal Kubernetes API client that returns dictionaries, enforces timeouts and raises OAH errors."""
+"""Minimal Kubernetes API client that returns dictionaries, enforces timeouts and raises OAH errors.
+
+It passes plain documents to lightkube, whose typed models omit zero microseconds. Kubernetes rejects such a MicroTime.
+"""
 
 from __future__ import annotations
 

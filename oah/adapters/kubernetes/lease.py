@@ -3,6 +3,8 @@
 Another holder's lease counts as expired once its record has been unchanged for the full duration on the local
 CLOCK_BOOTTIME. Clocks of different machines are never compared. The holder measures from before its request and an
 observer from after its own, so the holder always sees the expiry first.
+
+A failed renewal, including a refusal by RBAC, is logged and retried. Leadership ends only when the lease does.
 """
 
 from __future__ import annotations

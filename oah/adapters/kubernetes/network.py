@@ -1,4 +1,7 @@
-"""Apply a request deadline to the Kubernetes client, so that a slow API server cannot cost the leader its lease."""
+"""Apply a request deadline to the Kubernetes client, so that a slow API server cannot cost the leader its lease.
+
+One deadline covers DNS, connecting, TLS and the whole response.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""The kinds of input that an attempt gives its agent."""
+"""The kinds of input that an attempt gives its agent.
+
+`Prompt`, `Continue` and `Fix` get the run's attachments and output schema. The reply to a `Prompt` or a `Continue` is
+the run's output, and only these two turns can sleep. The reply to a `Message` is stored with that message.
+"""
 
 from __future__ import annotations
 

@@ -5,6 +5,8 @@ A pause is a cap of zero: Redis hands out no sessions of the group, and active r
 The repair removes sessions that have no owner row in SQL from those sets. A newly claimed session is counted before its
 owner row exists. A session is therefore removed only if its row is missing on two consecutive passes, and never while
 Redis has it leased.
+
+Caps are counted with sets, because a set can be checked against SQL whereas a counter would drift.
 """
 
 from __future__ import annotations

@@ -10,6 +10,9 @@ The correction depends on why SQL refused the start:
 - No run is eligible: the session becomes idle, unless a run was enqueued meanwhile.
 
 If Redis is unavailable, the worker's next lease renewal releases these sessions.
+
+Starting takes two statements: one locks the sessions in ID order, and the next picks the runs. A single statement would
+use a snapshot from before the lock, and could start a cancelled run.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Export queue, worker and pool gauges, which only the leader collects, every few seconds."""
+"""Export queue, worker and pool gauges, which only the leader collects, every few seconds.
+
+Collection runs in the background, so a scrape runs no query.
+"""
 
 from __future__ import annotations
 

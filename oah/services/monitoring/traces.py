@@ -1,6 +1,8 @@
 """Export traces of finished runs from the leader.
 
 Building traces from SQL adds no work to submit or settle, and covers attempts whose worker was killed.
+
+Each batch of up to 200 runs costs four queries.
 """
 
 from __future__ import annotations

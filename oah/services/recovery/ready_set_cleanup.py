@@ -2,6 +2,8 @@
 
 Stale entries would inflate queue metrics and trigger scaling. Missing placements are handled by `reconcile.py`, and
 stale owners by `stale_owners.py`.
+
+The leader scans one page of 1,000 entries every ten seconds. A claim that reaches a stray entry also removes it.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 
 Queued runs past their start timeout or deadline are ended in SQL and removed from Redis. SQL is then read again to
 catch concurrent submits. Runs with an overdue step are flagged, and their workers are notified to stop them.
+
+A pass finds up to 500 overdue runs and steps through partial indexes, and updates them under their sessions' locks.
 """
 
 from __future__ import annotations

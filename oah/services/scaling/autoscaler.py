@@ -6,6 +6,8 @@ service if load rises first.
 
 The open decision and worker commands are in SQL, so another leader can continue. Overlapping leaders are safe: a pool
 has one open decision, updated by compare-and-set, and targets reject changes based on stale state.
+
+A new leader with another target undoes an unfinished scale-down after a minute, and returns its workers to service.
 """
 
 from __future__ import annotations

@@ -3,6 +3,9 @@
 Each second, the fleet's scaling policy is applied with a slot as its unit. Slots are cheap threads, so they open
 immediately and close after an idle period, without interrupting work. Under pressure, no slots open and no new runs are
 claimed. The fleet always counts the maximum as this worker's capacity.
+
+Slots reserved for subagents do not count as free for other runs. A cordoned or draining worker opens slots only to
+resume its own runs.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Track the queue wait times of recently started runs, by class, for the heartbeat."""
+"""Track the queue wait times of recently started runs, by class, for the heartbeat.
+
+Each heartbeat carries a histogram, so nothing is stored per run, and the samples of a dead worker are lost.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Choose the input for an agent whose conversation ends with an interrupted turn."""
+"""Choose the input for an agent whose conversation ends with an interrupted turn.
+
+Such an attempt skips the pull, so that the agent finds the files as it left them.
+"""
 
 from __future__ import annotations
 

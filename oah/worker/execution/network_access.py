@@ -2,6 +2,9 @@
 
 The effective list is the intersection of the session's own, its ancestors' and its workspace's. It is computed for each
 attempt, so it also applies to sessions that an earlier release created, or that are older than the workspace's list.
+
+Before the agent starts, its process opens listening sockets on the namespace's loopback interface and passes them to
+the worker. The proxy then knows each connection's session from its socket.
 """
 
 from __future__ import annotations

@@ -1,6 +1,8 @@
 """Admit and meter the requests that one attempt sends through the worker's proxy.
 
 The proxy's threads and the attempt's slot thread share these objects.
+
+An attempt stores its running total, with one or two writes for each response, so a repeated write counts nothing twice.
 """
 
 from __future__ import annotations

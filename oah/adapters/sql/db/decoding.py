@@ -1,4 +1,8 @@
-"""Confine the effect of a row that cannot be decoded, for example after a manual edit, to that row."""
+"""Confine the effect of a row that cannot be decoded, for example after a manual edit, to that row.
+
+Descriptive JSON, such as labels, metadata and tags, is read as empty. Timestamps are clamped to the years 1 to 9999,
+and a pause or cap of an unknown kind is ignored.
+"""
 
 from __future__ import annotations
 

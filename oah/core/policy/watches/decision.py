@@ -11,6 +11,13 @@ delivery, so a poll that is repeated, late or interrupted does no harm:
 
 Comments come last, so a forge that refuses them does not hold up the work. A refused comment does not hold up the
 others either. It is tried once in each poll, until `note_refusal` gives up on it.
+
+No forge has an idempotency key for comments. The leader therefore takes a lease of `POSTING_TIME` in SQL before it
+posts. If the response is lost, it waits for that lease to end, and posts again only if no comment has the marker. A
+comment can appear twice only if a leader stalls for that long between taking the lease and posting.
+
+Each run's metadata records the texts that it has sent. Only a completed run counts, because sending a text twice is
+safer than losing it.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Run helper programs through launchers that stay between commands. See `launcher` for the protocol."""
+"""Run helper programs through launchers that stay between commands. See `launcher` for the protocol.
+
+Git reads files that an agent controls, so each of its commands gets a new sandbox with the current rules. There is one
+launcher for each command that runs at the same time. If a launcher is killed, its command fails like a killed git.
+"""
 
 from __future__ import annotations
 

@@ -8,6 +8,10 @@ root, `<data>/.session-roots/<session>`, mirrors the data directory. The sandbox
 - Each agent and each attempt holds a `Pin`. The last one to be released scatters the directories, because earlier
   releases do not follow the links. The kernel releases the pins of a process that dies.
 - Pins and the mutex for moves are byte-range locks on one file, so they also work between the workers of a host.
+
+Package managers need this, because they hard-link files from a cache in the home. A permanent move would prevent a
+downgrade. Two other designs were rejected. If seccomp intercepts the calls, a signal can make an ordinary rename fail.
+A sandbox with only Landlock forbids the mounts that an agent's own sandbox needs.
 """
 
 from __future__ import annotations
