@@ -2,6 +2,9 @@
 
 A retry takes no lease. It saves only a session that has no owner, or whose agent is idle on this worker. SQL accepts
 the result only if that is still so.
+
+Retries happen every few seconds while no run is active, and for a limited time before an orderly exit. A warm agent
+keeps its session during the outage, unless that has lasted for two checks of the store and another worker is ready.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 
 The worker never runs git with a credential in the clone, because the agent controls its hooks and configuration. A new
 clone is built where the agent cannot reach it. Later, commits travel as packs through a temporary bare repository.
+
+A submodule with `update = none` is not downloaded.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Refuse a push that would add a secret to the server."""
+"""Refuse a push that would add a secret to the server.
+
+Text that the server already has does not count. An LFS file is scanned as a whole, so there it does.
+"""
 
 from __future__ import annotations
 

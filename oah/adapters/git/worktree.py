@@ -2,6 +2,9 @@
 
 Agents can modify the files that git reads, so git runs as the agents' user with a clean environment, no hooks and a
 timeout. A metadata file next to the directory identifies it as managed by OAH and records whether creation finished.
+
+A new worktree gets a copy of the ignored files that match `.worktreeinclude`, including those that only the user's
+global rules ignore. Restoring a worktree's git state on another host never deletes a branch or a tag there.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""Save a session's directories while its turn is in progress, together with the baseline of the run's diff."""
+"""Save a session's directories while its turn is in progress, together with the baseline of the run's diff.
+
+The order keeps a copy usable although the agent keeps working. The transcripts are measured first and saved at those
+sizes, git's refs are read before its objects, and the baseline comes last. Databases that the program rebuilds are left
+out. The caller records the checkpoint and the usage in one fenced transaction, so a superseded attempt records nothing.
+"""
 
 from __future__ import annotations
 

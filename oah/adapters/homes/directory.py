@@ -3,6 +3,8 @@
 A home is `<data dir>/homes/<workspace>/<session>`. Shared homes use the same layout on a volume that all workers mount.
 Each root directory has a random storage ID in `.mark`: hosts with the same ID see the same homes, and a host that loses
 its disk gets a new ID.
+
+Outside `archived` mode, a session that has never written a file gets no snapshot.
 """
 
 from __future__ import annotations

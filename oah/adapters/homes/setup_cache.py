@@ -3,6 +3,9 @@
 The result is what the setup added to a new clone and to an empty home, and its changes of git's configuration. It is
 stored in the format of snapshots, and each session gets its own copy on disk. If the deployment shares content, the
 packs are in a base, which outlives the entry for as long as a snapshot refers to it.
+
+If a new commit tracks a path that the result also has, the session warns and runs the setup, whose result replaces the
+entry.
 """
 
 from __future__ import annotations

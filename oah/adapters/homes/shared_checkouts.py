@@ -1,6 +1,9 @@
 """Store a new clone in its repository's base, before any setup or agent has run in it.
 
 Git says which files differ from those of a stored checkout, so only these are read.
+
+A worker with an empty git cache starts from the stored history, and fetches only the rest. Git repacks a cache after
+about 50 fetches with new commits, and the history is then stored once more.
 """
 
 from __future__ import annotations

@@ -1,6 +1,8 @@
 """Price tokens, with an administrator's prices or with the data that is bundled with `genai-prices`.
 
 That package's updater, which uses the network, is never started.
+
+The ARN of one of Bedrock's application inference profiles is priced as the model that answers.
 """
 
 from __future__ import annotations

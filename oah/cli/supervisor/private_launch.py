@@ -2,6 +2,8 @@
 
 The process gets only the variables that OAH itself reads. Commands share it only if they agree on those, so it has
 nothing of its first caller that another one lacks.
+
+The user's `AWS_` variables are among them only if the blobs are in S3.
 """
 
 from __future__ import annotations

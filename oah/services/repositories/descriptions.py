@@ -1,4 +1,8 @@
-"""Get a commit message and a pull request's texts from the agent, in a turn of their own."""
+"""Get a commit message and a pull request's texts from the agent, in a turn of their own.
+
+The turn never blocks a publication: it ends at an approval, a usage limit or its time limit, and the run warns. A run
+that only publishes still waits while the workspace's budget is used up, like any other run.
+"""
 
 from __future__ import annotations
 

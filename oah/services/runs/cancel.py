@@ -5,6 +5,8 @@ queue, the session is removed from the ready set and SQL is read again to catch 
 
 All runs of one request and their descendants are cancelled in one transaction. The leader (`CancelChildren`) cancels
 children that were submitted while their parent was stopping.
+
+A child that is submitted or requeued after its parent has ended is not cancelled.
 """
 
 from __future__ import annotations

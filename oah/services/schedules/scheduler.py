@@ -1,4 +1,8 @@
-"""Submit runs for schedules that are due. The leader runs this task."""
+"""Submit runs for schedules that are due. The leader runs this task.
+
+One transaction creates the run and advances the schedule, so a fire time never produces two runs, even with two
+leaders.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Start watching a repository, and report on the safety of its options."""
+"""Start watching a repository, and report on the safety of its options.
+
+The repository's definition is stored by an earlier request, so it stays changed even if its watch is refused.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Free a worker's disk by evicting the directories of idle sessions, least recently used first."""
+"""Free a worker's disk by evicting the directories of idle sessions, least recently used first.
+
+With less than 1 GiB free, the warm agents of large sessions are closed too, so that their directories become idle.
+"""
 
 from __future__ import annotations
 

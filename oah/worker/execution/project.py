@@ -1,4 +1,9 @@
-"""Give an attempt's agent the project around its clone: other repositories, skills, variables and instructions."""
+"""Give an attempt's agent the project around its clone: other repositories, skills, variables and instructions.
+
+A coding agent's shells load the repository's variables through the profile's `user_environment` script, or else through
+`BASH_ENV`, `~/.profile` and `~/.zprofile`. A script agent has them in its process. A change of them restarts a warm
+agent. Team skills are linked into the program's own skills directory.
+"""
 
 from __future__ import annotations
 

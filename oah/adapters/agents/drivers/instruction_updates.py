@@ -2,6 +2,9 @@
 
 A file in the session's home says which instructions the conversation has, so it moves and forks with the transcript.
 If that file is missing or damaged, the instructions are sent once more.
+
+The system prompt stays as it is, so the provider's prompt cache remains valid. A slash command cannot carry the
+instructions, and its run gets a warning.
 """
 
 from __future__ import annotations

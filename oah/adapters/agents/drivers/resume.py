@@ -2,6 +2,12 @@
 
 Transcripts are written by an untrusted agent. Links out of its home are never followed, and only regular files owned by
 the agent's user are modified.
+
+A repair removes a partial last line, and an unanswered tool call if the profile's `dangling` says so. Damage in the
+middle of a transcript is not repaired. The reference is recorded before the first turn, so a first run can resume after
+a crash.
+
+Two screen sessions that share a transcript directory cannot be told apart if they send the same first prompt at once.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""Open a repository's project with the adapter for its forge."""
+"""Open a repository's project with the adapter for its forge.
+
+The API is `https://api.HOST` for github.com and `NAME.ghe.com`, and `/api/v3` with `/api/graphql` for GitHub Enterprise
+Server, whose Apps are registered on that server. It is `/api/v4` for GitLab and `/api/v1` for Gitea and Forgejo, below
+the path at which they are installed.
+"""
 
 from __future__ import annotations
 

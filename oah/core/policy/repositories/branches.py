@@ -4,6 +4,10 @@ The caller reads `Branches`, applies the action that `decide` returns, and repea
 
 The *head* is the commit that the clone has checked out. A *published* commit is one that has reached the session's
 branch on the server. A *protected* commit contains other people's work, whose changes a push must keep.
+
+A rebase may omit a person's merge commit only if git would have made the same merge automatically. A merge with edits
+or resolved conflicts is kept like any other commit. When work is moved after a merge, such edits become an ordinary
+commit.
 """
 
 from __future__ import annotations

@@ -12,6 +12,9 @@ A marker is never written again. A fork may pin a closed base, because its sourc
 
 A process that finds a pack missing or changed *retires* the base. It deletes the marker, so that no new session joins,
 and writes a *damage mark* beside the pack, so that the saves of existing sessions stop referring to that pack.
+
+A timeout or another outage retires no base. A new session does not read its base, which would cost as much as storing a
+copy. It can therefore join a base whose damage nobody has found yet, and then needs git for its first restore.
 """
 
 from __future__ import annotations

@@ -2,6 +2,12 @@
 
 As a quota runs low, polling gives up its least urgent reads first. The last part is left for working sessions: their
 commands, their replies, and the pull requests that workers publish with the same account.
+
+A poll that finds no change costs one request on GitHub, which is not counted until the token or the leader changes. It
+costs three on GitLab, and one or two on Gitea. A survey costs one point of GitHub's separate GraphQL quota, or two
+requests on GitLab. On Gitea, which has no quota, it costs two requests and two more for each pull request.
+
+Short runs cost more quota per hour than long ones, because each run updates two statuses and posts a reply.
 """
 
 from __future__ import annotations
