@@ -10,6 +10,7 @@ import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 
+from oah.core.model.change import read_mark
 from oah.core.model.home import HomeMode
 from oah.core.model.repository import GitRepository
 from oah.core.model.session import Session
@@ -99,7 +100,7 @@ class SpareKeeper:
                 yield claim
         finally:
             self.require_gone()
-            if shares:
+            if shares and read_mark(session) is None:  # A change visits each repository once.
                 with self._lock:
                     self._used_at[key] = self._context.clock.monotonic()
             self._wake()

@@ -18,6 +18,7 @@ from oah.core.policy.fleet.container_limits import Limited, Supply
 from oah.core.policy.fleet.pressure import Usage
 from oah.core.policy.storage import shared_bases
 from tests.support import eventually
+from tests.support.attempts import AGENT
 from tests.support.blob_damage import DAMAGES
 from tests.support.lfs_server import format_pointer, lfs_server
 from tests.support.scripted_agent import hold
@@ -455,3 +456,15 @@ def test_changed_source_gets_a_new_time_if_the_spare_is_older_than_the_cached_se
     shop.site.server.on("main", MOVE)
     newer = "find app lock lib/code new/file -newer oah-env.toml | xargs"
     assert shop.run(f'test "$({newer})" = "app new/file"; git diff-files --quiet') == ("used", False)
+
+
+def test_session_of_a_change_asks_for_no_spare(shop):
+    site = shop.site
+    site.open_session()
+    shop.start_worker()
+    site.agent.will(INSTALLED)
+    site.client.start_change("bump", "Work.", repositories="shop", session={"agent": AGENT})
+    [run] = site.client.runs()
+    assert site.result(run["id"])["code"] is None
+    site.worker.await_pass("spares")
+    assert (shop.count("claims", "missing"), shop.list_spares()) == (1, [])
