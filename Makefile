@@ -54,7 +54,7 @@ DEV_OK := $(VENV)/.installed-dev
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo check bytecode test test-slow repeat-failed test-oldest-postgres system-packages system-programs test-system test-release test-full test-image test-pods agents test-agents chaos chaos-stores lint format reference docs coverage mutants hooks bench clean
+.PHONY: help setup demo check bytecode test test-slow repeat-failed test-oldest-postgres system-packages system-programs test-system test-release test-full test-image test-pods agents test-agents chaos soak chaos-stores lint format reference docs coverage mutants hooks bench clean
 
 help: ## List the targets
 	@grep -E '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /  make \1\t/' | expand -t 30
@@ -139,7 +139,11 @@ test-agents: $(DEV_OK) ## Run the whole agent conformance suite (AGENTS="qwen pi
 	  tests/process/agents/test_real_homes.py tests/process/terminals/test_terminal_leaks.py tests/process/terminals/test_terminal_scenarios.py tests/golden $(ARGS)
 
 chaos: system-packages ## Inject seeded failures on separate hosts, and check order, files and progress (SEEDS=10 SECONDS=60, or SEED=7)
-	@$(VENV)/bin/python -m tests.support.hosts $(or $(SEED),$(FIRST)) $(if $(SEED),1,$(SEEDS)) $(SECONDS) $(KEEP)
+	@$(VENV)/bin/python -m tests.support.hosts chaos $(or $(SEED),$(FIRST)) $(if $(SEED),1,$(SEEDS)) $(SECONDS) $(KEEP)
+
+soak: SECONDS = 3600
+soak: system-packages ## Run 20,000 runs in an hour on separate hosts with faults, and check that no resource grows (SEED=7)
+	@$(VENV)/bin/python -m tests.support.hosts soak $(or $(SEED),$(FIRST)) 1 $(SECONDS) $(KEEP)
 
 chaos-stores: system-packages ## Inject overlapping failures of processes, stores and clocks on one host (the same options)
 	@$(VENV)/bin/python -m tests.support.chaos $(or $(SEED),$(FIRST)) $(if $(SEED),1,$(SEEDS)) $(SECONDS) $(KEEP)

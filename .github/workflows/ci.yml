@@ -65,6 +65,19 @@ jobs:
       - run: make chaos SEED=0
       - run: make chaos chaos-stores FIRST=${{ github.run_number }}0
 
+  soak:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-latest
+    timeout-minutes: 120
+    container:
+      image: python:3.11-bookworm
+      options: --privileged --init
+    steps:
+      - uses: actions/checkout@v4
+      - uses: mamba-org/setup-micromamba@v2
+      - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
+      - run: make soak SEED=${{ github.run_number }}
+
   mutants:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     runs-on: ubuntu-latest

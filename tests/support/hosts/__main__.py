@@ -1,4 +1,4 @@
-"""``python -m tests.support.hosts FIRST_SEED SEEDS SECONDS KEEP``. Needs root."""
+"""``python -m tests.support.hosts chaos|soak FIRST_SEED SEEDS SECONDS KEEP``. Needs root."""
 
 import subprocess
 import sys
@@ -10,11 +10,12 @@ from tests.support.conda import conda_bin
 ISOLATE = ("unshare", "--net", "--pid", "--fork", "--kill-child", "--mount-proc", "sh", "-c", '"$@"; exit $?', "sh")
 
 
-def main(first: str, count: str, seconds: str, keep: str) -> int:
+def main(target: str, first: str, count: str, seconds: str, keep: str) -> int:
     """Run each seed in namespaces of its own. Return 1 if any fails."""
     conda_bin("seaweedfs")  # The first call downloads it.
     seeds = range(int(first), int(first) + int(count))
-    command = [*ISOLATE, sys.executable, "-m", "tests.support.hosts.driver", seconds, str(Path(keep).absolute())]
+    driver = (sys.executable, "-m", "tests.support.hosts.driver")
+    command = [*ISOLATE, *driver, target, seconds, str(Path(keep).absolute())]
     failed = [seed for seed in seeds if subprocess.run([*command, str(seed)], check=False).returncode]
     print(f"{len(seeds) - len(failed)} of {len(seeds)} clean" + (f", not: {failed}" if failed else ""))
     return 1 if failed else 0

@@ -11,6 +11,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
+import psutil
 import psycopg
 import redis
 from psycopg.rows import dict_row
@@ -47,14 +48,15 @@ COMMANDS = {"api": "api --api-only", "controller": "controller run", "worker": "
 class Deployment:
     """Starts everything. The logs are in `directory`, and `stack` stops the processes."""
 
-    def __init__(self, directory: Path, stack: ExitStack) -> None:
+    def __init__(self, directory: Path, stack: ExitStack, settings: dict[str, str]) -> None:
         self.directory = directory
         self.network = Network(directory, stack)
         self.hosts = {name: self.network.add(name) for name in (*STORES, *PROCESSES)}
         self._stack = stack
         self._processes: dict[str, subprocess.Popen[bytes]] = {}
         inherited = {name: os.environ[name] for name in ("PATH", "HOME", "LANG", "PYTHONPATH") if name in os.environ}
-        self._environment = inherited | CREDENTIALS | SETTINGS | {"OAH_DATA_DIR": str(self.network.data_dir)}
+        self._environment = inherited | CREDENTIALS | SETTINGS | settings
+        self._environment["OAH_DATA_DIR"] = str(self.network.data_dir)
         self._start_stores()
         for name in PROCESSES:
             self.start(name)
@@ -76,9 +78,10 @@ class Deployment:
         socket = self.directory / "redis.sock"
         options = ("--bind", "0.0.0.0", "--protected-mode", "no", "--save", "", "--tcp-keepalive", "30")
         self._spawn("redis", valkey_binary(), *options, "--unixsocket", socket)
-        self._redis = redis.Redis(unix_socket_path=str(socket))
+        self.redis = redis.Redis(unix_socket_path=str(socket))
         with self.hosts["s3"].on_network(), (self.directory / "s3.log").open("wb") as log:
             port = self._stack.enter_context(seaweedfs(bind="0.0.0.0", log=log)).rpartition(":")[2]
+        self.s3_port = int(port)
         self._environment["OAH_DATABASE_URL"] = f"postgresql://postgres@sql/{database}"
         self._environment["OAH_BLOBS_URL"] = f"s3://{BUCKET}?endpoint=http://s3:{port}"
 
@@ -109,6 +112,11 @@ class Deployment:
         finally:
             self.start(name)
 
+    def list_tree(self, name: str) -> list[psutil.Process]:
+        """Return a host's process with its descendants."""
+        process = psutil.Process(self._processes[name].pid)
+        return [process, *process.children(recursive=True)]
+
     def list_crashed(self) -> list[str]:
         return [name for name, process in self._processes.items() if process.poll() is not None]
 
@@ -134,7 +142,7 @@ class Deployment:
 
     def leader(self) -> str | None:
         """Return the name of the leader's host."""
-        holders = self._redis.mget([*self._redis.scan_iter(match="oah:*leader"), "none"])
+        holders = self.redis.mget([*self.redis.scan_iter(match="oah:*leader"), "none"])
         return next((holder.decode().partition(".")[0] for holder in holders if holder), None)
 
     def await_ready(self) -> None:

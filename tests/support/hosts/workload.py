@@ -5,16 +5,21 @@ from __future__ import annotations
 import itertools
 import random
 import threading
+import time
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 from oah.client import Client
 from oah.errors import Unavailable
 
+T = TypeVar("T")
+
 BUSY_SESSIONS = 4
+RUNS_PER_SESSION = 25
 _SCRIPT = (
     "found=$(cat state 2>/dev/null || echo 0); for tick in $(seq {ticks}); do "
     'echo "{session} {number} $OAH_ATTEMPT $found $(hostname)" >> {ledger}; {pause}; done; echo {number} > state'
@@ -40,35 +45,57 @@ class Workload:
         self.submitted: Counter[str] = Counter()
         self.stopping = threading.Event()
         self._client = Client(url, key, timeout=10)
+        self._lines: list[Line] = []
+        self._bytes_read = 0
 
     def open_session(self) -> str:
-        return str(self._client.create_session("shell")["id"])
+        return str(self._repeat(partial(self._client.create_session, "shell"))["id"])
 
     def submit(self, session: str, *, ticks: int = 1, pause: str = "sleep 0.25") -> tuple[str, int]:
         """Return the session and the number of the new run."""
         number = self.submitted[session] + 1
         script = _SCRIPT.format(session=session, number=number, ticks=ticks, pause=pause, ledger=self._ledger)
+        self._repeat(partial(self._client.submit, session, script, idempotency_key=f"{session}-{number}"))
+        self.submitted[session] = number
+        return session, number
+
+    def _repeat(self, request: Callable[[], T]) -> T:
         while True:
             with suppress(Unavailable):
-                self._client.submit(session, script, idempotency_key=f"{session}-{number}")
-                self.submitted[session] = number
-                return session, number
+                return request()
             self.stopping.wait(0.5)
 
-    def keep_busy(self, sessions: list[str], chance: random.Random) -> None:
+    def keep_busy(self, chance: random.Random) -> None:
         """Submit about one run a second until `stopping` is set."""
+        sessions = [self.open_session() for _ in range(BUSY_SESSIONS)]
         while not self.stopping.wait(chance.uniform(0.3, 1.7)):
             self.submit(chance.choice(sessions), ticks=chance.choice((1, 1, 2, 4, 16)))
 
+    def keep_rate(self, chance: random.Random, *, per_second: float) -> None:
+        """Submit short runs until `stopping` is set, and catch up after a fault. Full sessions are closed."""
+        sessions = [self.open_session() for _ in range(BUSY_SESSIONS)]
+        due_at = time.monotonic()
+        while not self.stopping.wait(max(due_at - time.monotonic(), 0)):
+            due_at += 1 / per_second
+            session, number = self.submit(chance.choice(sessions), ticks=2, pause="sleep 0.02")
+            if number == RUNS_PER_SESSION:
+                self._repeat(partial(self._client.close_session, session))
+                sessions[sessions.index(session)] = self.open_session()
+
     def read(self) -> list[Line]:
-        rows = (row.split() for row in self._ledger.read_text().split("\n")[:-1])
-        return [
-            Line(session, int(number), int(attempt), int(found), host) for session, number, attempt, found, host in rows
-        ]
+        """Return the ledger's complete lines."""
+        with self._ledger.open("rb") as ledger:
+            ledger.seek(self._bytes_read)
+            rows = ledger.read().split(b"\n")[:-1]
+        for row in rows:
+            session, number, attempt, found, host = row.decode().split()
+            self._lines.append(Line(session, int(number), int(attempt), int(found), host))
+            self._bytes_read += len(row) + 1
+        return self._lines
 
     def find_attempts(self, run: tuple[str, int]) -> list[Line]:
         """Return one line for each attempt of a run that has reached its agent."""
-        return list(dict.fromkeys(line for line in self.read() if line[:2] == run))
+        return list(dict.fromkeys(line for line in self.read() if line.session == run[0] and line.number == run[1]))
 
 
 def find_violations(lines: Iterable[Line], submitted: Counter[str]) -> Iterator[str]:

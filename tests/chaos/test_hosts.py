@@ -1,0 +1,24 @@
+"""Run one short seed on separate hosts. `make chaos` runs more."""
+
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+import pytest
+
+from tests.support.hosts.plan import plan_faults
+from tests.support.source import ROOT
+
+pytestmark = [pytest.mark.chaos, pytest.mark.timeout(720)]
+
+SEED = 378
+SECONDS = 20
+
+
+def test_peers_take_over_from_a_worker_and_a_leader_that_lose_a_store():
+    assert [str(fault) for fault in plan_faults(SEED, SECONDS)] == ["cut worker s3", "cascade"]
+    keep = Path(tempfile.gettempdir()) / "oah-chaos"
+    command = [sys.executable, "-m", "tests.support.hosts", "chaos", str(SEED), "1", str(SECONDS), keep]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True)
+    assert done.returncode == 0, done.stdout + done.stderr
