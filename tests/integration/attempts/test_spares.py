@@ -460,11 +460,15 @@ def test_changed_source_gets_a_new_time_if_the_spare_is_older_than_the_cached_se
 
 def test_session_of_a_change_asks_for_no_spare(shop):
     site = shop.site
-    site.open_session()
     shop.start_worker()
+
+    def count_passes():
+        return site.resources.telemetry.value("oah_loop_passes_total", loop="spares") or 0
+
+    before = eventually(count_passes)
     site.agent.will(INSTALLED)
     site.client.start_change("bump", "Work.", repositories="shop", session={"agent": AGENT})
     [run] = site.client.runs()
     assert site.result(run["id"])["code"] is None
-    site.worker.await_pass("spares")
+    eventually(lambda: count_passes() > before, description="the pass that the claim has woken")
     assert (shop.count("claims", "missing"), shop.list_spares()) == (1, [])

@@ -6,7 +6,6 @@ import random
 import threading
 import time
 from collections.abc import Callable, Iterator
-from concurrent.futures import Future
 from contextlib import ExitStack, contextmanager
 
 from tests.support.hosts.deployment import Deployment
@@ -33,6 +32,7 @@ class Trial:
         self._work = Workload(*deployment.reach, deployment.directory / "ledger")
         self._probes = [self._work.open_session() for _ in range(PROBES)]
         self._notes: list[str] = []
+        self._load_errors: list[Exception] = []
 
     def run(self, faults: list[Fault]) -> str:
         with self.under(Workload.keep_busy):
@@ -48,23 +48,25 @@ class Trial:
         """Submit runs during the block. Afterwards, wait for them and check the ledger."""
         self._require_starts()
         chance = random.Random(self._chance.random())
-        ended: Future[None] = Future()
 
         def submit() -> None:
             try:
-                ended.set_result(load(self._work, chance))
+                load(self._work, chance)
             except Exception as error:
-                ended.set_exception(error)
+                self._load_errors.append(error)
 
-        threading.Thread(target=submit, daemon=True).start()  # After a failure, it may wait for the API for ever.
+        thread = threading.Thread(target=submit, daemon=True)  # After a failure, it may wait for the API for ever.
+        thread.start()
         yield
         self._work.stopping.set()
-        assert ended.exception() is None, f"the load failed: {ended.exception()!r}"
+        thread.join()
+        assert not self._load_errors, f"the load failed: {self._load_errors}"
         self._await_idle(list(self._work.submitted))
         self._check()
 
     def inject(self, fault: Fault) -> None:
         """Hold a fault until the healthy processes have made progress. Then heal it, and wait for all processes."""
+        assert not self._load_errors, f"the load failed: {self._load_errors}"
         self._await_idle(self._probes)
         print(f"{time.strftime('%X')} {fault}: ", end="", flush=True)
         self._notes.clear()

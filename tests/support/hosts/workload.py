@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import NamedTuple, TypeVar
 
 from oah.client import Client
-from oah.errors import Unavailable
+from oah.errors import Conflict, Unavailable
 
 T = TypeVar("T")
 
@@ -74,13 +74,21 @@ class Workload:
     def keep_rate(self, chance: random.Random, *, per_second: float) -> None:
         """Submit short runs until `stopping` is set, and catch up after a fault. Full sessions are closed."""
         sessions = [self.open_session() for _ in range(BUSY_SESSIONS)]
+        full: list[str] = []
         due_at = time.monotonic()
         while not self.stopping.wait(max(due_at - time.monotonic(), 0)):
             due_at += 1 / per_second
             session, number = self.submit(chance.choice(sessions), ticks=2, pause="sleep 0.02")
             if number == RUNS_PER_SESSION:
-                self._repeat(partial(self._client.close_session, session))
+                full = [*itertools.filterfalse(self._try_close, full), session]
                 sessions[sessions.index(session)] = self.open_session()
+
+    def _try_close(self, session: str) -> bool:
+        with suppress(Conflict, Unavailable):
+            if not self._client.runs(session=session, status="queued", limit=1):
+                self._client.close_session(session)
+                return True
+        return False
 
     def read(self) -> list[Line]:
         """Return the ledger's complete lines."""
