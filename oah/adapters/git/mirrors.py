@@ -2,6 +2,9 @@
 
 The worker fetches each repository into its cache, with that repository's credential. The copies are made from the cache
 in the session's temporary directory, so they hold no credential, and no other session sees them.
+
+A cached setup depends only on the copies that it has read, which their access times show. On a disk without access
+times, all copies count as read.
 """
 
 from __future__ import annotations

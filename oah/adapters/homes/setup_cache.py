@@ -6,6 +6,8 @@ packs are in a base, which outlives the entry for as long as a snapshot refers t
 
 If a new commit tracks a path that the result also has, the session warns and runs the setup, whose result replaces the
 entry.
+
+A result is not saved if it adds more than `OAH_LIMITS__WORK_BYTES` to the clone or to the home.
 """
 
 from __future__ import annotations

@@ -2,6 +2,7 @@
 
 That package's updater, which uses the network, is never started.
 
+A list price is that of the administrator's alias, or else of the model that answered, or else of the requested one.
 The ARN of one of Bedrock's application inference profiles is priced as the model that answers.
 """
 

@@ -1,4 +1,7 @@
-"""Routes for the files of a session."""
+"""Routes for the files of a session.
+
+A download is copied to a temporary file on the worker, and to another one on the API.
+"""
 
 from __future__ import annotations
 

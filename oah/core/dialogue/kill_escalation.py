@@ -1,4 +1,7 @@
-"""Signal escalation for stopping a turn: the interrupt key, SIGINT, SIGTERM, then SIGKILL of the process tree."""
+"""Signal escalation for stopping a turn: the interrupt key, SIGINT, SIGTERM, then SIGKILL of the process tree.
+
+An agent that obeys the key gets no signal, so it can stay warm.
+"""
 
 from __future__ import annotations
 

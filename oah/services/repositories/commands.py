@@ -1,4 +1,8 @@
-"""Run a repository's setup, check and hooks, and keep the files that they write out of the session's change."""
+"""Run a repository's setup, check and hooks, and keep the files that they write out of the session's change.
+
+A lock file must not gain the address of a worker's proxy. An address that the base branch or the user's variables
+already name does not count.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,8 @@
 """Free a worker's disk by evicting the directories of idle sessions, least recently used first.
 
 With less than 1 GiB free, the warm agents of large sessions are closed too, so that their directories become idle.
+
+If the blob store is on the same disk, the snapshots of evicted sessions still take space there.
 """
 
 from __future__ import annotations

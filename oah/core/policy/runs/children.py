@@ -3,6 +3,8 @@
 Agents are untrusted, so a child gets no more access than its parent. It uses the same agent and pool unless the
 deployment allows others, only the parent's secrets and repository, and the `subagent` class. The workspace's quotas,
 rate limits and caps also apply.
+
+The limits are exact under concurrent requests, because children are counted under the lock of the parent's session.
 """
 
 from __future__ import annotations

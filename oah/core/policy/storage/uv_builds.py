@@ -1,4 +1,8 @@
-"""Decide whether a project that uv built during a cached setup still suits another commit."""
+"""Decide whether a project that uv built during a cached setup still suits another commit.
+
+This matters only with a host list, which may keep uv from building again. A build depends on the project's build files.
+It also depends on the sources, unless the installation is editable and pure Python.
+"""
 
 from __future__ import annotations
 
