@@ -3,6 +3,9 @@
 Run it with `python -m benchmarks.fleet_day`. The decisions come from the real policies with their default rules:
 admission, sharing, pressure, the pool load, scaling, scale-down, recovery and wait reasons. Time advances in steps of
 five seconds, and every worker acts in each step, so the simulation says nothing about shorter races.
+
+A run counts as stalled if it stays queued for one step while a worker reports room for it. That is stricter than
+invariant I13 in docs/explanation/guarantees.md.
 """
 
 from __future__ import annotations

@@ -142,7 +142,7 @@ class ScreenTable(Schema):
     unseen_seconds: float = 10
     """Time without output that ends a turn, if the program gave no sign of working or finishing."""
     unknown_seconds: float | None = None
-    """Time without output before an unknown screen becomes a question. Default: 20, or never for a plain prompt."""
+    """Time without output before an unknown screen becomes a question: 20, or 0 (never) for a plain prompt."""
     still_seconds: float = 0
     """Time without output before a screen with a `busy` line becomes a question."""
     banner: str = ""

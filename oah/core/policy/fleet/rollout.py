@@ -6,7 +6,8 @@ period. Disappearing from the registry does not count as a restart. The first fa
 remaining workers keep serving.
 
 The first step announces the rollout to all members. From then on, members do not claim the runs that the rollout
-interrupts. Workers that have already restarted take those, so that they are not interrupted again.
+interrupts. Workers that have already restarted take those, so that they are not interrupted again. New runs go to all
+workers throughout.
 
 Persistent operator cordons carry over to successors independently of the rollout. Other cordons end with their worker.
 """
