@@ -170,7 +170,7 @@ CLEARED = object()
 @needs(Need.NEW_DATA)
 @pass_connection
 def update(connection: Connection, /, workspace: str, *, as_json: bool, **options: Any) -> None:
-    """Update a workspace's weight, limits or policies."""
+    """Update a workspace's limits, policies, automatic answers or default worktree."""
     file, hosts = options.pop("answers"), options.pop("allowed_hosts")
     if file not in (None, CLEARED):
         options["answers"] = _load_answer_rules(file)
