@@ -263,9 +263,8 @@ class _LeaderLoops:
         # Separate loop: expiring a full mailbox can take seconds.
         mail = self._create_loop("mail", only(self.services.mail), rules.mail_every)
         loops: list[Component] = [self._leader_loop, promote, relay, jobs, mail]
-        if self.services.prune is not None:  # separate loop: slow deletes must not delay recovery
-            prune = self.services.prune
-            loops.append(self._create_loop("prune", only(lambda: _prune(prune, self.leadership)), rules.prune_every))
+        if (prune := self.services.prune) is not None:
+            loops.append(self._create_deletion_loop("prune", lambda: prune(self.leadership.is_leader)))
         if self._context.storage is not None:
             loops.append(self._storage_loop)
         scheduler = self._context.schedules
@@ -283,7 +282,7 @@ class _LeaderLoops:
         loops += [self._create_loop(f"scale-{each.pool}", only(each), each.every) for each in autoscalers]
         clean_homes = self._context.clean_homes
         if clean_homes is not None:  # separate from pruning: the volume may be unavailable
-            loops.append(self._create_loop("tidy", only(lambda: _discard_result(clean_homes())), rules.prune_every))
+            loops.append(self._create_deletion_loop("tidy", clean_homes))
         if self._context.traces is not None:
             backoff = Backoff(first=timedelta(seconds=1), cap=timedelta(seconds=30))
             loops.append(self._create_loop("traces", only(self._context.traces), rules.tick_every, backoff))
@@ -336,6 +335,19 @@ class _LeaderLoops:
         if self._context.storage is not None:
             self._context.storage(self.leadership.is_leader)
 
+    def _create_deletion_loop(self, name: str, delete: Callable[[], object]) -> Loop:
+        """Return a loop without hang detection.
+
+        One batch of blobs or directories can outlast the leader's lease. Each controller in turn would then resign,
+        and none would recover runs until its batch has ended.
+        """
+
+        def delete_if_leader() -> None:
+            if self.leadership.is_leader():
+                delete()
+
+        return self._create_loop(name, delete_if_leader, self._context.rules.prune_every)
+
     def _create_loop(
         self, name: str, work: Callable[[], timedelta | None], interval: timedelta, backoff: Backoff | None = None
     ) -> Loop:
@@ -364,11 +376,6 @@ def _promote(context: ControllerContext, services: LeaderServices) -> timedelta 
     return None
 
 
-def _prune(prune: RetentionPruner, leadership: Leadership) -> timedelta | None:
-    prune(leadership.is_leader)
-    return None
-
-
 def _fire_schedules(fire: CronScheduler, leadership: Leadership) -> timedelta | None:
     return timedelta(0) if fire(leadership.is_leader) else None
 
@@ -377,10 +384,6 @@ def _poll_watches(poll: WatchPoller, leadership: Leadership) -> timedelta | None
     if not leadership.is_leader() or poll(leadership.is_leader):
         return None
     return min(poll.interval, _NO_WATCHES_DELAY)
-
-
-def _discard_result(_: object) -> timedelta | None:
-    return None
 
 
 def _reenqueue_jobs(context: ControllerContext) -> timedelta | None:
