@@ -21,7 +21,7 @@ from tests.support.terminals import pass_time
 RUNS_PER_SECOND = 5.7
 FAULT_EVERY_SECONDS = 180
 SAMPLE_EVERY_SECONDS = 15
-RETENTION_MINUTES = 5
+RETENTION_MINUTES = 4
 _RETAINED = ("EVENTS", "RECORDINGS", "SNAPSHOTS", "HOMES", "RUNS", "AUDIT", "JOBS", "WORKERS", "SCALE_DECISIONS")
 SETTINGS = {
     **{f"OAH_RETENTION__{kind}_DAYS": str(RETENTION_MINUTES / 24 / 60) for kind in _RETAINED},
@@ -31,8 +31,9 @@ SETTINGS = {
 MEMORY_GROWTH = 1.05
 GROWTH = 1.15
 """The limits of a measure's last quarter against its third. Anything that grows steadily from zero reaches 1.4."""
-_DATABASE_BYTES = "SELECT pg_database_size(current_database()) - pg_total_relation_size('idempotency_keys') AS n"
-"""Idempotency keys are left out, because they are kept for at least a day."""
+_AGED_COLUMNS = {"idempotency_keys": "created_at", "runs": "ended_at", "sessions": "closed_at"}
+"""No setting deletes these rows within a day, so the soak backdates them."""
+_DATABASE_BYTES = "SELECT pg_database_size(current_database()) AS n"
 _CONNECTIONS = "SELECT count(*) AS n FROM pg_stat_activity WHERE backend_type = 'client backend'"
 _FAILED = "SELECT id, status, error_code FROM runs WHERE ended_at IS NOT NULL AND status <> 'completed'"
 
@@ -59,10 +60,18 @@ def run(deployment: Deployment, seed: int, seconds: float) -> str:
                 pass_time(SAMPLE_EVERY_SECONDS)
             failed = deployment.sql(_FAILED)  # Retention deletes these rows before the last check.
             assert not failed, f"not completed: {failed}"
+            _backdate(deployment)
     summary = f"{injected} faults, {trial.count_runs()} runs\n{render(samples)}"
     growing = list(find_growth(samples))
     assert not growing, f"not level: {'; '.join(growing)}\n{summary}"
     return summary
+
+
+def _backdate(deployment: Deployment) -> None:
+    """Make the rows a day older that have outlasted their files."""
+    for table, column in _AGED_COLUMNS.items():
+        is_due = f"now() - {column} BETWEEN interval '{RETENTION_MINUTES + 1} minutes' AND interval '1 day'"
+        deployment.sql(f"UPDATE {table} SET {column} = {column} - interval '1 day' WHERE {is_due} RETURNING 1")
 
 
 def measure(deployment: Deployment) -> dict[str, float]:
