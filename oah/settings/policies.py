@@ -85,7 +85,10 @@ class RetentionSettings(Section):
     idle_sessions_days: float = Field(default=0, ge=0, le=36_500)
     """Close a session after this time without a run, unless it holds work. `homes_days` then applies to its files."""
     runs_days: float = Field(default=30, ge=0)
-    """Applies to runs, their steps and attempts, and closed sessions with no runs left."""
+    """Applies to runs, their steps and attempts, and closed sessions with no runs left.
+
+    `idempotency_hours` is its minimum.
+    """
     dead_letters_days: float = Field(default=90, ge=0)
     """Applies to dead letters."""
     audit_days: float = Field(default=90, ge=0)
