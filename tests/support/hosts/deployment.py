@@ -74,7 +74,8 @@ class Deployment:
         with (data / "pg_hba.conf").open("a") as rules:
             rules.write("host all all 10.77.0.0/16 trust\n")
         user = ("setpriv", f"--reuid={data.stat().st_uid}", f"--regid={data.stat().st_gid}", "--clear-groups")
-        self._spawn("sql", *user, postgres.handle.bin_path / "postgres", "-D", data, "-k", data, "-h", "0.0.0.0")
+        options = ("-D", data, "-k", data, "-h", "0.0.0.0", "-c", "autovacuum=on")
+        self._spawn("sql", *user, postgres.handle.bin_path / "postgres", *options)
         socket = self.directory / "redis.sock"
         options = ("--bind", "0.0.0.0", "--protected-mode", "no", "--save", "", "--tcp-keepalive", "30")
         self._spawn("redis", valkey_binary(), *options, "--unixsocket", socket)
