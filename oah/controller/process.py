@@ -262,7 +262,9 @@ class _LeaderLoops:
         jobs = self._create_loop("tell_jobs", only(lambda: _reenqueue_jobs(self._context)), rules.jobs_every)
         # Separate loop: expiring a full mailbox can take seconds.
         mail = self._create_loop("mail", only(self.services.mail), rules.mail_every)
-        loops: list[Component] = [self._leader_loop, promote, relay, jobs, mail]
+        # Separate loop: a slow pass of the leader must not look like an outage of the database.
+        ping = self._create_loop("ping", only(self.services.clocks.ping_database), rules.lease / 10)
+        loops: list[Component] = [self._leader_loop, ping, promote, relay, jobs, mail]
         if (prune := self.services.prune) is not None:
             loops.append(self._create_deletion_loop("prune", lambda: prune(self.leadership.is_leader)))
         if self._context.storage is not None:

@@ -6,8 +6,8 @@ workers can look as stale as those of dead ones.
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable
-from dataclasses import replace
 
 from oah.core.policy.recovery import clock_jumps
 from oah.errors import Unavailable
@@ -22,7 +22,7 @@ class ClockMonitor:
     """Tracks clock readings for one controller.
 
     Call `observe` while standing by, `begin` on gaining leadership, `poll` on every pass, and `check` before every
-    recovery decision.
+    recovery decision. These belong to the leader's thread. Another thread calls `ping_database`.
 
     Attributes:
         cut_off_since: The boot time since which every periodic reading has failed, or None.
@@ -43,7 +43,9 @@ class ClockMonitor:
         self._rules = rules
         self._decisions = decisions
         self._watches: dict[str, clock_jumps.ClockState] = {}
+        self._outage_lock = threading.Lock()
         self._marks_seen_at: float | None = None
+        self._outage_hold_until = 0.0
         self.cut_off_since: float | None = None
         self.begin()
 
@@ -51,7 +53,8 @@ class ClockMonitor:
         """Reset the baselines and suspend recovery for one lease period."""
         now = self._clock.boottime()
         self._watches = {name: clock_jumps.create_clock_state(now, self._rules) for name in self._sources}
-        self._marks_seen_at = None
+        with self._outage_lock:
+            self._marks_seen_at = None
 
     def poll(self) -> bool:
         """Take a periodic reading and return whether recovery is suspended.
@@ -67,7 +70,8 @@ class ClockMonitor:
         """Take a periodic reading, which also shows whether both stores are reachable. Raises `Unavailable`."""
         started_at = self._clock.boottime()
         try:
-            self._read_database()
+            self._read("database")
+            self._record_answer()
             self._read("redis")
         except Unavailable:
             if self.cut_off_since is None:
@@ -75,17 +79,24 @@ class ClockMonitor:
             raise
         self.cut_off_since = None
 
-    def _read_database(self) -> None:
-        self._read("database")
-        seen_at, now = self._marks_seen_at, self._clock.boottime()
-        self._marks_seen_at = now
+    def ping_database(self) -> None:
+        """Record that the database answers. Raises `Unavailable`.
+
+        An outage is any long gap between answers. Without these pings, each slow pass of the leader would count as one,
+        and a leader whose passes are all slow would never recover a run.
+        """
+        self._sources["database"]()
+        self._record_answer()
+
+    def _record_answer(self) -> None:
         lease = self._rules.lease.total_seconds()
-        if seen_at is not None and now - seen_at > lease / 2:
-            watch = self._watches["database"]
-            self._watches["database"] = replace(watch, hold_until=max(watch.hold_until, now + lease))
-            self._decisions.record(
-                "clock", "database", "recovery_on_hold", f"was unavailable for {now - seen_at:.3f} s"
-            )
+        with self._outage_lock:
+            seen_at = self._marks_seen_at
+            now = self._marks_seen_at = self._clock.boottime()
+            if seen_at is None or now - seen_at <= lease / 2:
+                return
+            self._outage_hold_until = now + lease
+        self._decisions.record("clock", "database", "recovery_on_hold", f"was unavailable for {now - seen_at:.3f} s")
 
     def check(self) -> bool:
         """Read both clocks and return whether recovery is suspended. On `Unavailable`, recovery must not proceed."""
@@ -107,6 +118,6 @@ class ClockMonitor:
     def on_hold(self) -> bool:
         """Return whether recovery is suspended, based on the latest readings."""
         boottime = self._clock.boottime()
-        held = any(watch.on_hold(boottime) for watch in self._watches.values())
+        held = boottime < self._outage_hold_until or any(watch.on_hold(boottime) for watch in self._watches.values())
         self._telemetry.gauge("oah_recovery_on_hold", int(held))
         return held

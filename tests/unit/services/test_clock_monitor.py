@@ -1,5 +1,6 @@
 """Tests for suspending recovery after a clock jump or database outage."""
 
+from contextlib import suppress
 from datetime import timedelta
 
 import pytest
@@ -105,3 +106,14 @@ def test_outage_of_redis_is_dated_and_does_not_suspend_recovery() -> None:
     assert watch.cut_off_since == began
     redis.unavailable = False
     assert (watch.poll(), watch.cut_off_since) == (False, None)
+
+
+@pytest.mark.parametrize(("failed_pings", "is_held"), [(0, False), (1, False), (4, True)])
+def test_slow_pass_suspends_recovery_only_if_the_pings_failed_too(failed_pings, is_held):
+    watch, clock, database, _ = watching()
+    for second in range(6):
+        database.unavailable = second < failed_pings
+        with suppress(Unavailable):
+            watch.ping_database()
+        clock.seconds += 1
+    assert watch.poll() is is_held
