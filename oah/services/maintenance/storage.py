@@ -132,7 +132,8 @@ class SessionStorage:
             keys = (home.snapshot,)
         if not keys:
             message = f"session {session_id} does not depend on a damaged base, so it has no loss to accept"
-            raise Conflict(message, code="snapshot_unavailable", hint="oah blobs verify lists the sessions that do")
+            hint = "if its own snapshot is damaged, let a run continue from an older one first, then repeat this"
+            raise Conflict(message, code="snapshot_unavailable", hint=hint)
         for key in keys:
             self.blobs.put(accepted_loss_key(key), b"accepted")
 

@@ -155,3 +155,21 @@ def test_restore_does_not_explain_the_sessions_of_a_deployment_without_a_mark(li
     restored.run("db hold")
     restored.lead()
     assert "may still be in use" in restored.refusal()
+
+
+@pytest.mark.parametrize("has_mount_point", [True, False])
+def test_copy_refuses_a_source_without_the_databases_session_files(live, has_mount_point):
+    assert live.run(f"blobs copy {live.root}/new").exit_code == 0, "a new deployment has nothing to copy"
+    live.work()
+    (live.root / "blobs").rename(live.root / "unmounted")
+    if has_mount_point:
+        (live.root / "blobs").mkdir()
+    result = live.run(f"blobs copy {live.root}/new")
+    assert (result.exit_code, result.stdout) == (5, "")
+    assert "has no session files" in result.stderr
+
+
+def test_copy_onto_the_configured_store_warns(live):
+    live.work()
+    assert "is the configured store" in live.run(f"blobs copy {live.root}/blobs/").stderr
+    assert live.run(f"blobs copy {live.root}/new").stderr == ""

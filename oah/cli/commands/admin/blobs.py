@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from dataclasses import asdict
 from datetime import timedelta
 from typing import TYPE_CHECKING
@@ -38,8 +39,12 @@ def copy(connection: Connection, /, destination: str, *, as_json: bool) -> None:
     from oah.bootstrap.blobs import open_blobs, open_blobs_at
     from oah.services.maintenance.blob_copy import copy_blobs
 
-    with direct_store(connection.settings) as store:
-        copied = copy_blobs(open_blobs(connection.settings, store), open_blobs_at(destination, store))
+    settings = connection.settings
+    if os.path.realpath(destination) == os.path.realpath(settings.blobs_url or settings.blobs):
+        print_warning(f"{mask_url(destination)} is the configured store; to move blobs, configure the old store")
+    with direct_store(settings) as store:
+        source = open_blobs(settings, store)
+        copied = copy_blobs(source, open_blobs_at(destination, store), store.retention.sessions)
     if as_json:
         emit_json({"copied": copied})
     else:
