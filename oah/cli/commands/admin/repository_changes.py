@@ -104,7 +104,7 @@ def _collect_changes(values: dict[str, Any], current: Entry) -> Entry:
     watch = {name: given.pop(name) for name in WatchSpec.model_fields if name in given}
     watch |= omit_unset(session=session or None, run=run or None, approvals=approvals)
     if watch and (watched is False or not (watched or "watch" in current)):
-        raise click.UsageError("session options, run limits and the other options of a watch need --watch")
+        raise click.UsageError("the repository is not watched: --reviews, run limits and session options need --watch")
     return given | omit_unset(watch=watch or watched)
 
 
