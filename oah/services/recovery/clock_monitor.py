@@ -6,7 +6,6 @@ workers can look as stale as those of dead ones.
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Callable
 
 from oah.core.policy.recovery import clock_jumps
@@ -43,7 +42,6 @@ class ClockMonitor:
         self._rules = rules
         self._decisions = decisions
         self._watches: dict[str, clock_jumps.ClockState] = {}
-        self._outage_lock = threading.Lock()
         self._marks_seen_at: float | None = None
         self._outage_hold_until = 0.0
         self.cut_off_since: float | None = None
@@ -53,8 +51,7 @@ class ClockMonitor:
         """Reset the baselines and suspend recovery for one lease period."""
         now = self._clock.boottime()
         self._watches = {name: clock_jumps.create_clock_state(now, self._rules) for name in self._sources}
-        with self._outage_lock:
-            self._marks_seen_at = None
+        self._marks_seen_at = None
 
     def poll(self) -> bool:
         """Take a periodic reading and return whether recovery is suspended.
@@ -89,14 +86,14 @@ class ClockMonitor:
         self._record_answer()
 
     def _record_answer(self) -> None:
+        """Set the hold before the time of the answer, so that the other thread never sees only the latter."""
         lease = self._rules.lease.total_seconds()
-        with self._outage_lock:
-            seen_at = self._marks_seen_at
-            now = self._marks_seen_at = self._clock.boottime()
-            if seen_at is None or now - seen_at <= lease / 2:
-                return
+        seen_at, now = self._marks_seen_at, self._clock.boottime()
+        if seen_at is not None and now - seen_at > lease / 2:
             self._outage_hold_until = now + lease
-        self._decisions.record("clock", "database", "recovery_on_hold", f"was unavailable for {now - seen_at:.3f} s")
+            reason = f"was unavailable for {now - seen_at:.3f} s"
+            self._decisions.record("clock", "database", "recovery_on_hold", reason)
+        self._marks_seen_at = now
 
     def check(self) -> bool:
         """Read both clocks and return whether recovery is suspended. On `Unavailable`, recovery must not proceed."""
