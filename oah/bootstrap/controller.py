@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from datetime import timedelta
 
+from oah.bootstrap.blobs import choose_request_map
 from oah.bootstrap.jobs import build_job_reenqueuer, build_job_runners, create_job_queue
 from oah.bootstrap.kubernetes import open_election
 from oah.bootstrap.resources import ProcessResources, open_resources, require_redis_server, run_process
@@ -48,6 +49,7 @@ def build_controller(
         ),
         enqueue_jobs=build_job_reenqueuer(resources, jobs),
         blobs=resources.blobs,
+        map_blob_requests=choose_request_map(resources.settings),
         storage=build_storage_upkeep(resources),
         weigh=resources.slot_weights(),
         clean_homes=_build_home_cleanup(resources),

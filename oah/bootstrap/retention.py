@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
 
 from oah.adapters.system.clock import SystemClock
-from oah.bootstrap.blobs import open_blobs
+from oah.bootstrap.blobs import choose_request_map, open_blobs
 from oah.bootstrap.resources import open_broker, open_database
 from oah.controller.config import build_retention_rules
 from oah.ports.telemetry import NullTelemetry
@@ -27,5 +27,13 @@ def open_pruner(settings: Settings) -> Iterator[RetentionPruner]:
         rules = build_retention_rules(settings)
         rows = settings.retention.batch_rows
         yield RetentionPruner(
-            store.retention, blobs, broker, NullTelemetry(), rules, window=rows, windows=None, clock=SystemClock()
+            store.retention,
+            blobs,
+            broker,
+            NullTelemetry(),
+            rules,
+            window=rows,
+            windows=None,
+            clock=SystemClock(),
+            map_requests=choose_request_map(settings),
         )

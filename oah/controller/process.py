@@ -14,7 +14,7 @@ from typing import Any
 from oah.controller.config import ControllerConfig
 from oah.controller.periodic import EpochMonitor, LeaderStepTracker, PeriodicRunner, PeriodicTask
 from oah.errors import OahError
-from oah.ports.blobs import Blobs
+from oah.ports.blobs import Blobs, MapRequests
 from oah.ports.broker.protocol import Broker
 from oah.ports.clock import Clock, Ids
 from oah.ports.election import Election
@@ -91,6 +91,7 @@ class ControllerContext:
     """Re-enqueues background tasks that the job queue may have lost."""
     blobs: Blobs | None = None
     """Storage for recordings and large results. None disables pruning."""
+    map_blob_requests: MapRequests = map
     storage: StorageUpkeep | None = None
     """Prunes and measures the files of sessions. None disables that."""
     schedules: CronScheduler | None = None
@@ -221,7 +222,15 @@ def create_services(
         ),
         prune=None
         if context.blobs is None
-        else RetentionPruner(store.retention, context.blobs, broker, telemetry, *rules.pruning, clock=context.clock),
+        else RetentionPruner(
+            store.retention,
+            context.blobs,
+            broker,
+            telemetry,
+            *rules.pruning,
+            clock=context.clock,
+            map_requests=context.map_blob_requests,
+        ),
         rollouts=RolloutRunner(store, broker, telemetry, decisions),
         should_continue=should_continue,
     )

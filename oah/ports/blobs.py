@@ -7,13 +7,17 @@ start with a dot.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Protocol
 
 from oah.errors import PayloadTooLarge, RequestError
 
 MAX_BYTES = 128 * 1024 * 1024
 _KEY = re.compile(r"(?!.*(?:\A|/)\.)[A-Za-z0-9._-]+(?:/[A-Za-z0-9._-]+)*\Z")
+
+
+MapRequests = Callable[[Callable[[str], int], Iterable[str]], Iterable[int]]
+"""Works like `map`, but may make several of the calls at once."""
 
 
 class Blobs(Protocol):

@@ -7,15 +7,14 @@ as a missing recording and the next scan removes. The opposite order would leak 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 from datetime import timedelta
 
 from oah.core.model.artifact import home_archive_prefix, run_blob_prefixes
-from oah.core.model.ids import RunId
 from oah.core.policy.maintenance.retention import PruneStep, RetentionKind, Rules, plan_pruning
 from oah.core.policy.storage import setup_cache
-from oah.ports.blobs import Blobs
+from oah.ports.blobs import Blobs, MapRequests
 from oah.ports.broker.protocol import WorkerRegistry
 from oah.ports.clock import Clock
 from oah.ports.store.retention import RetentionCursor, RetentionStore
@@ -41,6 +40,7 @@ class RetentionPruner:
     windows: int | None = 8
     """Maximum batches per kind of data in one pass. None scans to the end."""
     clock: Clock = field(kw_only=True)
+    map_requests: MapRequests = field(default=map, kw_only=True)
     _marks: dict[RetentionKind, RetentionCursor] = field(default_factory=dict)
 
     def __call__(
@@ -88,7 +88,7 @@ class RetentionPruner:
         found = self.store.find_expired_recordings(age, after=after, limit=self.window)
         if dry_run or not found.items:
             return len(found.items), found.mark
-        deleted = sum(self.blobs.delete(each.key) for each in found.items)
+        deleted = sum(self.map_requests(self.blobs.delete, [each.key for each in found.items]))
         if missing := len(found.items) - deleted:
             log.warning("%d expired recordings were not found; check that workers use the same blob store", missing)
         self.store.clear_recording_refs(found.items)
@@ -100,9 +100,7 @@ class RetentionPruner:
         """Delete home archives. Directories are handled by `oah/services/maintenance/home_cleanup.py`."""
         found = self.store.find_expired_archives(age, after=after, limit=self.window)
         if found.ids and not dry_run:
-            for session_id in found.ids:
-                for key in list(self.blobs.keys(home_archive_prefix(session_id))):
-                    self.blobs.delete(key)
+            self._delete_below([home_archive_prefix(session_id) for session_id in found.ids])
             self.store.clear_archive_refs(found.ids)
         return len(found.ids), found.mark
 
@@ -124,14 +122,13 @@ class RetentionPruner:
         found = self.store.find_prunable_runs(age, after=after, limit=self.window, with_events=dry_run)
         if dry_run:
             return len(found.ids), found.mark
-        for key in found.blobs:
-            self.blobs.delete(key)
-        for run_id in found.ids:
-            self._delete_unreferenced_blobs(run_id)
+        list(self.map_requests(self.blobs.delete, found.blobs))
+        # No row references the recordings of lost attempts or the results of retried ones.
+        self._delete_below([prefix for run_id in found.ids for prefix in run_blob_prefixes(run_id)])
         return self.store.prune_runs(found.ids, age), found.mark
 
-    def _delete_unreferenced_blobs(self, run_id: RunId) -> None:
-        """Delete blobs that no row references: recordings of lost attempts and results of retried ones."""
-        for prefix in run_blob_prefixes(run_id):
-            for key in list(self.blobs.keys(prefix)):
-                self.blobs.delete(key)
+    def _delete_below(self, prefixes: Sequence[str]) -> None:
+        def delete_all(prefix: str) -> int:
+            return sum(self.blobs.delete(key) for key in list(self.blobs.keys(prefix)))
+
+        list(self.map_requests(delete_all, prefixes))

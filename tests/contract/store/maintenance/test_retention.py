@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
@@ -11,6 +13,7 @@ from typing import Any
 import pytest
 
 from oah.adapters.blobs.directory import DirectoryBlobs
+from oah.bootstrap.blobs import choose_request_map
 from oah.core.model.artifact import home_archive_prefix, output_key, recording_key
 from oah.core.model.ids import RunId, SessionId, WorkerId
 from oah.core.model.run import RunStatus
@@ -21,6 +24,7 @@ from oah.ports.store.dead_letters import DeadLetterFilter
 from oah.ports.store.protocol import CommandKind, RecoveryAction
 from oah.ports.store.retention import RetentionCursor
 from oah.services.runs.events import StreamSource, find_reset_position
+from oah.settings import Settings
 from tests.support.retention import DAY, RULES, age, age_all, build_pruner, done, prune
 from tests.support.store_driver import StoreDriver
 
@@ -363,3 +367,30 @@ def test_plan_orders_dependents_first_and_clamps_ages() -> None:
     assert ages[RetentionKind.RUNS] == ages[RetentionKind.EVENTS] == ages[RetentionKind.RECORDINGS] == DAY
     assert ages[RetentionKind.IDEMPOTENCY_KEYS] == DAY
     assert RetentionKind.RUNS not in {due.kind for due in plan_pruning(Rules(runs=None))}
+
+
+class DistantBlobs(DirectoryBlobs):
+    """Answers a deletion only while a second one is in flight, and refuses the keys in `refused`."""
+
+    def __init__(self, root, refused):
+        super().__init__(root)
+        self._pair = threading.Barrier(2)
+        self._refused = refused
+
+    def delete(self, key):
+        self._pair.wait(timeout=30)
+        if key in self._refused:
+            raise Unavailable("S3 is down")
+        return super().delete(key)
+
+
+@pytest.mark.parametrize("is_refused", [False, True])
+def test_requests_to_s3_overlap_and_rows_outlast_a_failed_one(store_driver, tmp_path, is_refused):
+    keys = [recording_key(done(store_driver, run), 1) for run in ("a", "b")]
+    blobs = DistantBlobs(tmp_path / "blobs", keys[1:] if is_refused else [])
+    for key in keys:
+        blobs.put(key, b"x")
+    age_all(store_driver, 31 * DAY)
+    with pytest.raises(Unavailable) if is_refused else nullcontext():
+        prune(store_driver, blobs, map_requests=choose_request_map(Settings(blobs_url="s3://bucket")))
+    assert (count(store_driver, "runs"), list(blobs.keys(""))) == ((2, keys[1:]) if is_refused else (0, []))
