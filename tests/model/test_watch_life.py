@@ -89,6 +89,8 @@ def live(world, repo, generator, number):
         world.finish(fence, pull)
         return pull
 
+    for _ in range(2 * number):  # A fault ends its poll, so more issues need more polls.
+        yield
     issue = repo.open(f"Issue {number}")
     repo.comment(issue, "/oah forbidden", by="eve")
     repo.label(issue) if number % 2 else repo.comment(issue, "/oah go")
