@@ -74,7 +74,7 @@ class RetentionSettings(Section):
     events_days: float = Field(default=14, ge=0)
     """Applies to run events, which never outlive their run."""
     recordings_days: float = Field(default=14, ge=0)
-    """Applies to terminal recordings."""
+    """Applies to terminal recordings, which never outlive their run."""
     snapshots_days: float = Field(default=7, ge=0)
     """How long a snapshot is kept after a newer one exists. Forks and database restores can go back this far."""
     homes_days: float = Field(default=7, ge=0)

@@ -3,6 +3,8 @@
 A restore that lacks files of a cached setup moves directories such as `node_modules` aside, copies the session's other
 own files, and leaves a note. After the setup, both are put back, and the files that the session had deleted are deleted
 again. The note is on disk, so a later attempt completes an interrupted one.
+
+`.git` is neither copied nor put back, so the setup can change it.
 """
 
 from __future__ import annotations

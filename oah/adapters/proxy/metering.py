@@ -93,7 +93,10 @@ class UsageReader:
         return self._counts != before
 
     def measure(self) -> Usage:
-        """Return the usage so far. A gateway's own cost replaces the list price."""
+        """Return the usage so far. A gateway's own cost replaces the list price.
+
+        Only the gateway knows its aliases and discounts, and the duration of a cache write that it has translated.
+        """
         try:
             usage = sum_usage([self._measure_part(counts) for counts in self._list_parts()])
         except (ValueError, TypeError, ArithmeticError):

@@ -55,7 +55,8 @@ class IdleSessionCloser:
         """Yield each session that has been idle for `age`, with the reason if it stays open. Raises Unavailable.
 
         A session's files are examined once, until it changes. A dry run also records those verdicts. Without
-        `list_all`, the sessions that an earlier verdict keeps open are left out.
+        `list_all`, the sessions that an earlier verdict keeps open are left out. Pull requests are queried on every
+        pass.
         """
         for idle in self.sessions.find_idle(age, workspace_id, with_kept=list_all or discard_work):
             reason = find_use(idle)

@@ -133,7 +133,10 @@ class DiskGuard:
         self._measure_below = math.inf
 
     def __call__(self) -> timedelta | None:
-        """Run one pass, and return the delay before the next if it is not the usual one."""
+        """Run one pass, and return the delay before the next if it is not the usual one.
+
+        Spare directories are deleted before any session is stopped for its disk usage.
+        """
         supply = self._container.disk()
         if supply is None or not supply.is_short:
             self._first_sizes = {}

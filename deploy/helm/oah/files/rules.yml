@@ -9,6 +9,7 @@ groups:
         annotations:
           summary: "Prometheus cannot scrape {{ $labels.instance }}"
           runbook_url: docs/how-to/runbooks.md#oahtargetdown
+      # Only /v1 routes count, so health checks and scrapes do not.
       - alert: OahHttpErrors
         expr: |
           sum by (namespace, oah_deployment) (rate(oah_http_requests_total{route=~"/v1/.*", status=~"5.."}[5m]))

@@ -23,7 +23,10 @@ class CallDigests:
         self._logs = LogFiles(spec, Path(spec.home), rules.transcript_root)
 
     def __call__(self, prompt: PermissionPrompt) -> str:
-        """Return the call's digest, or an empty text if it is unknown so far."""
+        """Return the call's digest, or an empty text if it is unknown so far.
+
+        A command whose directory cannot be determined has no digest, so a woken run asks about it again.
+        """
         if not prompt.is_command:
             return prompt.digest("")
         directory = get_text(prompt.call, "rawInput", "cwd") or self._read_directory(

@@ -100,7 +100,10 @@ class History:
     above: int = 0
     """Number of consecutive samples that suggested scaling up."""
     recent_suggestions: tuple[int, ...] = ()
-    """Sizes suggested by the last `down_window` reliable samples. A scale-down uses the largest."""
+    """Sizes suggested by the last `down_window` reliable samples. A scale-down uses the largest.
+
+    An unreliable sample restarts the window.
+    """
     last_up: float | None = None
     last_change: float | None = None
     last_overload: float | None = None

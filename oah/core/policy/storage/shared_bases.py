@@ -15,6 +15,7 @@ and writes a *damage mark* beside the pack, so that the saves of existing sessio
 
 A timeout or another outage retires no base. A new session does not read its base, which would cost as much as storing a
 copy. It can therefore join a base whose damage nobody has found yet, and then needs git for its first restore.
+A restore from an intact base never contacts the forge.
 """
 
 from __future__ import annotations
