@@ -36,6 +36,7 @@ groups:
         annotations:
           summary: "More than one controller claims to be the leader"
           runbook_url: docs/how-to/runbooks.md#oahtwoleaders
+      # Delayed and paused runs do not count, so an idle pool can scale to zero.
       - alert: OahNoWorkers
         expr: |
           max by (namespace, oah_deployment) (oah_ready_runs) > 0

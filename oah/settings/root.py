@@ -93,7 +93,7 @@ class Settings(BaseSettings, Section):
     homes_dir: AbsolutePath | None = None
     """Directory for `shared` homes, mounted at the same path on all workers. None disables shared homes."""
     work_dir: AbsolutePath | None = None
-    """Parent of default working directories. If None, they are under `data_dir`, or next to shared homes."""
+    """Parent of default working directories. If None, they are under `data_dir`. `shared` mode uses `homes_dir`."""
     work_exclude: tuple[str, ...] = ()
     """Glob patterns of names to leave out of the snapshots of working directories, such as `node_modules`."""
     homes_mode: HomeMode = HomeMode.LOCAL

@@ -23,7 +23,10 @@ Expression = Callable[[Any], Any]
 EVENTS = {
     "directory": ("text", "The working directory, to tell conversations in a shared `root` apart."),
     "foreign": ("", "This log is a subagent's, so no turn follows it."),
-    "begin": ("recurring", "The program starts to work. A `recurring` turn does not extend `OAH_BACKGROUND_WAIT`."),
+    "begin": (
+        "recurring",
+        "The program starts to work, possibly without a prompt. A `recurring` turn does not extend `OAH_BACKGROUND_WAIT`.",
+    ),
     "prompt": ("id text", "Required. The program accepted a prompt."),
     "blocked": ("text", "The program refused the prompt."),
     "message": (
