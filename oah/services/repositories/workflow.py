@@ -559,7 +559,7 @@ class RepositoryWorkflow:
         if command := clone.stage(message, tree):
             files = clone.tree()
             passed, output = self.commands.run("hooks", command)
-            # A formatter's hook corrects the files and then fails.
+            # A formatter's hook corrects the files and then fails, so it gets a second try.
             if not passed and clone.tree() != files and (command := clone.stage(message)):
                 passed, output = self.commands.run("hooks", command)
             if not passed and command:

@@ -135,6 +135,7 @@ class Visit:
         new = memory.changes.update(changes, self._now)
         if any(self._rank(each.ref) < Priority.NEW for each in new):
             memory.keep_active(self._now + _ACTIVE_TIME)
+        # A merge can make other pull requests conflict, so a survey follows any that has ended.
         if self._watch.woken or any(not (each.is_open or each.ref.is_issue) for each in new):
             self._schedule.bring_survey_forward()
         return bool(changes)

@@ -139,7 +139,10 @@ class GiteaProject(HubProject):
         return self._submit_review(ref, {"commit_id": commit, "body": summary, "comments": described})
 
     def post_in_discussion(self, ref: ItemRef, discussion: str, text: str) -> bool:
-        """Comment on the same line, because Gitea shows the comments on one line as a thread."""
+        """Comment on the same line, because Gitea shows the comments on one line as a thread.
+
+        The timeline shows each reply as a review of its own.
+        """
         new, old, path = discussion.split(":", 2)
         comment = {"path": path, "new_position": int(new), "old_position": int(old), "body": text}
         return self._submit_review(ref, {"comments": [comment]})

@@ -25,7 +25,7 @@ EVENTS = {
     "foreign": ("", "This log is a subagent's, so no turn follows it."),
     "begin": (
         "recurring",
-        "The program starts to work, possibly without a prompt. A `recurring` turn does not extend `OAH_BACKGROUND_WAIT`.",
+        "The program starts to work, even without a prompt. A `recurring` turn does not extend `OAH_BACKGROUND_WAIT`.",
     ),
     "prompt": ("id text", "Required. The program accepted a prompt."),
     "blocked": ("text", "The program refused the prompt."),

@@ -75,6 +75,7 @@ def remove_credentials(name: str, value: str) -> str | None:
     """Return a variable's addresses without their credentials, or None if it has no address.
 
     A command that finds the variable unset would use its default server. With the address, it fails at the right one.
+    A variable whose name suggests a secret, such as `KEY_VAULT_URL`, keeps only its origin.
     """
     if _CREDENTIAL_NAME.search(name) and not _LOCATION_NAME.search(name):  # The secret may be anywhere in the path.
         origin = _ORIGIN.match(value) if _ADDRESS_NAME.search(name) else None
