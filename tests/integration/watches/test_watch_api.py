@@ -3,9 +3,11 @@
 import hashlib
 import hmac
 import json
+import shlex
 import sqlite3
 from contextlib import closing
 from datetime import UTC, datetime, timedelta
+from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
@@ -179,3 +181,16 @@ def test_trial_reviews_a_merged_pull_request_without_its_comments_and_writes_not
         False,
     )
     assert (trials[0]["max_cost_usd"], {each[0] for each in repo.forge.requests}) == (2, {"GET"})
+
+
+def test_readme_sets_up_a_watch_and_its_reviews_without_a_warning(api, repo):
+    readme = (Path(__file__).parents[3] / "README.md").read_text()
+    section = readme.split("## From an issue to a pull request")[1].split("\n## ")[0]
+    lines = section.replace("\\\n", "").replace("https://git.example.com/team/shop.git", repo.url).splitlines()
+    for line in lines:
+        if line.startswith(("oah secret ", "oah workspace ", "oah repo ")):
+            arguments = ["--url", api.url, *shlex.split(line)[1:]]
+            result = CliRunner().invoke(oah, arguments, input=TOKEN, env={"OAH_API_KEY": api.secrets["admin"]})
+            assert (result.exit_code, result.stderr) == (0, ""), line
+            assert "no label" not in result.stdout
+    assert [each["reviews"] for each in api.client().watches()] == ["pushed"]
