@@ -36,7 +36,10 @@ def _read_functions() -> str:
 
 
 def git_environment(top: Path, search_path: str) -> dict[str, str]:
-    """Return an environment without the worker's configuration or secrets, in which git does not look above `top`."""
+    """Return an environment without the worker's configuration or secrets, in which git does not look above `top`.
+
+    It has none of the repository's variables either.
+    """
     return {
         "PATH": search_path,
         "HOME": "/nonexistent",
