@@ -6,6 +6,7 @@ import pytest
 
 from oah.core.policy.access import admission
 from oah.errors import InvalidRequest, PayloadTooLarge
+from tests.support.case_ids import plain_id
 
 RULES = admission.Rules(input_bytes=100, document_depth=2)
 NOW = datetime(2030, 1, 1, tzinfo=UTC)
@@ -14,7 +15,7 @@ NOW = datetime(2030, 1, 1, tzinfo=UTC)
 @pytest.mark.parametrize(
     "value",
     ["\0", "\ud800", "x" * 200, float("nan"), 2**63, b"bytes", {"\0": 1}, ["\0"], [[["deep"]]]],
-    ids=ascii,
+    ids=plain_id,
 )
 def test_refused_option_is_named(value):
     with pytest.raises((InvalidRequest, PayloadTooLarge), match=r"^metadata "):

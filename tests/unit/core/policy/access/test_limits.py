@@ -7,6 +7,7 @@ import pytest
 
 from oah.core.policy.access import admission
 from oah.errors import OahError
+from tests.support.case_ids import plain_id
 from tests.support.run_values import at
 
 RULES = admission.Rules(input_bytes=40, document_bytes=20, document_depth=2, furthest=timedelta(days=1))
@@ -46,7 +47,7 @@ def test_text(text, options, expected):
         ("a\x1b", "invalid_text"),
         ("a\r", "invalid_text"),
     ],
-    ids=lambda value: ascii(value)[:30],
+    ids=plain_id,
 )
 def test_typed_text(text, code):
     assert outcome(admission.validate_typed_text, text) == code
@@ -93,7 +94,7 @@ def test_option_may_be_as_large_as_an_input(size, code):
         ({"secret": "KEY", "other": ""}, "invalid_secret_name"),
         ("x" * 70_000, "payload_too_large"),
     ],
-    ids=lambda value: ascii(value)[:30],
+    ids=plain_id,
 )
 def test_variable(value, code):
     assert outcome(admission.validate_environment, {"A": value}, admission.Rules()) == (code or {"A": value})

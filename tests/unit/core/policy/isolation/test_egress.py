@@ -19,6 +19,7 @@ from oah.core.policy.isolation.egress import (
     validate_target,
 )
 from oah.errors import InvalidRequest
+from tests.support.case_ids import plain_id
 
 STRICT = Rules()
 INNER = (
@@ -132,7 +133,7 @@ def test_hostname_check_is_deferred_until_resolution() -> None:
         "https://a.test:0",
         f"https://{'a.' * 126}ab",
     ],
-    ids=lambda url: ascii(url[-8:]),
+    ids=plain_id,
 )
 def test_unusual_url_is_invalid(url: str) -> None:
     with pytest.raises(InvalidRequest) as refused:

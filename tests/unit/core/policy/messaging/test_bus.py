@@ -9,6 +9,7 @@ import pytest
 from oah.core.model.bus import BATCH_SIZE, MAX_PAYLOAD_BYTES, Envelope, MessageKind, ResponseStatus
 from oah.core.policy.messaging import bus
 from oah.errors import OahError
+from tests.support.case_ids import plain_id
 
 TRACE = "a" * 32
 REQUEST = Envelope("req_1", MessageKind.REQUEST, "req_1", TRACE, "key", "order-17", "shell", "shop.1", 5, "é")
@@ -78,7 +79,7 @@ def test_options_are_nested_so_that_an_old_relay_rejects_them():
             )
         ),
     ],
-    ids=lambda value: str(value)[-40:],
+    ids=plain_id,
 )
 def test_invalid_frame_is_refused_with_its_code(data, code):
     try:
