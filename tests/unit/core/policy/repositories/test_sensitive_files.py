@@ -2,7 +2,7 @@
 
 import pytest
 
-from oah.core.policy.repositories.sensitive_files import must_wait, select_sensitive
+from oah.core.policy.repositories.sensitive_files import must_wait, reveal, select_sensitive
 
 
 @pytest.mark.parametrize(
@@ -42,3 +42,11 @@ def test_pattern_matches_a_file_or_directory_at_any_depth(path, added, expected)
 )
 def test_only_the_released_commit_passes_a_hold(sensitive, needs_release, released, expected):
     assert must_wait("head", sensitive, needs_release=needs_release, released=released) is expected
+
+
+@pytest.mark.parametrize(
+    ("patch", "shown"),
+    [("+\tcafé\n", "+\tcafé\n"), ("a\rb", r"a\rb"), ("\x1b[2K", r"\x1b[2K"), ("a\u202eb", r"a\u202eb")],
+)
+def test_held_patch_shows_its_invisible_characters(patch, shown):
+    assert reveal(patch) == shown

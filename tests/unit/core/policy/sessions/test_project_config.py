@@ -5,10 +5,14 @@ import json
 import pytest
 
 from oah.core.dialogue.trusted_config import MAX_INSTRUCTIONS_BYTES, BranchReader, add_permissions
+from oah.core.model.lane import Lane
 from oah.core.model.project_config import ProjectFile
+from oah.core.model.session import Session, SessionState
 from oah.core.model.settings_layout import SettingsLayout
-from oah.core.policy.sessions.project_config import add_watch_default, choose_source, require_source
-from oah.errors import InvalidRequest
+from oah.core.model.watch import REPOSITORY_LABEL
+from oah.core.policy.sessions.project_config import add_watch_default, choose_source, inherit_source, require_source
+from oah.errors import Forbidden, InvalidRequest
+from tests.support.watch_views import NOW
 
 CLAUDE = SettingsLayout(format="permission_lists", directory=".claude", variable="V", key="K", endpoint="E")
 CODEX = SettingsLayout(format="prefix_rules", directory=".codex", variable="V", key="K", endpoint="E")
@@ -111,3 +115,40 @@ def test_instructions_quote_imports_and_name_nested_and_long_files():
     counts = [found.instructions.count(each) for each in ("top @", "first", "second", "unused", "nested")]
     assert (counts, len(found.problems)) == ([1, 1, 1, 0, 0], 1)
     assert found.instructions.endswith("long.md, lib/CLAUDE.md")
+
+
+STORED = {"repository": {"name": "shop", "url": "https://git.example.test/shop.git"}}
+
+
+def session_with(options, labels=()):
+    return Session("s", "default", Lane("default", "a"), SessionState.OPEN, NOW, options=options, labels=dict(labels))
+
+
+@pytest.mark.parametrize(
+    ("parents", "options", "expected"),
+    [
+        ("checkout", {}, None),
+        ("trusted_branch", STORED, "trusted_branch"),
+        ("trusted_branch", {}, "none"),
+        ("trusted_branch", {**STORED, "project_config": "none"}, "none"),
+        ("none", STORED, "none"),
+    ],
+)
+def test_child_ignores_the_checkout_if_its_parent_does(parents, options, expected):
+    parent = session_with({"project_config": parents})
+    inherited = inherit_source(session_with(options), parent, {"project_config"}, has_model=True)
+    assert inherited.get("project_config") == expected
+
+
+def test_child_cannot_ask_for_the_checkout_that_its_parent_ignores():
+    child, parent = session_with({"project_config": "checkout"}), session_with({"project_config": "none"})
+    with pytest.raises(Forbidden) as refused:
+        inherit_source(child, parent, {"project_config"}, has_model=True)
+    assert refused.value.code == "child_permissions"
+
+
+def test_child_that_cannot_ignore_a_checkout_starts_only_under_a_watch():
+    child, options = session_with({}), {"project_config": "trusted_branch"}
+    assert inherit_source(child, session_with(options, {REPOSITORY_LABEL: "shop"}), (), has_model=True) == {}
+    with pytest.raises(InvalidRequest, match="cannot ignore"):
+        inherit_source(child, session_with(options), (), has_model=True)

@@ -7,8 +7,9 @@ import pytest
 from oah.core.model.lane import Lane
 from oah.core.model.provider_rules import ProviderKind, ProviderRules
 from oah.core.model.session import Session, SessionState
+from oah.core.options import AUTOMATIC_REVIEW
 from oah.core.policy.access.admission import Rules
-from oah.core.policy.watches.setup import is_signed, list_risks, require_model
+from oah.core.policy.watches.setup import describe_withheld, is_signed, list_risks, require_model, restrict_to_review
 from oah.errors import InvalidRequest
 from tests.support.watch_views import NOW
 
@@ -78,3 +79,45 @@ def test_each_risk_has_one_warning_with_its_remedy(changes, remedy):
 )
 def test_webhook_must_prove_that_it_knows_the_secret(secret, headers, body, is_believed):
     assert is_signed(secret, headers, body) == is_believed
+
+
+def watched_session(agent="coder", env=None, **options):
+    return Session(
+        "s", "default", Lane("default", agent), SessionState.OPEN, NOW, env=env or {"KEY": BOUND}, options=options
+    )
+
+
+@pytest.mark.parametrize(
+    ("session", "remedy"),
+    [
+        (watched_session("simple"), "oah agent list"),
+        (watched_session(project_config="checkout"), "--project-config trusted_branch"),
+        (watched_session(env={"KEY": {"secret": "UNBOUND"}}), "--origin"),
+    ],
+)
+def test_automatic_review_needs_a_bound_key_and_an_agent_that_ignores_the_checkout(session, remedy):
+    with pytest.raises(InvalidRequest, match="automatic reviews") as refused:
+        restrict_to_review(session, RULES, bound_secrets={"BOUND"})
+    assert refused.value.code == "cannot_watch"
+    assert remedy in refused.value.hint
+
+
+def test_automatic_review_gets_no_readable_credential():
+    readable = {"NPM_TOKEN": "plain", "DEPLOY": {"secret": "UNBOUND"}}
+    servers = {
+        "docs": {"url": "https://docs.example.test"},
+        "a": {"url": "https://a.example.test", "headers": {"Authorization": "plain"}},
+        "b": {"command": "b", "env": {"NAME": "plain"}},
+        "c": {"url": "https://user:password@c.example.test"},
+        "d": {"command": "d", "args": ["postgresql://user:password@d.example.test"]},
+    }
+    session = watched_session(env={"KEY": BOUND, "LANG": "C", **readable}, mcp_servers=servers)
+    review = restrict_to_review(session, RULES, bound_secrets={"BOUND"})
+    assert review.env == {"KEY": BOUND, "LANG": "C"}
+    assert review.options == {
+        "project_config": "trusted_branch",
+        AUTOMATIC_REVIEW: True,
+        "mcp_servers": {"docs": servers["docs"]},
+    }
+    assert "without DEPLOY, NPM_TOKEN, the MCP server a, the MCP server b," in describe_withheld(session, review)[0]
+    assert describe_withheld(review, review) == []
