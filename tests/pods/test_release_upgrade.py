@@ -31,9 +31,9 @@ def test_upgrade_with_busy_pods_keeps_their_files_or_reports_the_loss(tmp_path, 
         oah.forward()
 
         assert (short.output(), len(short.attempts)) == ("short", 1)
-        # An old pod has its old grace period. The run then starts again in a new pod, with its files.
-        assert long.output() == "long"
-        assert [each["outcome"] for each in long.attempts] == ["released", "completed"]
+        # An old pod has hours to finish its run, which then reports to the new API.
+        until(lambda: "deletionTimestamp" in oah.pods("default")[long.pod]["metadata"])
+        assert (long.release().output(), len(long.attempts)) == ("long", 1)
         until(lambda: not old_pods & oah.pods("default").keys())
         assert short.submit("cat report.txt").output() == "short"
         assert unsaved.id in oah.doctor()
