@@ -84,6 +84,17 @@ start_runtime() {
   done
 }
 
+# A worker in a pod stops its sessions near the kubelet's default threshold, which would fail most tests.
+require_free_disk() {
+  local available size
+  read -r available size < <(df --block-size 1M --output=avail,size "$lab" | tail -n 1)
+  local missing=$((size * 15 / 100 + 2048 - available))
+  if [ $missing -gt 0 ]; then
+    echo "The node needs 15% of its disk and 2 GiB more to be available. Free $missing MiB on the disk of $lab." >&2
+    exit 1
+  fi
+}
+
 start_cluster() {
   start etcd --data-dir etcd --unsafe-no-fsync --log-level warn \
     --listen-client-urls http://127.0.0.1:2379 --advertise-client-urls http://127.0.0.1:2379
@@ -118,6 +129,7 @@ hide_host
 create_network
 write_configuration
 start_runtime
+require_free_disk
 start_cluster
 for number in 1 2 3; do # Each test file installs its own release.
   create_volume database-$number 8192
