@@ -23,8 +23,8 @@ from benchmarks.report import Report, describe_machine, progress, table
 from benchmarks.world import cpu_seconds
 from oah.testing.fleet import Fleet
 from tests.compatibility.versions import PREVIOUS
-from tests.support.git_repos import create_repository, git
-from tests.support.servers_redis import RealServer, valkey_binary
+from tests.support.samples.git_repos import create_repository, git
+from tests.support.servers.servers_redis import RealServer, valkey_binary
 
 FILES = 200
 ROUNDS = 7

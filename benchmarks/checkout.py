@@ -13,9 +13,9 @@ from types import SimpleNamespace
 
 from oah.adapters.git.checkouts import GitCheckouts
 from oah.adapters.homes.workdir.agent_user import AgentUser
-from oah.core.model.repository import GitRepository
-from tests.support.git_repos import git
-from tests.support.gitea import gitea_server
+from oah.core.model.repositories.repository import GitRepository
+from tests.support.samples.git_repos import git
+from tests.support.servers.gitea import gitea_server
 
 COMMITS, FILES, FILES_PER_COMMIT, FILE_BYTES, ROUNDS = 1000, 1000, 10, 9000, 5
 

@@ -23,10 +23,10 @@ from benchmarks.snapshots import source_tree
 from oah.adapters.mock_model import ModelRequest, Response
 from oah.cli.supervisor.process import spawn_child
 from oah.testing.fleet import Fleet
-from tests.support import continuing_agent, real_agents
-from tests.support.numbered_calls import PROMPT, NumberedCalls
-from tests.support.separate_disks import fleet_with_separate_disks
-from tests.support.servers_sql import PostgresServer, running_postgres
+from tests.support.agents import continuing_agent, real_agents
+from tests.support.harnesses.separate_disks import fleet_with_separate_disks
+from tests.support.mocks.numbered_calls import PROMPT, NumberedCalls
+from tests.support.servers.servers_sql import PostgresServer, running_postgres
 
 AGENT = "claude-code-acp"
 LEASE_SECONDS = 30

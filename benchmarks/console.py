@@ -13,8 +13,8 @@ import psycopg
 from benchmarks.deployment import seconds
 from benchmarks.lists import fill
 from oah.testing.fleet import Fleet
-from tests.support.console import chromium
-from tests.support.git_repos import create_repository
+from tests.support.harnesses.console import chromium
+from tests.support.samples.git_repos import create_repository
 
 PAGE_ROUNDS = 5
 SEARCH_ROUNDS = 31

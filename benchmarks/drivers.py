@@ -13,11 +13,12 @@ import psutil
 
 from benchmarks.report import Report, describe_machine, progress, table
 from benchmarks.turns import PROMPT, direct_commands
+from oah.adapters.mock_model import MockModel, mock_model
 from oah.client import Client
 from oah.testing.fleet import Fleet
-from tests.support import eventually, real_agents
-from tests.support.git_repos import create_repository
-from tests.support.mock_llm import MockModel, mock_model
+from tests.support import eventually
+from tests.support.agents import real_agents
+from tests.support.samples.git_repos import create_repository
 
 _HEADER = (
     *("Program", "CPU alone, s", "CPU direct, s", "CPU over ACP, s", "Direct ÷ alone"),

@@ -27,9 +27,9 @@ from typing import Any
 
 from oah.adapters.embedded.open import open_server
 from oah.adapters.redis.factory import open_broker
+from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import ClaimToken, EpochId, RunId, SessionId, WorkerId, WorkspaceId
-from oah.core.model.lane import Lane
-from oah.core.model.run import ReadyClass
+from oah.core.model.runs.run import ReadyClass
 from oah.core.policy.dispatch.claim_order import Rules, View, build_claim_order
 from oah.ports.broker.protocol import Broker, ClaimRequest, EnqueueRequest, FreeRequest, TargetPlacement, WorkspaceLimit
 

@@ -19,18 +19,18 @@ from datetime import UTC, datetime, timedelta
 
 import click
 
-from oah.core.model.capacity import Offer, Room
+from oah.core.model.dispatch.lane import Lane
+from oah.core.model.fleet.capacity import Offer, Room
+from oah.core.model.fleet.worker import WorkerReport, WorkerState
 from oah.core.model.ids import WorkerId
-from oah.core.model.lane import Lane
-from oah.core.model.run import ReadyClass, RunStatus
-from oah.core.model.worker import WorkerReport, WorkerState
+from oah.core.model.runs.run import ReadyClass, RunStatus
 from oah.core.policy.dispatch import balance
 from oah.core.policy.fleet import capacity, pressure
 from oah.core.policy.monitoring import wait_reasons
 from oah.core.policy.recovery import lost_runs
 from oah.core.policy.scaling import scale_down, sizing
 from oah.ports.broker.types import LaneDepth
-from oah.ports.store.stats import LaneRunCounts
+from oah.ports.store.monitoring.stats import LaneRunCounts
 from oah.services.monitoring.pool_load import build_pool_view
 
 STEP, MINUTE, HOUR = 5, 60, 3600

@@ -16,7 +16,7 @@ import time
 from pathlib import Path
 
 from oah.ports.agent import TurnStatus
-from tests.support.terminals import Bench, bench, flood_input
+from tests.support.harnesses.terminals import Bench, bench, flood_input
 
 MEGABYTE = 1_000_000
 GROWTH = 4

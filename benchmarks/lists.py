@@ -22,7 +22,7 @@ from sqlalchemy import create_engine, insert
 
 from oah.adapters.sql.db.pagination import encode_cursor
 from oah.adapters.sql.schema.runs import runs, sessions
-from oah.core.model.workspace import DEFAULT_WORKSPACE
+from oah.core.model.access.workspace import DEFAULT_WORKSPACE
 from oah.testing.fleet import Fleet
 
 SMALL = 1_000

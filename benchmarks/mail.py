@@ -14,9 +14,9 @@ from typing import Any
 from benchmarks.world import BenchmarkEnv, benchmark_env
 from oah.adapters.redis.factory import open_broker
 from oah.adapters.system.clock import SystemClock
+from oah.core.model.access.workspace import DEFAULT_WORKSPACE
 from oah.core.model.ids import MailboxId
-from oah.core.model.workspace import DEFAULT_WORKSPACE
-from oah.ports.store.mailboxes import MailboxHead, OutgoingMessage, SendReceipt
+from oah.ports.store.messaging.mailboxes import MailboxHead, OutgoingMessage, SendReceipt
 from oah.ports.telemetry import NullTelemetry
 from oah.runtime.group_commit import GroupCommit
 from oah.runtime.mailbox_watcher import MailboxWatcher

@@ -27,11 +27,11 @@ import psutil
 from benchmarks.deployment import seconds
 from benchmarks.previous_release import PROJECT, previous_source
 from benchmarks.report import Report, describe_machine, progress, table
+from oah.adapters.mock_model import mock_model
 from oah.cli.supervisor.stack import free_port
 from tests.compatibility.versions import PREVIOUS
-from tests.support import real_agents
-from tests.support.git_repos import create_repository
-from tests.support.mock_llm import mock_model
+from tests.support.agents import real_agents
+from tests.support.samples.git_repos import create_repository
 
 OAH = Path(sys.executable).with_name("oah")
 PROMPT = "Add a --verbose flag"

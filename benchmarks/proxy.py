@@ -24,10 +24,10 @@ import psutil
 from benchmarks.deployment import seconds
 from benchmarks.report import describe_machine, progress, table
 from oah.adapters.agents.profiles import load_profiles
+from oah.adapters.mock_model import mock_model
 from oah.client import Client
 from oah.testing.fleet import Fleet
-from tests.support import real_agents
-from tests.support.mock_llm import mock_model
+from tests.support.agents import real_agents
 
 MEGABYTE = 1_000_000
 KEY = "dummy-benchmark-key"

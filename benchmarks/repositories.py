@@ -24,13 +24,13 @@ from benchmarks.previous_release import PROJECT, previous_source
 from benchmarks.report import Report, describe_machine, progress, table
 from benchmarks.world import cpu_seconds
 from oah import __version__
+from oah.adapters.mock_model import mock_model
 from oah.testing.fleet import Fleet
 from tests.compatibility.versions import PREVIOUS
-from tests.support import real_agents
-from tests.support.git_repos import git
-from tests.support.git_server import SSH
-from tests.support.mock_llm import mock_model
-from tests.support.servers_redis import RealServer, valkey_binary
+from tests.support.agents import real_agents
+from tests.support.mocks.git_server import SSH
+from tests.support.samples.git_repos import git
+from tests.support.servers.servers_redis import RealServer, valkey_binary
 
 AGENT = "claude-code-acp"
 HISTORY_COMMITS = 2000

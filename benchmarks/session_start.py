@@ -26,7 +26,7 @@ from benchmarks.report import describe_machine, progress, table
 from benchmarks.repositories import Repository, Trial, deploy
 from oah.cli.supervisor.stack import free_port
 from tests.support import eventually
-from tests.support.git_repos import git
+from tests.support.samples.git_repos import git
 
 COMMITS_PER_MOVE = 10
 LATER_TURNS = 3

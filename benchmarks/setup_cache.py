@@ -20,10 +20,10 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-from tests.support import real_agents
-from tests.support.gitea import gitea_server
-from tests.support.separate_disks import fleet_with_separate_disks
-from tests.support.servers_sql import running_postgres
+from tests.support.agents import real_agents
+from tests.support.harnesses.separate_disks import fleet_with_separate_disks
+from tests.support.servers.gitea import gitea_server
+from tests.support.servers.servers_sql import running_postgres
 
 FILES_PER_PACKAGE, FILE_BYTES = 50, 10_000
 

@@ -19,10 +19,10 @@ from oah.adapters.blobs.directory import DirectoryBlobs
 from oah.adapters.git.worktree import GitWorktrees
 from oah.adapters.homes.config import HomeDirectories
 from oah.adapters.homes.directory import DirectoryHomes
-from oah.core.model.home import HomeMode, HomeRules, SessionHome
+from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import SessionId, WorkspaceId
-from oah.core.model.lane import Lane
-from oah.core.model.session import Session, SessionState
+from oah.core.model.sessions.session import Session, SessionState
+from oah.core.model.storage.home import HomeMode, HomeRules, SessionHome
 
 PACKAGES = (
     "typescript@5.6.3",

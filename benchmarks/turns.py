@@ -16,10 +16,10 @@ from benchmarks.deployment import seconds
 from benchmarks.prompts import OAH
 from benchmarks.report import Report, describe_machine, progress, table
 from oah.adapters.agents.profiles import load_profiles
+from oah.adapters.mock_model import mock_model
 from oah.testing.fleet import Fleet
-from tests.support import real_agents
-from tests.support.git_repos import create_repository
-from tests.support.mock_llm import mock_model
+from tests.support.agents import real_agents
+from tests.support.samples.git_repos import create_repository
 
 PROMPT = "Say hello"
 IMPORTS = (sys.executable, "-c", "import httpx, click")

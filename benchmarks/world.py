@@ -29,10 +29,10 @@ from oah.adapters.redis.factory import open_broker
 from oah.adapters.sql.store import open_store
 from oah.adapters.system.clock import SystemClock
 from oah.adapters.system.ids import SystemIds
+from oah.core.model.access.workspace import DEFAULT_WORKSPACE
+from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import EpochId, SessionId
-from oah.core.model.lane import Lane
-from oah.core.model.session import Session, SessionState
-from oah.core.model.workspace import DEFAULT_WORKSPACE
+from oah.core.model.sessions.session import Session, SessionState
 from oah.errors import OahError
 from oah.ports.broker.protocol import Broker
 from oah.ports.store.protocol import Store

@@ -10,10 +10,10 @@ from oah.runtime.credentials import credentials_path
 
 pytest.register_assert_rewrite("tests.support")
 pytest_plugins = [
-    "tests.support.ordering",
-    "tests.support.repeats",
-    "tests.support.suites",
-    "tests.support.warm",
+    "tests.support.plugins.ordering",
+    "tests.support.plugins.repeats",
+    "tests.support.plugins.suites",
+    "tests.support.plugins.warm",
     "tests.support.fixtures.databases",
     "tests.support.fixtures.brokers",
     "tests.support.fixtures.servers",
@@ -56,7 +56,7 @@ def no_sandbox_variable() -> Iterator[None]:
 @pytest.fixture(autouse=True, scope="session")
 def fork_server_environment(no_stored_login: None, own_state_directory: None, no_sandbox_variable: None) -> None:
     """Give the fork server the variables of the fixtures above, and none that a single test sets."""
-    from tests.support.warm import record_environment
+    from tests.support.plugins.warm import record_environment
 
     record_environment()
 

@@ -2,7 +2,7 @@
 # for local use only. All processes share the volume `data`.
 x-oah: &oah
   build: {context: ../.., dockerfile: deploy/docker/Dockerfile}
-  image: oah:0.7.0
+  image: oah:0.8.0
   environment: &env
     OAH_DATABASE_URL: postgresql://oah:oah@postgres/oah
     OAH_REDIS_URL: redis://redis:6379/0
@@ -50,7 +50,7 @@ services:
   worker:
     <<: *oah
     build: {context: ../.., dockerfile: deploy/docker/Dockerfile, target: agents}
-    image: oah-agents:0.7.0
+    image: oah-agents:0.8.0
     command: [oah-worker]
     user: "0:0"
     cap_drop: [ALL]

@@ -1,7 +1,9 @@
 site_name: OAH
 docs_dir: ..
 site_dir: ../../build/site
-exclude_docs: /site/
+exclude_docs: |
+  /site/
+  /generators/
 not_in_nav: |
   /explanation/kubernetes.md
   /explanation/scaling.md

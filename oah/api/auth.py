@@ -19,10 +19,10 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 from oah.api import problems
 from oah.api.context import ApiContext
 from oah.core.dialogue.frames import BEARER
-from oah.core.model.actor import of_run
+from oah.core.model.access.actor import of_run
+from oah.core.model.access.workspace import ApiKey
+from oah.core.model.access.workspace import Scope as KeyScope
 from oah.core.model.ids import KeyId, WorkspaceId
-from oah.core.model.workspace import ApiKey
-from oah.core.model.workspace import Scope as KeyScope
 from oah.core.policy.isolation.egress import is_loopback
 from oah.errors import Forbidden, NotFound, OahError, Unauthorized
 from oah.ports.store.protocol import RunFence

@@ -8,8 +8,8 @@ from datetime import timedelta
 from typing import Any
 
 from oah.core.dialogue.terminal.screen import Screen
-from oah.core.model.drivers import Drivers
 from oah.core.model.ids import EpochId, WorkerId
+from oah.core.model.sessions.drivers import Drivers
 from oah.core.policy.access.admission import Rules
 from oah.core.policy.sessions.agent_offers import AgentNeeds
 from oah.ports.attach import NullWorkerConnector, WorkerConnector
@@ -17,9 +17,9 @@ from oah.ports.blobs import Blobs
 from oah.ports.broker.protocol import Broker
 from oah.ports.clock import Clock, Ids
 from oah.ports.repositories import Forge
-from oah.ports.store.jobs import JobQueue, NullJobQueue
+from oah.ports.store.maintenance.jobs import JobQueue, NullJobQueue
 from oah.ports.store.protocol import Store, SubmitLimits
-from oah.ports.store.schedules import CronTimes
+from oah.ports.store.runs.schedules import CronTimes
 from oah.ports.telemetry import Telemetry
 from oah.runtime.mailbox_watcher import MailboxWatcher
 from oah.services.access.secrets import WorkspaceSecrets

@@ -20,11 +20,11 @@ from oah.api.streaming.mailbox_notifier import MailboxNotifier
 from oah.api.streaming.mailbox_subscriptions import MailboxSubscriptions
 from oah.api.submit.batcher import SubmitBatcher
 from oah.api.submit.enqueuer import Enqueuer
-from oah.core.model.event import Event
 from oah.core.model.ids import EpochId, RunId, SessionId, WorkspaceId
+from oah.core.model.runs.event import Event
 from oah.errors import RequestError, Unavailable
 from oah.ports.store.protocol import AcceptedRun, NewRun
-from oah.ports.store.short_ids import IdKind
+from oah.ports.store.sessions.short_ids import IdKind
 from oah.runtime.component import ThreadComponent
 from oah.runtime.loop import Loop
 from oah.services.access.short_ids import expand_id

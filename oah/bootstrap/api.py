@@ -18,11 +18,11 @@ from oah.api.admin_key import ensure_admin_key
 from oah.api.app import create_app
 from oah.api.context import ApiContext
 from oah.api.server import Server
-from oah.bootstrap.agent_needs import collect_agent_needs
-from oah.bootstrap.auto_answer import compile_workspace_rules
+from oah.bootstrap.access.secrets_key import list_unreadable_secrets, report_key_problems
+from oah.bootstrap.access.sign_in import build_sign_on
 from oah.bootstrap.controller import build_controller
-from oah.bootstrap.jobs import create_job_queue
-from oah.bootstrap.messaging import build_messaging
+from oah.bootstrap.maintenance.jobs import create_job_queue
+from oah.bootstrap.messaging.mailboxes import build_messaging
 from oah.bootstrap.resources import (
     ProcessResources,
     load_admission_rules,
@@ -30,10 +30,10 @@ from oah.bootstrap.resources import (
     require_redis_server,
     run_process,
 )
-from oah.bootstrap.secrets_key import list_unreadable_secrets, report_key_problems
-from oah.bootstrap.session_files import build_session_files
-from oah.bootstrap.sign_in import build_sign_on
+from oah.bootstrap.sessions.agent_needs import collect_agent_needs
+from oah.bootstrap.sessions.auto_answer import compile_workspace_rules
 from oah.bootstrap.startup import build_startup_gate
+from oah.bootstrap.storage.session_files import build_session_files
 from oah.bootstrap.watches import build_forge_access
 from oah.bootstrap.webhooks import build_webhook_limits
 from oah.controller.config import build_retention_rules
@@ -43,7 +43,7 @@ from oah.core.model.ids import WorkerId
 from oah.core.policy.maintenance.retention import get_home_retention
 from oah.core.policy.runs.children import ChildAllowlist, ChildBounds
 from oah.errors import Unavailable
-from oah.ports.store.jobs import JobQueue, NullJobQueue
+from oah.ports.store.maintenance.jobs import JobQueue, NullJobQueue
 from oah.ports.store.protocol import SubmitLimits
 from oah.runtime.component import Component
 from oah.runtime.group import ComponentGroup
@@ -94,7 +94,7 @@ def build_api_service(resources: ProcessResources, *, api_only: bool) -> tuple[S
 
 def _build_embedded_worker(resources: ProcessResources, api_url: Callable[[], str]) -> tuple[Component, Worker]:
     """Build a loopback endpoint and its worker, so that the API reaches an embedded worker like any other."""
-    from oah.bootstrap.endpoint import PrivateEndpoint
+    from oah.bootstrap.fleet.endpoint import PrivateEndpoint
     from oah.bootstrap.worker import build_worker
 
     endpoint = PrivateEndpoint(resources, host="127.0.0.1", port=0, reasons=list)

@@ -6,18 +6,18 @@ from collections.abc import Sequence
 from datetime import timedelta
 
 from oah.bootstrap.blobs import choose_request_map
-from oah.bootstrap.jobs import build_job_reenqueuer, build_job_runners, create_job_queue
-from oah.bootstrap.kubernetes import open_election
+from oah.bootstrap.maintenance.jobs import build_job_reenqueuer, build_job_runners, create_job_queue
+from oah.bootstrap.maintenance.storage_limits import build_storage_upkeep
 from oah.bootstrap.resources import ProcessResources, open_resources, require_redis_server, run_process
-from oah.bootstrap.scaling import build_autoscalers
+from oah.bootstrap.scaling.autoscalers import build_autoscalers
+from oah.bootstrap.scaling.kubernetes import open_election
 from oah.bootstrap.schedules import build_scheduler
 from oah.bootstrap.startup import build_startup_gate
-from oah.bootstrap.storage import build_storage_upkeep
 from oah.bootstrap.tracing import build_trace_exporter
 from oah.bootstrap.watches import build_watch_poller
 from oah.controller.config import build_controller_config
 from oah.controller.process import ControllerContext, ProbeConfig, create_controller
-from oah.ports.store.jobs import JobQueue
+from oah.ports.store.maintenance.jobs import JobQueue
 from oah.runtime.component import Component
 from oah.runtime.group import ComponentGroup
 from oah.services.maintenance.home_cleanup import HomeCleanup
@@ -93,6 +93,6 @@ def _build_home_cleanup(resources: ProcessResources) -> HomeCleanup | None:
     """Load the code for homes and sandboxes only if there are shared homes to clean."""
     if resources.settings.homes_dir is None:
         return None
-    from oah.bootstrap.homes import build_shared_home_cleanup
+    from oah.bootstrap.storage.homes import build_shared_home_cleanup
 
     return build_shared_home_cleanup(resources)

@@ -9,7 +9,7 @@ from dataclasses import replace
 from datetime import timedelta
 
 from oah import __version__
-from oah.bootstrap.messaging import build_messaging
+from oah.bootstrap.messaging.mailboxes import build_messaging
 from oah.bootstrap.resources import ProcessResources, open_resources, require_redis_server, run_process
 from oah.bootstrap.startup import build_startup_gate, list_store_failures
 from oah.core.model.ids import WorkspaceId

@@ -10,7 +10,7 @@ from datetime import timedelta
 
 from oah.bootstrap.api import build_api_service
 from oah.bootstrap.resources import open_resources
-from oah.core.model.duty import Duty
+from oah.core.model.fleet.duty import Duty
 from oah.core.policy.providers.caller_keys import CallerKeys
 from oah.errors import OahError, Unavailable
 from oah.runtime.gc_tuning import freeze_gc, pause_gc

@@ -8,7 +8,7 @@ from datetime import timedelta
 from functools import cache
 
 from oah.adapters.agents.profiles import load_profiles
-from oah.bootstrap.bus_url import resolve_bus_url
+from oah.bootstrap.messaging.bus_url import resolve_bus_url
 from oah.bootstrap.resources import (
     ProcessResources,
     load_admission_rules,
@@ -21,7 +21,7 @@ from oah.bus.retry import RetryPolicy
 from oah.bus.transports import open_transport
 from oah.controller.config import build_retention_rules
 from oah.core.dialogue.profiles import PROFILES_DIR
-from oah.core.model.bus import AGENTS, RELAY, REQUEST_STREAM, RESPONSE_STREAM, delivery_stream
+from oah.core.model.messaging.bus import AGENTS, RELAY, REQUEST_STREAM, RESPONSE_STREAM, delivery_stream
 from oah.core.policy.access import admission
 from oah.core.policy.maintenance.retention import RetentionKind, plan_pruning
 from oah.core.policy.messaging.bus import Signer

@@ -21,7 +21,7 @@ from oah.adapters.system.clock import SystemClock
 from oah.adapters.system.ids import SystemIds
 from oah.adapters.system.secrets import WorkerSecrets
 from oah.bootstrap.blobs import open_blobs
-from oah.bootstrap.hardening import forget_secrets, secure_data_dir
+from oah.bootstrap.isolation.hardening import forget_secrets, secure_data_dir
 from oah.controller.config import build_recovery_rules
 from oah.core.dialogue.config.profile import collect_provider_rules
 from oah.core.dialogue.profiles import PROFILES_DIR

@@ -30,35 +30,40 @@ from oah.adapters.system.container import CgroupContainer
 from oah.adapters.system.disk_quota import DiskQuota
 from oah.adapters.system.host_stats import HostStatsSampler
 from oah.adapters.system.process_stats import ProcessStatsSampler
-from oah.bootstrap.agent_path import agent_path
-from oah.bootstrap.auto_answer import WorkspaceRuleCache, compile_profile_rules
-from oah.bootstrap.endpoint import PrivateEndpoint
-from oah.bootstrap.hardening import harden_worker
-from oah.bootstrap.homes import build_disk_eviction, build_home_directories, build_local_home_cleanup
-from oah.bootstrap.preflight import build_worker_preflight, retry_blobs
-from oah.bootstrap.prices import build_turn_pricer, read_model_prices
-from oah.bootstrap.program_gate import ProgramGate
-from oah.bootstrap.protection import probe_protection, require_private_credentials
-from oah.bootstrap.proxy import start_proxy
+from oah.bootstrap.fleet.endpoint import PrivateEndpoint
+from oah.bootstrap.fleet.preflight import build_worker_preflight, retry_blobs
+from oah.bootstrap.isolation.hardening import harden_worker
+from oah.bootstrap.isolation.protection import probe_protection, require_private_credentials
+from oah.bootstrap.isolation.sandbox import build_sandbox, prepare_isolation
+from oah.bootstrap.providers.prices import build_turn_pricer, read_model_prices
+from oah.bootstrap.providers.proxy import start_proxy
 from oah.bootstrap.resources import (
     ProcessResources,
     open_resources,
     require_redis_server,
     run_process,
 )
-from oah.bootstrap.sandbox import build_sandbox, prepare_isolation
-from oah.bootstrap.spare_directories import build_spares, may_keep_spares
+from oah.bootstrap.sessions.agent_path import agent_path
+from oah.bootstrap.sessions.auto_answer import WorkspaceRuleCache, compile_profile_rules
+from oah.bootstrap.sessions.program_gate import ProgramGate
 from oah.bootstrap.startup import build_startup_gate, list_store_failures
+from oah.bootstrap.storage.homes import build_disk_eviction, build_home_directories, build_local_home_cleanup
+from oah.bootstrap.storage.spare_directories import build_spares, may_keep_spares
+from oah.bootstrap.storage.workdir import (
+    build_change_tracker,
+    build_checkouts,
+    build_host_directories,
+    build_setup_caches,
+)
 from oah.bootstrap.webhooks import create_http_sender
-from oah.bootstrap.workdir import build_change_tracker, build_checkouts, build_host_directories, build_setup_caches
 from oah.core.dialogue.config.home_and_limits import parse_home_rules
 from oah.core.dialogue.config.hooks import parse_hooks
 from oah.core.dialogue.config.profile import Kind, Profile, collect_provider_rules
 from oah.core.dialogue.profiles import PROFILES_DIR
-from oah.core.model.home import HomeMode
+from oah.core.model.dispatch.lane import Lane
+from oah.core.model.fleet.resources import ResourceLimits
 from oah.core.model.ids import SessionId, WorkerId
-from oah.core.model.lane import Lane
-from oah.core.model.resources import ResourceLimits
+from oah.core.model.storage.home import HomeMode
 from oah.core.parsing.names import did_you_mean
 from oah.core.policy.dispatch import claim_order
 from oah.core.policy.fleet import pressure
@@ -278,7 +283,7 @@ def build_worker_context(
         ),
         spares=spares,
         keeps_spares=may_keep_spares(settings),
-        changes=build_change_tracker(settings, blobs, granted),
+        diffs=build_change_tracker(settings, blobs, granted),
         place=homes.mark(),
         cleanup=build_local_home_cleanup(resources),
         free_disk_space=build_disk_eviction(resources, homes, spares, lambda name: profile_rules(name).home),

@@ -9,7 +9,7 @@ from oah.bus.caller import Caller
 from oah.bus.messages import Request, Response, SendItem
 from oah.bus.retry import RetryPolicy
 from oah.bus.runtime import Runtime
-from oah.core.model.bus import MAX_PAYLOAD_BYTES, ResponseStatus
+from oah.core.model.messaging.bus import MAX_PAYLOAD_BYTES, ResponseStatus
 
 __all__ = [
     "Caller",

@@ -11,7 +11,7 @@ from oah.adapters.sql.bus.application import ApplicationEngine, AsyncTransaction
 from oah.bus.caller import Caller
 from oah.bus.loops import MIN_POLL_SECONDS
 from oah.bus.messages import Request, Response, SendItem
-from oah.core.model.bus import BATCH_SIZE
+from oah.core.model.messaging.bus import BATCH_SIZE
 from oah.services.bus.pacing import WAITING
 
 

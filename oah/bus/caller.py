@@ -21,7 +21,7 @@ from oah.bus.loops import Periodic, Step
 from oah.bus.messages import Request, Response, SendItem, to_request, to_response
 from oah.bus.participant import Participant
 from oah.bus.retry import RetryPolicy
-from oah.core.model.bus import (
+from oah.core.model.messaging.bus import (
     BATCH_SIZE,
     OUTAGE_CODES,
     REQUEST_STREAM,
@@ -38,7 +38,7 @@ from oah.core.specs.run import BusRun
 from oah.core.specs.session import BusSession
 from oah.errors import Conflict, InvalidRequest, NotFound, Unavailable
 from oah.ports.bus import BusTransport
-from oah.ports.store.bus import Arrival, ClaimedBatch
+from oah.ports.store.messaging.bus import Arrival, ClaimedBatch
 from oah.services.bus.consumer import Delivery
 from oah.services.bus.dispatcher import Dispatcher
 from oah.services.bus.pacing import WAITING

@@ -13,12 +13,12 @@ from datetime import timedelta
 
 from oah.adapters.sql.bus.inbox import LOCAL, SqlInbox
 from oah.adapters.sql.bus.unanswered import OverdueRequest, UnansweredMessages
-from oah.core.model.bus import BATCH_SIZE, REQUEST_STREAM, Envelope, InboxState, MessageKind
+from oah.core.model.messaging.bus import BATCH_SIZE, REQUEST_STREAM, Envelope, InboxState, MessageKind
 from oah.core.policy.messaging.bus import Signer, build_expiry, encode_frame, load_envelope, sign_frame, signer_of
 from oah.errors import OahError
 from oah.ports.bus import BusTransport
 from oah.ports.clock import Clock
-from oah.ports.store.bus import Arrival
+from oah.ports.store.messaging.bus import Arrival
 from oah.services.bus.pacing import PROGRESSED, WAITING
 
 ROUND_SECONDS = 20.0

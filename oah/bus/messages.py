@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Any, Required, TypedDict
 
-from oah.core.model.bus import Envelope, ResponseStatus, from_microseconds
+from oah.core.model.messaging.bus import Envelope, ResponseStatus, from_microseconds
 
 
 class SendItem(TypedDict, total=False):

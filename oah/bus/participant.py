@@ -17,11 +17,11 @@ from oah.adapters.system.clock import SystemClock
 from oah.bus.loops import ReadLoop, Step, WorkLoop
 from oah.bus.retry import RetryPolicy
 from oah.bus.transports import open_transport, validate_bus_url
-from oah.core.model.bus import Envelope, to_microseconds
+from oah.core.model.messaging.bus import Envelope, to_microseconds
 from oah.core.policy.messaging.bus import Signer, encode_frame, validate_field
 from oah.errors import Conflict, InvalidRequest, Unavailable
 from oah.ports.bus import BusTransport
-from oah.ports.store.bus import Arrival, BusStatus, ClaimedBatch, Outgoing, TraceStep
+from oah.ports.store.messaging.bus import Arrival, BusStatus, ClaimedBatch, Outgoing, TraceStep
 from oah.ports.telemetry import NullTelemetry
 from oah.runtime.group import ComponentGroup
 from oah.services.bus.consumer import Consumer, Delivery, Subscription

@@ -17,7 +17,7 @@ from oah.bus.loops import Periodic, Step
 from oah.bus.messages import Request, to_request
 from oah.bus.participant import Participant
 from oah.bus.retry import RetryPolicy
-from oah.core.model.bus import (
+from oah.core.model.messaging.bus import (
     REQUEST_STREAM,
     RESPONSE_STREAM,
     Envelope,
@@ -29,7 +29,7 @@ from oah.core.model.bus import (
 from oah.core.policy.messaging.bus import build_expiry, build_response, load_envelope, validate_field
 from oah.errors import InvalidRequest, Unavailable
 from oah.ports.bus import BusTransport
-from oah.ports.store.bus import Arrival, ClaimedBatch, Completion, InboxMessage, Outgoing
+from oah.ports.store.messaging.bus import Arrival, ClaimedBatch, Completion, InboxMessage, Outgoing
 from oah.services.bus.consumer import Delivery, drop_overtaking
 from oah.services.bus.dispatcher import Dispatcher
 from oah.services.bus.pacing import PROGRESSED, WAITING

@@ -12,7 +12,7 @@ from oah.cli.output import write_text
 from oah.cli.waiting import report_waiting
 from oah.client import Client
 from oah.core import documents
-from oah.core.model.repository import GitRepository
+from oah.core.model.repositories.repository import GitRepository
 from oah.core.policy.repositories.commands import guard_lines, start_script
 from oah.core.policy.storage.setup_cache import RESTORED
 from oah.errors import NotFound

@@ -15,7 +15,7 @@ import click
 from oah.cli.commands.serve import ServeCommand
 from oah.cli.connection import load_settings
 from oah.cli.supervisor.control import request_caller_keys
-from oah.core.model.duty import Duty
+from oah.core.model.fleet.duty import Duty
 from oah.runtime.gc_tuning import pause_gc
 
 

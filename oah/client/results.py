@@ -8,7 +8,7 @@ from urllib.parse import quote
 from oah.client.base import ClientBase, omit_none, quote_id
 from oah.client.encoding import Ref
 from oah.core import documents
-from oah.core.model.session_file import normalize_path
+from oah.core.model.storage.session_file import normalize_path
 
 _TRANSFER_SECONDS = 90.0
 

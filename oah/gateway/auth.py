@@ -14,10 +14,10 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
+from oah.core.model.access.workspace import Scope
 from oah.core.model.ids import WorkspaceId
-from oah.core.model.mailbox import SESSION_PREFIX
-from oah.core.model.message import Sender
-from oah.core.model.workspace import Scope
+from oah.core.model.messaging.mailbox import SESSION_PREFIX
+from oah.core.model.messaging.message import Sender
 from oah.errors import Unauthorized
 from oah.gateway.config import GatewayConfig
 from oah.gateway.protocol import subjects

@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 
 from oah.errors import InDoubt, OahError, RequestError, Unavailable
-from oah.ports.store.mailboxes import OutgoingMessage, SendReceipt
+from oah.ports.store.messaging.mailboxes import OutgoingMessage, SendReceipt
 from oah.ports.telemetry import Telemetry
 
 log = logging.getLogger(__name__)

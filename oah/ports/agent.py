@@ -13,21 +13,21 @@ from datetime import timedelta
 from enum import StrEnum
 from typing import Protocol
 
-from oah.core.model.checkpoint import Approval, OpenTurn, TurnProgress
-from oah.core.model.delivery import InjectionOutcome
-from oah.core.model.project_config import NO_CONFIG, ConfigSource, TrustedConfig
-from oah.core.model.question import Question
+from oah.core.model.messaging.delivery import InjectionOutcome
+from oah.core.model.providers.usage import UNKNOWN_USAGE, Usage
 from oah.core.model.record import record
-from oah.core.model.result_source import ResultSource
-from oah.core.model.step import StepReport
-from oah.core.model.timeout import TimeoutReason
-from oah.core.model.usage import UNKNOWN_USAGE, Usage
-from oah.core.model.user_configuration import OwnPermissions, UserConfiguration
-from oah.core.model.user_environment import UserEnvironment
+from oah.core.model.runs.question import Question
+from oah.core.model.runs.result_source import ResultSource
+from oah.core.model.runs.step import StepReport
+from oah.core.model.runs.timeout import TimeoutReason
+from oah.core.model.sessions.project_config import NO_CONFIG, ConfigSource, TrustedConfig
+from oah.core.model.sessions.user_configuration import OwnPermissions, UserConfiguration
+from oah.core.model.sessions.user_environment import UserEnvironment
+from oah.core.model.storage.checkpoint import Approval, OpenTurn, TurnProgress
 from oah.core.options import RunOptions, SessionOptions
 from oah.core.parsing.secret_mask import RUN_KEY_MASK, SecretMask
 from oah.ports.network import PrivateNetwork
-from oah.ports.store.commands import InputDelivery
+from oah.ports.store.fleet.commands import InputDelivery
 
 RESUME_REFUSED = "resume_refused"
 """Error code for a program that refuses to resume the conversation."""
@@ -51,7 +51,7 @@ class ResumeInfo:
     """Whether and how an agent resumed its conversation.
 
     Attributes:
-        reason: One of the reasons documented on `oah.core.model.run.Attempt`.
+        reason: One of the reasons documented on `oah.core.model.runs.run.Attempt`.
         session_ref: The program's conversation ID, or None if not yet known.
         before: ID of the conversation that was abandoned, if any.
         resumable: Whether the profile supports resuming. If not, there is nothing to report.

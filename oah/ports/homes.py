@@ -9,10 +9,10 @@ from datetime import timedelta
 from pathlib import Path
 from typing import Protocol
 
-from oah.core.model.checkpoint import TurnPosition
-from oah.core.model.home import FileWarning, HomeRules, SessionHome
 from oah.core.model.ids import SessionId
-from oah.core.model.session import Session
+from oah.core.model.sessions.session import Session
+from oah.core.model.storage.checkpoint import TurnPosition
+from oah.core.model.storage.home import FileWarning, HomeRules, SessionHome
 from oah.core.policy.storage.checkout_changes import CheckoutChanges
 
 FILES_MISSING = "files_missing"

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import Protocol
 
-from oah.core.model.hook import Hook
+from oah.core.model.runs.hook import Hook
 
 EXCERPT_BYTES = 2_048
 """Number of bytes kept from the start of a hook's output."""

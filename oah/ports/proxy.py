@@ -10,8 +10,8 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import Protocol
 
-from oah.core.model.provider_error import ProviderFailure
-from oah.core.model.usage import Usage
+from oah.core.model.providers.provider_error import ProviderFailure
+from oah.core.model.providers.usage import Usage
 from oah.ports.network import Gate
 
 PLACEHOLDER_PATTERN = r"oah-[0-9a-f]{32}-0{20}"

@@ -6,8 +6,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Protocol
 
-from oah.core.model.resources import ResourceLimits, SessionLoad
-from oah.core.model.run import RunError
+from oah.core.model.fleet.resources import ResourceLimits, SessionLoad
+from oah.core.model.runs.run import RunError
 from oah.core.policy.fleet.container_limits import Supply
 
 

@@ -7,7 +7,7 @@ from typing import Protocol
 
 from oah.core.model.ids import WorkspaceId
 from oah.errors import AgentError
-from oah.ports.store.secrets import EncryptedSecret
+from oah.ports.store.access.secrets import EncryptedSecret
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Protocol
 
-from oah.core.model.trace import Span
+from oah.core.model.runs.trace import Span
 
 
 class SpanSink(Protocol):

@@ -8,10 +8,10 @@ from datetime import timedelta
 from typing import IO, Protocol
 
 from oah.core.model.ids import SessionId
-from oah.core.model.report import DiffSummary
-from oah.core.model.run import Run
-from oah.core.model.session import Session
-from oah.core.model.session_file import FileEntry, Upload
+from oah.core.model.runs.report import DiffSummary
+from oah.core.model.runs.run import Run
+from oah.core.model.sessions.session import Session
+from oah.core.model.storage.session_file import FileEntry, Upload
 from oah.ports.homes import PreparedHome
 
 

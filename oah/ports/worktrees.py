@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
 
-from oah.core.model.home import Worktree
+from oah.core.model.storage.home import Worktree
 
 
 @dataclass(frozen=True, slots=True)

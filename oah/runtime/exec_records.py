@@ -11,7 +11,7 @@ import os
 from dataclasses import asdict
 from pathlib import Path
 
-from oah.core.model.user_environment import EnvironmentChoice
+from oah.core.model.sessions.user_environment import EnvironmentChoice
 from oah.core.policy.sessions.exec_pools import is_exec_pool
 from oah.files.atomic import write_atomic
 

@@ -18,7 +18,7 @@ from oah.core.model.ids import MailboxId
 from oah.errors import Unavailable
 from oah.ports.broker.protocol import BrokerNotifications
 from oah.ports.clock import Clock
-from oah.ports.store.mailboxes import HINT_GONE, HINT_REDELIVERABLE, MailboxHead, MailboxHint, MailboxStore
+from oah.ports.store.messaging.mailboxes import HINT_GONE, HINT_REDELIVERABLE, MailboxHead, MailboxHint, MailboxStore
 
 POLL_INTERVAL = timedelta(seconds=2)
 MIN_POLL_INTERVAL = timedelta(milliseconds=50)

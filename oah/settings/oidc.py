@@ -7,7 +7,7 @@ from urllib.parse import urlsplit
 
 from pydantic import Field, SecretStr, field_validator, model_validator
 
-from oah.core.model.workspace import Scope
+from oah.core.model.access.workspace import Scope
 from oah.core.policy.isolation.egress import is_loopback
 from oah.settings.section import Section
 

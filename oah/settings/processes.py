@@ -7,7 +7,7 @@ from typing import Literal
 
 from pydantic import Field, SecretStr
 
-from oah.core.model.drain import AtDeadline
+from oah.core.model.fleet.drain import AtDeadline
 from oah.settings.section import AbsolutePath, PoolName, RepositoryLocation, Section
 
 

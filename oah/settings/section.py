@@ -9,7 +9,7 @@ from typing import Annotated
 
 from pydantic import AfterValidator, BaseModel, ConfigDict, ValidationInfo, field_validator
 
-from oah.core.model.lane import NAME_PATTERN
+from oah.core.model.dispatch.lane import NAME_PATTERN
 from oah.core.parsing.git_url import URL_SCHEMES, parse_git_url
 from oah.settings.coercion import coerce
 

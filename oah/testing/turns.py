@@ -5,9 +5,9 @@ from __future__ import annotations
 import threading
 from datetime import timedelta
 
-from oah.core.model.question import Question
-from oah.core.model.step import StepReport
-from oah.core.model.timeout import TimeoutReason
+from oah.core.model.runs.question import Question
+from oah.core.model.runs.step import StepReport
+from oah.core.model.runs.timeout import TimeoutReason
 
 
 class HeldTurn:

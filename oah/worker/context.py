@@ -8,16 +8,16 @@ from datetime import timedelta
 from pathlib import Path
 from typing import Protocol
 
-from oah.core.model.drain import AtDeadline
-from oah.core.model.home import HomeMode, HomeRules
-from oah.core.model.hook import Hook
+from oah.core.model.dispatch.lane import Lane
+from oah.core.model.fleet.drain import AtDeadline
+from oah.core.model.fleet.protection import Protection
+from oah.core.model.fleet.worker import WorkerUse
 from oah.core.model.ids import SessionId, WorkerId, WorkspaceId
-from oah.core.model.lane import Lane
-from oah.core.model.protection import Protection
-from oah.core.model.provider_rules import ProviderRules
-from oah.core.model.session import Session
-from oah.core.model.settings_layout import SettingsLayout
-from oah.core.model.worker import WorkerUse
+from oah.core.model.providers.provider_rules import ProviderRules
+from oah.core.model.runs.hook import Hook
+from oah.core.model.sessions.session import Session
+from oah.core.model.sessions.settings_layout import SettingsLayout
+from oah.core.model.storage.home import HomeMode, HomeRules
 from oah.core.policy.dispatch import claim_order
 from oah.core.policy.fleet import pressure
 from oah.core.policy.fleet.pressure import Usage
@@ -207,7 +207,7 @@ class WorkerContext:
     data_dir: Path
     homes: Homes
     directories: LocalDirectories
-    changes: ChangeTracker
+    diffs: ChangeTracker
     repositories: RepositoryAdapters | None = None
     spares: SpareDirectories | None = None
     keeps_spares: bool = False

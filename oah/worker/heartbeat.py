@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from datetime import datetime
 
-from oah.core.model.cordon import Cordon
-from oah.core.model.worker import WorkerReport, WorkerState, WorkerUse
+from oah.core.model.fleet.cordon import Cordon
+from oah.core.model.fleet.worker import WorkerReport, WorkerState, WorkerUse
 from oah.worker.capacity.room_meter import RoomMeter
 from oah.worker.capacity.slot_scaler import SlotScaler
 from oah.worker.context import WorkerContext

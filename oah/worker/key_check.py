@@ -9,11 +9,11 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Callable, Sequence
 
-from oah.core.model.lane import Lane
-from oah.core.model.session import Session
-from oah.core.model.worker import WorkerCheck, WorkerReport, WorkerState
+from oah.core.model.dispatch.lane import Lane
+from oah.core.model.fleet.worker import WorkerCheck, WorkerReport, WorkerState
+from oah.core.model.sessions.session import Session
 from oah.errors import Unavailable
-from oah.ports.store.secrets import SecretStore
+from oah.ports.store.access.secrets import SecretStore
 
 KEY_ERRORS = ("secrets_key_wrong", "secrets_key_missing")
 

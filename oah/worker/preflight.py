@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 from pathlib import Path
 
-from oah.core.model.worker import WorkerCheck
+from oah.core.model.fleet.worker import WorkerCheck
 from oah.errors import OahError, Unavailable
 from oah.ports.blobs import Blobs
 from oah.ports.clock import Clock

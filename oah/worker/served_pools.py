@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from oah.core.model.duty import Duty
-from oah.core.model.lane import Lane
+from oah.core.model.dispatch.lane import Lane
+from oah.core.model.fleet.duty import Duty
 
 
 class ServedPools:

@@ -8,9 +8,9 @@ import threading
 from collections.abc import Callable
 from pathlib import Path
 
-from oah.core.model.home import session_home_from_dict
+from oah.core.model.fleet.worker import WorkerUse
 from oah.core.model.ids import SessionId
-from oah.core.model.worker import WorkerUse
+from oah.core.model.storage.home import session_home_from_dict
 from oah.core.policy.scaling import pod_life
 from oah.files.atomic import write_atomic
 from oah.ports.store.protocol import RunFence

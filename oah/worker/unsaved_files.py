@@ -14,9 +14,9 @@ import threading
 from collections.abc import Callable
 from contextlib import ExitStack
 
-from oah.core.model.home import HomeRules, SessionHome
 from oah.core.model.ids import ClaimToken, SessionId
-from oah.core.model.session import SessionState
+from oah.core.model.sessions.session import SessionState
+from oah.core.model.storage.home import HomeRules, SessionHome
 from oah.errors import OahError, Unavailable
 from oah.ports.homes import Homes
 from oah.ports.store.protocol import Store

@@ -24,8 +24,8 @@ import threading
 from collections.abc import Callable, Sequence
 from datetime import datetime, timedelta
 
+from oah.core.model.fleet.worker import WorkerState, describe_pressure
 from oah.core.model.ids import SessionId, WorkerId
-from oah.core.model.worker import WorkerState, describe_pressure
 from oah.core.policy.fleet.pressure import Resource
 from oah.errors import Unavailable
 from oah.ports.store.types import RunTransitionResult

@@ -3,7 +3,7 @@
 import helm_python
 import pytest
 
-from tests.support.manifests import CHART, TREES, build, by_name, containers, render, settings
+from tests.support.checks.manifests import CHART, TREES, build, by_name, containers, render, settings
 
 SECRET = {"secret": {"existing": "oah"}}
 DIGEST = "sha256:" + "a" * 64

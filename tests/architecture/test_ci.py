@@ -8,8 +8,8 @@ import sys
 import pytest
 import yaml
 
+from tests.support.plugins.suites import SYSTEM_FOLDERS
 from tests.support.source import ROOT
-from tests.support.suites import SYSTEM_FOLDERS
 
 
 def write_program(path, script):
@@ -75,7 +75,7 @@ def test_repeated_failures_are_labelled(tmp_path):
         "def test_teardown(leaks): pass\n"
     )
     (tmp_path / "test_import.py").write_text("import missing_module")
-    command = [sys.executable, "-m", "pytest", "-p", "tests.support.repeats", "--continue-on-collection-errors"]
+    command = [sys.executable, "-m", "pytest", "-p", "tests.support.plugins.repeats", "--continue-on-collection-errors"]
     env = {"PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
     subprocess.run(command, cwd=tmp_path, env=env, capture_output=True)
     command += ["--last-failed", "--label-failures"]

@@ -1,6 +1,6 @@
 """The conformance table in the documentation is generated from the suite."""
 
-from tests.support.conformance import PAGE, render_page
+from tests.support.agents.conformance import PAGE, render_page
 
 
 def test_page_matches_the_suite() -> None:

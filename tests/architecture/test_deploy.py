@@ -4,9 +4,9 @@ import re
 
 from pydantic import BaseModel
 
+from docs.generators import release_version
 from oah import __version__
 from oah.settings import Settings, WorkerSettings
-from tests.support import release_version
 from tests.support.source import ROOT, files, name, pyproject
 
 DEPLOY = ROOT / "deploy"

@@ -14,7 +14,7 @@ from oah.adapters.kubernetes.diagnostics import election_permissions, scaling_pe
 from oah.adapters.kubernetes.workload import WorkloadSelector
 from oah.cli.doctor.findings import Level
 from oah.cli.doctor.kubernetes import check_pod_template
-from tests.support.manifests import (
+from tests.support.checks.manifests import (
     CHART,
     OTHERS,
     TREES,

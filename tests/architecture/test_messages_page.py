@@ -1,6 +1,6 @@
 """Check the diagram in the messages documentation."""
 
-from oah.core.lifecycle import MESSAGE
+from oah.core.message_states import MESSAGE
 from tests.support.source import ROOT
 
 PAGE = ROOT / "docs" / "explanation" / "messages.md"

@@ -5,13 +5,13 @@ import re
 import click
 import pytest
 
+from docs.generators.reference_pages import TABLES, fresh
 from oah.cli.main import oah
-from oah.core.model.provider_error import ProviderError
-from oah.core.model.retry import NON_RETRYABLE_CODES
-from oah.core.model.run import RunStatus
+from oah.core.model.providers.provider_error import ProviderError
+from oah.core.model.runs.retry import NON_RETRYABLE_CODES
+from oah.core.model.runs.run import RunStatus
 from oah.core.policy.runs.retry import OPT_IN_RETRY_CODES
 from oah.worker.execution.message_delivery import REJECTED_CODES
-from tests.support.reference_pages import TABLES, fresh
 from tests.support.source import ROOT
 
 REFERENCE = ROOT / "docs" / "reference"

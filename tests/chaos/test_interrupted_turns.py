@@ -12,9 +12,9 @@ import pytest
 from oah.adapters.sql.store import open_store
 from oah.errors import Conflict
 from oah.testing import processes
-from tests.support import continuing_agent
-from tests.support.saved_home import read_saved_home
-from tests.support.small_disks import WORKERS, small_disk_fleet, start_again
+from tests.support.agents import continuing_agent
+from tests.support.checks.saved_home import read_saved_home
+from tests.support.harnesses.small_disks import WORKERS, small_disk_fleet, start_again
 from tests.support.waiting import until_exists
 
 pytestmark = [pytest.mark.chaos, pytest.mark.timeout(420)]

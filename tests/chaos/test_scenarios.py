@@ -11,9 +11,9 @@ import pytest
 from oah.adapters.sql.store import open_store
 from oah.cli.doctor.consistency import check_consistency
 from tests.support import eventually
-from tests.support.scenes import LEASE, OutageHarness, RunTracker, open_outage_harness
-from tests.support.servers_redis import RealServer, valkey_binary
-from tests.support.servers_sql import PostgresServer
+from tests.support.harnesses.scenes import LEASE, OutageHarness, RunTracker, open_outage_harness
+from tests.support.servers.servers_redis import RealServer, valkey_binary
+from tests.support.servers.servers_sql import PostgresServer
 
 pytestmark = pytest.mark.chaos
 

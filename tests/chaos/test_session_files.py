@@ -8,7 +8,7 @@ import pytest
 
 from oah.testing.verdict import find_lost_files
 from tests.support import eventually
-from tests.support.small_disks import DISK_MIB, WORKERS, complete, disk, restart, small_disk_fleet
+from tests.support.harnesses.small_disks import DISK_MIB, WORKERS, complete, disk, restart, small_disk_fleet
 
 pytestmark = [pytest.mark.chaos, pytest.mark.timeout(420)]
 

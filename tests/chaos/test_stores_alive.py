@@ -5,10 +5,10 @@ import time
 import pytest
 
 from oah.cli.supervisor.stack import free_port
-from tests.support.probe_pages import page
-from tests.support.scenes import open_outage_harness
-from tests.support.servers_redis import RealServer, valkey_binary
-from tests.support.servers_sql import PostgresServer
+from tests.support.checks.probe_pages import page
+from tests.support.harnesses.scenes import open_outage_harness
+from tests.support.servers.servers_redis import RealServer, valkey_binary
+from tests.support.servers.servers_sql import PostgresServer
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.chaos

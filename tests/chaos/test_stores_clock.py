@@ -5,9 +5,9 @@ from collections.abc import Iterator
 import pytest
 
 from tests.support import eventually
-from tests.support.scenes import LEASE, LIFE, OutageHarness, boottime, open_outage_harness
-from tests.support.servers_sql import PostgresServer
-from tests.support.shifted_clock import ShiftedRedis
+from tests.support.harnesses.scenes import LEASE, LIFE, OutageHarness, boottime, open_outage_harness
+from tests.support.servers.servers_sql import PostgresServer
+from tests.support.servers.shifted_clock import ShiftedRedis
 
 pytestmark = pytest.mark.chaos
 

@@ -15,11 +15,11 @@ from click.testing import CliRunner
 from oah.adapters.redis.keys import KEYS, Key
 from oah.cli.main import oah
 from oah.cli.supervisor.stack import free_port
-from oah.core.model.lane import Lane
+from oah.core.model.dispatch.lane import Lane
 from tests.support import eventually
-from tests.support.scenes import OutageHarness, RunTracker, open_outage_harness
-from tests.support.servers_redis import RealServer, valkey_binary
-from tests.support.servers_sql import PostgresServer
+from tests.support.harnesses.scenes import OutageHarness, RunTracker, open_outage_harness
+from tests.support.servers.servers_redis import RealServer, valkey_binary
+from tests.support.servers.servers_sql import PostgresServer
 
 pytestmark = pytest.mark.chaos
 

@@ -7,11 +7,11 @@ from statistics import median
 import pytest
 
 from tests.support import eventually
-from tests.support.load import Load
-from tests.support.proxy import Loss
-from tests.support.scenes import PERIOD, OutageHarness, StallMonitor, open_outage_harness
-from tests.support.servers_redis import REDIS_7, RealServer
-from tests.support.servers_sql import PostgresServer
+from tests.support.harnesses.load import Load
+from tests.support.harnesses.scenes import PERIOD, OutageHarness, StallMonitor, open_outage_harness
+from tests.support.servers.proxy import Loss
+from tests.support.servers.servers_redis import REDIS_7, RealServer
+from tests.support.servers.servers_sql import PostgresServer
 
 pytestmark = pytest.mark.chaos
 

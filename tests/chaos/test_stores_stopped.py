@@ -10,9 +10,9 @@ import pytest
 
 from oah.client import Client
 from tests.support import eventually
-from tests.support.scenes import LEASE, LIFE, OutageHarness, RunTracker, boottime, open_outage_harness
-from tests.support.servers_redis import RealServer, valkey_binary
-from tests.support.servers_sql import PostgresServer
+from tests.support.harnesses.scenes import LEASE, LIFE, OutageHarness, RunTracker, boottime, open_outage_harness
+from tests.support.servers.servers_redis import RealServer, valkey_binary
+from tests.support.servers.servers_sql import PostgresServer
 
 pytestmark = pytest.mark.chaos
 

@@ -11,9 +11,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.arena import FleetHarness, Killer, Row, ledger_line, open_fleet_harness
-from tests.support.ordering import FULL
-from tests.support.servers_sql import PostgresServer
+from tests.support.harnesses.arena import FleetHarness, Killer, Row, ledger_line, open_fleet_harness
+from tests.support.plugins.ordering import FULL
+from tests.support.servers.servers_sql import PostgresServer
 
 pytestmark = [pytest.mark.chaos, pytest.mark.timeout(400)]
 

@@ -12,7 +12,7 @@ import pytest
 from oah.testing.fleet import Fleet
 from tests.compatibility import stored_data, stored_people, stored_turns, stored_watch
 from tests.compatibility.deployment import RELEASES, Api, run_cli
-from tests.support.warm import warm
+from tests.support.plugins.warm import warm
 
 
 def unpack(archive_name: str, directory: Path) -> dict[str, Any]:

@@ -6,9 +6,10 @@ from typing import Any
 
 from tests.compatibility import stored_work
 from tests.compatibility.deployment import Api
-from tests.support import eventually, real_agents
-from tests.support.git_repos import create_repository
-from tests.support.gitea import Gitea
+from tests.support import eventually
+from tests.support.agents import real_agents
+from tests.support.samples.git_repos import create_repository
+from tests.support.servers.gitea import Gitea
 
 DIRECT_AGENT = "claude-code-direct"
 ENVIRONMENT_FILE = f"""

@@ -6,8 +6,8 @@ from typing import Any
 from tests.compatibility import stored_work
 from tests.compatibility.deployment import Api
 from tests.support import eventually
-from tests.support.git_repos import create_repository, git
-from tests.support.gitea import Gitea
+from tests.support.samples.git_repos import create_repository, git
+from tests.support.servers.gitea import Gitea
 
 NAME = "blog"
 COMMENTS = f"/repos/bot/{NAME}/issues/1/comments"

@@ -4,7 +4,8 @@ import json
 from pathlib import Path
 
 from tests.compatibility.deployment import Api
-from tests.support import continuing_agent, eventually
+from tests.support import eventually
+from tests.support.agents import continuing_agent
 
 KEY = "sk-bound-4f9c1e7a2b8d4c60"
 # The stored origin must not name a port. Workers reach the provider as their HTTP proxy instead.

@@ -7,9 +7,10 @@ from typing import Any
 
 from tests.compatibility import stored_work
 from tests.compatibility.deployment import Api
-from tests.support import eventually, task_agent
-from tests.support.git_repos import create_repository
-from tests.support.gitea import Gitea
+from tests.support import eventually
+from tests.support.agents import task_agent
+from tests.support.samples.git_repos import create_repository
+from tests.support.servers.gitea import Gitea
 
 NAME = "site"
 COMMENTS = f"/repos/bot/{NAME}/issues/1/comments"

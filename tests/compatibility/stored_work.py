@@ -8,8 +8,8 @@ from typing import Any
 
 from tests.compatibility.deployment import Api
 from tests.support import eventually
-from tests.support.git_repos import create_repository, git
-from tests.support.gitea import Gitea, gitea_server
+from tests.support.samples.git_repos import create_repository, git
+from tests.support.servers.gitea import Gitea, gitea_server
 
 SECRET = "stored-before-the-upgrade"
 REPOSITORY = "/repos/bot/shop"

@@ -7,7 +7,7 @@ from tests.compatibility import surface
 from tests.compatibility.deployment import RELEASES
 from tests.compatibility.surface import breaking_changes
 from tests.compatibility.versions import COMMITS
-from tests.support.warm import warm
+from tests.support.plugins.warm import warm
 
 
 def recorded(version: str, section: str) -> list[str]:

@@ -2,11 +2,11 @@
 
 import pytest
 
+from oah.adapters.mock_model import mock_model
 from tests.compatibility import restored, stored_environments, stored_review, stored_watch, stored_work
 from tests.compatibility.deployment import short_directory
 from tests.compatibility.versions import list_cases
 from tests.support import eventually
-from tests.support.mock_llm import mock_model
 
 pytestmark = [pytest.mark.process, pytest.mark.system]
 

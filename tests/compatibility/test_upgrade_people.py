@@ -7,7 +7,7 @@ from tests.compatibility.deployment import bearer, short_directory
 from tests.compatibility.stored_people import ACTOR
 from tests.compatibility.versions import list_cases
 from tests.support import eventually
-from tests.support.mock_identity import mock_identity
+from tests.support.mocks.mock_identity import mock_identity
 
 pytestmark = [pytest.mark.process, pytest.mark.system]
 

@@ -8,7 +8,7 @@ from tests.compatibility import restored, stored_turns, stored_watch, stored_wor
 from tests.compatibility.deployment import short_directory
 from tests.compatibility.versions import list_cases
 from tests.support import eventually
-from tests.support.provider import scripted_provider
+from tests.support.mocks.provider import scripted_provider
 
 pytestmark = [pytest.mark.process, pytest.mark.system]
 

@@ -8,7 +8,7 @@ import pytest
 from tests.compatibility import restored, stored_work
 from tests.compatibility.deployment import short_directory
 from tests.compatibility.versions import list_cases
-from tests.support.git_repos import git
+from tests.support.samples.git_repos import git
 
 pytestmark = [pytest.mark.process, pytest.mark.system]
 

@@ -11,11 +11,11 @@ import pytest
 
 from oah.adapters.forge.client import ForgeClient
 from oah.adapters.forge.projects.factory import HttpProjects
-from oah.core.model.forge import ItemKind, ItemRef
-from oah.core.model.review import DiffLine, LineComment
+from oah.core.model.watches.forge import ItemKind, ItemRef
+from oah.core.model.watches.review import DiffLine, LineComment
 from tests.support import eventually
-from tests.support.mock_forge import KINDS, TOKEN, MockForge, serve
-from tests.support.scratch_repository import FILE, TEXT, Scratch
+from tests.support.harnesses.scratch_repository import FILE, TEXT, Scratch
+from tests.support.mocks.mock_forge import KINDS, TOKEN, MockForge, serve
 
 pytestmark = pytest.mark.timeout(900)
 
@@ -33,7 +33,7 @@ def provide_repository(name):
         with serve(MockForge(name)) as forge:
             yield forge.create().url, TOKEN
     else:
-        from tests.support.gitea import gitea_server
+        from tests.support.servers.gitea import gitea_server
 
         with gitea_server() as server:
             yield server.create({"README": b"scratch\n"}).url, server.token

@@ -15,7 +15,7 @@ from oah.cli.main import oah
 from oah.errors import PayloadTooLarge, RequestError, Unavailable
 from oah.ports.blobs import MAX_BYTES
 from oah.settings import Settings
-from tests.support.servers_s3 import BUCKET, CREDENTIALS, object_names, rclone, s3_client, seaweedfs
+from tests.support.servers.servers_s3 import BUCKET, CREDENTIALS, object_names, rclone, s3_client, seaweedfs
 
 
 @pytest.fixture(scope="module")

@@ -23,11 +23,11 @@ from typing import Any
 from oah.adapters.agents.drivers import screen as screen_agent
 from oah.adapters.agents.terminal.emulator import ScreenEmulator
 from oah.adapters.agents.version_probe import VersionProbe
+from oah.adapters.mock_model import mock_model
 from oah.ports.agent import TurnRequest, TurnStatus
 from oah.testing.turns import HeldTurn
-from tests.support.mock_llm import mock_model
-from tests.support.real_agents import PROGRAMS, environment
-from tests.support.terminals import QUICK_LADDER, Bench, bench
+from tests.support.agents.real_agents import PROGRAMS, environment
+from tests.support.harnesses.terminals import QUICK_LADDER, Bench, bench
 
 RECORDINGS = Path(__file__).parent / "recordings"
 SIZES = ((80, 24), (100, 40), (132, 50))

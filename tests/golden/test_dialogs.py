@@ -6,9 +6,9 @@ import pytest
 
 from oah.adapters.agents.terminal.emulator import ScreenEmulator
 from oah.core.dialogue.screens.classify import ScreenState, classify_screen
-from oah.core.model.question import DialogKind
+from oah.core.model.runs.question import DialogKind
 from tests.golden.replay import Replay, names, recording, rules_of
-from tests.support.recorded_screens import SCREENS
+from tests.support.samples.recorded_screens import SCREENS
 
 PERMISSIONS = names("permission")
 

@@ -16,11 +16,11 @@ from oah.adapters.agents.terminal.emulator import ScreenEmulator
 from oah.core.dialogue.screens import turn
 from oah.core.dialogue.screens.classify import ScreenClassification, ScreenState, classify_screen
 from oah.core.dialogue.terminal.screen import Screen
-from oah.core.model.question import DialogKind
+from oah.core.model.runs.question import DialogKind
 from oah.core.policy.runs.auto_answer import Action, AskUser, Rule, Rules, decide
 from tests.golden.replay import Replay, names, recording, rules_of
-from tests.support.recorded_screens import SCREENS
-from tests.support.screens import pattern
+from tests.support.samples.recorded_screens import SCREENS
+from tests.support.samples.screens import pattern
 
 SHOWN = {
     "claude-code": ("❯ ", "  "),

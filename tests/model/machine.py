@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
 from oah.core.model.ids import SessionId
-from oah.core.model.run import OrderMode
+from oah.core.model.runs.run import OrderMode
 from oah.errors import LeaseError, Unavailable
 from oah.services.runs.cancel import cancel
 from tests.model.world import LEASE, SECOND, SimWorker, World

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from tests.support.broker_audit import shift_time
+from tests.support.checks.broker_audit import shift_time
 
 Content = dict[bytes, tuple[str, Any]]
 Aged = dict[str, tuple[str, ...]]

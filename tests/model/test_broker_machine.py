@@ -23,11 +23,11 @@ from hypothesis.stateful import (
 )
 
 from oah.adapters.redis.codec import encode_group
-from oah.core.model.group import ALL, Group, GroupKind, group_for_pool, group_for_profile
+from oah.core.model.dispatch.group import ALL, Group, GroupKind, group_for_pool, group_for_profile
+from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import ClaimToken, EpochId, RunId, SessionId, WorkerId, WorkspaceId
-from oah.core.model.lane import Lane
-from oah.core.model.run import READY_CLASS_ORDER, ReadyClass
-from oah.core.model.session import HoldReason
+from oah.core.model.runs.run import READY_CLASS_ORDER, ReadyClass
+from oah.core.model.sessions.session import HoldReason
 from oah.errors import EpochMismatch, Rebuilding
 from oah.ports.broker.protocol import (
     ClaimRequest,
@@ -44,8 +44,8 @@ from oah.ports.broker.protocol import (
     WorkspaceLimit,
 )
 from tests.model.broker_model import Model
-from tests.support.broker_audit import audit, sessions, shift_time
-from tests.support.servers_redis import FakeServer, RealServer
+from tests.support.checks.broker_audit import audit, sessions, shift_time
+from tests.support.servers.servers_redis import FakeServer, RealServer
 
 LANES = [Lane("pool", "shell"), Lane("pool", "python")]
 NAMES = [f"s{n}" for n in range(6)]

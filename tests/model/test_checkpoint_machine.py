@@ -10,7 +10,7 @@ from dataclasses import replace
 import pytest
 
 from oah.errors import AgentError, Unavailable
-from tests.support.moving_session import FailingBlobs, Killed, MovingSession
+from tests.support.harnesses.moving_session import FailingBlobs, Killed, MovingSession
 
 HOSTS = "abc"
 STATE = "cat ~/talk.jsonl; echo files; cat *"

@@ -9,11 +9,11 @@ from typing import Any
 import pytest
 
 from benchmarks.fairness import Pool, classes, flood, p95, weights
-from oah.core.model.group import ALL, group_for_profile
+from oah.core.model.dispatch.group import ALL, group_for_profile
 from oah.core.model.ids import EpochId, WorkspaceId
-from oah.core.model.run import ReadyClass
+from oah.core.model.runs.run import ReadyClass
 from oah.ports.broker.protocol import Broker, GroupCap, WorkspaceLimit
-from tests.support.servers_redis import open_epoch
+from tests.support.servers.servers_redis import open_epoch
 
 
 def test_large_backlog_does_not_starve_small_workspace(valkey_server: Any) -> None:

@@ -23,12 +23,12 @@ from hypothesis.stateful import (
 )
 
 from oah.adapters.sql.store import open_store
-from oah.core.model.message import Priority
-from oah.core.model.workspace import DEFAULT_WORKSPACE
+from oah.core.model.access.workspace import DEFAULT_WORKSPACE
+from oah.core.model.messaging.message import Priority
 from oah.errors import NotFound
-from oah.ports.store.dead_letters import DeadLetterFilter
-from oah.ports.store.mailboxes import SendReceipt, Watermarks
-from tests.support.mail_driver import MINUTE, MailDriver
+from oah.ports.store.maintenance.dead_letters import DeadLetterFilter
+from oah.ports.store.messaging.mailboxes import SendReceipt, Watermarks
+from tests.support.harnesses.mail_driver import MINUTE, MailDriver
 
 NAMES = ["a", "b"]
 GROUPS = ["g", "h"]

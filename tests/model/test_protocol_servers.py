@@ -11,8 +11,8 @@ from oah.adapters.sql.store import open_store
 from tests.model.machine import Protocol
 from tests.model.stores import RawPostgres, RawRedis
 from tests.model.world import World
-from tests.support.servers_redis import RealServer
-from tests.support.servers_sql import PostgresServer
+from tests.support.servers.servers_redis import RealServer
+from tests.support.servers.servers_sql import PostgresServer
 
 TABLES = "run_events, run_steps, run_attempts, session_owners, runs, sessions, workspace_counters, dispatch_epochs"
 

@@ -8,9 +8,9 @@ import random
 
 import pytest
 
-from tests.support.git_repos import git
-from tests.support.git_server import BRANCH
-from tests.support.ordering import FULL
+from tests.support.mocks.git_server import BRANCH
+from tests.support.plugins.ordering import FULL
+from tests.support.samples.git_repos import git
 
 SEEDS, STEPS = (range(40), 40) if FULL else (range(2), 16)
 CHECK = "ls | sed -e /^report$/d -e /^app$/d > report; cp report ../../../checked"

@@ -17,8 +17,8 @@ import pytest
 from oah.core.policy.scaling.sizing import Rules
 from oah.errors import Unavailable
 from oah.services.scaling.autoscaler import Autoscaler
-from tests.support.scale_world import QUICK, ScaleWorld
-from tests.support.store_doubles import intercept
+from tests.support.harnesses.scale_world import QUICK, ScaleWorld
+from tests.support.mocks.store_doubles import intercept
 
 STEPS = 60
 RULES = Rules(

@@ -14,8 +14,8 @@ from pathlib import Path
 import pytest
 
 from benchmarks.scaling_sim import PODS, step
-from oah.ports.store.scaling import ScaleOutcome
-from tests.support.scale_world import ScaleWorld, Unit
+from oah.ports.store.fleet.scaling import ScaleOutcome
+from tests.support.harnesses.scale_world import ScaleWorld, Unit
 
 SLOTS, TICK = 4, 5.0
 

@@ -21,8 +21,8 @@ from oah.adapters.homes.snapshots.format import Snapshot
 from oah.adapters.homes.snapshots.store import zstd
 from oah.errors import AgentError, Conflict, Unavailable
 from oah.services.maintenance.shared_base_collection import collect_base, list_expired_bases
-from tests.support.blob_damage import DAMAGES
-from tests.support.moving_session import Killed, MovingSession
+from tests.support.harnesses.moving_session import Killed, MovingSession
+from tests.support.mocks.blob_damage import DAMAGES
 
 EDITS = (
     "echo {n} >> src/{k}",

@@ -8,13 +8,13 @@ from datetime import timedelta
 
 import pytest
 
-from oah.core.model.checkpoint import Approval
-from oah.core.model.home import HomeMode, SessionHome
-from oah.core.model.session import HoldReason, Placement
+from oah.core.model.sessions.session import HoldReason, Placement
+from oah.core.model.storage.checkpoint import Approval
+from oah.core.model.storage.home import HomeMode, SessionHome
 from oah.core.policy.runs.sleep import find_answer
 from oah.errors import Conflict
-from oah.ports.store.questions import NewQuestion
-from oah.ports.store.steps import RunCaller
+from oah.ports.store.runs.questions import NewQuestion
+from oah.ports.store.runs.steps import RunCaller
 from oah.services.dispatch.settle import SettledSession
 from tests.model.world import LANE
 

@@ -9,7 +9,7 @@ from datetime import timedelta
 import pytest
 
 from oah.errors import AgentError, Unavailable
-from tests.support.moving_session import FailingBlobs, Killed, MovingSession, shell
+from tests.support.harnesses.moving_session import FailingBlobs, Killed, MovingSession, shell
 
 HOSTS = "abc"
 STATE = """{ find . ~ -name .git -prune -o -type f -printf '%P %m ' -execdir sha1sum {} ';' | sort

@@ -25,8 +25,8 @@ from hypothesis.stateful import (
 
 from oah.adapters.sql.store import open_store
 from oah.core.model.ids import RunId, SessionId
-from oah.core.model.run import OnBusy, OrderMode, ReadyClass, RunClass, RunStatus, StartReason
-from oah.core.model.session import HoldReason
+from oah.core.model.runs.run import OnBusy, OrderMode, ReadyClass, RunClass, RunStatus, StartReason
+from oah.core.model.sessions.session import HoldReason
 from oah.ports.store.protocol import (
     AlreadyActive,
     CancelResult,
@@ -39,7 +39,7 @@ from oah.ports.store.protocol import (
     SessionSuspect,
     StartedRun,
 )
-from tests.support.store_driver import EPOCH, StoreDriver, accepted, fence_of
+from tests.support.harnesses.store_driver import EPOCH, StoreDriver, accepted, fence_of
 
 SESSIONS = ["s1", "s2"]
 CLASSES = [RunClass.INTERACTIVE, RunClass.SUBAGENT, RunClass.BACKGROUND]

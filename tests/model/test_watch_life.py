@@ -11,10 +11,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from oah.core.model.session import SessionState
+from oah.core.model.sessions.session import SessionState
 from oah.errors import InDoubt, Unavailable
-from tests.support.mock_forge import KINDS, MockForge, in_process
-from tests.support.watch_world import WatchWorld, comments
+from tests.support.harnesses.watch_world import WatchWorld, comments
+from tests.support.mocks.mock_forge import KINDS, MockForge, in_process
 
 FULL = bool(os.environ.get("OAH_TEST_FULL"))
 CASES = [(20, 0), *((4, seed) for seed in range(1, 19))] if FULL else [(3, seed) for seed in range(3)]

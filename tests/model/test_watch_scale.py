@@ -2,9 +2,9 @@
 
 import pytest
 
-from tests.support.mock_forge import MockForge, in_process
-from tests.support.watch_company import Company
-from tests.support.watch_world import WatchWorld
+from tests.support.harnesses.watch_company import Company
+from tests.support.harnesses.watch_world import WatchWorld
+from tests.support.mocks.mock_forge import MockForge, in_process
 
 pytestmark = [pytest.mark.timeout(3600), pytest.mark.parametrize("store_url", ["sqlite"], indirect=True)]
 

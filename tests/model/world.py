@@ -19,11 +19,11 @@ from oah.adapters.system.ids import SystemIds
 from oah.controller.config import ControllerConfig
 from oah.controller.periodic import PeriodicRunner
 from oah.controller.process import ControllerContext, LeaderServices, create_services
+from oah.core.model.access.workspace import DEFAULT_WORKSPACE
+from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import ClaimToken, EpochId, RunId, SessionId, WorkerId
-from oah.core.model.lane import Lane
-from oah.core.model.run import OrderMode, Outcome, ReadyClass, RunError, RunStatus
-from oah.core.model.session import Placement, Session, SessionState
-from oah.core.model.workspace import DEFAULT_WORKSPACE
+from oah.core.model.runs.run import OrderMode, Outcome, ReadyClass, RunError, RunStatus
+from oah.core.model.sessions.session import Placement, Session, SessionState
 from oah.core.policy.dispatch import claim_order
 from oah.core.policy.recovery import lost_runs
 from oah.errors import EpochMismatch, LeaseError, Unavailable
@@ -57,8 +57,8 @@ from oah.services.dispatch.host_affinity import HostAffinity
 from oah.services.dispatch.settle import SettledSession, SettleRuns
 from oah.services.dispatch.start import StartRuns
 from oah.services.runs import submit
-from tests.support.broker_audit import audit
-from tests.support.store_doubles import intercept
+from tests.support.checks.broker_audit import audit
+from tests.support.mocks.store_doubles import intercept
 
 LANE = Lane("default", "shell")
 SECOND = timedelta(seconds=10)

@@ -15,6 +15,6 @@ fi
 lab=${OAH_TEST_LAB:-/var/tmp/oah-test-pods}
 install --directory --mode 755 "$lab"
 tests/pods/tools.sh "$lab"
-"$python" -c 'from tests.support.conda import conda_bin; conda_bin("gitea")' # The node cannot download it.
+"$python" -c 'from tests.support.servers.conda import conda_bin; conda_bin("gitea")' # The node cannot download it.
 unshare --mount --pid --fork --mount-proc tests/pods/images.sh "$lab" "$python"
 tests/pods/confine.sh tests/pods/node.sh "$lab" "${tests[@]}"

@@ -22,10 +22,10 @@ from oah.bus.transports import open_transport
 from oah.cli.main import oah
 from oah.cli.supervisor.stack import free_port
 from oah.client import Client
-from oah.core.model.bus import MessageKind, ResponseStatus
+from oah.core.model.messaging.bus import MessageKind, ResponseStatus
 from oah.core.policy.messaging.bus import Signer, encode_frame
 from oah.errors import NotFound
-from tests.support.bus import make_envelope, open_engine, send
+from tests.support.harnesses.bus import make_envelope, open_engine, send
 from tests.support.source import ROOT
 from tests.support.waiting import eventually
 

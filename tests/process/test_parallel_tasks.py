@@ -9,9 +9,10 @@ from pathlib import Path
 import pexpect
 import pytest
 
-from tests.support import acp_agent, eventually
-from tests.support.git_repos import git
-from tests.support.laptop import laptop as open_laptop
+from tests.support import eventually
+from tests.support.agents import acp_agent
+from tests.support.harnesses.laptop import laptop as open_laptop
+from tests.support.samples.git_repos import git
 
 pytestmark = [pytest.mark.expensive, pytest.mark.timeout(600)]
 

@@ -19,7 +19,7 @@ from oah.cli.errors import Exit
 from oah.cli.main import oah
 from oah.cli.supervisor.control import SOCKET_FILE, read_token
 from oah.cli.supervisor.instance_lock import LOCK_FILENAME
-from tests.support.laptop import laptop as open_laptop
+from tests.support.harnesses.laptop import laptop as open_laptop
 
 pytestmark = pytest.mark.expensive
 

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tests.support.prometheus import RULES, promtool
+from tests.support.servers.prometheus import RULES, promtool
 
 # Series have one sample a minute. A number is a constant, and "0+N" is a counter that grows by N per minute.
 HEALTHY = {

@@ -12,9 +12,9 @@ from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 import pytest
 
 from oah.errors import Forbidden
-from tests.support import real_agents
-from tests.support.git_repos import create_repository
-from tests.support.warm import warm
+from tests.support.agents import real_agents
+from tests.support.plugins.warm import warm
+from tests.support.samples.git_repos import create_repository
 
 pytestmark = pytest.mark.timeout(600)
 

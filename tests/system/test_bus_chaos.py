@@ -9,8 +9,8 @@ import pytest
 from sqlalchemy import text
 
 from oah.bus import Caller, Runtime
-from tests.support.bus import open_engine, running_broker, send
-from tests.support.bus_chaos import STEPS
+from tests.support.harnesses.bus import open_engine, running_broker, send
+from tests.support.harnesses.bus_chaos import STEPS
 from tests.support.source import ROOT
 from tests.support.waiting import eventually
 
@@ -59,7 +59,7 @@ def test_exactly_once_under_faults(kind, database, request, start_fleet, tmp_pat
         settings = {"URL": broker.url, "PORT": "0", **({} if FULL else {"LEASE_SECONDS": "1"})}
         env = fleet.plan.environment() | {f"OAH_BUS__{name}": value for name, value in settings.items()}
         env["OAH_API_KEY"] = fleet.key
-        command = [sys.executable, "-m", "tests.support.bus_chaos", tmp_path, application_url]
+        command = [sys.executable, "-m", "tests.support.harnesses.bus_chaos", tmp_path, application_url]
         with subprocess.Popen(command, cwd=ROOT, env=env, stdin=subprocess.PIPE, stderr=output, bufsize=0) as chaos:
             wait_for_responses()
             for _ in range(RANDOM_ROUNDS):

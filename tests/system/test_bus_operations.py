@@ -11,10 +11,10 @@ import pytest
 
 from oah.bus import Caller, Runtime
 from tests.compatibility.versions import COMMITS
-from tests.support.bus import open_engine, send
-from tests.support.replicated import SentinelGroup
+from tests.support.harnesses.bus import open_engine, send
+from tests.support.harnesses.terminals import pass_time
+from tests.support.servers.replicated import SentinelGroup
 from tests.support.source import ROOT
-from tests.support.terminals import pass_time
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.timeout(900)

@@ -14,11 +14,11 @@ import pytest
 
 from oah.testing.fleet import Fleet
 from tests.support import eventually
-from tests.support.git_repos import create_repository, git
-from tests.support.git_server import SSH
-from tests.support.mock_forge import TOKEN, MockForge, serve
-from tests.support.ordering import FULL
-from tests.support.warm import warm
+from tests.support.mocks.git_server import SSH
+from tests.support.mocks.mock_forge import TOKEN, MockForge, serve
+from tests.support.plugins.ordering import FULL
+from tests.support.plugins.warm import warm
+from tests.support.samples.git_repos import create_repository, git
 
 pytestmark = pytest.mark.timeout(3000)
 

@@ -11,14 +11,15 @@ import pytest
 import yaml
 from psycopg.conninfo import conninfo_to_dict
 
+from oah.adapters.mock_model import mock_model
 from oah.client import Client
 from oah.testing.profiles import TESTING_AGENTS
-from tests.support import eventually, real_agents
+from tests.support import eventually
+from tests.support.agents import real_agents
 from tests.support.cluster import guide
 from tests.support.cluster.control_plane import start_control_plane
 from tests.support.cluster.kubelet import Kubelet
-from tests.support.mock_llm import mock_model
-from tests.support.servers_s3 import BUCKET, CREDENTIALS, object_names, seaweedfs
+from tests.support.servers.servers_s3 import BUCKET, CREDENTIALS, object_names, seaweedfs
 from tests.support.source import ROOT
 
 pytestmark = pytest.mark.timeout(1200)

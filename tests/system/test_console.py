@@ -12,9 +12,9 @@ from playwright.sync_api import Page, expect
 from oah.cli.main import oah
 from oah.client import Client
 from tests.support import eventually
-from tests.support.console import DESKTOP, PHONE, check_accessibility, chromium, console_fleet, install_axe
-from tests.support.git_repos import create_repository
-from tests.support.quarantine import quarantine
+from tests.support.harnesses.console import DESKTOP, PHONE, check_accessibility, chromium, console_fleet, install_axe
+from tests.support.samples.git_repos import create_repository
+from tests.support.samples.quarantine import quarantine
 
 pytestmark = pytest.mark.timeout(900)
 

@@ -16,22 +16,22 @@ from oah.bootstrap.resources import open_adapters
 from oah.bootstrap.schedules import build_scheduler
 from oah.controller.config import build_controller_config
 from oah.controller.process import ControllerContext, create_services
-from oah.core.model.change import PendingFiring, StartRequest
-from oah.core.model.forge import ItemKind, ItemRef
-from oah.core.model.rollout import RolloutRules
-from oah.core.model.schedule import Overlap
-from oah.core.model.watch import Thread, Watch
+from oah.core.model.changes.change import PendingFiring, StartRequest
+from oah.core.model.fleet.rollout import RolloutRules
+from oah.core.model.runs.schedule import Overlap
+from oah.core.model.watches.forge import ItemKind, ItemRef
+from oah.core.model.watches.watch import Thread, Watch
 from oah.core.policy.changes.pacing import Window
 from oah.core.policy.monitoring.tracing import build_spans
 from oah.ports.store.changes import DueChange
-from oah.ports.store.commands import CommandKind
+from oah.ports.store.fleet.commands import CommandKind
+from oah.ports.store.fleet.scaling import NewDecision, ScaleOutcome
+from oah.ports.store.monitoring.run_history import HistoryCursor
 from oah.ports.store.protocol import RecoveryAction
-from oah.ports.store.run_history import HistoryCursor
-from oah.ports.store.scaling import NewDecision, ScaleOutcome
 from oah.settings import Settings
-from tests.support.api import deploy
-from tests.support.bus import open_engine
-from tests.support.store_driver import StoreDriver
+from tests.support.harnesses.api import deploy
+from tests.support.harnesses.bus import open_engine
+from tests.support.harnesses.store_driver import StoreDriver
 
 FULL = bool(os.environ.get("OAH_TEST_FULL"))
 CASES = [

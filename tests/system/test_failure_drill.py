@@ -12,16 +12,16 @@ import psycopg
 import pytest
 import yaml
 
-from oah.adapters.mock_model import Response
+from oah.adapters.mock_model import WRONG_KEY, Response, mock_model
 from oah.cli.supervisor.process import SupervisedProcess
 from oah.cli.supervisor.stack import free_port
 from oah.client import Client
 from oah.errors import Unavailable
-from tests.support import eventually, real_agents
-from tests.support.gitea import gitea_server
-from tests.support.mock_llm import WRONG_KEY, mock_model
-from tests.support.prometheus import RULES, run_prometheus
-from tests.support.servers_sql import running_postgres
+from tests.support import eventually
+from tests.support.agents import real_agents
+from tests.support.servers.gitea import gitea_server
+from tests.support.servers.prometheus import RULES, run_prometheus
+from tests.support.servers.servers_sql import running_postgres
 
 pytestmark = [pytest.mark.release, pytest.mark.timeout(1800)]
 

@@ -15,7 +15,7 @@ from oah.adapters.system.cipher import sign_rs256
 from oah.core.parsing.git_url import parse_git_url
 from oah.core.policy.repositories.change_texts import Text
 from oah.ports.repositories import PullRequest
-from tests.support.github_description import load_description
+from tests.support.checks.github_description import load_description
 
 LINK = "https://forge.example.test/pull/7"
 

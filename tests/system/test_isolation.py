@@ -13,8 +13,8 @@ from oah.adapters.agents.host.sandbox import landlock
 from oah.client import Client
 from oah.testing import processes
 from tests.support import eventually
-from tests.support.git_repos import create_repository
-from tests.support.privileges import AGENT_USER, CHART, NO_NAMESPACES, ORDINARY_USER, starter
+from tests.support.harnesses.privileges import AGENT_USER, CHART, NO_NAMESPACES, ORDINARY_USER, starter
+from tests.support.samples.git_repos import create_repository
 
 WORKERS = {
     "root": ((), {}),

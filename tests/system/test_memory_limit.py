@@ -6,7 +6,7 @@ import shlex
 import pytest
 
 from tests.support import eventually
-from tests.support.privileges import AGENT_USER, CHART, ORDINARY_USER, starter
+from tests.support.harnesses.privileges import AGENT_USER, CHART, ORDINARY_USER, starter
 
 MIB = 2**20
 WAIT = 120

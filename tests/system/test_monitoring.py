@@ -17,9 +17,10 @@ from oah.bus import Caller
 from oah.cli.supervisor.stack import free_port
 from oah.errors import OahError
 from oah.testing.fleet import Fleet
-from tests.support import acp_agent, eventually
-from tests.support.bus import open_engine, send
-from tests.support.prometheus import Prometheus, promtool, run_prometheus
+from tests.support import eventually
+from tests.support.agents import acp_agent
+from tests.support.harnesses.bus import open_engine, send
+from tests.support.servers.prometheus import Prometheus, promtool, run_prometheus
 from tests.support.source import ROOT
 
 USAGE = {"inputTokens": 10, "outputTokens": 5, "totalTokens": 15}

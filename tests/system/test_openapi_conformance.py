@@ -11,8 +11,8 @@ from hypothesis import HealthCheck, Phase, given, seed, settings
 
 from oah.core.policy.isolation import egress
 from oah.services.webhooks.endpoints import Limits
-from tests.support.api import deploy
-from tests.support.servers_redis import FakeServer
+from tests.support.harnesses.api import deploy
+from tests.support.servers.servers_redis import FakeServer
 
 EXAMPLES = 50 if os.environ.get("OAH_TEST_FULL") else 5
 CHECKS = ["status_code_conformance", "content_type_conformance", "response_schema_conformance"]

@@ -10,11 +10,11 @@ import pytest
 from oah.adapters.sql.store import open_store
 from oah.errors import Unavailable
 from oah.testing.fleet import Fleet
-from tests.support.replicated import pgbouncer, postgres_pair
-from tests.support.store_driver import StoreDriver, fence_of
-from tests.support.traffic import run_doctor, under_load
+from tests.support.harnesses.store_driver import StoreDriver, fence_of
+from tests.support.harnesses.traffic import run_doctor, under_load
+from tests.support.plugins.warm import warm
+from tests.support.servers.replicated import pgbouncer, postgres_pair
 from tests.support.waiting import eventually
-from tests.support.warm import warm
 
 pytestmark = pytest.mark.timeout(400)
 

@@ -9,9 +9,9 @@ from importlib import resources
 
 from oah.core.dialogue import profiles
 from tests.support import eventually
-from tests.support.laptop import find_servers
-from tests.support.laptop import laptop as open_laptop
-from tests.support.up import Up
+from tests.support.harnesses.laptop import find_servers
+from tests.support.harnesses.laptop import laptop as open_laptop
+from tests.support.harnesses.up import Up
 
 
 def add_keyed_agent(laptop):

@@ -8,10 +8,10 @@ import pytest
 from oah.adapters.redis.factory import open_broker
 from oah.errors import Unavailable
 from oah.testing.fleet import Fleet
-from tests.support.replicated import Cluster, SentinelGroup
-from tests.support.traffic import run_doctor, under_load
+from tests.support.harnesses.traffic import run_doctor, under_load
+from tests.support.plugins.warm import warm
+from tests.support.servers.replicated import Cluster, SentinelGroup
 from tests.support.waiting import eventually
-from tests.support.warm import warm
 
 pytestmark = pytest.mark.timeout(400)
 

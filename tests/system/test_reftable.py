@@ -4,8 +4,8 @@ import os
 
 import pytest
 
-from tests.support.conda import conda_bin
-from tests.support.moving_session import MovingSession, shell
+from tests.support.harnesses.moving_session import MovingSession, shell
+from tests.support.servers.conda import conda_bin
 
 pytestmark = pytest.mark.timeout(600)
 

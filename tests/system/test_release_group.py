@@ -4,7 +4,7 @@ import os
 import subprocess
 import sys
 
-from tests.support import release_group
+from tests.support.plugins import release_group
 from tests.support.source import ROOT
 
 

@@ -10,10 +10,10 @@ import pytest
 from oah.bus import Caller
 from oah.cli.supervisor.stack import free_port
 from tests.support import eventually
-from tests.support.bus import open_engine, send
-from tests.support.gitea import generate_key, gitea_server
-from tests.support.privileges import AGENT_USER, CHART, starter
-from tests.support.separate_disks import fleet_with_separate_disks
+from tests.support.harnesses.bus import open_engine, send
+from tests.support.harnesses.privileges import AGENT_USER, CHART, starter
+from tests.support.harnesses.separate_disks import fleet_with_separate_disks
+from tests.support.servers.gitea import generate_key, gitea_server
 
 pytestmark = pytest.mark.timeout(600)
 

@@ -11,9 +11,9 @@ import pytest
 from oah import __version__
 from oah.api.all_routes import ROUTERS
 from oah.api.openapi.document import build_openapi
+from tests.support.agents.real_agents import node, npm
 from tests.support.cluster.control_plane import PACKAGES
-from tests.support.conda import conda_bin
-from tests.support.real_agents import node, npm
+from tests.support.servers.conda import conda_bin
 from tests.support.source import ROOT
 
 TYPESCRIPT = ("openapi-typescript@7.13.0", "typescript@5.9.3")

@@ -7,7 +7,7 @@ import re
 from click.testing import CliRunner
 
 from oah.cli.main import oah
-from tests.support.git_server import SSH, Server
+from tests.support.mocks.git_server import SSH, Server
 from tests.support.source import ROOT
 
 PING = """sh with-redis.sh sh -c 'redis-cli -s "${REDIS_URL#unix://}" ping | grep PONG'"""

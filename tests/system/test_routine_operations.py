@@ -15,11 +15,11 @@ import pytest
 from oah.cli.supervisor.stack import free_port
 from oah.client import Client
 from oah.testing import processes
-from tests.support.bus import running_broker
-from tests.support.git_server import SSH, Server
-from tests.support.servers_s3 import BUCKET, rclone_environment, seaweedfs
+from tests.support.harnesses.bus import running_broker
+from tests.support.harnesses.terminals import pass_time
+from tests.support.mocks.git_server import SSH, Server
+from tests.support.servers.servers_s3 import BUCKET, rclone_environment, seaweedfs
 from tests.support.source import ROOT
-from tests.support.terminals import pass_time
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.timeout(600)

@@ -9,9 +9,9 @@ import httpx
 
 from oah.cli.supervisor.stack import free_port
 from tests.support import eventually
-from tests.support.git_server import SSH, Server
-from tests.support.privileges import AGENT_USER
-from tests.support.spare_sessions import FILES, MOVE, STATE, build_setup
+from tests.support.harnesses.privileges import AGENT_USER
+from tests.support.mocks.git_server import SSH, Server
+from tests.support.samples.spare_sessions import FILES, MOVE, STATE, build_setup
 
 # Kills the worker in the middle of the git command that the file `fatal` names, once. The file `hold` delays that.
 GIT = """#!/bin/sh

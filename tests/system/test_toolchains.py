@@ -8,15 +8,15 @@ from dataclasses import replace
 import pytest
 from click.testing import CliRunner
 
-from oah.adapters.mock_model import Response
+from oah.adapters.mock_model import Response, mock_model
 from oah.cli.main import oah
 from oah.core.policy.storage.setup_cache import RESTORED
-from tests.support import eventually, real_agents
-from tests.support.gitea import gitea_server
-from tests.support.mock_llm import mock_model
-from tests.support.package_index import package_index, toolchains
-from tests.support.sample_projects import PROJECTS
-from tests.support.separate_disks import fleet_with_separate_disks
+from tests.support import eventually
+from tests.support.agents import real_agents
+from tests.support.harnesses.separate_disks import fleet_with_separate_disks
+from tests.support.mocks.package_index import package_index, toolchains
+from tests.support.samples.sample_projects import PROJECTS
+from tests.support.servers.gitea import gitea_server
 from tests.support.source import ROOT
 
 pytestmark = pytest.mark.timeout(900)

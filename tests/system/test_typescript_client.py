@@ -8,8 +8,8 @@ import pytest
 
 from oah.testing.fleet import Fleet
 from tests.compatibility.deployment import short_directory
-from tests.support.real_agents import node, npm
-from tests.support.warm import warm
+from tests.support.agents.real_agents import node, npm
+from tests.support.plugins.warm import warm
 
 PACKAGES = ("openapi-fetch@0.17.0", "openapi-typescript@7.13.0", "typescript@5.9.3")
 

@@ -12,20 +12,20 @@ import psycopg
 import pytest
 
 from oah import __version__
+from oah.adapters.mock_model import mock_model
 from oah.adapters.sql.migrate import list_revisions
 from oah.cli.supervisor.process import spawn_child
 from oah.testing.fleet import Fleet
 from tests.compatibility.deployment import RELEASES, run_cli, short_directory
 from tests.compatibility.versions import COMMITS, PREVIOUS, list_versions
-from tests.support import continuing_agent, real_agents
-from tests.support.git_repos import git
-from tests.support.git_server import SSH, Server
-from tests.support.gitea import gitea_server
-from tests.support.laptop import laptop as open_laptop
-from tests.support.mock_llm import mock_model
-from tests.support.traffic import under_load
+from tests.support.agents import continuing_agent, real_agents
+from tests.support.harnesses.laptop import laptop as open_laptop
+from tests.support.harnesses.traffic import under_load
+from tests.support.mocks.git_server import SSH, Server
+from tests.support.plugins.warm import warm
+from tests.support.samples.git_repos import git
+from tests.support.servers.gitea import gitea_server
 from tests.support.waiting import eventually
-from tests.support.warm import warm
 
 pytestmark = pytest.mark.timeout(600)
 

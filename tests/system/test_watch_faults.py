@@ -13,10 +13,11 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 import pytest
 
 from oah.testing.fleet import Fleet
-from tests.support import eventually, task_agent
-from tests.support.gitea import gitea_server
-from tests.support.servers_redis import RealServer, valkey_binary
-from tests.support.warm import warm
+from tests.support import eventually
+from tests.support.agents import task_agent
+from tests.support.plugins.warm import warm
+from tests.support.servers.gitea import gitea_server
+from tests.support.servers.servers_redis import RealServer, valkey_binary
 
 pytestmark = pytest.mark.timeout(3600)
 

@@ -9,11 +9,11 @@ import jsonschema_rs
 import pytest
 
 from oah.adapters.forge.pull_requests import HttpForge
-from oah.core.model.forge import ItemKind, ItemRef
-from oah.core.model.review import DiffLine, LineComment
+from oah.core.model.watches.forge import ItemKind, ItemRef
+from oah.core.model.watches.review import DiffLine, LineComment
 from oah.core.parsing.git_url import parse_git_url
-from tests.support.github_description import load_description, load_graphql_schema
-from tests.support.mock_forge import FINE_GRAINED, TOKEN, MockForge, connect, in_process
+from tests.support.checks.github_description import load_description, load_graphql_schema
+from tests.support.mocks.mock_forge import FINE_GRAINED, TOKEN, MockForge, connect, in_process
 
 
 def exercise(forge):

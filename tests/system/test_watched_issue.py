@@ -14,10 +14,11 @@ from playwright.sync_api import expect
 
 from oah.cli.main import oah
 from oah.testing.fleet import Fleet
-from tests.support import eventually, release_agent
-from tests.support.console import DESKTOP, check_accessibility, chromium, install_axe
-from tests.support.gitea import gitea_server
-from tests.support.warm import warm
+from tests.support import eventually
+from tests.support.agents import release_agent
+from tests.support.harnesses.console import DESKTOP, check_accessibility, chromium, install_axe
+from tests.support.plugins.warm import warm
+from tests.support.servers.gitea import gitea_server
 
 pytestmark = pytest.mark.timeout(900)
 

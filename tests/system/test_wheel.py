@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.conda import conda_bin
+from tests.support.servers.conda import conda_bin
 
 pytestmark = pytest.mark.timeout(2400)  # Compiling the packages without wheels is slow beside other tests.
 

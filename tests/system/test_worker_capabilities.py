@@ -7,8 +7,8 @@ import pytest
 
 from oah.cli.supervisor.process import spawn_child
 from tests.support import eventually
-from tests.support.manifests import TREES, build, containers, load, render
-from tests.support.moving_session import shell
+from tests.support.checks.manifests import TREES, build, containers, load, render
+from tests.support.harnesses.moving_session import shell
 from tests.support.source import ROOT
 
 

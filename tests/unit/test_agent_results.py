@@ -6,21 +6,21 @@ from datetime import datetime, timedelta
 import pytest
 
 from oah.adapters.sql.outcome_spool import SqliteOutcomeSpool
-from oah.core.model.budget import BudgetPeriod
-from oah.core.model.provider_error import ProviderError, classify_provider_error
-from oah.core.model.report import DiffSummary, RunReport
-from oah.core.model.run import Outcome, RunStatus
-from oah.core.model.step import StepKind, StepOutcome, StepReport
-from oah.core.model.timeout import TimeoutReason
-from oah.core.model.usage import Usage
+from oah.core.model.providers.budget import BudgetPeriod
+from oah.core.model.providers.provider_error import ProviderError, classify_provider_error
+from oah.core.model.providers.usage import Usage
+from oah.core.model.runs.report import DiffSummary, RunReport
+from oah.core.model.runs.run import Outcome, RunStatus
+from oah.core.model.runs.step import StepKind, StepOutcome, StepReport
+from oah.core.model.runs.timeout import TimeoutReason
 from oah.core.policy.runs import retry
 from oah.core.policy.runs.step_tracker import MAX_VALUE_CHARACTERS, StepTracker
 from oah.errors import Unavailable
-from oah.ports.store.results import AgentStep
+from oah.ports.store.runs.results import AgentStep
 from oah.ports.store.types import Settlement
 from oah.ports.telemetry import NullTelemetry
 from oah.worker.dispatch.step_recorder import StepRecorder
-from tests.support.worker_doubles import Scripted, fence
+from tests.support.mocks.worker_doubles import Scripted, fence
 
 
 @pytest.mark.parametrize(

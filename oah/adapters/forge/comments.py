@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any
 
-from oah.core.model.branches import ReviewComment
+from oah.core.model.repositories.branches import ReviewComment
 
 _MAX_GITEA_REVIEWS = 20
 _MEMBERS = ("OWNER", "MEMBER", "COLLABORATOR")

@@ -17,7 +17,7 @@ from oah.adapters.forge import comments
 from oah.adapters.forge.client import ForgeClient, ForgeRefusal
 from oah.adapters.forge.github_app import AppTokens, Signer
 from oah.adapters.forge.paging import list_entries
-from oah.core.model.branches import PullRequestState, ReviewComment
+from oah.core.model.repositories.branches import PullRequestState, ReviewComment
 from oah.core.parsing.git_url import GitUrl
 from oah.core.policy.repositories.change_texts import revise
 from oah.core.policy.repositories.publishing import reports_failure, with_status

@@ -18,8 +18,8 @@ from oah.adapters.git.transport import GitTransport
 from oah.adapters.git.user_config import configure_home, read_user_config, write_url_rules
 from oah.adapters.homes.layout import resolve_path
 from oah.adapters.homes.workdir.agent_user import AgentUser
-from oah.core.model.repository import GitRepository
-from oah.core.model.session import Session
+from oah.core.model.repositories.repository import GitRepository
+from oah.core.model.sessions.session import Session
 from oah.ports.homes import PreparedHome
 from oah.ports.repositories import Credential, Progress, StoredHistory
 

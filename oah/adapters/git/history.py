@@ -8,7 +8,7 @@ from dataclasses import replace
 
 from oah.adapters.git.clone import GitClone
 from oah.adapters.git.command import OBJECT_ID
-from oah.core.model.branches import Branches, Commit, Position
+from oah.core.model.repositories.branches import Branches, Commit, Position
 from oah.errors import AgentError
 
 _MAX_LANDING_CANDIDATES = 50

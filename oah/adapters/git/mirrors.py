@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from oah.adapters.git.cache import RepositoryCache
 from oah.adapters.git.command import OBJECT_ID
 from oah.adapters.git.support_files import SUPPORT_DIRECTORY
-from oah.core.model.repository import GitRepository
+from oah.core.model.repositories.repository import GitRepository
 from oah.errors import AgentError
 from oah.ports.repositories import Credential
 

@@ -13,7 +13,7 @@ from oah.adapters.git.cache import locate_cache
 from oah.adapters.git.command import OBJECT_ID
 from oah.adapters.git.remote import require_allowed
 from oah.adapters.git.transport import GitTransport
-from oah.core.model.repository import GitRepository
+from oah.core.model.repositories.repository import GitRepository
 from oah.core.policy.storage.spare_directories import SpareKey
 from oah.errors import AgentError
 from oah.ports.repositories import StoredHistory

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import IO
 
 from oah.adapters.git.command import GIT, git_environment
-from oah.core.model.repository import GitRepository
+from oah.core.model.repositories.repository import GitRepository
 from oah.errors import AgentError
 from oah.ports.repositories import Progress
 

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import IO
 
 from oah.adapters.git.transport import GitTransport
-from oah.core.model.project_config import ProjectFile
+from oah.core.model.sessions.project_config import ProjectFile
 from oah.errors import AgentError
 
 _MAX_ENTRIES = 10_000

@@ -23,7 +23,7 @@ from oah.adapters.git.command import GIT, git_environment
 from oah.adapters.git.user_config import read_user_config
 from oah.adapters.homes.layout import discard, mark_for_deletion, sidecar
 from oah.adapters.homes.workdir.agent_user import AgentUser
-from oah.core.model.home import Worktree
+from oah.core.model.storage.home import Worktree
 from oah.errors import AgentError
 from oah.files.atomic import write_atomic
 from oah.ports.sandbox import Sandbox

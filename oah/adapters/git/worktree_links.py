@@ -14,7 +14,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from oah.adapters.git.worktree import GitWorktrees, write_metadata
-from oah.core.model.path_moves import PathMoves
+from oah.core.model.storage.path_moves import PathMoves
 from oah.files.atomic import write_atomic
 
 

@@ -31,9 +31,9 @@ from oah.adapters.homes.snapshots.reader import TreeReader
 from oah.adapters.homes.snapshots.scan import TreeTooLarge, measure_files
 from oah.adapters.homes.snapshots.shared_bases import claim_bases
 from oah.adapters.homes.snapshots.writer import matches_index, save_tree
-from oah.core.model.artifact import is_checkpoint_key
-from oah.core.model.checkpoint import TurnPosition
-from oah.core.model.home import HomeRules, SessionHome
+from oah.core.model.storage.artifact import is_checkpoint_key
+from oah.core.model.storage.checkpoint import TurnPosition
+from oah.core.model.storage.home import HomeRules, SessionHome
 from oah.errors import OahError
 
 log = logging.getLogger(__name__)

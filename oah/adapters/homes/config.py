@@ -8,7 +8,7 @@ from pathlib import Path
 
 from oah.adapters.homes.layout import temporary_directory
 from oah.adapters.homes.workdir.agent_user import AgentUser
-from oah.core.model.home import HomeMode
+from oah.core.model.storage.home import HomeMode
 from oah.errors import AgentError
 from oah.ports.sandbox import Sandbox
 from oah.ports.worktrees import Worktrees

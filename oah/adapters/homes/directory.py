@@ -30,9 +30,11 @@ from oah.adapters.homes.shared_checkouts import SharedCheckouts
 from oah.adapters.homes.snapshots.format import HOME, WORK, Snapshot, SnapshotDamaged
 from oah.adapters.homes.snapshots.recent import RecentSnapshots
 from oah.adapters.homes.snapshots.scan import TreeTooLarge, walk
-from oah.core.model.artifact import blob_generation
-from oah.core.model.checkpoint import TurnPosition
-from oah.core.model.home import (
+from oah.core.model.ids import SessionId
+from oah.core.model.sessions.session import Session
+from oah.core.model.storage.artifact import blob_generation
+from oah.core.model.storage.checkpoint import TurnPosition
+from oah.core.model.storage.home import (
     EMPTY_SNAPSHOT,
     FileWarning,
     FileWarningCode,
@@ -42,8 +44,6 @@ from oah.core.model.home import (
     carry_warnings,
     describe_way_back,
 )
-from oah.core.model.ids import SessionId
-from oah.core.model.session import Session
 from oah.errors import AgentError, OahError, Unavailable
 from oah.files import locks
 from oah.files.atomic import write_atomic

@@ -11,8 +11,15 @@ from pathlib import Path
 from oah.adapters.homes.rebuild import Rebuild, SharedBaseLost
 from oah.adapters.homes.session_trees import DESCRIPTIONS, SessionTrees, list_paths
 from oah.adapters.homes.snapshots.format import HOME, WORK, SharedBaseDamaged, Snapshot, SnapshotDamaged
-from oah.core.model.artifact import accepted_loss_key, blob_generation, is_snapshot_key, snapshot_timestamp
-from oah.core.model.home import EMPTY_SNAPSHOT, FileWarning, FileWarningCode, HomeMode, SessionHome, describe_way_back
+from oah.core.model.storage.artifact import accepted_loss_key, blob_generation, is_snapshot_key, snapshot_timestamp
+from oah.core.model.storage.home import (
+    EMPTY_SNAPSHOT,
+    FileWarning,
+    FileWarningCode,
+    HomeMode,
+    SessionHome,
+    describe_way_back,
+)
 from oah.errors import AgentError
 from oah.ports.homes import FILES_MISSING, CheckoutSource
 

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from oah.adapters.homes.snapshots.scan import Entry, TreeTooLarge, compile_globs, is_git_lock, walk
 from oah.adapters.homes.workdir.agent_user import AgentUser
-from oah.core.model.home import HomeRules
+from oah.core.model.storage.home import HomeRules
 
 _WITHOUT_LOCKS = ("node_modules", ".venv", "objects")
 """Large directories that need not be searched."""

@@ -22,9 +22,9 @@ from oah.adapters.homes.snapshots.scan import TreeRules, TreeTooLarge
 from oah.adapters.homes.snapshots.shared_bases import claim_bases
 from oah.adapters.homes.snapshots.store import SnapshotStore
 from oah.adapters.homes.snapshots.writer import save_tree
-from oah.core.model.artifact import is_checkpoint_key
-from oah.core.model.home import FileWarning, FileWarningCode, HomeMode, HomeRules, Worktree
-from oah.core.model.session import Session, SessionState
+from oah.core.model.sessions.session import Session, SessionState
+from oah.core.model.storage.artifact import is_checkpoint_key
+from oah.core.model.storage.home import FileWarning, FileWarningCode, HomeMode, HomeRules, Worktree
 from oah.core.policy.storage.snapshots import HOME_CACHES, HOME_SECRETS, may_hold_work
 from oah.errors import AgentError
 from oah.files.atomic import write_atomic

@@ -35,8 +35,8 @@ from oah.adapters.homes.snapshots.store import PackStore, SnapshotStore
 from oah.adapters.homes.snapshots.stored_index import merge_index
 from oah.adapters.homes.uv_builds import adopt_build, list_builds
 from oah.adapters.homes.workdir.agent_user import AgentUser
-from oah.core.model.repository import GitRepository
-from oah.core.model.session import Session, secret_names
+from oah.core.model.repositories.repository import GitRepository
+from oah.core.model.sessions.session import Session, secret_names
 from oah.core.policy.repositories.repository_environment import describe_setup_context
 from oah.core.policy.storage import setup_cache as policy
 from oah.core.policy.storage import shared_bases

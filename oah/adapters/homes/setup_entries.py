@@ -11,7 +11,7 @@ from oah.adapters.homes.snapshots import overlay
 from oah.adapters.homes.snapshots.format import Snapshot, SnapshotDamaged
 from oah.adapters.homes.snapshots.store import SnapshotStore
 from oah.adapters.homes.workdir.agent_user import AgentUser
-from oah.core.model.artifact import home_archive_prefix
+from oah.core.model.storage.artifact import home_archive_prefix
 from oah.core.policy.storage import setup_cache as policy
 from oah.core.policy.storage.uv_builds import UvBuild
 from oah.ports.blobs import Blobs

@@ -17,7 +17,7 @@ import time
 from collections.abc import Callable, Mapping
 from datetime import timedelta
 
-from oah.core.model.hook import Hook
+from oah.core.model.runs.hook import Hook
 from oah.ports.hooks import EXCERPT_BYTES, HookResult
 from oah.ports.http import HttpRequest, HttpResponse, HttpSender
 

@@ -9,7 +9,7 @@ from datetime import timedelta
 
 from oah.errors import OahError
 from oah.ports.clock import Clock
-from oah.ports.store.jobs import TaskHandlers
+from oah.ports.store.maintenance.jobs import TaskHandlers
 
 log = logging.getLogger(__name__)
 

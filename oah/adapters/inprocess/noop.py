@@ -17,7 +17,7 @@ from oah.ports.agent import (
     TurnResult,
     TurnStatus,
 )
-from oah.ports.store.commands import InputDelivery
+from oah.ports.store.fleet.commands import InputDelivery
 
 PROFILE = "noop"
 

@@ -6,8 +6,8 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from oah.core.model.pods import DeadPod, LivePod, PodStart, Restart, StartStage
-from oah.core.model.run import RunError
+from oah.core.model.runs.run import RunError
+from oah.core.model.scaling.pods import DeadPod, LivePod, PodStart, Restart, StartStage
 
 Document = Mapping[str, Any]
 

@@ -27,9 +27,9 @@ from oah.adapters.kubernetes.pods import (
     parse_workload_pods,
 )
 from oah.adapters.kubernetes.workload import Workload, WorkloadSelector, find_workload
-from oah.core.model.pods import Restart
+from oah.core.model.scaling.pods import Restart
 from oah.errors import Broken, Unavailable
-from oah.ports.store.scaling import TargetState
+from oah.ports.store.fleet.scaling import TargetState
 
 log = logging.getLogger(__name__)
 

@@ -23,7 +23,7 @@ from nats.js import JetStreamContext, api
 from nats.js.errors import BadRequestError, NotFoundError, ServiceUnavailableError
 
 from oah.adapters.nats.url import NatsUrl
-from oah.core.model.bus import REQUEST_STREAM, RESPONSE_STREAM
+from oah.core.model.messaging.bus import REQUEST_STREAM, RESPONSE_STREAM
 from oah.errors import Forbidden, PayloadTooLarge, Unavailable
 from oah.ports.bus import DEFAULT_STREAM_LIMITS, MAX_READ_ENTRIES, StreamEntry, StreamLimits, StreamState
 

@@ -14,7 +14,7 @@ from opentelemetry.sdk.trace.export import SpanExportResult
 from opentelemetry.sdk.util.instrumentation import InstrumentationScope
 from opentelemetry.trace import SpanContext, Status, StatusCode, TraceFlags
 
-from oah.core.model.trace import Span
+from oah.core.model.runs.trace import Span
 from oah.errors import Unavailable
 
 log = logging.getLogger(__name__)

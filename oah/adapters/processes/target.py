@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from oah.adapters.processes.state_file import DesiredWorkers, PoolStateFile
 from oah.errors import Conflict, Unavailable
-from oah.ports.store.scaling import TargetState
+from oah.ports.store.fleet.scaling import TargetState
 
 
 class ProcessTarget:

@@ -13,9 +13,9 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 
-from oah.core.model.change import Result
-from oah.core.model.provider_error import ProviderError
-from oah.core.model.question import DialogKind
+from oah.core.model.changes.change import Result
+from oah.core.model.providers.provider_error import ProviderError
+from oah.core.model.runs.question import DialogKind
 from oah.core.policy.maintenance.retention import RetentionKind, StorageKind
 from oah.core.policy.monitoring.wait_reasons import WaitCode
 from oah.core.policy.runs.retry import ERROR_CODE_LABELS

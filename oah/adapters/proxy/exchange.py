@@ -24,8 +24,8 @@ from oah.adapters.proxy.headers import KeyFilter, build_request_headers, list_en
 from oah.adapters.proxy.metering import UsageReader, find_model, find_service_tier
 from oah.adapters.proxy.price_list import PriceList
 from oah.adapters.proxy.response_body import ResponseBody
-from oah.core.model.provider_error import ProviderError, ProviderFailure
-from oah.core.model.usage import Usage
+from oah.core.model.providers.provider_error import ProviderError, ProviderFailure
+from oah.core.model.providers.usage import Usage
 from oah.core.policy.providers.dummy_keys import is_ordinary_text
 from oah.core.policy.providers.waits import choose_wait
 from oah.ports.proxy import Forward, Hold, Refuse, Ticket

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from oah.core.model.provider_error import ProviderFailure, classify_provider_error
+from oah.core.model.providers.provider_error import ProviderFailure, classify_provider_error
 
 MAX_EVENT_BYTES = 1024 * 1024
 """A longer event is not inspected. OpenAI's first events repeat the request's instructions and tools."""

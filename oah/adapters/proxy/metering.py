@@ -11,8 +11,8 @@ from typing import Any
 from genai_prices.data import providers
 
 from oah.adapters.proxy.price_list import PriceList
-from oah.core.model.prices import PRICE_OPTIONS
-from oah.core.model.usage import MAX_COST_USD, UNKNOWN_USAGE, Usage, sum_usage
+from oah.core.model.providers.prices import PRICE_OPTIONS
+from oah.core.model.providers.usage import MAX_COST_USD, UNKNOWN_USAGE, Usage, sum_usage
 
 MAX_DOCUMENT_BYTES = 256 * 1024
 """Of a longer event or body, only the end is kept. Providers put the usage there."""

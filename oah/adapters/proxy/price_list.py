@@ -17,7 +17,7 @@ from decimal import Decimal
 import genai_prices
 from genai_prices.types import ModelPrice
 
-from oah.core.model.prices import ModelCall, ModelPrices, TokenPrices
+from oah.core.model.providers.prices import ModelCall, ModelPrices, TokenPrices
 
 _BEDROCK_MODEL = re.compile(r"[a-z-]+\.[a-z]")
 """Bedrock's IDs begin with a region or a maker, as in `us.anthropic.MODEL`."""

@@ -12,7 +12,7 @@ import httpx
 from oah.adapters.proxy.connection import CHUNK_BYTES
 from oah.adapters.proxy.event_stream import create_decoder, has_events
 from oah.adapters.proxy.failures import MAX_EVENT_BYTES, EventScanner, read_failure
-from oah.core.model.provider_error import ProviderFailure
+from oah.core.model.providers.provider_error import ProviderFailure
 
 PEEK_SECONDS = 5.0
 """Longest delay of a stream's opening events. A program gives up on a response that does not begin."""

@@ -31,7 +31,7 @@ from oah.adapters.proxy.exchange import Exchange, Upstream
 from oah.adapters.proxy.headers import find_placeholders
 from oah.adapters.proxy.price_list import PriceList
 from oah.adapters.proxy.tunnel import Tunnels
-from oah.core.model.prices import ModelPrices
+from oah.core.model.providers.prices import ModelPrices
 from oah.errors import AgentError
 from oah.ports.network import Gate
 from oah.ports.proxy import Refuse, Ticket, TicketOffice

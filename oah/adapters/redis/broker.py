@@ -13,10 +13,10 @@ from oah.adapters.redis.notifications import RedisNotifications
 from oah.adapters.redis.offers import RedisOffers
 from oah.adapters.redis.ready import RedisReady
 from oah.adapters.redis.registry import RedisRegistry
-from oah.core.model.group import Group
+from oah.core.model.dispatch.group import Group
+from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import SessionId
-from oah.core.model.lane import Lane
-from oah.core.model.run import ReadyClass
+from oah.core.model.runs.run import ReadyClass
 from oah.errors import InvalidRequest, Unavailable
 from oah.ports.broker.protocol import BrokerQueueStats, LaneDepth
 

@@ -6,9 +6,9 @@ from collections.abc import Iterator, Sequence
 from datetime import timedelta
 from typing import TypeVar
 
-from oah.core.model.group import Group, GroupKind
+from oah.core.model.dispatch.group import Group, GroupKind
 from oah.core.model.ids import WorkerId
-from oah.core.model.session import Placement
+from oah.core.model.sessions.session import Placement
 from oah.ports.broker.protocol import FreeResult, PlacementResult
 
 T = TypeVar("T")

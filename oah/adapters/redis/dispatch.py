@@ -22,11 +22,11 @@ from oah.adapters.redis.codec import (
 from oah.adapters.redis.connection import RedisConnection, ScriptCall
 from oah.adapters.redis.epochs import RedisEpochs
 from oah.adapters.redis.scripts import Value
-from oah.core.model.group import Group
+from oah.core.model.dispatch.group import Group
+from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import ClaimToken, EpochId, RunId, SessionId, WorkerId
-from oah.core.model.lane import Lane
-from oah.core.model.run import ReadyClass
-from oah.core.model.session import Placement
+from oah.core.model.runs.run import ReadyClass
+from oah.core.model.sessions.session import Placement
 from oah.errors import EpochMismatch, InvalidRequest, Rebuilding
 from oah.ports.broker.protocol import (
     BindRequest,

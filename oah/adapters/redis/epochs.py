@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import timedelta
 
 from oah.adapters.redis.connection import RedisConnection, ScriptCall
-from oah.core.model.epoch import SCHEMA, EpochState, EpochView
+from oah.core.model.dispatch.epoch import SCHEMA, EpochState, EpochView
 from oah.core.model.ids import EpochId
 from oah.errors import EpochMismatch
 

@@ -11,8 +11,8 @@ from redis import exceptions as foreign
 from oah.adapters.redis import errors, keys
 from oah.adapters.redis.connection import RedisConnection, ScriptCall
 from oah.adapters.redis.pubsub import PubSubChannel
+from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import MailboxId, SessionId, WorkerId
-from oah.core.model.lane import Lane
 from oah.ports.broker.protocol import WakeKind
 
 

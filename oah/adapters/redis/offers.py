@@ -13,10 +13,10 @@ from datetime import timedelta
 from oah.adapters.redis.codec import as_ms, split_rows
 from oah.adapters.redis.connection import RedisConnection, ScriptCall
 from oah.adapters.redis.scripts import Value
-from oah.core.model.capacity import Offer
+from oah.core.model.dispatch.lane import Lane
+from oah.core.model.fleet.capacity import Offer
 from oah.core.model.ids import WorkerId
-from oah.core.model.lane import Lane
-from oah.core.model.run import ReadyClass
+from oah.core.model.runs.run import ReadyClass
 from oah.ports.broker.offers import Demand, PeerOffer
 
 

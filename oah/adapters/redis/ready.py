@@ -9,9 +9,9 @@ from oah.adapters.redis.codec import CHUNK_SIZE, chunks, split_rows
 from oah.adapters.redis.connection import CommandArg, ScriptCall
 from oah.adapters.redis.dispatch import RedisDispatch
 from oah.adapters.redis.poison import RedisPoison
+from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import EpochId, SessionId, WorkspaceId
-from oah.core.model.lane import Lane
-from oah.core.model.run import ReadyClass
+from oah.core.model.runs.run import ReadyClass
 from oah.errors import InvalidRequest
 from oah.ports.broker.ready_sets import EntryConsistency, ReadyEntry, ReadySet
 

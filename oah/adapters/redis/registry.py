@@ -12,13 +12,13 @@ from oah.adapters.redis import keys
 from oah.adapters.redis.codec import as_ms, maybe_from_ms
 from oah.adapters.redis.connection import RedisConnection, ScriptCall
 from oah.adapters.redis.scripts import Value
-from oah.core.model.capacity import Limit, Room
-from oah.core.model.cordon import Cordon
+from oah.core.model.dispatch.lane import Lane
+from oah.core.model.fleet.capacity import Limit, Room
+from oah.core.model.fleet.cordon import Cordon
+from oah.core.model.fleet.protection import Protection
+from oah.core.model.fleet.resources import SessionLoad
+from oah.core.model.fleet.worker import WorkerReport, WorkerState, WorkerUse
 from oah.core.model.ids import WorkerId
-from oah.core.model.lane import Lane
-from oah.core.model.protection import Protection
-from oah.core.model.resources import SessionLoad
-from oah.core.model.worker import WorkerReport, WorkerState, WorkerUse
 
 
 class RedisRegistry:

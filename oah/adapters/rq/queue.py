@@ -13,7 +13,7 @@ from rq.job import Job, JobStatus
 from rq.serializers import JSONSerializer
 
 from oah.errors import Unavailable
-from oah.ports.store.jobs import TaskHandlers
+from oah.ports.store.maintenance.jobs import TaskHandlers
 
 QUEUE = "oah"
 """The default queue name, as shown by `rq info`."""

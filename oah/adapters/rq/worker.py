@@ -20,7 +20,7 @@ from rq.worker import WorkerStatus
 
 from oah.adapters.rq.queue import RqJobQueue, TaskJob
 from oah.errors import Unavailable
-from oah.ports.store.jobs import TaskHandlers
+from oah.ports.store.maintenance.jobs import TaskHandlers
 
 log = logging.getLogger(__name__)
 

@@ -18,9 +18,9 @@ from oah.adapters.sql.db.transaction import Repository, pick_columns
 from oah.adapters.sql.schema.access import pool_reservations
 from oah.adapters.sql.schema.fleet import workspace_rates
 from oah.adapters.sql.schema.runs import api_keys, sessions, workspaces
+from oah.core.model.access.workspace import ApiKey, Scope, SignInKind, Workspace
 from oah.core.model.ids import KeyId, WorkspaceId
-from oah.core.model.run import RecoveryStrategy
-from oah.core.model.workspace import ApiKey, Scope, SignInKind, Workspace
+from oah.core.model.runs.run import RecoveryStrategy
 from oah.errors import Conflict, InvalidRequest, NotFound
 
 WORKSPACE_CHANGES = frozenset(

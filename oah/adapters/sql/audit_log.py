@@ -15,7 +15,7 @@ from oah.adapters.sql.db.transaction import Repository
 from oah.adapters.sql.schema.maintenance import audit
 from oah.core.model.ids import WorkspaceId
 from oah.errors import InvalidRequest
-from oah.ports.store.audit import AuditFilter, AuditRow
+from oah.ports.store.access.audit import AuditFilter, AuditRow
 from oah.ports.store.protocol import Page
 
 

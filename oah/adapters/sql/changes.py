@@ -16,12 +16,12 @@ from oah.adapters.sql.db.transaction import Repository, Transaction
 from oah.adapters.sql.runs.sessions import insert_session
 from oah.adapters.sql.runs.submit import submit_in_transaction
 from oah.adapters.sql.schema.changes import change_firings, change_members, changes, forge_requests
-from oah.core.model.change import Change, Member, MemberKey, PendingFiring, StartRequest
+from oah.core.model.changes.change import Change, Member, MemberKey, PendingFiring, StartRequest
 from oah.core.model.ids import SessionId, WorkspaceId
-from oah.core.model.report import usage_from_dict
-from oah.core.model.schedule import Overlap
-from oah.core.model.session import Session
-from oah.core.model.usage import Usage
+from oah.core.model.providers.usage import Usage
+from oah.core.model.runs.report import usage_from_dict
+from oah.core.model.runs.schedule import Overlap
+from oah.core.model.sessions.session import Session
 from oah.core.policy.changes.pacing import RequestKind, Window, reserve
 from oah.errors import RequestError
 from oah.ports.store.types import AcceptedRun, NewRun, SubmitLimits

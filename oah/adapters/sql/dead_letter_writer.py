@@ -19,11 +19,11 @@ from oah.adapters.sql.db.rows import session_from_row
 from oah.adapters.sql.db.transaction import Transaction
 from oah.adapters.sql.schema.maintenance import DEAD, dead_letters
 from oah.adapters.sql.schema.runs import run_attempts
-from oah.core.model.event import EventType
 from oah.core.model.ids import RunId
-from oah.core.model.run import Run
-from oah.core.model.session import Session
-from oah.ports.store.dead_letters import DeadLetterKind, DeadLetterState
+from oah.core.model.runs.event import EventType
+from oah.core.model.runs.run import Run
+from oah.core.model.sessions.session import Session
+from oah.ports.store.maintenance.dead_letters import DeadLetterKind, DeadLetterState
 
 
 def dead_letter_run(transaction: Transaction, run: Run, *, code: str, reason: str, recovery: Mapping[str, Any]) -> None:

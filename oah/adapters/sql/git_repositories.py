@@ -14,8 +14,8 @@ from oah.adapters.sql.pull_requests import record_opening
 from oah.adapters.sql.schema.results import repositories
 from oah.adapters.sql.schema.runs import runs, sessions
 from oah.core.model.ids import SessionId, WorkspaceId
-from oah.core.model.report import DiffSummary, report_from_dict
-from oah.core.model.repository import Checkout, FileCopy, decode_repository, encode_repository, from_stored
+from oah.core.model.repositories.repository import Checkout, FileCopy, decode_repository, encode_repository, from_stored
+from oah.core.model.runs.report import DiffSummary, report_from_dict
 from oah.core.policy.repositories.definitions import follow
 from oah.core.policy.storage.spare_directories import SpareKey
 from oah.errors import NotFound

@@ -10,8 +10,8 @@ from oah.adapters.sql.columns import MICROSECOND, now, now_plus_us
 from oah.adapters.sql.db.rows import KEY_COLUMNS, api_key_from_row
 from oah.adapters.sql.db.transaction import Repository, pick_columns
 from oah.adapters.sql.schema.runs import api_keys, logins, terminal_logins
+from oah.core.model.access.workspace import ApiKey
 from oah.core.model.ids import KeyId
-from oah.core.model.workspace import ApiKey
 
 
 class LoginRepository(Repository):

@@ -15,11 +15,11 @@ from pathlib import Path
 from typing import Any
 
 from oah.adapters.sql.db.errors import translate_sql_errors
-from oah.core.model.home import session_home_from_dict
 from oah.core.model.ids import ClaimToken, RunId, SessionId
-from oah.core.model.report import report_from_dict
-from oah.core.model.run import Outcome, RunError, RunStatus
-from oah.core.model.session import HoldReason
+from oah.core.model.runs.report import report_from_dict
+from oah.core.model.runs.run import Outcome, RunError, RunStatus
+from oah.core.model.sessions.session import HoldReason
+from oah.core.model.storage.home import session_home_from_dict
 from oah.ports.store.protocol import RetryPlan, RunFence, Settlement
 
 _SCHEMA = """

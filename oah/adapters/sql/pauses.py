@@ -18,9 +18,9 @@ from oah.adapters.sql.db.transaction import Repository
 from oah.adapters.sql.schema.fleet import caps, pauses
 from oah.adapters.sql.schema.results import budgets
 from oah.adapters.sql.schema.runs import runs, sessions, workspaces
-from oah.core.model.group import Cap, Group, GroupKind, Pause
+from oah.core.model.dispatch.group import Cap, Group, GroupKind, Pause
+from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import WorkspaceId
-from oah.core.model.lane import Lane
 from oah.core.policy.monitoring import wait_reasons
 from oah.errors import InvalidRequest, NotFound
 

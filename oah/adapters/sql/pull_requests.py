@@ -16,11 +16,11 @@ from oah.adapters.sql.db.transaction import Transaction
 from oah.adapters.sql.schema.changes import change_members
 from oah.adapters.sql.schema.results import pull_requests
 from oah.adapters.sql.workspace_usage import find_responsible_actor, name_repository, read_today
-from oah.core.model import actor as actors
-from oah.core.model.change import identify_member, read_mark
-from oah.core.model.event import EventType
+from oah.core.model.access import actor as actors
+from oah.core.model.changes.change import identify_member, read_mark
 from oah.core.model.ids import WorkspaceId
-from oah.core.model.watch import read_pull_request_number
+from oah.core.model.runs.event import EventType
+from oah.core.model.watches.watch import read_pull_request_number
 from oah.ports.store.types import RunFence
 
 

@@ -18,11 +18,11 @@ from oah.adapters.sql.fleet.commands import insert_worker_command
 from oah.adapters.sql.schema.fleet import OPEN_DECISION
 from oah.adapters.sql.schema.fleet import scale_decisions as table
 from oah.core.model.ids import WorkerId
-from oah.core.model.scaling import PendingRemoval
+from oah.core.model.scaling.scale_down import PendingRemoval
 from oah.errors import Conflict
+from oah.ports.store.fleet.rollouts import NewWorkerCommand
+from oah.ports.store.fleet.scaling import DecisionFilter, NewDecision, ScaleDecision, ScaleOutcome
 from oah.ports.store.protocol import Page
-from oah.ports.store.rollouts import NewWorkerCommand
-from oah.ports.store.scaling import DecisionFilter, NewDecision, ScaleDecision, ScaleOutcome
 
 
 class ScalingRepository(Repository):

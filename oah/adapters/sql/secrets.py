@@ -19,7 +19,7 @@ from oah.adapters.sql.schema.access import bound_secrets, secrets
 from oah.adapters.sql.schema.runs import workspaces
 from oah.core.model.ids import WorkspaceId
 from oah.errors import NotFound
-from oah.ports.store.secrets import EncryptedSecret, SecretSummary
+from oah.ports.store.access.secrets import EncryptedSecret, SecretSummary
 
 _Record = TypeVar("_Record", EncryptedSecret, SecretSummary)
 

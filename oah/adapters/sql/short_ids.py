@@ -9,7 +9,7 @@ from oah.adapters.sql.schema.fleet import rollouts
 from oah.adapters.sql.schema.maintenance import jobs, webhooks
 from oah.adapters.sql.schema.runs import api_keys, runs, sessions
 from oah.core.model.ids import WorkspaceId
-from oah.ports.store.short_ids import IdKind
+from oah.ports.store.sessions.short_ids import IdKind
 
 _TABLES = {
     IdKind.RUN: runs,

@@ -16,12 +16,12 @@ from oah.adapters.sql.pull_requests import record_state
 from oah.adapters.sql.schema.results import pull_requests
 from oah.adapters.sql.schema.runs import ACTIVE, run_steps, runs, sessions
 from oah.adapters.sql.schema.watches import watches
+from oah.core.model.changes.task import CheckCounts, PullRequestRecord, RunBrief, Work
 from oah.core.model.ids import RunId, SessionId
-from oah.core.model.report import report_from_dict
-from oah.core.model.run import RunStatus
-from oah.core.model.step import StepKind
-from oah.core.model.task import CheckCounts, PullRequestRecord, RunBrief, Work
-from oah.core.model.watch import read_pull_request_number
+from oah.core.model.runs.report import report_from_dict
+from oah.core.model.runs.run import RunStatus
+from oah.core.model.runs.step import StepKind
+from oah.core.model.watches.watch import read_pull_request_number
 from oah.ports.store.changes import PullRequestKey
 
 _RUN_COLUMNS = ("id", "status", "created_at", "actor", "error_code", "error_message", "report")

@@ -22,11 +22,11 @@ from oah.adapters.sql.pull_requests import count_outcomes
 from oah.adapters.sql.schema.results import budgets, provider_holds
 from oah.adapters.sql.schema.runs import run_attempts, runs, sessions, workspaces
 from oah.adapters.sql.workspace_usage import add_to_today, sum_by_actor, sum_by_agent, sum_by_repository, sum_reviews
-from oah.core.model.budget import Budget, BudgetPeriod, BudgetStatus
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
-from oah.core.model.report import report_from_dict, usage_from_dict
-from oah.core.model.usage import UNKNOWN_USAGE, RepositoryUsage, ReviewCounts, Usage, UsageChange, sum_usage
-from oah.core.model.usage_limit import UsageLimit
+from oah.core.model.providers.budget import Budget, BudgetPeriod, BudgetStatus
+from oah.core.model.providers.usage import UNKNOWN_USAGE, RepositoryUsage, ReviewCounts, Usage, UsageChange, sum_usage
+from oah.core.model.providers.usage_limit import UsageLimit
+from oah.core.model.runs.report import report_from_dict, usage_from_dict
 from oah.ports.store.types import RunFence, Settlement
 
 HOLD_MESSAGE = "hold_message"

@@ -11,7 +11,7 @@ from oah.core.model.ids import WorkspaceId
 from oah.core.parsing.text import decode_text
 from oah.errors import Conflict, InvalidRequest
 from oah.files.atomic import write_atomic
-from oah.ports.store.secrets import EncryptedSecret
+from oah.ports.store.access.secrets import EncryptedSecret
 
 KEY_FILE = "secrets.key"
 MIN_KEY_LENGTH = 32

@@ -9,9 +9,9 @@ import re
 from collections.abc import Callable, Iterator, Mapping, MutableMapping
 from pathlib import Path
 
+from oah.core.model.access.workspace import DEFAULT_WORKSPACE
 from oah.core.model.ids import WorkspaceId
-from oah.core.model.session import is_secret_name
-from oah.core.model.workspace import DEFAULT_WORKSPACE
+from oah.core.model.sessions.session import is_secret_name
 from oah.core.parsing.text import decode_text
 from oah.errors import AgentError, OahError
 

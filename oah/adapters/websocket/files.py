@@ -12,9 +12,9 @@ from urllib.parse import quote, urlencode
 from websockets.exceptions import WebSocketException
 from websockets.sync.client import connect
 
+from oah.core.model.fleet.worker import WorkerReport
 from oah.core.model.ids import SessionId
-from oah.core.model.session_file import TRANSFER_CHUNK_BYTES, FileEntry, Upload
-from oah.core.model.worker import WorkerReport
+from oah.core.model.storage.session_file import TRANSFER_CHUNK_BYTES, FileEntry, Upload
 from oah.errors import Conflict, Forbidden, InvalidRequest, NotFound, PayloadTooLarge, Unavailable
 
 _ERRORS = {kind.__name__: kind for kind in (Conflict, Forbidden, InvalidRequest, NotFound, PayloadTooLarge)}

@@ -20,8 +20,8 @@ from oah.api.auth import KEY_CHECK_SECONDS
 from oah.api.context import ApiContext
 from oah.core.dialogue.frames import LONGEST_INPUT, PIECE, Frame, Note, Output, decoded, encoded
 from oah.core.model.ids import RunId, WorkspaceId
-from oah.core.model.run import Run
-from oah.core.model.session import SessionState
+from oah.core.model.runs.run import Run
+from oah.core.model.sessions.session import SessionState
 from oah.errors import Conflict, NotFound, OahError, Unauthorized, Unavailable
 from oah.ports.attach import WorkerConnection, WriterEvent
 from oah.services.runs.attach import locate_terminal

@@ -10,7 +10,7 @@ from fastapi import Depends, Query
 from oah.api.auth import Caller
 from oah.api.schemas.requests import Filter
 from oah.api.state import ApiStateDep
-from oah.core.model.actor import CALLER
+from oah.core.model.access.actor import CALLER
 from oah.core.parsing.values import parse_timestamp
 from oah.core.policy.access.sign_in import normalize_actor
 from oah.errors import InvalidRequest

@@ -18,8 +18,8 @@ from oah.api.state import ApiState
 from oah.api.streaming.mailbox_notifier import MAX_READERS_PER_KEY, MAX_READERS_PER_RUN
 from oah.api.streaming.mailbox_subscriptions import AccessCheck, allow_always, allow_while_active
 from oah.core.model.ids import WorkspaceId
-from oah.core.model.mailbox import MAX_ADDRESS_LENGTH, Mailbox
-from oah.core.model.message import Sender
+from oah.core.model.messaging.mailbox import MAX_ADDRESS_LENGTH, Mailbox
+from oah.core.model.messaging.message import Sender
 from oah.errors import NotFound
 from oah.services.access import workspaces
 

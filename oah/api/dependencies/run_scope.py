@@ -9,8 +9,8 @@ from __future__ import annotations
 from oah.api.auth import Principal
 from oah.api.state import ApiState
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
-from oah.core.model.run import Run
-from oah.core.model.session import Session
+from oah.core.model.runs.run import Run
+from oah.core.model.sessions.session import Session
 from oah.ports.store.protocol import RunFence
 from oah.services.runs import children
 

@@ -8,9 +8,9 @@ from starlette.concurrency import run_in_threadpool
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from oah.api import problems
-from oah.core.model.workspace import Scope as KeyScope
+from oah.core.model.access.workspace import Scope as KeyScope
 from oah.errors import OahError
-from oah.ports.store.short_ids import IdKind, ShortIdStore
+from oah.ports.store.sessions.short_ids import IdKind, ShortIdStore
 from oah.services.access.short_ids import expand_id, is_abbreviation
 
 _COLLECTIONS = {

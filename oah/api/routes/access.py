@@ -24,8 +24,8 @@ from oah.api.schemas.requests import (
 from oah.api.schemas.responses import json_response, key_document, offset_page, page_response, workspace_document
 from oah.api.state import ApiState, ApiStateDep
 from oah.core import documents
+from oah.core.model.access.workspace import Scope
 from oah.core.model.ids import WorkspaceId
-from oah.core.model.workspace import Scope
 from oah.core.policy.access import admission
 from oah.core.policy.access.sign_in import MAX_NAME_LENGTH, parse_person
 from oah.core.policy.sessions.defaults import AGENT_FIELDS

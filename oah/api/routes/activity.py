@@ -14,7 +14,7 @@ from oah.api.openapi.responses import returns
 from oah.api.schemas.responses import json_response
 from oah.api.state import ApiStateDep
 from oah.core import documents
-from oah.core.model.workspace import Scope
+from oah.core.model.access.workspace import Scope
 
 BUCKETS = 30
 

@@ -14,7 +14,7 @@ from oah.api.schemas.requests import Filter, PathId
 from oah.api.schemas.responses import page_response
 from oah.api.state import ApiStateDep
 from oah.core import documents
-from oah.core.model.workspace import Scope
+from oah.core.model.access.workspace import Scope
 from oah.core.policy.sessions.agent_offers import AgentNeeds, list_offers
 from oah.services.access import workspaces
 from oah.services.monitoring.snapshots import live_workers

@@ -14,7 +14,7 @@ from oah.api.schemas.requests import PathId
 from oah.api.schemas.responses import format_timestamp, json_response, page_response
 from oah.api.state import ApiStateDep
 from oah.core import documents
-from oah.core.model.workspace import Scope
+from oah.core.model.access.workspace import Scope
 from oah.core.specs.base import Body
 from oah.errors import NotFound
 

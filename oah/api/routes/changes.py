@@ -16,8 +16,8 @@ from oah.api.schemas.responses import json_response, page_response
 from oah.api.schemas.tasks import change_document, change_summary_document, result_document
 from oah.api.state import ApiState, ApiStateDep
 from oah.core import documents
-from oah.core.model.change import StartRequest
-from oah.core.model.workspace import Scope
+from oah.core.model.access.workspace import Scope
+from oah.core.model.changes.change import StartRequest
 from oah.core.policy.access.admission import validate_idempotency_key, validate_name
 from oah.core.specs.base import Body
 from oah.core.specs.change import ChangeRun, ChangeSession, Patterns

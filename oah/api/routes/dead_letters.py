@@ -16,11 +16,11 @@ from oah.api.schemas.requests import Cursor, Filter, Limit, PathId
 from oah.api.schemas.responses import format_timestamp, json_response, page_response
 from oah.api.state import ApiState, ApiStateDep
 from oah.core import documents
+from oah.core.model.access.workspace import Scope
 from oah.core.model.ids import SessionId
-from oah.core.model.workspace import Scope
 from oah.core.specs.base import Body
 from oah.errors import InvalidRequest
-from oah.ports.store.dead_letters import (
+from oah.ports.store.maintenance.dead_letters import (
     NO_WORKSPACE,
     DeadLetter,
     DeadLetterFilter,
@@ -28,8 +28,8 @@ from oah.ports.store.dead_letters import (
     DeadLetterResult,
     DeadLetterState,
 )
-from oah.ports.store.jobs import Job
-from oah.ports.store.short_ids import IdKind
+from oah.ports.store.maintenance.jobs import Job
+from oah.ports.store.sessions.short_ids import IdKind
 from oah.services.access import workspaces
 from oah.services.maintenance.redrive import (
     MAX_DEAD_LETTERS_PER_JOB,

@@ -15,7 +15,7 @@ from oah.api.schemas.requests import PathId
 from oah.api.schemas.responses import page_response
 from oah.api.state import ApiState, ApiStateDep
 from oah.core import documents
-from oah.core.model.workspace import Scope
+from oah.core.model.access.workspace import Scope
 from oah.core.parsing.patch import split_patch
 from oah.services.runs.diffs import read_diff, read_session_diff
 

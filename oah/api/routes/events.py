@@ -20,8 +20,8 @@ from oah.api.dependencies.run_scope import resolve_run_workspace
 from oah.api.openapi.responses import returns_media
 from oah.api.schemas.requests import PathId
 from oah.api.state import ApiState, ApiStateDep
+from oah.core.model.access.workspace import Scope
 from oah.core.model.ids import RunId, SessionId
-from oah.core.model.workspace import Scope
 from oah.errors import InvalidRequest, Unauthorized, Unavailable
 from oah.services.runs import events
 

@@ -22,8 +22,8 @@ from oah.api.schemas.requests import PathId
 from oah.api.schemas.responses import json_response, page_response
 from oah.api.state import ApiStateDep
 from oah.core import documents
-from oah.core.model.session_file import TRANSFER_CHUNK_BYTES, Upload
-from oah.core.model.workspace import Scope
+from oah.core.model.access.workspace import Scope
+from oah.core.model.storage.session_file import TRANSFER_CHUNK_BYTES, Upload
 from oah.errors import Unavailable
 from oah.services.runs.files import SessionFiles
 

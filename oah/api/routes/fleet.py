@@ -22,10 +22,10 @@ from oah.api.schemas.responses import (
 )
 from oah.api.state import ApiState, ApiStateDep
 from oah.core import documents
-from oah.core.model.drain import DrainOptions
-from oah.core.model.workspace import Scope
+from oah.core.model.access.workspace import Scope
+from oah.core.model.fleet.drain import DrainOptions
 from oah.core.policy.sessions.agent_choice import list_best
-from oah.ports.store.commands import CommandKind
+from oah.ports.store.fleet.commands import CommandKind
 from oah.services.fleet import commands, cordons
 from oah.services.monitoring import snapshots, wait_reasons
 from oah.services.monitoring.work_health import serialize_work_health

@@ -14,11 +14,11 @@ from oah.api.schemas.requests import Cursor, Filter, Limit, PathId
 from oah.api.schemas.responses import format_timestamp, json_response, page_response, parse_offset
 from oah.api.state import ApiStateDep
 from oah.core import documents
-from oah.core.model.actor import CALLER
-from oah.core.model.workspace import Scope
+from oah.core.model.access.actor import CALLER
+from oah.core.model.access.workspace import Scope
 from oah.core.policy.access import admission
-from oah.ports.store.audit import AuditFilter, AuditRow
-from oah.ports.store.jobs import Job, JobItem, JobState
+from oah.ports.store.access.audit import AuditFilter, AuditRow
+from oah.ports.store.maintenance.jobs import Job, JobItem, JobState
 from oah.services.access import workspaces
 
 router = APIRouter(prefix="/v1", tags=["operations"])

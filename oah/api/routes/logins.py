@@ -10,7 +10,7 @@ from oah.api.openapi.responses import returns
 from oah.api.schemas.responses import json_response
 from oah.api.state import ApiStateDep
 from oah.core import documents
-from oah.core.model.workspace import Scope, SignInKind
+from oah.core.model.access.workspace import Scope, SignInKind
 from oah.errors import Forbidden
 from oah.services.access import logins
 

@@ -28,12 +28,12 @@ from oah.api.schemas.responses import json_response, to_seconds
 from oah.api.state import ApiState, ApiStateDep
 from oah.api.streaming.mailbox_subscriptions import LongPollReceive, MailboxReadOptions
 from oah.core import documents
-from oah.core.model.mailbox import Mailbox
-from oah.core.model.message import Priority, parse_priority
-from oah.core.model.workspace import Scope
+from oah.core.model.access.workspace import Scope
+from oah.core.model.messaging.mailbox import Mailbox
+from oah.core.model.messaging.message import Priority, parse_priority
 from oah.core.specs.base import Body, Number
 from oah.errors import Conflict, InvalidRequest, NotFound
-from oah.ports.store.mailboxes import LeasedMessage, Watermarks
+from oah.ports.store.messaging.mailboxes import LeasedMessage, Watermarks
 from oah.services.messaging.mailboxes import MAX_IDENTIFIER_LENGTH
 
 router = APIRouter(prefix="/v1/mailboxes", tags=["mailboxes"])

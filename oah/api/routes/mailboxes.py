@@ -31,10 +31,10 @@ from oah.api.schemas.requests import Cursor, Limit
 from oah.api.schemas.responses import json_response, page_response
 from oah.api.state import ApiState, ApiStateDep
 from oah.core import documents
-from oah.core.model.workspace import Scope
+from oah.core.model.access.workspace import Scope
 from oah.core.specs.base import Body, Number
 from oah.errors import NotFound, RequestError
-from oah.ports.store.mailboxes import OutgoingMessage, SendReceipt
+from oah.ports.store.messaging.mailboxes import OutgoingMessage, SendReceipt
 from oah.services.messaging.mailboxes import MAX_IDENTIFIER_LENGTH
 
 router = APIRouter(prefix="/v1/mailboxes", tags=["mailboxes"])

@@ -12,8 +12,8 @@ from oah.api.schemas.requests import PathId
 from oah.api.schemas.responses import json_response
 from oah.api.state import ApiStateDep
 from oah.core import documents
+from oah.core.model.access.workspace import Scope
 from oah.core.model.ids import MessageId
-from oah.core.model.workspace import Scope
 
 router = APIRouter(prefix="/v1/messages", tags=["messages"])
 

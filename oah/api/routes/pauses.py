@@ -12,8 +12,8 @@ from oah.api.openapi.responses import returns, returns_page
 from oah.api.schemas.responses import format_timestamp, json_response, page_response
 from oah.api.state import ApiState, ApiStateDep
 from oah.core import documents
-from oah.core.model.group import Cap, Group, GroupKind, Pause
-from oah.core.model.workspace import Scope
+from oah.core.model.access.workspace import Scope
+from oah.core.model.dispatch.group import Cap, Group, GroupKind, Pause
 from oah.core.specs.base import Body
 from oah.services.fleet.pauses import PauseService, resolve_group
 

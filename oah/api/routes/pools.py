@@ -12,8 +12,8 @@ from oah.api.schemas.requests import Cursor, Filter, Limit, PathId
 from oah.api.schemas.responses import json_response, page_response, worker_document
 from oah.api.state import ApiState, ApiStateDep
 from oah.core import documents
-from oah.core.model.workspace import Scope
-from oah.ports.store.scaling import DecisionFilter
+from oah.core.model.access.workspace import Scope
+from oah.ports.store.fleet.scaling import DecisionFilter
 from oah.services.monitoring import snapshots
 from oah.services.monitoring.pool_load import BrokerSnapshot
 from oah.services.monitoring.pools import PoolQueries

@@ -15,8 +15,8 @@ from oah.api.schemas.requests import Cursor, Limit, PathId
 from oah.api.schemas.responses import json_response, to_seconds
 from oah.api.state import ApiState, ApiStateDep
 from oah.core import documents
+from oah.core.model.access.workspace import Scope
 from oah.core.model.ids import SessionId
-from oah.core.model.workspace import Scope
 from oah.core.specs.base import Body
 from oah.services.recovery.queue_repair import QueueRepair, ScanPage, get_session_ownership
 

@@ -13,8 +13,8 @@ from oah.api.schemas.requests import Filter
 from oah.api.schemas.responses import json_response, page_response
 from oah.api.state import ApiStateDep
 from oah.core import documents
-from oah.core.model.repository import SESSION_PLACEHOLDER, GitRepository, from_stored
-from oah.core.model.workspace import Scope
+from oah.core.model.access.workspace import Scope
+from oah.core.model.repositories.repository import SESSION_PLACEHOLDER, GitRepository, from_stored
 from oah.core.policy.access import admission
 from oah.core.policy.repositories.publishing import check_credential_use
 from oah.core.specs.repository import RepositorySpec

@@ -16,16 +16,16 @@ from oah.api.schemas.requests import PathId
 from oah.api.schemas.responses import json_response, receipt_document, run_document
 from oah.api.state import ApiState, ApiStateDep
 from oah.core import documents
+from oah.core.model.access.workspace import Scope
 from oah.core.model.ids import RunId, SessionId
-from oah.core.model.run import RecoveryState, RunStatus
-from oah.core.model.workspace import Scope
+from oah.core.model.runs.run import RecoveryState, RunStatus
 from oah.core.policy.access import admission
 from oah.core.policy.maintenance.requeue import describe_current_files
 from oah.core.specs.base import Body
 from oah.errors import InvalidRequest
-from oah.ports.store.jobs import Job
-from oah.ports.store.requeue import RequeueFilter, RequeueOutcome, RequeueResult
-from oah.ports.store.short_ids import IdKind
+from oah.ports.store.maintenance.jobs import Job
+from oah.ports.store.maintenance.requeue import RequeueFilter, RequeueOutcome, RequeueResult
+from oah.ports.store.sessions.short_ids import IdKind
 from oah.services.access import workspaces
 from oah.services.maintenance import requeue
 from oah.services.runs.restart import RestartRun

@@ -15,9 +15,9 @@ from oah.api.schemas.requests import Cursor, Filter, Limit, PathId
 from oah.api.schemas.responses import format_timestamp, json_response, page_response, to_seconds
 from oah.api.state import ApiStateDep
 from oah.core import documents
-from oah.core.model.drain import AtDeadline, DrainOptions
-from oah.core.model.rollout import Member, Rollout, RolloutRules, Stage
-from oah.core.model.workspace import Scope
+from oah.core.model.access.workspace import Scope
+from oah.core.model.fleet.drain import AtDeadline, DrainOptions
+from oah.core.model.fleet.rollout import Member, Rollout, RolloutRules, Stage
 from oah.core.policy.access import admission
 from oah.core.specs.base import Body, Number
 from oah.services.fleet import rollouts as service

@@ -37,14 +37,14 @@ from oah.api.schemas.results import report_fields
 from oah.api.state import ApiState, ApiStateDep, get_state_and_caller
 from oah.core import documents
 from oah.core.dialogue.screens.reply import TRUNCATION_NOTICE
+from oah.core.model.access.workspace import Scope
 from oah.core.model.ids import RunId, SessionId
-from oah.core.model.run import RecoveryState, Run, RunClass, RunStatus
-from oah.core.model.workspace import Scope
+from oah.core.model.runs.run import RecoveryState, Run, RunClass, RunStatus
 from oah.core.policy.access import admission
 from oah.core.policy.runs.children import resolve_parent
 from oah.errors import NotFound
 from oah.ports.store.protocol import CancelReply, RunFilter
-from oah.ports.store.short_ids import IdKind
+from oah.ports.store.sessions.short_ids import IdKind
 from oah.services.access import workspaces
 from oah.services.monitoring import wait_reasons as explain
 from oah.services.runs import cancel

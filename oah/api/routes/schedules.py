@@ -15,9 +15,9 @@ from oah.api.schemas.requests import Cursor, Filter, Limit, PathId
 from oah.api.schemas.responses import format_timestamp, json_response, offset_page, page_response
 from oah.api.state import ApiState, ApiStateDep
 from oah.core import documents
+from oah.core.model.access.workspace import Scope
 from oah.core.model.ids import SessionId
-from oah.core.model.schedule import Firing, Overlap, Schedule
-from oah.core.model.workspace import Scope
+from oah.core.model.runs.schedule import Firing, Overlap, Schedule
 from oah.core.specs.base import Body
 from oah.core.specs.run import ScheduledRun
 from oah.core.specs.session import ScheduledSession

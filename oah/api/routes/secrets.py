@@ -14,9 +14,9 @@ from oah.api.schemas.requests import Filter
 from oah.api.schemas.responses import format_timestamp, json_response, page_response
 from oah.api.state import ApiStateDep
 from oah.core import documents
-from oah.core.model.workspace import Scope
+from oah.core.model.access.workspace import Scope
 from oah.core.specs.base import Body
-from oah.ports.store.secrets import SecretSummary
+from oah.ports.store.access.secrets import SecretSummary
 from oah.services.access import workspaces
 from oah.services.access.secrets import validate_secret_name
 

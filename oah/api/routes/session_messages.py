@@ -16,15 +16,15 @@ from oah.api.schemas.requests import Cursor, Limit, PathId
 from oah.api.schemas.responses import format_timestamp, json_bytes, json_response
 from oah.api.state import ApiState, ApiStateDep
 from oah.core import documents
-from oah.core.model.event import Event, EventType
+from oah.core.model.access.workspace import Scope
 from oah.core.model.ids import MessageId, SessionId
-from oah.core.model.message import AgentMessage, MessageMode, MessageState, parse_priority
-from oah.core.model.session import Session
-from oah.core.model.workspace import Scope
+from oah.core.model.messaging.message import AgentMessage, MessageMode, MessageState, parse_priority
+from oah.core.model.runs.event import Event, EventType
+from oah.core.model.sessions.session import Session
 from oah.core.specs.base import Body, Number
 from oah.errors import InvalidRequest, NotFound, RequestError
-from oah.ports.store.agent_messages import MessageFilter
-from oah.ports.store.mailboxes import AgentDeliveryOptions, OutgoingMessage, SendReceipt
+from oah.ports.store.messaging.agent_messages import MessageFilter
+from oah.ports.store.messaging.mailboxes import AgentDeliveryOptions, OutgoingMessage, SendReceipt
 from oah.services.messaging import wake
 from oah.services.runs import steer
 

@@ -18,9 +18,9 @@ from oah.api.schemas.responses import json_response, offset_page, page_response,
 from oah.api.schemas.tasks import task_document
 from oah.api.state import ApiState, ApiStateDep
 from oah.core import documents
+from oah.core.model.access.workspace import Scope
 from oah.core.model.ids import RunId, SessionId
-from oah.core.model.session import Session, SessionState
-from oah.core.model.workspace import Scope
+from oah.core.model.sessions.session import Session, SessionState
 from oah.ports.store.types import SessionOverview
 from oah.services.access import workspaces
 from oah.services.changes.table import read_sessions

@@ -19,15 +19,15 @@ from oah.api.schemas.requests import InputBody, PathId
 from oah.api.schemas.responses import json_response, step_document
 from oah.api.state import ApiState, ApiStateDep
 from oah.core import documents
+from oah.core.model.access.workspace import Scope
 from oah.core.model.ids import RunId
-from oah.core.model.run import Run
-from oah.core.model.step import StepKind
-from oah.core.model.workspace import Scope
+from oah.core.model.runs.run import Run
+from oah.core.model.runs.step import StepKind
 from oah.core.parsing.secret_mask import SecretMask
 from oah.core.policy.access import admission
 from oah.core.specs.base import Body, Number
 from oah.errors import InvalidRequest
-from oah.ports.store.steps import RunCaller
+from oah.ports.store.runs.steps import RunCaller
 from oah.services.runs.input import InputService
 from oah.services.runs.questions import QuestionService
 from oah.services.runs.steps import StepService, as_agent

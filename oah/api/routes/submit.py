@@ -16,14 +16,14 @@ from oah.api.schemas.requests import session_id as parse_session_id
 from oah.api.schemas.responses import Document, json_response, receipt_document
 from oah.api.state import ApiState, ApiStateDep, get_state_and_caller
 from oah.core import documents
+from oah.core.model.access.workspace import Scope
 from oah.core.model.ids import SessionId
-from oah.core.model.run import OnBusy
-from oah.core.model.workspace import Scope
+from oah.core.model.runs.run import OnBusy
 from oah.core.specs.repository import PublishBody, PublishSpec
 from oah.core.specs.run import RunSpec
 from oah.errors import InvalidRequest, PayloadTooLarge, RequestError
 from oah.ports.store.protocol import AcceptedRun, NewRun
-from oah.ports.store.short_ids import IdKind
+from oah.ports.store.sessions.short_ids import IdKind
 from oah.services.runs.submit import check_agent_options, prepare
 
 router = APIRouter(prefix="/v1", tags=["runs"])

@@ -20,10 +20,10 @@ from oah.api.schemas.responses import json_response
 from oah.api.state import ApiState, ApiStateDep
 from oah.core import documents
 from oah.core.dialogue.frames import SUBPROTOCOL
-from oah.core.model.artifact import recording_key
+from oah.core.model.access.workspace import Scope
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
-from oah.core.model.run import Run
-from oah.core.model.workspace import Scope
+from oah.core.model.runs.run import Run
+from oah.core.model.storage.artifact import recording_key
 from oah.errors import Forbidden, OahError, Unavailable
 from oah.ports.attach import TerminalLocation
 from oah.services.runs.attach import asleep_error, get_attachable_run, locate_terminal, no_terminal_error

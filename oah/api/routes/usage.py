@@ -17,9 +17,9 @@ from oah.api.schemas.responses import format_timestamp, json_response
 from oah.api.schemas.results import usage_document
 from oah.api.state import ApiState, ApiStateDep
 from oah.core import documents
-from oah.core.model.budget import Budget, BudgetPeriod, BudgetStatus
-from oah.core.model.usage import RepositoryUsage, sum_usage
-from oah.core.model.workspace import Scope
+from oah.core.model.access.workspace import Scope
+from oah.core.model.providers.budget import Budget, BudgetPeriod, BudgetStatus
+from oah.core.model.providers.usage import RepositoryUsage, sum_usage
 from oah.core.policy.monitoring.attribution import add_unattributed
 from oah.core.specs.base import Body
 from oah.errors import InvalidRequest

@@ -13,8 +13,8 @@ from oah.api.schemas.requests import Filter
 from oah.api.schemas.responses import format_timestamp, json_response, page_response, receipt_document
 from oah.api.state import ApiState, ApiStateDep
 from oah.core import documents
-from oah.core.model.watch import Watch
-from oah.core.model.workspace import Scope
+from oah.core.model.access.workspace import Scope
+from oah.core.model.watches.watch import Watch
 from oah.core.policy.access import admission
 from oah.core.specs.watch import ReviewTrialSpec, WatchSpec
 from oah.services.access import workspaces

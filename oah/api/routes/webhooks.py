@@ -14,7 +14,7 @@ from oah.api.schemas.requests import Cursor, Filter, Limit, PathId
 from oah.api.schemas.responses import format_timestamp, json_response, page_response
 from oah.api.state import ApiStateDep
 from oah.core import documents
-from oah.core.model.workspace import Scope
+from oah.core.model.access.workspace import Scope
 from oah.core.specs.base import Body, Number
 from oah.ports.store.webhooks import DeliveryState, Webhook, WebhookDelivery
 from oah.services.access import workspaces

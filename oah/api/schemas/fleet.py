@@ -8,8 +8,8 @@ from datetime import timedelta
 
 from oah.api.schemas.responses import format_timestamp, to_seconds
 from oah.core import documents
-from oah.core.model.run import RunClass
-from oah.ports.store.scaling import ScaleDecision
+from oah.core.model.runs.run import RunClass
+from oah.ports.store.fleet.scaling import ScaleDecision
 from oah.services.monitoring.pool_load import PoolView
 from oah.services.monitoring.pools import PoolSnapshot
 from oah.services.monitoring.snapshots import WAIT_STATS_WINDOW, ClassWaits, QueueSnapshot

@@ -18,11 +18,11 @@ from pydantic import Field, ValidationError
 
 from oah.api.problems import InvalidBody
 from oah.core.model.ids import WorkspaceId
-from oah.core.model.mailbox import SESSION_PREFIX
-from oah.core.model.message import MessageMode, Sender, parse_priority
+from oah.core.model.messaging.mailbox import SESSION_PREFIX
+from oah.core.model.messaging.message import MessageMode, Sender, parse_priority
 from oah.core.specs.base import Body, Number
 from oah.errors import InvalidRequest
-from oah.ports.store.mailboxes import AgentDeliveryOptions, OutgoingMessage
+from oah.ports.store.messaging.mailboxes import AgentDeliveryOptions, OutgoingMessage
 
 JSON = "application/json"
 OPTION_PREFIX = "oah-"

@@ -14,10 +14,10 @@ from starlette.responses import Response
 from oah.api.schemas.responses import format_timestamp, json_bytes, to_seconds
 from oah.core import documents
 from oah.core.model.ids import MailboxId
-from oah.core.model.mailbox import Mailbox
-from oah.core.model.message import Message, Priority
-from oah.ports.store.mailboxes import LeasedMessage, SendReceipt, Watermarks
-from oah.ports.store.message_traces import MessageTrace
+from oah.core.model.messaging.mailbox import Mailbox
+from oah.core.model.messaging.message import Message, Priority
+from oah.ports.store.messaging.mailboxes import LeasedMessage, SendReceipt, Watermarks
+from oah.ports.store.messaging.message_traces import MessageTrace
 from oah.services.messaging.trace import build_hops
 
 OCTET_STREAM = "application/octet-stream"

@@ -5,8 +5,8 @@ from __future__ import annotations
 import json
 from typing import Any, cast
 
-from oah.core.model.repository import decode_repository
-from oah.core.model.run import Run, RunStatus
+from oah.core.model.repositories.repository import decode_repository
+from oah.core.model.runs.run import Run, RunStatus
 from oah.core.options import (
     AUTOMATIC_REVIEW,
     CHANGE,

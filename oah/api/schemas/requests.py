@@ -9,10 +9,10 @@ from typing import Annotated, Any
 from fastapi import Path, Query
 from pydantic import AfterValidator, AwareDatetime, Field
 
-from oah.core.model.drain import AtDeadline, DrainOptions
+from oah.core.model.access.workspace import Scope
+from oah.core.model.fleet.drain import AtDeadline, DrainOptions
 from oah.core.model.ids import KeyId, SessionId
-from oah.core.model.message import WakeMode
-from oah.core.model.workspace import Scope
+from oah.core.model.messaging.message import WakeMode
 from oah.core.options import Permissions
 from oah.core.parsing.names import normalize_name
 from oah.core.policy.recovery.lost_runs import Strategy

@@ -14,14 +14,14 @@ from oah import __version__
 from oah.api.schemas.options import run_option_fields, session_option_fields
 from oah.api.schemas.results import checkout_document, file_warning_documents, report_fields, usage_document
 from oah.core import documents
-from oah.core.model.cordon import Cordon
-from oah.core.model.event import Event
-from oah.core.model.home import Worktree
-from oah.core.model.protection import Protection
-from oah.core.model.run import COMMAND_METADATA_KEY, Attempt, Run, RunStatus, Step
-from oah.core.model.session import Session
-from oah.core.model.worker import WorkerReport
-from oah.core.model.workspace import ApiKey, Workspace
+from oah.core.model.access.workspace import ApiKey, Workspace
+from oah.core.model.fleet.cordon import Cordon
+from oah.core.model.fleet.protection import Protection
+from oah.core.model.fleet.worker import WorkerReport
+from oah.core.model.runs.event import Event
+from oah.core.model.runs.run import COMMAND_METADATA_KEY, Attempt, Run, RunStatus, Step
+from oah.core.model.sessions.session import Session
+from oah.core.model.storage.home import Worktree
 from oah.core.policy.monitoring.wait_reasons import WaitReason
 from oah.core.policy.sessions import own_permissions
 from oah.errors import InvalidRequest

@@ -8,10 +8,10 @@ from typing import cast
 
 from oah.core import documents
 from oah.core.documents.results import RunReport as ReportFields
-from oah.core.model.home import FileWarning
-from oah.core.model.report import DiffSummary, RunReport
-from oah.core.model.repository import Checkout
-from oah.core.model.usage import Usage
+from oah.core.model.providers.usage import Usage
+from oah.core.model.repositories.repository import Checkout
+from oah.core.model.runs.report import DiffSummary, RunReport
+from oah.core.model.storage.home import FileWarning
 
 
 def usage_document(usage: Usage) -> documents.Usage:

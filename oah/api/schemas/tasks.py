@@ -10,10 +10,10 @@ from typing import cast
 from oah.api.schemas.responses import format_timestamp
 from oah.api.schemas.results import diff_document, usage_document
 from oah.core import documents
-from oah.core.model.change import Change, Report
-from oah.core.model.task import PullRequestRecord, Task, TaskState
-from oah.core.model.usage import sum_usage
-from oah.core.model.watch import read_pull_request_number
+from oah.core.model.changes.change import Change, Report
+from oah.core.model.changes.task import PullRequestRecord, Task, TaskState
+from oah.core.model.providers.usage import sum_usage
+from oah.core.model.watches.watch import read_pull_request_number
 
 _MAX_QUESTION_CHARACTERS = 500
 

@@ -14,8 +14,8 @@ from contextlib import suppress
 from datetime import timedelta
 from itertools import islice
 
-from oah.core.model.event import Event
 from oah.core.model.ids import SessionId
+from oah.core.model.runs.event import Event
 from oah.errors import LeaseError, Unavailable
 from oah.ports.broker.protocol import Broker
 from oah.ports.clock import Clock

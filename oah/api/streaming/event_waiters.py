@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from datetime import timedelta
 
-from oah.core.model.event import Event
 from oah.core.model.ids import SessionId
+from oah.core.model.runs.event import Event
 
 
 class EventWaiter:

@@ -20,8 +20,8 @@ from oah.api.streaming.event_tailer import EventTailer
 from oah.api.streaming.event_waiters import EventWaiters
 from oah.api.streaming.mailbox_notifier import MAX_READERS_PER_RUN
 from oah.api.streaming.run_completion import RunCompletion
-from oah.core.model.event import Event, EventType
 from oah.core.model.ids import SessionId
+from oah.core.model.runs.event import Event, EventType
 from oah.errors import LimitReached, NotFound, Unavailable
 from oah.services.runs import events as stream
 from oah.services.runs.events import StreamSource

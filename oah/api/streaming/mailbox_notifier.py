@@ -12,7 +12,7 @@ from contextlib import contextmanager
 
 from oah.core.model.ids import MailboxId
 from oah.errors import LimitReached, Unavailable
-from oah.ports.store.mailboxes import MailboxHead
+from oah.ports.store.messaging.mailboxes import MailboxHead
 from oah.ports.telemetry import Telemetry
 from oah.runtime.mailbox_watcher import MailboxWatcher
 

@@ -20,11 +20,11 @@ from starlette.concurrency import run_in_threadpool
 from oah.api.schemas.message_responses import encode_sse_frame, message_frame
 from oah.api.streaming.mailbox_notifier import GroupPollState, MailboxNotifier, ReaderSignal, WatchedMailbox
 from oah.core.model.ids import MailboxId
-from oah.core.model.mailbox import Mailbox
-from oah.core.model.message import Message, Priority
+from oah.core.model.messaging.mailbox import Mailbox
+from oah.core.model.messaging.message import Message, Priority
 from oah.errors import NotFound, RequestError, Unauthorized, Unavailable
 from oah.ports.clock import Clock
-from oah.ports.store.mailboxes import LeasedMessage, Watermarks
+from oah.ports.store.messaging.mailboxes import LeasedMessage, Watermarks
 from oah.services.messaging.mailboxes import MailboxService
 
 BATCH_SIZE = 32

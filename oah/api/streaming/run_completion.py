@@ -12,7 +12,7 @@ from contextlib import contextmanager, suppress
 from starlette.concurrency import run_in_threadpool
 
 from oah.core.model.ids import SessionId
-from oah.core.model.run import Run
+from oah.core.model.runs.run import Run
 
 POLL_SECONDS = 1.0
 PROMPT_READS = 4

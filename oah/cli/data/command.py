@@ -23,7 +23,7 @@ from oah.cli.data.users import vacate
 from oah.cli.errors import print_warning
 from oah.cli.local_checkout import run_git
 from oah.cli.output import field, json_option, print_list
-from oah.core.model.path_moves import PathMoves
+from oah.core.model.storage.path_moves import PathMoves
 from oah.errors import Conflict, NotFound
 from oah.runtime.project_data import INSIDE, ProjectRecord, find_outside, find_project, holds_data, list_records
 

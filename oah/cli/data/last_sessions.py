@@ -9,7 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from oah.core.model.path_moves import PathMoves
+from oah.core.model.storage.path_moves import PathMoves
 from oah.files.atomic import write_atomic
 from oah.runtime.project_data import state_directory
 

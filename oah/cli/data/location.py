@@ -16,7 +16,7 @@ import click
 from oah.cli.connection import load_settings
 from oah.cli.data.last_sessions import relocate_records
 from oah.cli.data.users import vacate
-from oah.core.model.path_moves import PathMoves
+from oah.core.model.storage.path_moves import PathMoves
 from oah.files import locks
 from oah.files.atomic import write_atomic
 from oah.runtime.project_data import INSIDE, holds_data
@@ -71,7 +71,7 @@ def update_location(project: Path, data_dir: Path) -> None:
 
 
 def _repair(project: Path, data_dir: Path, moves: PathMoves) -> None:
-    from oah.bootstrap.relocation import relocate_sessions
+    from oah.bootstrap.storage.relocation import relocate_sessions
 
     vacate(data_dir)
     if (origin := moves.find_origin(str(project))) != str(project):

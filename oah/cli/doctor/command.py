@@ -48,7 +48,7 @@ from oah.cli.doctor.work_health import check_connections, check_work_health
 from oah.cli.errors import Exit
 from oah.cli.needs import Need, needs
 from oah.cli.output import STATUS_COLOURS, emit_json, json_option
-from oah.core.model.worker import describe_pressure
+from oah.core.model.fleet.worker import describe_pressure
 from oah.core.parsing.masking import mask_text, mask_url
 from oah.errors import InvalidRequest, NotFound, OahError, Unauthorized
 
@@ -308,7 +308,7 @@ def examine_stores(settings: Settings) -> list[Finding]:
 
 def examine_cluster(settings: Settings) -> list[Finding]:
     """Check the Kubernetes cluster if it is used for leader election or scaling."""
-    from oah.bootstrap.kubernetes import cluster_facts
+    from oah.bootstrap.scaling.kubernetes import cluster_facts
 
     if settings.controller.election != "kubernetes" and settings.scale.target != "kubernetes":
         return []

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 def examine_blobs(settings: Settings, store: Store) -> Iterator[Finding]:
     """Check the blob store. A missing directory is not created, because this user would then own it."""
-    from oah.bootstrap.preflight import probe_blobs
+    from oah.bootstrap.fleet.preflight import probe_blobs
 
     if settings.blobs_url or settings.blobs.exists():
         probe_blobs(settings, store)
@@ -25,7 +25,7 @@ def examine_blobs(settings: Settings, store: Store) -> Iterator[Finding]:
 
 def examine_spawn(settings: Settings) -> Iterator[Finding]:
     """Check that agents can be started, if the settings are those of a worker."""
-    from oah.bootstrap.preflight import probe_spawn
+    from oah.bootstrap.fleet.preflight import probe_spawn
 
     if settings.worker.agent_uid is not None or settings.worker.name is not None:
         probe_spawn(settings)
@@ -34,7 +34,7 @@ def examine_spawn(settings: Settings) -> Iterator[Finding]:
 
 def examine_isolation(settings: Settings) -> Iterator[Finding]:
     """Check whether a worker with these settings would isolate its agents on this host."""
-    from oah.bootstrap.sandbox import build_sandbox, find_isolation_gap
+    from oah.bootstrap.isolation.sandbox import build_sandbox, find_isolation_gap
 
     if gap := find_isolation_gap(settings):
         yield (fail if settings.worker.isolation == "required" else warn)("isolation", *gap)

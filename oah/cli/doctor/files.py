@@ -6,9 +6,9 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from oah.cli.doctor.findings import Finding, fail, ok, warn
-from oah.core.model.home import FileWarningCode
-from oah.core.model.session import SessionState
-from oah.core.model.worker import WorkerUse
+from oah.core.model.fleet.worker import WorkerUse
+from oah.core.model.sessions.session import SessionState
+from oah.core.model.storage.home import FileWarningCode
 
 if TYPE_CHECKING:
     from oah.client import Client

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import TYPE_CHECKING, TypedDict
 
-from oah.core.model.drain import AtDeadline
+from oah.core.model.fleet.drain import AtDeadline
 
 if TYPE_CHECKING:
     from oah.settings import Settings

@@ -34,7 +34,7 @@ def examine_secrets(client: Client) -> Iterator[Finding]:
 
 def examine_stored_secrets(settings: Settings, store: Store) -> Iterator[Finding]:
     """Check the keys in the local settings. This only warns, because a controller or an operator needs none."""
-    from oah.bootstrap.secrets_key import list_unreadable_secrets
+    from oah.bootstrap.access.secrets_key import list_unreadable_secrets
 
     if unreadable := list_unreadable_secrets(settings, store):
         yield warn("secrets", _describe("an API or worker with these settings", unreadable), _HINT)

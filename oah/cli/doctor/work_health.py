@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from oah.cli.doctor.findings import Finding, fail, ok, warn
-from oah.core.model.provider_error import ProviderError
+from oah.core.model.providers.provider_error import ProviderError
 
 if TYPE_CHECKING:
     from oah.core import documents

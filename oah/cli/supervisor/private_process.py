@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from oah.adapters.embedded.private import leave
-from oah.bootstrap.hardening import hide_process
+from oah.bootstrap.isolation.hardening import hide_process
 from oah.bootstrap.private_server import EmbeddedServer
 from oah.cli.supervisor.caller_key_cache import CallerKeyCache, CallerKeyReader
 from oah.cli.supervisor.control import listen

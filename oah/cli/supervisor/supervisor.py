@@ -19,7 +19,7 @@ from oah.cli.supervisor.caller_key_cache import CallerKeyCache
 from oah.cli.supervisor.control import Handover, read_token, request_caller_keys
 from oah.cli.supervisor.local_api import LocalApi
 from oah.cli.supervisor.stack import EXEC_LOCK_FILE
-from oah.core.model.duty import Duty
+from oah.core.model.fleet.duty import Duty
 from oah.core.policy.providers.caller_keys import CallerKeys
 from oah.core.policy.sessions import supervision
 from oah.core.policy.sessions.supervision import Demand, Ending, Exit, Forever, Lifetime, WhileUsed, WithCommand

@@ -15,7 +15,7 @@ from typing import IO
 
 from oah.cli.supervisor.process import ChildSpec, LineSink, ProcessStarter, SupervisedProcess, spawn_child
 from oah.cli.supervisor.stack import StackPlan, describe_exit
-from oah.core.model.duty import Duty
+from oah.core.model.fleet.duty import Duty
 from oah.errors import Unavailable
 from oah.files import locks
 from oah.worker.identity import is_ready

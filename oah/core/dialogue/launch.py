@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from oah.core.dialogue.config.options import LaunchTable, OptionsTable
-from oah.core.model.user_environment import UserEnvironment
+from oah.core.model.sessions.user_environment import UserEnvironment
 from oah.core.options import McpServer, SessionOptions
 from oah.errors import AgentError
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from enum import StrEnum
 
-from oah.core.model.timeout import TimeoutReason
+from oah.core.model.runs.timeout import TimeoutReason
 
 
 class Verdict(StrEnum):

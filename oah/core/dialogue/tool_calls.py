@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from oah.core.dialogue.config.signals import Signal
 from oah.core.dialogue.terminal.screen import fold_text
-from oah.core.model.step import StepKind, StepOutcome, StepReport
+from oah.core.model.runs.step import StepKind, StepOutcome, StepReport
 
 MAX_ERROR_CHARACTERS = 2_000
 

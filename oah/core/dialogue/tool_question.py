@@ -8,7 +8,7 @@ from dataclasses import replace
 from oah.core.dialogue.screens.classify import Dialog
 from oah.core.dialogue.terminal.screen import fold_text
 from oah.core.dialogue.tool_calls import ToolCall, find_commands
-from oah.core.model.question import MAX_QUESTION_CHARACTERS, DialogKind, Question
+from oah.core.model.runs.question import MAX_QUESTION_CHARACTERS, DialogKind, Question
 
 _MIN_SHARED_LINES = 3
 

@@ -16,8 +16,8 @@ from typing import Any
 from oah.core.dialogue.protocol.fields import get_list, get_object
 from oah.core.dialogue.user_configuration import add_beneath
 from oah.core.dialogue.user_extensions import list_json_servers
-from oah.core.model.project_config import ProjectFile, TrustedConfig
-from oah.core.model.settings_layout import SettingsLayout
+from oah.core.model.sessions.project_config import ProjectFile, TrustedConfig
+from oah.core.model.sessions.settings_layout import SettingsLayout
 
 ReadFiles = Callable[[Sequence[str]], Mapping[str, ProjectFile]]
 """Returns the branch's files at or below the given paths."""

@@ -6,10 +6,10 @@ from collections.abc import Callable, Mapping
 
 from oah.core.dialogue.config.signals import Signal
 from oah.core.dialogue.tool_calls import MAX_ERROR_CHARACTERS, ToolCalls
-from oah.core.model.prices import PRICE_OPTIONS, ModelCall
-from oah.core.model.provider_error import ProviderError, classify_provider_error
-from oah.core.model.step import StepKind, StepOutcome, StepReport
-from oah.core.model.usage import UNKNOWN_USAGE, Usage
+from oah.core.model.providers.prices import PRICE_OPTIONS, ModelCall
+from oah.core.model.providers.provider_error import ProviderError, classify_provider_error
+from oah.core.model.providers.usage import UNKNOWN_USAGE, Usage
+from oah.core.model.runs.step import StepKind, StepOutcome, StepReport
 
 REFUSAL_WARNING = "the agent stopped at a refused call, so its work may be unfinished"
 _ERROR_LINES = 6

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from datetime import timedelta
 
-from oah.core.model.timeout import TimeoutReason
+from oah.core.model.runs.timeout import TimeoutReason
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

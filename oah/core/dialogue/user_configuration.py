@@ -15,7 +15,7 @@ from typing import Any
 
 from oah.core.dialogue.launch import merge_config
 from oah.core.dialogue.protocol.fields import Json, get_object, get_text
-from oah.core.model.user_configuration import SESSION_DIRECTORY
+from oah.core.model.sessions.user_configuration import SESSION_DIRECTORY
 
 OWN_MODE = "own"
 """Stands for the mode that a program chooses itself, from the user's and the project's settings."""

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from typing import Any, Literal
 
 from oah.core.dialogue.protocol.fields import get_object, get_text
-from oah.core.model.provider_rules import MODEL_VARIABLE
+from oah.core.model.providers.provider_rules import MODEL_VARIABLE
 from oah.errors import InvalidRequest
 
 _PATH_RULE = re.compile(r"(Read|Edit|Write|MultiEdit|NotebookEdit|Glob|Grep)\((~?/(?!/))(.*)\)", re.DOTALL)

@@ -7,7 +7,12 @@ from typing import Annotated
 
 from pydantic import BeforeValidator, Field
 
-from oah.core.model.environment_file import MAX_FILE_BYTES, VARIABLE_NAME, EnvironmentFile, is_reserved_variable
+from oah.core.model.repositories.environment_file import (
+    MAX_FILE_BYTES,
+    VARIABLE_NAME,
+    EnvironmentFile,
+    is_reserved_variable,
+)
 from oah.core.parsing.toml_file import TomlFile, decode_file, read_toml
 from oah.core.specs.base import Body
 from oah.core.specs.files import refuse_fields_among_variables, validate_table

@@ -7,11 +7,16 @@ from typing import Annotated, Self
 
 from pydantic import AfterValidator, BeforeValidator, Field, model_validator
 
-from oah.core.model.environment_file import FILE_NAME, MAX_FILE_BYTES
-from oah.core.model.home import is_valid_git_ref
-from oah.core.model.lane import NAME_PATTERN
-from oah.core.model.repository import DEFAULT_BRANCH, DEFAULT_COMMAND_SECONDS, DEFAULT_FIX_TURNS, SESSION_PLACEHOLDER
-from oah.core.model.session import is_secret_name
+from oah.core.model.dispatch.lane import NAME_PATTERN
+from oah.core.model.repositories.environment_file import FILE_NAME, MAX_FILE_BYTES
+from oah.core.model.repositories.repository import (
+    DEFAULT_BRANCH,
+    DEFAULT_COMMAND_SECONDS,
+    DEFAULT_FIX_TURNS,
+    SESSION_PLACEHOLDER,
+)
+from oah.core.model.sessions.session import is_secret_name
+from oah.core.model.storage.home import is_valid_git_ref
 from oah.core.parsing.git_url import name_or_url, parse_git_url
 from oah.core.specs.base import Body, Number
 from oah.core.specs.bounded import BoundedModel

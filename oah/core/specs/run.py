@@ -7,7 +7,7 @@ from typing import Any, ClassVar
 
 from pydantic import AwareDatetime, Field, field_validator
 
-from oah.core.model.run import OnBusy, OrderMode, RecoveryStrategy, RunClass
+from oah.core.model.runs.run import OnBusy, OrderMode, RecoveryStrategy, RunClass
 from oah.core.options import RunOptions
 from oah.core.parsing.structured_output import compile_schema
 from oah.core.specs.agent import AttachmentBody

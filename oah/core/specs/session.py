@@ -7,8 +7,8 @@ from typing import Any, ClassVar, Literal
 
 from pydantic import Field
 
-from oah.core.model.message import WakeMode
-from oah.core.model.session import EnvValue
+from oah.core.model.messaging.message import WakeMode
+from oah.core.model.sessions.session import EnvValue
 from oah.core.options import Permissions, ProjectConfig, SessionOptions
 from oah.core.specs.agent import McpServerBody, ServerName
 from oah.core.specs.base import Body, Restricted

@@ -10,8 +10,8 @@ import json
 from collections.abc import Mapping
 from typing import Any
 
-from oah.core.model.mailbox import Mailbox
-from oah.core.model.message import Message, Priority
+from oah.core.model.messaging.mailbox import Mailbox
+from oah.core.model.messaging.message import Message, Priority
 from oah.core.parsing.validation import validate
 from oah.errors import InvalidRequest, NotFound, RequestError
 from oah.gateway.auth import Identity
@@ -19,7 +19,7 @@ from oah.gateway.mailboxes.async_service import AsyncMailboxService
 from oah.gateway.protocol import request_bodies as bodies
 from oah.gateway.protocol import responses
 from oah.gateway.protocol.subjects import ProtocolVersion, RequestSubject
-from oah.ports.store.mailboxes import MAX_READ_BYTES, OutgoingMessage, Watermarks
+from oah.ports.store.messaging.mailboxes import MAX_READ_BYTES, OutgoingMessage, Watermarks
 
 CARDS_ADDRESS = "mq9.agents"
 REPORTS_ADDRESS = "mq9.agents.reports"

@@ -15,12 +15,12 @@ from functools import partial
 from typing import Any, ParamSpec, TypeVar
 
 from oah.core.model.ids import MailboxId, WorkspaceId
-from oah.core.model.mailbox import Mailbox
-from oah.core.model.message import Message, Priority
+from oah.core.model.messaging.mailbox import Mailbox
+from oah.core.model.messaging.message import Message, Priority
 from oah.errors import OahError, RequestError
 from oah.gateway.subscription import ClientConnection
 from oah.ports.clock import Clock, Ids
-from oah.ports.store.mailboxes import (
+from oah.ports.store.messaging.mailboxes import (
     LeasedMessage,
     MailboxHead,
     MailboxStore,

@@ -11,15 +11,15 @@ from collections import OrderedDict
 from datetime import UTC, datetime, timedelta
 
 from oah.core.model.ids import MailboxId
-from oah.core.model.mailbox import Mailbox
-from oah.core.model.message import Message, Priority
+from oah.core.model.messaging.mailbox import Mailbox
+from oah.core.model.messaging.message import Message, Priority
 from oah.errors import NotFound
 from oah.gateway.mailboxes.async_service import FETCH_HOLDER_SUFFIX, AsyncMailboxService
 from oah.gateway.protocol import responses
 from oah.gateway.protocol.request_bodies import FetchRequest
 from oah.gateway.protocol.subjects import ProtocolVersion
 from oah.gateway.subscription import ClientConnection
-from oah.ports.store.mailboxes import LeasedMessage, Watermarks
+from oah.ports.store.messaging.mailboxes import LeasedMessage, Watermarks
 
 MAX_TRACKED_LEASES = 100_000
 """Maximum unacknowledged leases tracked across all groups. The oldest are evicted and later redelivered."""

@@ -20,7 +20,7 @@ from oah.gateway.protocol.commands import Publish
 from oah.gateway.protocol.subjects import InvalidSubject, MailboxSelector, ProtocolVersion, RequestSubject, Verb
 from oah.gateway.pubsub.router import SubjectRouter
 from oah.gateway.subscription import ClientConnection, Subscription
-from oah.ports.store.mailboxes import SendReceipt
+from oah.ports.store.messaging.mailboxes import SendReceipt
 
 
 class MailboxHandler:

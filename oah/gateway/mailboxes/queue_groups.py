@@ -15,15 +15,15 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from oah.core.model.ids import MailboxId
-from oah.core.model.mailbox import Mailbox
-from oah.core.model.message import Priority
+from oah.core.model.messaging.mailbox import Mailbox
+from oah.core.model.messaging.message import Priority
 from oah.errors import NotFound, RequestError
 from oah.gateway.mailboxes.async_service import AsyncMailboxService
 from oah.gateway.mailboxes.subscriber import CoalescingTask
 from oah.gateway.protocol import message_codec
 from oah.gateway.protocol.subjects import message_subject
 from oah.gateway.subscription import Subscription
-from oah.ports.store.mailboxes import MAX_READ_BYTES, LeasedMessage, MailboxHead
+from oah.ports.store.messaging.mailboxes import MAX_READ_BYTES, LeasedMessage, MailboxHead
 
 log = logging.getLogger(__name__)
 

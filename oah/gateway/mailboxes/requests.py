@@ -10,7 +10,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Any
 
 from oah.core.model.ids import MailboxId
-from oah.core.model.mailbox import Mailbox
+from oah.core.model.messaging.mailbox import Mailbox
 from oah.core.parsing.validation import validate
 from oah.errors import InvalidRequest, NotFound
 from oah.gateway.auth import Identity

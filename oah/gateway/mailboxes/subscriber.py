@@ -11,14 +11,14 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence
 
-from oah.core.model.mailbox import Mailbox
-from oah.core.model.message import Message, Priority
+from oah.core.model.messaging.mailbox import Mailbox
+from oah.core.model.messaging.message import Message, Priority
 from oah.errors import NotFound, OahError
 from oah.gateway.mailboxes.async_service import AsyncMailboxService
 from oah.gateway.protocol import message_codec
 from oah.gateway.protocol.subjects import message_subject
 from oah.gateway.subscription import Subscription
-from oah.ports.store.mailboxes import MailboxHead, Watermarks
+from oah.ports.store.messaging.mailboxes import MailboxHead, Watermarks
 
 log = logging.getLogger(__name__)
 

@@ -5,13 +5,13 @@ from __future__ import annotations
 from datetime import timedelta
 
 from oah.core.model.ids import WorkspaceId
-from oah.core.model.mailbox import SESSION_PREFIX
-from oah.core.model.message import Message, MessageMode, Priority, Sender, parse_priority
+from oah.core.model.messaging.mailbox import SESSION_PREFIX
+from oah.core.model.messaging.message import Message, MessageMode, Priority, Sender, parse_priority
 from oah.errors import InvalidRequest
 from oah.gateway.protocol import headers
 from oah.gateway.protocol.commands import Publish
 from oah.gateway.protocol.subjects import RequestSubject
-from oah.ports.store.mailboxes import AgentDeliveryOptions, OutgoingMessage
+from oah.ports.store.messaging.mailboxes import AgentDeliveryOptions, OutgoingMessage
 
 MAX_DURATION_SECONDS = 10**9
 

@@ -12,8 +12,8 @@ import json
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
-from oah.core.model.mailbox import Mailbox
-from oah.core.model.message import Message
+from oah.core.model.messaging.mailbox import Mailbox
+from oah.core.model.messaging.message import Message
 from oah.errors import (
     Conflict,
     Forbidden,
@@ -25,7 +25,7 @@ from oah.errors import (
     RequestError,
 )
 from oah.gateway.protocol.subjects import InvalidSubject, ProtocolVersion
-from oah.ports.store.mailboxes import SendReceipt
+from oah.ports.store.messaging.mailboxes import SendReceipt
 
 ResponseBody = Mapping[str, Any]
 ENVELOPE_BYTES = 1_024

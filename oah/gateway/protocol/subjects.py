@@ -12,8 +12,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import Enum, auto
 
-from oah.core.model.mailbox import MAX_ADDRESS_LENGTH
-from oah.core.model.message import Priority
+from oah.core.model.messaging.mailbox import MAX_ADDRESS_LENGTH
+from oah.core.model.messaging.message import Priority
 
 ROOT = "$mq9"
 BASE = f"{ROOT}.AI."

@@ -7,9 +7,9 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import Protocol
 
-from oah.core.model.capacity import Offer
-from oah.core.model.lane import Lane
-from oah.core.model.run import ReadyClass
+from oah.core.model.dispatch.lane import Lane
+from oah.core.model.fleet.capacity import Offer
+from oah.core.model.runs.run import ReadyClass
 
 
 @dataclass(frozen=True, slots=True)

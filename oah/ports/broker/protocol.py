@@ -15,12 +15,12 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import Protocol
 
-from oah.core.model.epoch import EpochView
-from oah.core.model.group import Group
+from oah.core.model.dispatch.epoch import EpochView
+from oah.core.model.dispatch.group import Group
+from oah.core.model.dispatch.lane import Lane
+from oah.core.model.fleet.worker import WorkerReport
 from oah.core.model.ids import ClaimToken, EpochId, MailboxId, RunId, SessionId, WorkerId
-from oah.core.model.lane import Lane
-from oah.core.model.session import Placement
-from oah.core.model.worker import WorkerReport
+from oah.core.model.sessions.session import Placement
 from oah.ports.broker.offers import WorkerOffers
 from oah.ports.broker.ready_sets import ReadySets
 from oah.ports.broker.types import (

@@ -7,9 +7,9 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Protocol
 
+from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import EpochId, SessionId, WorkspaceId
-from oah.core.model.lane import Lane
-from oah.core.model.run import ReadyClass
+from oah.core.model.runs.run import ReadyClass
 
 ALL_WORKSPACES = WorkspaceId("")
 """Sentinel workspace ID that stands for all workspaces."""

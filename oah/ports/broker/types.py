@@ -6,12 +6,12 @@ from dataclasses import dataclass
 from datetime import timedelta
 from enum import StrEnum
 
-from oah.core.model.group import Group
+from oah.core.model.dispatch.group import Group
+from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import ClaimToken, RunId, SessionId, WorkerId, WorkspaceId
-from oah.core.model.lane import Lane
 from oah.core.model.record import record
-from oah.core.model.run import ReadyClass
-from oah.core.model.session import HoldReason, Placement
+from oah.core.model.runs.run import ReadyClass
+from oah.core.model.sessions.session import HoldReason, Placement
 
 
 @record

@@ -7,11 +7,11 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Protocol
 
-from oah.core.model.change import Change, Member, MemberKey, PendingFiring
+from oah.core.model.changes.change import Change, Member, MemberKey, PendingFiring
+from oah.core.model.changes.task import CheckCounts, PullRequestRecord, Work
 from oah.core.model.ids import SessionId, WorkspaceId
-from oah.core.model.session import Session
-from oah.core.model.task import CheckCounts, PullRequestRecord, Work
-from oah.core.model.usage import Usage
+from oah.core.model.providers.usage import Usage
+from oah.core.model.sessions.session import Session
 from oah.core.policy.changes.pacing import RequestKind, Window
 from oah.ports.store.types import AcceptedRun, NewRun, SubmitLimits
 

@@ -14,57 +14,58 @@ from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Any, Protocol
 
-from oah.core.model.event import Event
+from oah.core.model.access.workspace import ApiKey, Scope, SignInKind, Workspace
 from oah.core.model.ids import ClaimToken, EpochId, KeyId, RunId, SessionId, WorkerId, WorkspaceId
-from oah.core.model.path_moves import PathMoves
-from oah.core.model.run import (
+from oah.core.model.runs.event import Event
+from oah.core.model.runs.run import (
     Attempt,
     RecoveryStrategy,
     Run,
     Step,
     StopReason,
 )
-from oah.core.model.session import HoldReason, Session, SessionState
-from oah.core.model.workspace import ApiKey, Scope, SignInKind, Workspace
+from oah.core.model.sessions.session import HoldReason, Session, SessionState
+from oah.core.model.storage.path_moves import PathMoves
 from oah.errors import RequestError
 from oah.ports.attach import TerminalAuditStore
 from oah.ports.blobs import Blobs
-from oah.ports.store.activity import ActivityStore
-from oah.ports.store.agent_messages import AgentMessageStore, MessageRecoveryStore
-from oah.ports.store.audit import AuditStore
-from oah.ports.store.bus import BusStore
-from oah.ports.store.cancellation import CancellationStore
+from oah.ports.store.access.audit import AuditStore
+from oah.ports.store.access.logins import LoginStore
+from oah.ports.store.access.secrets import SecretStore
 from oah.ports.store.changes import ChangeStore, TaskStore
-from oah.ports.store.children import ChildRunStore
-from oah.ports.store.commands import CommandKind, CommandStore, WorkerCommand
-from oah.ports.store.cordons import CordonStore
-from oah.ports.store.dead_letters import DeadLetterStore
-from oah.ports.store.jobs import JobStore
-from oah.ports.store.logins import LoginStore
-from oah.ports.store.mailboxes import (
+from oah.ports.store.dispatch.pauses import PauseStore
+from oah.ports.store.dispatch.recovery import OwnerRow, QueuedSession, RecoveryAction, RecoveryWrite
+from oah.ports.store.fleet.commands import CommandKind, CommandStore, WorkerCommand
+from oah.ports.store.fleet.cordons import CordonStore
+from oah.ports.store.fleet.rollouts import RolloutStore
+from oah.ports.store.fleet.scaling import ScalingStore
+from oah.ports.store.maintenance.dead_letters import DeadLetterStore
+from oah.ports.store.maintenance.jobs import JobStore
+from oah.ports.store.maintenance.requeue import RequeueStore
+from oah.ports.store.maintenance.retention import RetentionStore
+from oah.ports.store.messaging.agent_messages import AgentMessageStore, MessageRecoveryStore
+from oah.ports.store.messaging.bus import BusStore
+from oah.ports.store.messaging.mailboxes import (
     MailboxStore,
     MessageExpiryStore,
     MessageReadStore,
     MessageSendStore,
     QueueGroupStore,
 )
-from oah.ports.store.message_traces import MessageTraceStore
-from oah.ports.store.pauses import PauseStore
-from oah.ports.store.questions import QuestionStore
-from oah.ports.store.recovery import OwnerRow, QueuedSession, RecoveryAction, RecoveryWrite
+from oah.ports.store.messaging.message_traces import MessageTraceStore
+from oah.ports.store.monitoring.activity import ActivityStore
+from oah.ports.store.monitoring.run_history import RunHistoryStore
+from oah.ports.store.monitoring.stats import RunStatsStore
+from oah.ports.store.monitoring.wait_reasons import WaitReasonStore
 from oah.ports.store.repositories import RepositoryStore
-from oah.ports.store.requeue import RequeueStore
-from oah.ports.store.results import AgentStepStore, UploadStore, UsageStore
-from oah.ports.store.resume_state import ConversationStore
-from oah.ports.store.retention import RetentionStore
-from oah.ports.store.rollouts import RolloutStore
-from oah.ports.store.run_history import RunHistoryStore
-from oah.ports.store.scaling import ScalingStore
-from oah.ports.store.schedules import FiringStore, ScheduleStore
-from oah.ports.store.secrets import SecretStore
-from oah.ports.store.short_ids import ShortIdStore
-from oah.ports.store.stats import RunStatsStore
-from oah.ports.store.steps import StepStore, TimeoutStore
+from oah.ports.store.runs.cancellation import CancellationStore
+from oah.ports.store.runs.questions import QuestionStore
+from oah.ports.store.runs.results import AgentStepStore, UploadStore, UsageStore
+from oah.ports.store.runs.resume_state import ConversationStore
+from oah.ports.store.runs.schedules import FiringStore, ScheduleStore
+from oah.ports.store.runs.steps import StepStore, TimeoutStore
+from oah.ports.store.sessions.children import ChildRunStore
+from oah.ports.store.sessions.short_ids import ShortIdStore
 from oah.ports.store.types import (
     INPUT_EXCERPT_CHARS,
     AcceptedRun,
@@ -95,7 +96,6 @@ from oah.ports.store.types import (
     StoreCounts,
     SubmitLimits,
 )
-from oah.ports.store.wait_reasons import WaitReasonStore
 from oah.ports.store.watches import ThreadStore, WatchStore
 from oah.ports.store.webhooks import DeliveryStore, WebhookStore
 

@@ -6,8 +6,8 @@ from collections.abc import Mapping
 from typing import Any, Protocol
 
 from oah.core.model.ids import SessionId, WorkspaceId
-from oah.core.model.report import DiffSummary
-from oah.core.model.repository import Checkout, FileCopy
+from oah.core.model.repositories.repository import Checkout, FileCopy
+from oah.core.model.runs.report import DiffSummary
 from oah.core.policy.storage.spare_directories import SpareKey
 from oah.ports.store.types import RunFence
 

@@ -8,10 +8,10 @@ from datetime import datetime, timedelta
 from enum import StrEnum
 from typing import Any, Generic, TypeVar
 
+from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import ClaimToken, RunId, SessionId, WorkerId, WorkspaceId
-from oah.core.model.lane import Lane
 from oah.core.model.record import record
-from oah.core.model.run import (
+from oah.core.model.runs.run import (
     OnBusy,
     OrderMode,
     Outcome,
@@ -23,10 +23,10 @@ from oah.core.model.run import (
     StartReason,
     StopReason,
 )
-from oah.core.model.session import HoldReason, Session
+from oah.core.model.sessions.session import HoldReason, Session
 from oah.core.options import RunOptions
-from oah.ports.store.children import ParentAttempt
-from oah.ports.store.pauses import SessionPaused
+from oah.ports.store.dispatch.pauses import SessionPaused
+from oah.ports.store.sessions.children import ParentAttempt
 
 T = TypeVar("T")
 

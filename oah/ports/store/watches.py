@@ -6,12 +6,12 @@ from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime
 from typing import Any, Protocol
 
-from oah.core.model.forge import ItemRef
 from oah.core.model.ids import WorkspaceId
-from oah.core.model.review import ReviewTally
-from oah.core.model.session import Session
-from oah.core.model.session_file import Upload
-from oah.core.model.watch import Proposal, SessionMark, Thread, Watch
+from oah.core.model.sessions.session import Session
+from oah.core.model.storage.session_file import Upload
+from oah.core.model.watches.forge import ItemRef
+from oah.core.model.watches.review import ReviewTally
+from oah.core.model.watches.watch import Proposal, SessionMark, Thread, Watch
 from oah.ports.store.types import AcceptedRun, NewRun, SubmitLimits
 
 

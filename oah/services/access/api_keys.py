@@ -7,8 +7,8 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import datetime
 
+from oah.core.model.access.workspace import ApiKey, Scope, SignInKind
 from oah.core.model.ids import KeyId, WorkspaceId
-from oah.core.model.workspace import ApiKey, Scope, SignInKind
 from oah.core.policy.access import admission
 from oah.errors import InvalidRequest, NotFound, Unauthorized
 from oah.ports.clock import Clock, Ids

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from datetime import timedelta
 
-from oah.core.model.workspace import ApiKey
+from oah.core.model.access.workspace import ApiKey
 from oah.errors import Unauthorized
 from oah.ports.clock import Clock, Ids
-from oah.ports.store.logins import LoginStore
+from oah.ports.store.access.logins import LoginStore
 from oah.services.access import api_keys
 
 TOKEN_PREFIX = "oahb_"

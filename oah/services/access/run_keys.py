@@ -12,7 +12,7 @@ from collections.abc import Iterable
 
 from oah.core.model.ids import RunId
 from oah.errors import Unauthorized
-from oah.ports.store.steps import StepStore
+from oah.ports.store.runs.steps import StepStore
 from oah.ports.store.types import RunFence
 
 PREFIX = "oahr."

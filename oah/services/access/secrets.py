@@ -6,13 +6,13 @@ from contextlib import suppress
 from dataclasses import replace
 
 from oah.core.model.ids import WorkspaceId
-from oah.core.model.session import Session, is_secret_name, secret_names
+from oah.core.model.sessions.session import Session, is_secret_name, secret_names
 from oah.core.parsing.secret_mask import RUN_KEY_MASK, SecretMask
 from oah.core.policy.access import admission
 from oah.core.policy.providers.proxy_routes import is_header_value, parse_origin
 from oah.errors import AgentError, Conflict, InvalidRequest
 from oah.ports.secrets import ResolvedSecret, SecretCipher, UnboundSecrets
-from oah.ports.store.secrets import SecretStore, SecretSummary
+from oah.ports.store.access.secrets import SecretStore, SecretSummary
 
 MAX_VALUE_BYTES = 64 * 1024
 MAX_SECRETS = 1_000

@@ -10,7 +10,7 @@ import re
 
 from oah.core.model.ids import WorkspaceId
 from oah.errors import InvalidRequest
-from oah.ports.store.short_ids import IdKind, ShortIdStore
+from oah.ports.store.sessions.short_ids import IdKind, ShortIdStore
 
 ID_LENGTH = 26
 _FRAGMENT = re.compile(r"[0-9a-hjkmnp-tv-z]{4,26}")

@@ -17,10 +17,10 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import timedelta
 
-from oah.core.model.actor import of_person
+from oah.core.model.access.actor import of_person
+from oah.core.model.access.person import AccessRule, Person
+from oah.core.model.access.workspace import ApiKey, Scope, SignInKind
 from oah.core.model.ids import KeyId, RunId, SessionId, WorkspaceId
-from oah.core.model.person import AccessRule, Person
-from oah.core.model.workspace import ApiKey, Scope, SignInKind
 from oah.core.policy.access.sign_in import highest_scope, match_rules, read_person
 from oah.errors import Forbidden, InvalidRequest, NotFound, Unauthorized, Unavailable
 from oah.ports.clock import Clock, Ids

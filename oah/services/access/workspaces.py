@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from oah.core.model.home import worktree_from_dict
+from oah.core.model.access.workspace import DEFAULT_WORKSPACE, Workspace
 from oah.core.model.ids import WorkspaceId
-from oah.core.model.run import RecoveryStrategy
-from oah.core.model.workspace import DEFAULT_WORKSPACE, Workspace
+from oah.core.model.runs.run import RecoveryStrategy
+from oah.core.model.storage.home import worktree_from_dict
 from oah.core.policy.access import admission
 from oah.errors import InvalidRequest, NotFound
 from oah.ports.clock import Ids

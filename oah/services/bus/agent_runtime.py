@@ -13,7 +13,8 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
 
-from oah.core.model.bus import (
+from oah.core.model.ids import EpochId, RunId, SessionId, WorkspaceId
+from oah.core.model.messaging.bus import (
     AGENTS,
     BATCH_SIZE,
     RESPONSE_STREAM,
@@ -23,8 +24,7 @@ from oah.core.model.bus import (
     from_microseconds,
     to_microseconds,
 )
-from oah.core.model.ids import EpochId, RunId, SessionId, WorkspaceId
-from oah.core.model.session import Session
+from oah.core.model.sessions.session import Session
 from oah.core.policy.access import admission
 from oah.core.policy.messaging.bus import Signer, build_expiry, build_response, encode_frame
 from oah.core.specs.run import BusRun
@@ -32,7 +32,7 @@ from oah.core.specs.session import BusSession
 from oah.errors import Conflict, LeaseError, OahError, RequestError, Unauthorized, Unavailable
 from oah.ports.broker.protocol import Broker
 from oah.ports.clock import Clock, Ids
-from oah.ports.store.bus import Arrival, Completion, EndedRun, Inbox, InboxMessage, Outgoing, RouteKey
+from oah.ports.store.messaging.bus import Arrival, Completion, EndedRun, Inbox, InboxMessage, Outgoing, RouteKey
 from oah.ports.store.protocol import Store
 from oah.ports.store.types import NewRun, SubmitLimits
 from oah.services.bus.consumer import Delivery, drop_overtaking

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from functools import cache
 
-from oah.core.model.workspace import DEFAULT_WORKSPACE, ApiKey, Scope
+from oah.core.model.access.workspace import DEFAULT_WORKSPACE, ApiKey, Scope
 from oah.core.policy.messaging.bus import Frame, Signer
 from oah.errors import Forbidden, NotFound, RequestError, Unauthorized
 from oah.ports.clock import Clock
-from oah.ports.store.bus import BusStore
+from oah.ports.store.messaging.bus import BusStore
 from oah.ports.store.protocol import AccessStore
 from oah.services.access.api_keys import require_valid
 

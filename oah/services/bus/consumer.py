@@ -8,11 +8,11 @@ from datetime import timedelta
 from itertools import groupby
 from typing import NamedTuple
 
-from oah.core.model.bus import BATCH_SIZE, InboxState, MessageKind
+from oah.core.model.messaging.bus import BATCH_SIZE, InboxState, MessageKind
 from oah.core.policy.messaging.bus import Frame, decode_frame, split_entry
 from oah.errors import OahError, RequestError
 from oah.ports.bus import BusTransport
-from oah.ports.store.bus import Arrival, Inbox
+from oah.ports.store.messaging.bus import Arrival, Inbox
 from oah.ports.telemetry import Telemetry
 
 READ_TIMEOUT = timedelta(seconds=15)

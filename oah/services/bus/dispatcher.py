@@ -15,11 +15,11 @@ from contextlib import suppress
 from dataclasses import dataclass
 from datetime import timedelta
 
-from oah.core.model.bus import OUTAGE_CODES
+from oah.core.model.messaging.bus import OUTAGE_CODES
 from oah.errors import OahError
 from oah.ports.bus import BusTransport
 from oah.ports.clock import Clock
-from oah.ports.store.bus import ClaimedBatch, Outbox
+from oah.ports.store.messaging.bus import ClaimedBatch, Outbox
 from oah.services.bus.pacing import IDLE, PROGRESSED, WAITING, WATCHING
 
 log = logging.getLogger(__name__)

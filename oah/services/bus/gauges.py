@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from oah.core.model.bus import OutboxState
-from oah.ports.store.bus import BusStore
+from oah.core.model.messaging.bus import OutboxState
+from oah.ports.store.messaging.bus import BusStore
 from oah.ports.telemetry import Telemetry
 
 

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 from functools import cache
 
-from oah.core.model.bus import (
+from oah.core.model.messaging.bus import (
     AGENTS,
     RELAY,
     Envelope,
@@ -29,7 +29,7 @@ from oah.core.model.bus import (
 from oah.core.policy.messaging.bus import Signer, build_expiry, build_response, encode_frame
 from oah.errors import Forbidden, InvalidRequest, NotFound, RequestError, Unauthorized
 from oah.ports.clock import Clock
-from oah.ports.store.bus import Arrival, BusStore, Inbox, InboxMessage, Outgoing
+from oah.ports.store.messaging.bus import Arrival, BusStore, Inbox, InboxMessage, Outgoing
 from oah.services.bus.authorization import BatchAuthorizer
 from oah.services.bus.consumer import Delivery
 from oah.services.bus.pacing import IDLE, PROGRESSED, WATCHING

@@ -7,12 +7,12 @@ from dataclasses import dataclass, replace
 from itertools import takewhile
 from typing import Any
 
-from oah.core.model.change import Member, MemberKey, Report, Result
-from oah.core.model.forge import ItemKind, ItemRef
+from oah.core.model.changes.change import Member, MemberKey, Report, Result
+from oah.core.model.changes.task import Task
 from oah.core.model.ids import WorkspaceId
-from oah.core.model.run import Run, RunStatus
-from oah.core.model.task import Task
-from oah.core.model.watch import Watch, read_pull_request_number
+from oah.core.model.runs.run import Run, RunStatus
+from oah.core.model.watches.forge import ItemKind, ItemRef
+from oah.core.model.watches.watch import Watch, read_pull_request_number
 from oah.core.policy.changes import plans, requests
 from oah.core.policy.changes.tasks import is_open
 from oah.ports.store.protocol import RunFilter, Store

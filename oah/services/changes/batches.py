@@ -6,7 +6,7 @@ import logging
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
-from oah.core.model.change import Report, Result
+from oah.core.model.changes.change import Report, Result
 from oah.errors import AgentError, LimitReached, OahError, RequestError
 from oah.ports.clock import Clock
 from oah.ports.repositories import RetryLater

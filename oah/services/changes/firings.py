@@ -12,10 +12,10 @@ from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import Any
 
-from oah.core.model.change import PendingFiring, Result, StartRequest
+from oah.core.model.changes.change import PendingFiring, Result, StartRequest
+from oah.core.model.changes.task import TaskState
 from oah.core.model.ids import WorkspaceId
-from oah.core.model.schedule import MAX_DETAIL_LENGTH, Overlap, Schedule
-from oah.core.model.task import TaskState
+from oah.core.model.runs.schedule import MAX_DETAIL_LENGTH, Overlap, Schedule
 from oah.core.parsing.values import split_patterns
 from oah.core.policy.changes import requests
 from oah.errors import InvalidRequest

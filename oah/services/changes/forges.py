@@ -5,8 +5,8 @@ from __future__ import annotations
 import logging
 from dataclasses import dataclass
 
-from oah.core.model.change import MemberKey
-from oah.core.model.task import Task
+from oah.core.model.changes.change import MemberKey
+from oah.core.model.changes.task import Task
 from oah.core.policy.runs.retry import PUBLISH_PACED
 from oah.errors import AgentError, NotFound
 from oah.ports.repositories import Forge

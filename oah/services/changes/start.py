@@ -6,10 +6,10 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
-from oah.core.model.change import Member, MemberKey, Report, Result, StartRequest
-from oah.core.model.session import Session
-from oah.core.model.task import Task
-from oah.core.model.watch import Watch
+from oah.core.model.changes.change import Member, MemberKey, Report, Result, StartRequest
+from oah.core.model.changes.task import Task
+from oah.core.model.sessions.session import Session
+from oah.core.model.watches.watch import Watch
 from oah.core.policy.access import admission
 from oah.core.policy.changes import plans, requests
 from oah.core.specs.change import ChangeRun, ChangeSession

@@ -7,11 +7,11 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from typing import Any
 
-from oah.core.model.change import Ceiling, ChangeMark, Member, StartRequest, add_mark, read_mark
+from oah.core.model.changes.change import Ceiling, ChangeMark, Member, StartRequest, add_mark, read_mark
+from oah.core.model.changes.task import Task
 from oah.core.model.ids import EpochId, RunId
-from oah.core.model.session import Session
-from oah.core.model.task import Task
-from oah.core.model.watch import Watch
+from oah.core.model.sessions.session import Session
+from oah.core.model.watches.watch import Watch
 from oah.core.options import RunOptions
 from oah.core.policy.access import admission
 from oah.core.policy.changes import requests

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 
-from oah.core.model.change import Change, Member, MemberKey
+from oah.core.model.changes.change import Change, Member, MemberKey
+from oah.core.model.changes.task import Task
 from oah.core.model.ids import SessionId, WorkspaceId
-from oah.core.model.session import Session
-from oah.core.model.task import Task
+from oah.core.model.sessions.session import Session
 from oah.core.policy.changes.tasks import describe_task
 from oah.errors import NotFound
 from oah.ports.store.changes import ChangeStore, PullRequestKey, TaskStore

@@ -14,11 +14,11 @@ from __future__ import annotations
 import contextlib
 from dataclasses import dataclass, field
 
-from oah.core.model.group import ALL, Group, GroupKind, group_for_workspace
+from oah.core.model.dispatch.group import ALL, Group, GroupKind, group_for_workspace
 from oah.core.model.ids import EpochId, SessionId
 from oah.errors import LeaseError, Unavailable
 from oah.ports.broker.protocol import Broker, GroupCap, WorkspaceLimit
-from oah.ports.store.pauses import PauseStore
+from oah.ports.store.dispatch.pauses import PauseStore
 from oah.ports.store.protocol import AccessStore, Store
 from oah.ports.telemetry import Telemetry
 

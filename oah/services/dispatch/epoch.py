@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from oah.core.model.epoch import EpochView
+from oah.core.model.dispatch.epoch import EpochView
 from oah.core.model.ids import EpochId
 from oah.core.policy.dispatch.epochs import Decision, Suspect, evaluate_epoch
 from oah.errors import Rebuilding, Unavailable

@@ -13,10 +13,10 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 
+from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import EpochId
-from oah.core.model.lane import Lane
 from oah.ports.broker.protocol import BindRequest, BoundSession, Broker, ClaimedSession, ReleaseRequest, UnbindRequest
-from oah.ports.store.resume_state import ConversationStore
+from oah.ports.store.runs.resume_state import ConversationStore
 from oah.ports.store.types import SessionOnOtherHost
 
 MIN_CHECK_INTERVAL = timedelta(seconds=1)

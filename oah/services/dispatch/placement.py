@@ -10,11 +10,11 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import timedelta
 
+from oah.core.model.access.workspace import DEFAULT_WORKSPACE
+from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import ClaimToken, EpochId, RunId, SessionId
-from oah.core.model.lane import Lane
-from oah.core.model.run import ReadyClass
-from oah.core.model.session import Placement
-from oah.core.model.workspace import DEFAULT_WORKSPACE
+from oah.core.model.runs.run import ReadyClass
+from oah.core.model.sessions.session import Placement
 from oah.ports.broker.protocol import (
     Broker,
     EnqueueRequest,

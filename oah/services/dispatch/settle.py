@@ -10,13 +10,13 @@ from typing import TypeVar
 
 from oah.core.model.ids import ClaimToken, EpochId, SessionId
 from oah.core.model.record import record
-from oah.core.model.run import Outcome, RunError, RunStatus
-from oah.core.model.session import HoldReason
+from oah.core.model.runs.run import Outcome, RunError, RunStatus
+from oah.core.model.sessions.session import HoldReason
 from oah.errors import Backpressure, InDoubt, RequestError, Unavailable
 from oah.ports.broker.epochs import EpochSource
 from oah.ports.broker.protocol import Broker, EnqueueRequest, FreeRequest, TargetPlacement
 from oah.ports.store.protocol import DeferredRun, OutputChunk, RunFence, RunTransitionResult, Settlement, Store
-from oah.ports.store.questions import NewQuestion, RecordedQuestion
+from oah.ports.store.runs.questions import NewQuestion, RecordedQuestion
 from oah.ports.telemetry import Telemetry
 from oah.services.dispatch.placement import SessionPlacement, force_ready_if_unheld
 

@@ -22,7 +22,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 
 from oah.core.model.ids import ClaimToken, SessionId, WorkerId
-from oah.core.model.run import ReadyClass
+from oah.core.model.runs.run import ReadyClass
 from oah.errors import LeaseError, Unavailable
 from oah.ports.broker.epochs import EpochSource
 from oah.ports.broker.protocol import (
@@ -33,7 +33,7 @@ from oah.ports.broker.protocol import (
     RestoreRequest,
     TargetPlacement,
 )
-from oah.ports.store.pauses import SessionPaused
+from oah.ports.store.dispatch.pauses import SessionPaused
 from oah.ports.store.protocol import (
     AlreadyActive,
     NothingEligible,

@@ -5,12 +5,12 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Sequence
 
-from oah.core.model.drain import DrainOptions
+from oah.core.model.fleet.drain import DrainOptions
+from oah.core.model.fleet.worker import WorkerReport
 from oah.core.model.ids import WorkerId
-from oah.core.model.worker import WorkerReport
 from oah.errors import Conflict, NotFound, Unavailable
 from oah.ports.broker.protocol import Broker
-from oah.ports.store.commands import CommandKind, CommandStore
+from oah.ports.store.fleet.commands import CommandKind, CommandStore
 
 DEFAULT_DRAIN = DrainOptions()
 """Drain options that defer to the worker's own settings."""

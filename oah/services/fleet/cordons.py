@@ -5,12 +5,12 @@ from __future__ import annotations
 from dataclasses import dataclass
 from datetime import timedelta
 
-from oah.core.model.cordon import Cordon
+from oah.core.model.fleet.cordon import Cordon
+from oah.core.model.fleet.worker import WorkerReport
 from oah.core.model.ids import WorkerId
-from oah.core.model.worker import WorkerReport
 from oah.errors import Conflict, NotFound
 from oah.ports.broker.protocol import Broker
-from oah.ports.store.cordons import CordonStore
+from oah.ports.store.fleet.cordons import CordonStore
 from oah.services.fleet.commands import find_pool_workers, find_worker, notify_workers
 
 

@@ -8,12 +8,12 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from oah.core.model.group import ALL, Cap, Group, GroupKind, Pause, group_for_workspace
+from oah.core.model.dispatch.group import ALL, Cap, Group, GroupKind, Pause, group_for_workspace
 from oah.core.model.ids import EpochId, WorkspaceId
 from oah.core.policy.access import admission
 from oah.errors import Forbidden, InvalidRequest
 from oah.ports.broker.protocol import Broker
-from oah.ports.store.pauses import PauseStore
+from oah.ports.store.dispatch.pauses import PauseStore
 from oah.ports.store.protocol import AccessStore
 from oah.services.access import workspaces
 from oah.services.dispatch import caps

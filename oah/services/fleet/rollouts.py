@@ -11,14 +11,14 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Protocol
 
-from oah.core.model.rollout import Rollout, RolloutRules, RolloutState, Stage
-from oah.core.model.worker import WorkerReport
+from oah.core.model.fleet.rollout import Rollout, RolloutRules, RolloutState, Stage
+from oah.core.model.fleet.worker import WorkerReport
 from oah.core.policy.fleet import rollout as policy
 from oah.errors import Conflict, NotFound
 from oah.ports.broker.protocol import Broker
 from oah.ports.clock import Ids
-from oah.ports.store.commands import CommandKind
-from oah.ports.store.rollouts import NewWorkerCommand, RolloutStore
+from oah.ports.store.fleet.commands import CommandKind
+from oah.ports.store.fleet.rollouts import NewWorkerCommand, RolloutStore
 from oah.ports.telemetry import Telemetry
 from oah.services.decision_log import DecisionLog
 from oah.services.fleet.commands import notify_workers

@@ -1,9 +1,9 @@
 """Copy blobs between stores."""
 
-from oah.core.model.artifact import HOMES_ROOT
+from oah.core.model.storage.artifact import HOMES_ROOT
 from oah.errors import Unavailable
 from oah.ports.blobs import Blobs
-from oah.ports.store.session_storage import SessionStorageStore
+from oah.ports.store.maintenance.session_storage import SessionStorageStore
 
 
 def copy_blobs(source: Blobs, destination: Blobs, sessions: SessionStorageStore) -> int:

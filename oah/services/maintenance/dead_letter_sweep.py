@@ -10,7 +10,13 @@ from dataclasses import dataclass
 from datetime import timedelta
 
 from oah.ports.broker.protocol import Broker, PoisonValue
-from oah.ports.store.dead_letters import NO_WORKSPACE, DeadLetterKind, DeadLetterStore, EvictedDeadLetter, NewDeadLetter
+from oah.ports.store.maintenance.dead_letters import (
+    NO_WORKSPACE,
+    DeadLetterKind,
+    DeadLetterStore,
+    EvictedDeadLetter,
+    NewDeadLetter,
+)
 from oah.ports.telemetry import Telemetry
 
 SCAN_WINDOW = timedelta(minutes=5)

@@ -13,7 +13,7 @@ from datetime import timedelta
 
 from oah.core.model.ids import SessionId
 from oah.ports.homes import SessionDirectoryCleaner
-from oah.ports.store.retention import RetentionStore
+from oah.ports.store.maintenance.retention import RetentionStore
 from oah.ports.telemetry import Telemetry
 
 log = logging.getLogger(__name__)

@@ -7,9 +7,9 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import timedelta
 
-from oah.core.model.artifact import is_snapshot_key
 from oah.core.model.ids import WorkspaceId
-from oah.core.model.session import Session
+from oah.core.model.sessions.session import Session
+from oah.core.model.storage.artifact import is_snapshot_key
 from oah.core.policy.maintenance.idle_sessions import (
     CLONE_FILES,
     WORKTREE_FILES,
@@ -24,8 +24,8 @@ from oah.core.policy.maintenance.idle_sessions import (
 from oah.errors import Conflict, OahError
 from oah.ports.repositories import Forge
 from oah.ports.secrets import Secrets, require_secret
+from oah.ports.store.maintenance.session_storage import SessionStorageStore
 from oah.ports.store.repositories import RepositoryStore
-from oah.ports.store.session_storage import SessionStorageStore
 from oah.ports.workdir import Snapshots
 from oah.services.repositories.definitions import read_repository
 

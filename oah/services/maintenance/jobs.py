@@ -15,7 +15,7 @@ from typing import Any
 from oah.core.model.ids import WorkspaceId
 from oah.errors import LeaseError, OahError, Unavailable
 from oah.ports.clock import Clock, Ids
-from oah.ports.store.jobs import Job, JobFence, JobQueue, JobState, JobStore
+from oah.ports.store.maintenance.jobs import Job, JobFence, JobQueue, JobState, JobStore
 from oah.ports.store.protocol import Store
 from oah.ports.telemetry import Telemetry
 

@@ -11,12 +11,18 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 
-from oah.core.model.artifact import HOMES_ROOT, RUN_ROOTS, home_archive_prefix, is_snapshot_key, snapshot_timestamp
+from oah.core.model.storage.artifact import (
+    HOMES_ROOT,
+    RUN_ROOTS,
+    home_archive_prefix,
+    is_snapshot_key,
+    snapshot_timestamp,
+)
 from oah.core.policy.storage.ownership import Deployment, Mark, Ownership, decide_ownership, is_explained_by_restore
 from oah.errors import Conflict, NotFound
 from oah.ports.blobs import Blobs
 from oah.ports.clock import Clock
-from oah.ports.store.session_storage import SessionStorageStore
+from oah.ports.store.maintenance.session_storage import SessionStorageStore
 from oah.services.maintenance.store_marks import StoreMarks
 
 _FORK_TIME = timedelta(minutes=15)

@@ -14,8 +14,14 @@ from oah.core.model.ids import EpochId, WorkspaceId
 from oah.errors import InvalidRequest, LeaseError, Unavailable
 from oah.ports.broker.protocol import Broker
 from oah.ports.clock import Ids
-from oah.ports.store.dead_letters import DeadLetter, DeadLetterFilter, DeadLetterKind, DeadLetterResult, DeadLetterState
-from oah.ports.store.jobs import Job, JobFence, JobQueue
+from oah.ports.store.maintenance.dead_letters import (
+    DeadLetter,
+    DeadLetterFilter,
+    DeadLetterKind,
+    DeadLetterResult,
+    DeadLetterState,
+)
+from oah.ports.store.maintenance.jobs import Job, JobFence, JobQueue
 from oah.ports.store.protocol import Store
 from oah.services.dispatch.placement import SessionPlacement
 from oah.services.maintenance import jobs

@@ -12,13 +12,13 @@ from datetime import datetime
 from typing import Any
 
 from oah.core.model.ids import EpochId, RunId, SessionId, WorkspaceId
-from oah.core.model.run import RecoveryState, RunStatus
+from oah.core.model.runs.run import RecoveryState, RunStatus
 from oah.errors import InvalidRequest, LeaseError, Unavailable
 from oah.ports.broker.protocol import Broker
 from oah.ports.clock import Ids
-from oah.ports.store.jobs import Job, JobFence, JobQueue
+from oah.ports.store.maintenance.jobs import Job, JobFence, JobQueue
+from oah.ports.store.maintenance.requeue import RequeueCount, RequeueFilter, RequeueResult
 from oah.ports.store.protocol import AcceptedRun, Store
-from oah.ports.store.requeue import RequeueCount, RequeueFilter, RequeueResult
 from oah.services.dispatch.placement import SessionPlacement
 from oah.services.maintenance.jobs import ask
 from oah.services.runs.submit import enqueue_accepted

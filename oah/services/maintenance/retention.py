@@ -11,13 +11,13 @@ from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 from datetime import timedelta
 
-from oah.core.model.artifact import home_archive_prefix, run_blob_prefixes
+from oah.core.model.storage.artifact import home_archive_prefix, run_blob_prefixes
 from oah.core.policy.maintenance.retention import PruneStep, RetentionKind, Rules, plan_pruning
 from oah.core.policy.storage import setup_cache
 from oah.ports.blobs import Blobs, MapRequests
 from oah.ports.broker.protocol import WorkerRegistry
 from oah.ports.clock import Clock
-from oah.ports.store.retention import RetentionCursor, RetentionStore
+from oah.ports.store.maintenance.retention import RetentionCursor, RetentionStore
 from oah.ports.telemetry import Telemetry
 
 log = logging.getLogger(__name__)

@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from oah.core.model.artifact import home_archive_prefix
+from oah.core.model.storage.artifact import home_archive_prefix
 from oah.core.policy.storage import shared_bases as policy
 from oah.ports.blobs import Blobs
 

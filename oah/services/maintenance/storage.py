@@ -8,15 +8,15 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from datetime import timedelta
 
-from oah.core.model.artifact import HOMES_ROOT, accepted_loss_key, is_snapshot_key
-from oah.core.model.session import SessionState
+from oah.core.model.sessions.session import SessionState
+from oah.core.model.storage.artifact import HOMES_ROOT, accepted_loss_key, is_snapshot_key
 from oah.core.policy.maintenance.retention import StorageKind
 from oah.core.policy.storage import shared_bases
 from oah.errors import Conflict, NotFound, Unavailable
 from oah.ports.blobs import Blobs
 from oah.ports.clock import Clock
+from oah.ports.store.maintenance.session_storage import SessionStorageStore
 from oah.ports.store.protocol import AccessStore
-from oah.ports.store.session_storage import SessionStorageStore
 from oah.ports.telemetry import Telemetry
 from oah.ports.workdir import DamagedBlob, Snapshots
 from oah.services.maintenance.idle_sessions import IdleSessionCloser

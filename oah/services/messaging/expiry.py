@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 
 from oah.ports.broker.protocol import BrokerNotifications
-from oah.ports.store.mailboxes import (
+from oah.ports.store.messaging.mailboxes import (
     HINT_GONE,
     HINT_REDELIVERABLE,
     MailboxStore,

@@ -12,12 +12,12 @@ from datetime import datetime, timedelta
 from typing import Protocol
 
 from oah.core.model.ids import MailboxId, MessageId, WorkspaceId
-from oah.core.model.mailbox import PRIVATE_PREFIX, SESSION_PREFIX, Mailbox, require_public_address
-from oah.core.model.message import Message, Priority
+from oah.core.model.messaging.mailbox import PRIVATE_PREFIX, SESSION_PREFIX, Mailbox, require_public_address
+from oah.core.model.messaging.message import Message, Priority
 from oah.errors import InvalidRequest, PayloadTooLarge, RequestError
 from oah.ports.broker.protocol import BrokerNotifications
 from oah.ports.clock import Ids
-from oah.ports.store.mailboxes import (
+from oah.ports.store.messaging.mailboxes import (
     HINT_GONE,
     HINT_REDELIVERABLE,
     MAX_READ_BYTES,

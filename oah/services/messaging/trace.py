@@ -7,8 +7,8 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any
 
-from oah.core.model.event import EventType
-from oah.ports.store.message_traces import MessageTrace
+from oah.core.model.runs.event import EventType
+from oah.ports.store.messaging.message_traces import MessageTrace
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,8 +14,8 @@ from oah.core.model.ids import EpochId, SessionId, WorkspaceId
 from oah.core.policy.messaging.wake import Rules
 from oah.errors import LeaseError, Unavailable
 from oah.ports.broker.protocol import Broker
-from oah.ports.store.agent_messages import AgentMessageSweepResult, WakeResult
-from oah.ports.store.mailboxes import SendReceipt
+from oah.ports.store.messaging.agent_messages import AgentMessageSweepResult, WakeResult
+from oah.ports.store.messaging.mailboxes import SendReceipt
 from oah.ports.store.protocol import AcceptedRun, Store
 from oah.ports.telemetry import Telemetry
 from oah.services.decision_log import DecisionLog

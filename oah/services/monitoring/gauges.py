@@ -9,8 +9,8 @@ from collections import Counter
 from dataclasses import dataclass, field
 from datetime import timedelta
 
-from oah.core.model.run import ReadyClass, RunStatus
-from oah.core.model.worker import WorkerReport, WorkerState
+from oah.core.model.fleet.worker import WorkerReport, WorkerState
+from oah.core.model.runs.run import ReadyClass, RunStatus
 from oah.core.policy.monitoring.quantiles import merge_histograms, quantile
 from oah.core.policy.monitoring.wait_reasons import WaitCode
 from oah.ports.broker.protocol import Broker, BrokerQueueStats

@@ -13,11 +13,11 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
 
-from oah.core.model.epoch import EpochState
+from oah.core.model.dispatch.epoch import EpochState
+from oah.core.model.dispatch.lane import Lane
+from oah.core.model.fleet.worker import WorkerReport, WorkerState, WorkerUse
 from oah.core.model.ids import WorkerId
-from oah.core.model.lane import Lane
-from oah.core.model.run import ReadyClass
-from oah.core.model.worker import WorkerReport, WorkerState, WorkerUse
+from oah.core.model.runs.run import ReadyClass
 from oah.core.policy.monitoring.quantiles import merge_histograms, quantile
 from oah.core.policy.scaling.pool_capacity import Needs, count_missing_suspect_slots, sum_capacity
 from oah.core.policy.scaling.single_use import BEGUN_CLASSES
@@ -26,8 +26,8 @@ from oah.errors import Unavailable
 from oah.ports.broker.protocol import Broker
 from oah.ports.broker.types import BrokerQueueStats, LaneDepth
 from oah.ports.clock import Clock
+from oah.ports.store.monitoring.stats import LaneRunCounts
 from oah.ports.store.protocol import RecoveryStore, StatsStore
-from oah.ports.store.stats import LaneRunCounts
 
 MISSING_WORKER_DIVISOR = 3
 """If more than one in this many workers vanish together, the registry is temporarily considered unreliable."""

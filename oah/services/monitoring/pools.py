@@ -6,13 +6,13 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 
-from oah.core.model.worker import WorkerReport
+from oah.core.model.fleet.worker import WorkerReport
 from oah.core.policy.monitoring.quantiles import merge_histograms, quantile
 from oah.errors import NotFound, Unavailable
 from oah.ports.broker.protocol import Broker
 from oah.ports.clock import Clock
+from oah.ports.store.fleet.scaling import DecisionFilter, ScaleDecision, ScalingStore
 from oah.ports.store.protocol import Store
-from oah.ports.store.scaling import DecisionFilter, ScaleDecision, ScalingStore
 from oah.services.monitoring.pool_load import BrokerSnapshot, PoolLoadReader, PoolView
 
 MAX_DECISIONS_SHOWN = 8

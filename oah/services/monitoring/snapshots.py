@@ -10,15 +10,15 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 
-from oah.core.model.epoch import EpochView
+from oah.core.model.dispatch.epoch import EpochView
+from oah.core.model.fleet.worker import WorkerReport, WorkerState
 from oah.core.model.ids import EpochId, WorkerId, WorkspaceId
-from oah.core.model.run import ReadyClass, RecoveryState, Run, RunClass
-from oah.core.model.worker import WorkerReport, WorkerState
+from oah.core.model.runs.run import ReadyClass, RecoveryState, Run, RunClass
 from oah.core.policy.monitoring.quantiles import merge_histograms, quantile
 from oah.errors import Unavailable
 from oah.ports.broker.protocol import Broker, BrokerQueueStats, LaneDepth
+from oah.ports.store.monitoring.stats import RecoveryStats
 from oah.ports.store.protocol import RecoveryStore, RunFilter, RunStore, StatsStore, StoreCounts
-from oah.ports.store.stats import RecoveryStats
 
 MAX_QUARANTINED_SHOWN = 20
 """Maximum quarantined runs in the overview. The run listing returns all of them."""

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 
 from oah.core.policy.monitoring.tracing import build_spans
-from oah.ports.store.run_history import HistoryCursor, RunHistoryStore
+from oah.ports.store.monitoring.run_history import HistoryCursor, RunHistoryStore
 from oah.ports.tracing import SpanSink
 
 COMMIT_DELAY = timedelta(seconds=5)

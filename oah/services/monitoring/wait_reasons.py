@@ -8,21 +8,21 @@ from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from typing import Any
 
-from oah.core.model.checkpoint import ASLEEP_KEY
-from oah.core.model.epoch import EpochState
+from oah.core.model.dispatch.epoch import EpochState
+from oah.core.model.dispatch.lane import Lane
+from oah.core.model.fleet.worker import WorkerReport, WorkerState
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
-from oah.core.model.lane import Lane
-from oah.core.model.run import Run, RunStatus, Step
-from oah.core.model.session import Placement
-from oah.core.model.worker import WorkerReport, WorkerState
+from oah.core.model.runs.run import Run, RunStatus, Step
+from oah.core.model.sessions.session import Placement
+from oah.core.model.storage.checkpoint import ASLEEP_KEY
 from oah.core.policy.monitoring import wait_reasons as waiting
 from oah.core.policy.monitoring.wait_reasons import WaitCode, WaitReason
 from oah.errors import LeaseError, OahError, Unavailable
 from oah.ports.broker.protocol import Broker
 from oah.ports.broker.types import BrokerQueueStats
+from oah.ports.store.monitoring.wait_reasons import Diagnosis, StuckItem, WaitDetails, WaitReasonStore
 from oah.ports.store.protocol import RecoveryStore
-from oah.ports.store.steps import StepStore
-from oah.ports.store.wait_reasons import Diagnosis, StuckItem, WaitDetails, WaitReasonStore
+from oah.ports.store.runs.steps import StepStore
 
 MAX_STOP_DURATION = timedelta(seconds=20)
 """Longest time a worker needs to stop a run: 5 s each for the interrupt key, SIGINT and SIGTERM, plus the kill."""

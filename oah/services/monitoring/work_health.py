@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from oah.core import documents
-from oah.ports.store.activity import WorkHealth
+from oah.ports.store.monitoring.activity import WorkHealth
 from oah.ports.telemetry import Telemetry
 
 _GAUGES = ("oah_recent_failed_runs", "oah_pool_failing", "oah_sleeping_runs", "oah_sql_connections")

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 
-from oah.core.model.epoch import EpochState
+from oah.core.model.dispatch.epoch import EpochState
 from oah.core.model.ids import ClaimToken, EpochId, SessionId
 from oah.core.policy.recovery import orphan
 from oah.core.policy.recovery.orphan import Orphan, Restore

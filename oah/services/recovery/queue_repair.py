@@ -12,9 +12,9 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 from enum import StrEnum
 
+from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import EpochId, SessionId, WorkspaceId
-from oah.core.model.lane import Lane
-from oah.core.model.run import ReadyClass
+from oah.core.model.runs.run import ReadyClass
 from oah.core.policy.recovery import ready_faults
 from oah.core.policy.recovery.ready_faults import Fault, OwnershipView
 from oah.errors import InvalidRequest, NotFound

@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from oah.core.model.ids import SessionId, WorkerId
-from oah.core.model.run import RunError
+from oah.core.model.runs.run import RunError
 from oah.core.policy.recovery import lost_runs
 from oah.core.policy.recovery.lost_runs import Cancel, DropOwner, Fail, Quarantine, Requeue
 from oah.errors import EpochMismatch, LeaseError, OahError, Unavailable

@@ -9,7 +9,7 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Any, Protocol, TypeVar
 
-from oah.core.model.repository import Checkout
+from oah.core.model.repositories.repository import Checkout
 from oah.errors import AgentError
 from oah.ports.repositories import RetryLater, SetupTools
 

@@ -6,11 +6,11 @@ it pushes, so the rules that protect other people's work are enforced here.
 
 from __future__ import annotations
 
-from oah.core.model.branches import Branches
-from oah.core.model.change import RUN_METADATA_KEY, ChangeMark, MemberKey
-from oah.core.model.repository import Checkout, GitRepository
-from oah.core.model.run import Run
-from oah.core.model.watch import RUN_METADATA_KEY as WATCH_METADATA_KEY
+from oah.core.model.changes.change import CHANGE_METADATA_KEY, ChangeMark, MemberKey
+from oah.core.model.repositories.branches import Branches
+from oah.core.model.repositories.repository import Checkout, GitRepository
+from oah.core.model.runs.run import Run
+from oah.core.model.watches.watch import WATCH_METADATA_KEY
 from oah.core.policy.changes.pacing import RequestKind
 from oah.core.policy.repositories.publishing import pushed_commits
 from oah.errors import AgentError
@@ -55,7 +55,7 @@ class ChangeGuard:
         self._tools = tools
         self._changes = changes
         self._tasks = tasks
-        record = run.metadata.get(RUN_METADATA_KEY)
+        record = run.metadata.get(CHANGE_METADATA_KEY)
         self._is_own_run = isinstance(record, dict)
         self._is_automatic = self._is_own_run or WATCH_METADATA_KEY in run.metadata
         self._is_scheduled = isinstance(record, dict) and record.get("scheduled") is True

@@ -11,8 +11,8 @@ import json
 from collections.abc import Callable, Collection
 from datetime import timedelta
 
-from oah.core.model.branches import PLACEHOLDER_COMMIT
-from oah.core.model.repository import GitRepository
+from oah.core.model.repositories.branches import PLACEHOLDER_COMMIT
+from oah.core.model.repositories.repository import GitRepository
 from oah.core.policy.providers.proxy_routes import PROXY_HOST_VARIABLE
 from oah.core.policy.repositories import commands, dependencies
 from oah.core.policy.repositories import publishing as policy

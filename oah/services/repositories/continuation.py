@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from oah.core.model.home import is_valid_git_ref
-from oah.core.model.repository import Checkout, GitRepository
+from oah.core.model.repositories.repository import Checkout, GitRepository
+from oah.core.model.storage.home import is_valid_git_ref
 from oah.errors import AgentError
 from oah.ports.repositories import Forge
 from oah.services.repositories.attempt import AttemptTools, read_token, retry

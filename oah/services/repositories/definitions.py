@@ -6,10 +6,10 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
-from oah.core.model.environment_file import FILE_NAME
 from oah.core.model.ids import WorkspaceId
-from oah.core.model.repository import GitRepository, decode_repository, from_stored
-from oah.core.model.session import Session, secret_names
+from oah.core.model.repositories.environment_file import FILE_NAME
+from oah.core.model.repositories.repository import GitRepository, decode_repository, from_stored
+from oah.core.model.sessions.session import Session, secret_names
 from oah.core.policy.repositories.definitions import combine, follow
 from oah.core.policy.repositories.publishing import check_credential_use
 from oah.core.specs.environment_file import parse_environment_file

@@ -10,8 +10,8 @@ import contextlib
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 
-from oah.core.model.branches import PLACEHOLDER_COMMIT
-from oah.core.model.repository import ChangeTexts
+from oah.core.model.repositories.branches import PLACEHOLDER_COMMIT
+from oah.core.model.repositories.repository import ChangeTexts
 from oah.core.policy.repositories.change_texts import ask_for_texts, read_texts
 from oah.core.policy.repositories.publishing import describe_check_result
 from oah.errors import AgentError

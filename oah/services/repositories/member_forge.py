@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from oah.core.model.change import MemberKey
-from oah.core.model.repository import GitRepository
+from oah.core.model.changes.change import MemberKey
+from oah.core.model.repositories.repository import GitRepository
 from oah.core.policy.changes.pacing import RequestKind, find_window
 from oah.core.policy.runs.retry import PUBLISH_PACED
 from oah.ports.repositories import Forge, RetryLater

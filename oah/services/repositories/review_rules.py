@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import posixpath
 
-from oah.core.model.review import MAX_RULES_CHARACTERS, RULES_FILE
+from oah.core.model.watches.review import MAX_RULES_CHARACTERS, RULES_FILE
 from oah.core.parsing.toml_file import decode_file
 from oah.errors import InvalidRequest
 from oah.services.repositories.attempt import AttemptTools, retry

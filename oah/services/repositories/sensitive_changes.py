@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from oah.core.model.branches import Branches
-from oah.core.model.repository import GitRepository, Hold
+from oah.core.model.repositories.branches import Branches
+from oah.core.model.repositories.repository import GitRepository, Hold
 from oah.core.policy.repositories import sensitive_files as policy
 from oah.core.policy.repositories.publishing import name_files
 from oah.errors import AgentError

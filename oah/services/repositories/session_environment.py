@@ -9,8 +9,8 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from typing import Any
 
-from oah.core.model.environment_file import FILE_NAME, MAX_FILE_BYTES, EnvironmentFile
-from oah.core.model.repository import FileCopy, GitRepository
+from oah.core.model.repositories.environment_file import FILE_NAME, MAX_FILE_BYTES, EnvironmentFile
+from oah.core.model.repositories.repository import FileCopy, GitRepository
 from oah.core.policy.repositories import commands
 from oah.core.policy.repositories import variables as policy
 from oah.core.policy.repositories.repository_environment import (

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
-from oah.core.model.run import Run
+from oah.core.model.runs.run import Run
 from oah.errors import Conflict, NotFound
 from oah.ports.attach import TerminalLocation
 from oah.ports.broker.protocol import Broker

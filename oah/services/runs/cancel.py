@@ -19,7 +19,7 @@ from datetime import timedelta
 from oah.core.model.ids import EpochId, RunId, WorkspaceId
 from oah.errors import LeaseError, NotFound, Unavailable
 from oah.ports.broker.protocol import Broker
-from oah.ports.store.commands import CommandKind, CommandStore
+from oah.ports.store.fleet.commands import CommandKind, CommandStore
 from oah.ports.store.protocol import CancelReply, CancelResult, Store
 from oah.services.dispatch.placement import SessionPlacement, force_ready_if_unheld
 

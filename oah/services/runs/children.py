@@ -11,10 +11,10 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from typing import cast
 
-from oah.core.model import actor
+from oah.core.model.access import actor
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
-from oah.core.model.run import Run
-from oah.core.model.session import Session, secret_names
+from oah.core.model.runs.run import Run
+from oah.core.model.sessions.session import Session, secret_names
 from oah.core.options import INHERITED_HOSTS, SessionOptions
 from oah.core.policy.access import admission
 from oah.core.policy.isolation.hosts import require_within
@@ -25,8 +25,8 @@ from oah.core.specs.run import RunSpec
 from oah.core.specs.session import SessionSpec
 from oah.errors import Forbidden, NotFound
 from oah.ports.clock import Clock, Ids
-from oah.ports.store.children import ParentAttempt
 from oah.ports.store.protocol import RunFence, RunStore, Store
+from oah.ports.store.sessions.children import ParentAttempt
 from oah.services.repositories.definitions import read_repository
 from oah.services.runs import sessions
 

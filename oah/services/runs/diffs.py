@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from oah.core.model.report import DiffSummary
-from oah.core.model.run import Run
-from oah.core.model.session import Session
+from oah.core.model.runs.report import DiffSummary
+from oah.core.model.runs.run import Run
+from oah.core.model.sessions.session import Session
 from oah.errors import Conflict, Forbidden, NotFound
 from oah.ports.blobs import Blobs
 from oah.ports.store.repositories import RepositoryStore

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from oah.core.model.event import Event
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
-from oah.core.model.run import Run
-from oah.core.model.session import Session
+from oah.core.model.runs.event import Event
+from oah.core.model.runs.run import Run
+from oah.core.model.sessions.session import Session
 from oah.ports.store.protocol import EventStore, RunStore, SessionStore
 
 PAGE = 500

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from oah.core.model.ids import EpochId
 from oah.ports.broker.protocol import Broker
 from oah.ports.store.protocol import QueueStore
-from oah.ports.store.steps import ExpiredRun, OverdueStep, TimeoutStore
+from oah.ports.store.runs.steps import ExpiredRun, OverdueStep, TimeoutStore
 from oah.ports.telemetry import Telemetry
 from oah.services.decision_log import DecisionLog
 from oah.services.dispatch.placement import SessionPlacement, force_ready_if_unheld

@@ -11,15 +11,15 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import IO, TypeVar
 
-from oah.core.model.home import HomeMode
+from oah.core.model.fleet.worker import WorkerReport
 from oah.core.model.ids import SessionId
-from oah.core.model.session import Session, SessionState
-from oah.core.model.session_file import FileEntry, Upload, normalize_path
-from oah.core.model.worker import WorkerReport
+from oah.core.model.sessions.session import Session, SessionState
+from oah.core.model.storage.home import HomeMode
+from oah.core.model.storage.session_file import FileEntry, Upload, normalize_path
 from oah.errors import Conflict, NotFound, Unavailable
 from oah.ports.broker.protocol import WorkerRegistry
 from oah.ports.store.protocol import OwnerStore, RunStore
-from oah.ports.store.results import UploadStore
+from oah.ports.store.runs.results import UploadStore
 from oah.ports.store.types import RunFilter
 from oah.ports.workdir import ReadableDirectory, Snapshots, WritableDirectory
 

@@ -5,16 +5,16 @@ from __future__ import annotations
 import contextlib
 from dataclasses import dataclass, replace
 
-from oah.core.model.artifact import blob_generation, home_archive_prefix, is_checkpoint_key
-from oah.core.model.home import EMPTY_SNAPSHOT, SessionHome
 from oah.core.model.ids import RunId, SessionId
-from oah.core.model.session import Session
+from oah.core.model.sessions.session import Session
+from oah.core.model.storage.artifact import blob_generation, home_archive_prefix, is_checkpoint_key
+from oah.core.model.storage.home import EMPTY_SNAPSHOT, SessionHome
 from oah.core.policy.repositories.definitions import for_fork
 from oah.core.policy.sessions.own_permissions import remove_choice
 from oah.errors import Conflict, InDoubt, NotFound, OahError, RequestError
 from oah.ports.clock import Ids
 from oah.ports.store.protocol import RunStore, SessionStore
-from oah.ports.store.results import UploadStore
+from oah.ports.store.runs.results import UploadStore
 from oah.ports.workdir import Snapshots
 from oah.services.runs.sessions import save
 

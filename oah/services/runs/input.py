@@ -7,7 +7,7 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass
 
 from oah.core.model.ids import RunId
-from oah.core.model.run import Run
+from oah.core.model.runs.run import Run
 from oah.errors import Conflict
 from oah.ports.clock import Ids
 from oah.services.runs import steer

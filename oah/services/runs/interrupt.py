@@ -10,8 +10,8 @@ from __future__ import annotations
 import contextlib
 
 from oah.core.model.ids import EpochId
-from oah.core.model.run import OnBusy, Run, RunStatus, StopReason
-from oah.core.model.session import HoldReason, Session
+from oah.core.model.runs.run import OnBusy, Run, RunStatus, StopReason
+from oah.core.model.sessions.session import HoldReason, Session
 from oah.errors import LeaseError, NotFound, Unavailable
 from oah.ports.broker.protocol import Broker
 from oah.ports.store.protocol import AcceptedRun, NewRun, Store

@@ -8,14 +8,14 @@ from __future__ import annotations
 import contextlib
 from dataclasses import dataclass
 
-from oah.core.model.question import Question, question_from_dict
-from oah.core.model.run import Run, Step
+from oah.core.model.runs.question import Question, question_from_dict
+from oah.core.model.runs.run import Run, Step
 from oah.core.policy.access import admission
 from oah.errors import InvalidRequest, Unavailable
 from oah.ports.broker.protocol import Broker
 from oah.ports.store.protocol import RunStore
-from oah.ports.store.questions import QuestionStore
-from oah.ports.store.steps import RunCaller
+from oah.ports.store.runs.questions import QuestionStore
+from oah.ports.store.runs.steps import RunCaller
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,9 +9,9 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 
 from oah.core.model.ids import RunId
-from oah.core.model.run import Run, RunKind
-from oah.core.model.session import Session
-from oah.core.model.watch import RUN_METADATA_KEY
+from oah.core.model.runs.run import Run, RunKind
+from oah.core.model.sessions.session import Session
+from oah.core.model.watches.watch import WATCH_METADATA_KEY
 from oah.core.policy.maintenance.requeue import describe_original_files, find_predecessor
 from oah.errors import Conflict
 from oah.ports.clock import Ids
@@ -33,7 +33,7 @@ class RestartRun:
         attempts = self.runs.list_attempts(run.id)
         if not (run.status.terminal and attempts):
             raise Conflict(f"run {run.id} has not started and finished", code="run_requeue_invalid_status")
-        if run.kind is not RunKind.PROMPT or RUN_METADATA_KEY in run.metadata:
+        if run.kind is not RunKind.PROMPT or WATCH_METADATA_KEY in run.metadata:
             message = f"run {run.id} came from a message or a watched repository, so it needs its own session"
             raise Conflict(message, code="fork_unsupported")
         predecessor = find_predecessor(run, attempts[0].started_at, session, self._list_runs(session))

@@ -6,11 +6,11 @@ from collections.abc import Mapping
 
 from oah.core.documents.sessions import SessionProvider
 from oah.core.model.ids import WorkspaceId
-from oah.core.model.provider_rules import ProviderRules
-from oah.core.model.session import Session
+from oah.core.model.providers.provider_rules import ProviderRules
+from oah.core.model.sessions.session import Session
 from oah.core.policy.providers.proxy_routes import find_origin
 from oah.core.policy.providers.resolution import Provider, resolve_provider
-from oah.ports.store.secrets import SecretStore
+from oah.ports.store.access.secrets import SecretStore
 
 
 class SessionProviders:

@@ -9,11 +9,11 @@ from collections.abc import Callable, Mapping
 from datetime import timedelta
 from typing import Any
 
-from oah.core.model.home import Worktree, is_valid_git_ref
+from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import EpochId, RunId, SessionId, WorkspaceId
-from oah.core.model.lane import Lane
-from oah.core.model.message import WakeMode
-from oah.core.model.session import HoldReason, Session, SessionState
+from oah.core.model.messaging.message import WakeMode
+from oah.core.model.sessions.session import HoldReason, Session, SessionState
+from oah.core.model.storage.home import Worktree, is_valid_git_ref
 from oah.core.options import AUTOMATIC_REVIEW, CHANGEABLE_OPTIONS
 from oah.core.policy.access import admission
 from oah.core.policy.isolation.hosts import require_within
@@ -25,7 +25,7 @@ from oah.core.specs.session import SessionSpec
 from oah.errors import Conflict, Forbidden, InvalidRequest, LeaseError, Unavailable
 from oah.ports.broker.protocol import Broker, HoldRequest
 from oah.ports.clock import Clock, Ids
-from oah.ports.store.commands import CommandKind, CommandStore
+from oah.ports.store.fleet.commands import CommandKind, CommandStore
 from oah.ports.store.protocol import AccessStore, SessionStore, Store
 from oah.services.dispatch.placement import SessionPlacement, force_ready_if_unheld
 from oah.services.repositories.definitions import apply_stored_fields, attach_repository

@@ -10,11 +10,11 @@ from dataclasses import replace
 from datetime import timedelta
 
 from oah.core.model.ids import RunId, SessionId
-from oah.core.model.run import OnBusy, ReadyClass, Run
-from oah.core.model.session import Session
+from oah.core.model.runs.run import OnBusy, ReadyClass, Run
+from oah.core.model.sessions.session import Session
 from oah.errors import Conflict, NotFound, Unavailable
 from oah.ports.broker.protocol import Broker
-from oah.ports.store.commands import CommandStore, InputDelivery
+from oah.ports.store.fleet.commands import CommandStore, InputDelivery
 from oah.ports.store.protocol import AcceptedRun, NewRun, SessionStore
 
 WORKER_SILENT = "worker_silent"

@@ -13,14 +13,14 @@ from datetime import timedelta
 from typing import Any
 
 from oah.core.model.ids import RunId
-from oah.core.model.run import Run, Step
-from oah.core.model.step import StepKind, StepOutcome
+from oah.core.model.runs.run import Run, Step
+from oah.core.model.runs.step import StepKind, StepOutcome
 from oah.core.policy.access import admission
 from oah.errors import Conflict, InDoubt, InvalidRequest, Unavailable
 from oah.ports.broker.protocol import Broker
-from oah.ports.store.commands import InputDelivery
+from oah.ports.store.fleet.commands import InputDelivery
 from oah.ports.store.protocol import Store
-from oah.ports.store.steps import NewStep, RunCaller, RunUpdateResult
+from oah.ports.store.runs.steps import NewStep, RunCaller, RunUpdateResult
 from oah.services.runs import steer
 
 MAX_NAME_BYTES = 200

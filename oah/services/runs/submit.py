@@ -11,10 +11,10 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from oah.core.model.ids import EpochId, RunId, SessionId, WorkspaceId
-from oah.core.model.provider_rules import ProviderRules
-from oah.core.model.retry_schema import parse_retry_options
-from oah.core.model.run import COMMAND_METADATA_KEY, OnBusy
-from oah.core.model.session import Session
+from oah.core.model.providers.provider_rules import ProviderRules
+from oah.core.model.runs.retry_schema import parse_retry_options
+from oah.core.model.runs.run import COMMAND_METADATA_KEY, OnBusy
+from oah.core.model.sessions.session import Session
 from oah.core.policy.access import admission
 from oah.core.policy.providers.proxy_routes import explain_unmetered
 from oah.core.policy.providers.resolution import resolve_provider
@@ -24,8 +24,8 @@ from oah.core.specs.run import RecoveryBody, RunSpec
 from oah.errors import EpochMismatch, InvalidRequest, RequestError
 from oah.ports.broker.protocol import Broker
 from oah.ports.clock import Clock, Ids
-from oah.ports.store.children import ParentAttempt
 from oah.ports.store.protocol import AcceptedRun, NewRun, RunStore, Store, SubmissionStore, SubmitLimits
+from oah.ports.store.sessions.children import ParentAttempt
 from oah.services.dispatch.placement import SessionPlacement
 from oah.services.dispatch.relay import build_enqueue_entry
 from oah.services.repositories.definitions import require_publishable

@@ -7,11 +7,11 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from datetime import timedelta
 
-from oah.core.model.event import Event, EventType
 from oah.core.model.ids import EpochId, RunId, SessionId
+from oah.core.model.runs.event import Event, EventType
 from oah.errors import Conflict, RequestError
 from oah.ports.broker.protocol import Broker
-from oah.ports.store.commands import InputDelivery
+from oah.ports.store.fleet.commands import InputDelivery
 from oah.ports.store.protocol import AcceptedRun, NewRun, Store
 from oah.ports.telemetry import Telemetry
 from oah.services.runs import interrupt, steer

@@ -19,9 +19,9 @@ from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from typing import Any
 
-from oah.core.model.drain import DrainOptions
+from oah.core.model.fleet.drain import DrainOptions
 from oah.core.model.ids import WorkerId
-from oah.core.model.scaling import PendingRemoval
+from oah.core.model.scaling.scale_down import PendingRemoval
 from oah.core.policy.scaling import scale_down, single_use
 from oah.core.policy.scaling import sizing as scaling
 from oah.core.policy.scaling.scale_down import Member
@@ -29,10 +29,10 @@ from oah.core.policy.scaling.sizing import Decision, History
 from oah.errors import Conflict, Unavailable
 from oah.ports.broker.protocol import Broker
 from oah.ports.clock import Clock, Ids
-from oah.ports.store.commands import CommandKind
+from oah.ports.store.fleet.commands import CommandKind
+from oah.ports.store.fleet.rollouts import NewWorkerCommand
+from oah.ports.store.fleet.scaling import NO_SCALE_TARGET, DecisionFilter, ScaleDecision, ScaleOutcome, ScaleTarget
 from oah.ports.store.protocol import Store
-from oah.ports.store.rollouts import NewWorkerCommand
-from oah.ports.store.scaling import NO_SCALE_TARGET, DecisionFilter, ScaleDecision, ScaleOutcome, ScaleTarget
 from oah.ports.telemetry import Telemetry
 from oah.services.fleet.commands import notify_workers
 from oah.services.monitoring.pool_load import PoolLoadReader

@@ -12,7 +12,7 @@ from oah.core.policy.scaling import pod_start
 from oah.core.policy.scaling.sizing import Decision, History, Reason, Rules, Signals
 from oah.errors import OahError
 from oah.ports.clock import Ids
-from oah.ports.store.scaling import DecisionFilter, NewDecision, ScaleDecision, ScaleOutcome, ScalingStore
+from oah.ports.store.fleet.scaling import DecisionFilter, NewDecision, ScaleDecision, ScaleOutcome, ScalingStore
 from oah.ports.telemetry import Telemetry
 from oah.services.monitoring.pool_load import PoolView
 from oah.services.scaling.observation import PoolObservation

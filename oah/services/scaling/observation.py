@@ -7,17 +7,17 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 
+from oah.core.model.fleet.worker import WorkerReport
 from oah.core.model.ids import WorkerId, worker_name
-from oah.core.model.pods import NewWorkers, StartStage
-from oah.core.model.scaling import PendingRemoval
-from oah.core.model.worker import WorkerReport
+from oah.core.model.scaling.pods import NewWorkers, StartStage
+from oah.core.model.scaling.scale_down import PendingRemoval
 from oah.core.policy.scaling import pod_start
 from oah.core.policy.scaling.pool_capacity import sum_capacity
 from oah.core.policy.scaling.scale_down import Member
 from oah.errors import Broken, Conflict, OahError, Unavailable
 from oah.ports.clock import Clock
+from oah.ports.store.fleet.scaling import NO_SCALE_TARGET, ScaleDecision, ScaleTarget, TargetState
 from oah.ports.store.protocol import Store
-from oah.ports.store.scaling import NO_SCALE_TARGET, ScaleDecision, ScaleTarget, TargetState
 from oah.services.monitoring.pool_load import PoolLoadReader, PoolView
 
 RETRY_INTERVAL = timedelta(seconds=15)

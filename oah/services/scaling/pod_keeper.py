@@ -10,13 +10,13 @@ import logging
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from oah.core.model.pods import DeadPod, LivePod, Restart
-from oah.core.model.run import RunError
-from oah.core.model.worker import WorkerReport
+from oah.core.model.fleet.worker import WorkerReport
+from oah.core.model.runs.run import RunError
+from oah.core.model.scaling.pods import DeadPod, LivePod, Restart
 from oah.ports.broker.protocol import Broker
-from oah.ports.store.commands import CommandKind, CommandStore
+from oah.ports.store.fleet.commands import CommandKind, CommandStore
+from oah.ports.store.fleet.scaling import PodControl
 from oah.ports.store.protocol import OwnerStore
-from oah.ports.store.scaling import PodControl
 from oah.ports.telemetry import Telemetry
 from oah.services.fleet.commands import notify_workers
 from oah.services.recovery.recover import RecoverOwners

@@ -10,8 +10,8 @@ from itertools import count
 from typing import Any
 
 from oah.core.model.ids import EpochId, SessionId, WorkspaceId
-from oah.core.model.schedule import Firing, FiringOutcome, Overlap, Schedule
-from oah.core.model.session import Session, SessionState
+from oah.core.model.runs.schedule import Firing, FiringOutcome, Overlap, Schedule
+from oah.core.model.sessions.session import Session, SessionState
 from oah.core.policy.access import admission
 from oah.core.specs.run import ScheduledRun
 from oah.core.specs.session import ScheduledSession
@@ -20,7 +20,7 @@ from oah.ports.broker.protocol import Broker
 from oah.ports.clock import Clock, Ids
 from oah.ports.store.changes import DueChange
 from oah.ports.store.protocol import AcceptedRun, NewRun, Store, SubmitLimits
-from oah.ports.store.schedules import CronTimes, DueRun, NewSchedule
+from oah.ports.store.runs.schedules import CronTimes, DueRun, NewSchedule
 from oah.services.changes.firings import ChangeFirings
 from oah.services.runs import sessions, submit
 

@@ -13,12 +13,12 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from itertools import count
 
-from oah.core.model.run import RunStatus
-from oah.core.model.schedule import Firing, FiringOutcome, Schedule, build_refused_firing
+from oah.core.model.runs.run import RunStatus
+from oah.core.model.runs.schedule import Firing, FiringOutcome, Schedule, build_refused_firing
 from oah.core.policy.runs.schedules import FiringPlan, Rules, View, plan_firing
 from oah.errors import InvalidRequest, NotFound, RequestError
 from oah.ports.store.changes import DueChange
-from oah.ports.store.schedules import DueRun, DueSchedule
+from oah.ports.store.runs.schedules import DueRun, DueSchedule
 from oah.ports.telemetry import Telemetry
 from oah.services.runs.cancel import cancel
 from oah.services.schedules.definitions import ScheduleService

@@ -7,12 +7,12 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from oah.core.model.forge import ProjectInfo
 from oah.core.model.ids import WorkspaceId
-from oah.core.model.repository import GitRepository, from_stored
-from oah.core.model.watch import Watch
+from oah.core.model.repositories.repository import GitRepository, from_stored
+from oah.core.model.watches.forge import ProjectInfo
+from oah.core.model.watches.watch import Watch
 from oah.errors import AgentError, NotFound, OahError
-from oah.ports.projects import Project, Projects
+from oah.ports.forge_projects import Project, Projects
 from oah.ports.secrets import UnboundSecrets
 from oah.ports.store.watches import WatchStore
 

@@ -6,10 +6,10 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
 
-from oah.core.model.forge import Attachment, Check, Item, ItemRef, TextRef
-from oah.core.model.repository import GitRepository
-from oah.core.model.session_file import Upload
-from oah.core.model.watch import Description, Thread
+from oah.core.model.repositories.repository import GitRepository
+from oah.core.model.storage.session_file import Upload
+from oah.core.model.watches.forge import Attachment, Check, Item, ItemRef, TextRef
+from oah.core.model.watches.watch import Description, Thread
 from oah.core.parsing.forge_text import one_line, span
 from oah.core.policy.watches import passages as watch_passages
 from oah.core.policy.watches import prompts, references
@@ -17,7 +17,7 @@ from oah.core.policy.watches.passages import Passage
 from oah.core.policy.watches.requests import DESCRIPTION_KEY
 from oah.core.policy.watches.view import Submit, digest
 from oah.errors import AgentError
-from oah.ports.projects import Project
+from oah.ports.forge_projects import Project
 from oah.services.watches.observer import Observer
 
 _MAX_REFERENCES = 10

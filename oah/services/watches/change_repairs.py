@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from oah.core.model.change import ChangeMark, MemberKey, RepairRules, add_mark, identify_member, read_mark
-from oah.core.model.run import RunStatus
-from oah.core.model.session import Session
-from oah.core.model.usage import sum_usage
+from oah.core.model.changes.change import ChangeMark, MemberKey, RepairRules, add_mark, identify_member, read_mark
+from oah.core.model.providers.usage import sum_usage
+from oah.core.model.runs.run import RunStatus
+from oah.core.model.sessions.session import Session
 from oah.ports.store.protocol import Store
 from oah.ports.store.types import SessionOverview
 

@@ -9,10 +9,10 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from oah.core.model.forge import ProjectInfo
 from oah.core.model.ids import WorkspaceId
-from oah.core.model.session import Session
-from oah.core.model.watch import ReviewTrigger, Watch
+from oah.core.model.sessions.session import Session
+from oah.core.model.watches.forge import ProjectInfo
+from oah.core.model.watches.watch import ReviewTrigger, Watch
 from oah.core.policy.access import admission
 from oah.core.policy.watches import deliveries
 from oah.core.policy.watches.automatic_reviews import describe_backlog
@@ -21,7 +21,7 @@ from oah.core.specs.session import SessionSpec
 from oah.core.specs.watch import WatchSpec
 from oah.errors import AgentError, InvalidRequest, RequestError, Unauthorized
 from oah.ports.clock import Clock, Ids
-from oah.ports.projects import Project
+from oah.ports.forge_projects import Project
 from oah.ports.store.protocol import Store
 from oah.services.runs import sessions
 from oah.services.watches.access import ForgeAccess, identify

@@ -7,15 +7,15 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import Any
 
-from oah.core.model.event import Event
-from oah.core.model.forge import ItemRef
 from oah.core.model.ids import RunId, SessionId
-from oah.core.model.question import question_from_dict
-from oah.core.model.repository import Checkout
-from oah.core.model.run import Run, RunStatus
-from oah.core.model.session import SessionState
-from oah.core.model.watch import (
-    RUN_METADATA_KEY,
+from oah.core.model.repositories.repository import Checkout
+from oah.core.model.runs.event import Event
+from oah.core.model.runs.question import question_from_dict
+from oah.core.model.runs.run import Run, RunStatus
+from oah.core.model.sessions.session import SessionState
+from oah.core.model.watches.forge import ItemRef
+from oah.core.model.watches.watch import (
+    WATCH_METADATA_KEY,
     OpenQuestion,
     RunResult,
     SessionFacts,
@@ -165,7 +165,7 @@ class SessionReader:
 
 
 def _read_record(run: Run) -> Mapping[str, Any]:
-    record = run.metadata.get(RUN_METADATA_KEY)
+    record = run.metadata.get(WATCH_METADATA_KEY)
     return record if isinstance(record, dict) else {}
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from datetime import datetime
 
-from oah.core.model.watch import Watch
+from oah.core.model.watches.watch import Watch
 from oah.ports.telemetry import Telemetry
 from oah.services.watches.memory import WatchMemory
 

@@ -6,8 +6,8 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 
-from oah.core.model.forge import Change, ItemRef, PullSummary, Quota
-from oah.core.model.watch import Proposal, Thread
+from oah.core.model.watches.forge import ItemRef, ItemUpdate, PullSummary, Quota
+from oah.core.model.watches.watch import Proposal, Thread
 from oah.core.parsing.git_url import GitUrl
 
 OVERLAP = timedelta(minutes=2)
@@ -21,9 +21,9 @@ class RecentChanges:
     """The changes in the forge's list. Each item is read until a later change could no longer keep its timestamp."""
 
     def __init__(self) -> None:
-        self._first_seen: dict[Change, datetime] = {}
-        self._settled: set[Change] = set()
-        self._read: set[Change] = set()
+        self._first_seen: dict[ItemUpdate, datetime] = {}
+        self._settled: set[ItemUpdate] = set()
+        self._read: set[ItemUpdate] = set()
         self._since = _LONG_AGO
 
     def choose_start(self, cursor: datetime) -> datetime:
@@ -34,7 +34,7 @@ class RecentChanges:
             self._since = since
         return self._since
 
-    def update(self, changes: Sequence[Change], now: datetime) -> list[Change]:
+    def update(self, changes: Sequence[ItemUpdate], now: datetime) -> list[ItemUpdate]:
         """Replace the list, and return the changes that are new in it."""
         new = [each for each in changes if each not in self._first_seen]
         self._first_seen = {each: self._first_seen.get(each, now) for each in changes}
@@ -42,7 +42,7 @@ class RecentChanges:
         self._read &= self._first_seen.keys()
         return new
 
-    def list_unsettled(self) -> list[Change]:
+    def list_unsettled(self) -> list[ItemUpdate]:
         """Return the changes whose items must be read."""
         return [each for each in self._first_seen if each not in self._settled]
 

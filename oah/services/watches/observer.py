@@ -8,15 +8,15 @@ from dataclasses import replace
 from datetime import datetime
 from functools import cached_property
 
-from oah.core.model.forge import Check, Item, ItemRef, Person, Revision
-from oah.core.model.review import FileDiff
-from oah.core.model.watch import Proposal, SessionFacts, Thread, Watch
+from oah.core.model.watches.forge import Check, Item, ItemRef, Person, Revision
+from oah.core.model.watches.review import FileDiff
+from oah.core.model.watches.watch import Proposal, SessionFacts, Thread, Watch
 from oah.core.policy.watches import automatic_reviews, findings, requests, reviews
 from oah.core.policy.watches import decision as policy
 from oah.core.policy.watches.budget import Priority, find_shortage
 from oah.core.policy.watches.view import View
 from oah.errors import AgentError
-from oah.ports.projects import Project
+from oah.ports.forge_projects import Project
 
 log = logging.getLogger(__name__)
 

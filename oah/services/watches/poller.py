@@ -19,7 +19,7 @@ from datetime import datetime, timedelta
 from functools import cache
 from typing import TYPE_CHECKING
 
-from oah.core.model.watch import Watch
+from oah.core.model.watches.watch import Watch
 from oah.core.policy.watches import budget
 from oah.errors import OahError, Unavailable
 from oah.ports.store.watches import ThreadStore, WatchStore

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
-from oah.core.model.forge import Item
 from oah.core.model.ids import WorkspaceId
-from oah.core.model.repository import DEFAULT_BRANCH
-from oah.core.model.session import Session
-from oah.core.model.watch import ISSUE_LABEL, REPOSITORY_LABEL, Watch
+from oah.core.model.repositories.repository import DEFAULT_BRANCH
+from oah.core.model.sessions.session import Session
+from oah.core.model.watches.forge import Item
+from oah.core.model.watches.watch import ISSUE_LABEL, REPOSITORY_LABEL, Watch
 from oah.core.parsing.forge_text import one_line
 from oah.core.policy.access import admission
 from oah.core.policy.sessions.project_config import add_watch_default

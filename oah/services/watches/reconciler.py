@@ -12,13 +12,13 @@ from datetime import datetime, timedelta
 from functools import partial
 from typing import assert_never
 
-from oah.core.model.forge import Comment, Item, ItemRef, Person, PullSummary
-from oah.core.model.watch import Proposal, Thread, Watch
+from oah.core.model.watches.forge import Comment, Item, ItemRef, Person, PullSummary
+from oah.core.model.watches.watch import Proposal, Thread, Watch
 from oah.core.policy.watches import decision as policy
 from oah.core.policy.watches import reading, requests
 from oah.core.policy.watches.view import CloseSession, Edit, Execute, Post, Record, RequestReview, Resolve, Submit, View
 from oah.errors import AgentError, Forbidden, InvalidRequest, PayloadTooLarge
-from oah.ports.projects import Project
+from oah.ports.forge_projects import Project
 from oah.ports.store.watches import ThreadStore
 from oah.ports.telemetry import Telemetry
 from oah.services.watches.access import ForgeAccess

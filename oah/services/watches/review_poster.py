@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import logging
 
-from oah.core.model.forge import Item
-from oah.core.model.review import ReviewDraft
+from oah.core.model.watches.forge import Item
+from oah.core.model.watches.review import ReviewDraft
 from oah.core.policy.watches import findings
 from oah.core.policy.watches.requests import mark
 from oah.errors import AgentError
-from oah.ports.projects import Project
+from oah.ports.forge_projects import Project
 from oah.ports.telemetry import Telemetry
 
 log = logging.getLogger(__name__)

@@ -6,9 +6,9 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import partial
 
-from oah.core.model.forge import ItemKind, ItemRef
 from oah.core.model.ids import WorkspaceId
-from oah.core.model.watch import RUN_METADATA_KEY, AutomaticReview, Thread, Watch
+from oah.core.model.watches.forge import ItemKind, ItemRef
+from oah.core.model.watches.watch import WATCH_METADATA_KEY, AutomaticReview, Thread, Watch
 from oah.core.policy.watches.review_rules import describe_review_rules
 from oah.core.policy.watches.view import Submit
 from oah.core.specs.run import RunSpec
@@ -49,7 +49,7 @@ class ReviewTrials:
             store.runs,
             preparer.clock,
             preparer.ids,
-            RunSpec.parse({"input": prompt, **watch.run, "metadata": {RUN_METADATA_KEY: record}}),
+            RunSpec.parse({"input": prompt, **watch.run, "metadata": {WATCH_METADATA_KEY: record}}),
             session_id=session.id,
             workspace_id=workspace_id,
             rules=preparer.rules,

@@ -8,12 +8,12 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import cast
 
-from oah.core.model.forge import Item
 from oah.core.model.ids import EpochId, SessionId
-from oah.core.model.run import RunClass
-from oah.core.model.session import Session
-from oah.core.model.watch import (
-    RUN_METADATA_KEY,
+from oah.core.model.runs.run import RunClass
+from oah.core.model.sessions.session import Session
+from oah.core.model.watches.forge import Item
+from oah.core.model.watches.watch import (
+    WATCH_METADATA_KEY,
     Order,
     Proposal,
     Review,
@@ -34,7 +34,7 @@ from oah.errors import Conflict, Forbidden, InvalidRequest, LeaseError, NotFound
 from oah.ports.broker.protocol import Broker
 from oah.ports.clock import Clock, Ids
 from oah.ports.store.protocol import Store, SubmitLimits
-from oah.ports.store.steps import RunCaller
+from oah.ports.store.runs.steps import RunCaller
 from oah.services.runs import cancel, sessions, submit
 from oah.services.watches.briefing import Briefing
 from oah.services.watches.change_repairs import adopt_session, is_stopped
@@ -101,7 +101,7 @@ class WatchedSessions:
             **(_REPEAT if action.is_automatic_review else {}),
             **watch.run,
             **change_repairs.build_run_fields(action, watch.run),
-            "metadata": {RUN_METADATA_KEY: record},
+            "metadata": {WATCH_METADATA_KEY: record},
         }
         run = submit.prepare(
             self.store.runs,

@@ -8,14 +8,14 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from functools import cached_property, partial
 
-from oah.core.model.forge import ItemKind, ItemRef, PullSummary
-from oah.core.model.repository import GitRepository
-from oah.core.model.watch import Proposal, Thread, Watch
+from oah.core.model.repositories.repository import GitRepository
+from oah.core.model.watches.forge import ItemKind, ItemRef, PullSummary
+from oah.core.model.watches.watch import Proposal, Thread, Watch
 from oah.core.policy.watches import reading
 from oah.core.policy.watches.automatic_reviews import REST
 from oah.core.policy.watches.budget import Priority, find_shortage
 from oah.errors import AgentError, OahError, Unavailable
-from oah.ports.projects import Project
+from oah.ports.forge_projects import Project
 from oah.ports.store.watches import ThreadStore
 from oah.ports.telemetry import Telemetry
 from oah.services.watches.access import contain, identify

@@ -15,7 +15,7 @@ from oah.core.policy.webhooks import delivery as webhooks
 from oah.core.policy.webhooks import signatures
 from oah.errors import InvalidRequest, Unavailable
 from oah.ports.clock import Ids
-from oah.ports.store.jobs import JobQueue
+from oah.ports.store.maintenance.jobs import JobQueue
 from oah.ports.store.webhooks import DeliveryStore, NewWebhook, Webhook, WebhookDelivery, WebhookStore
 
 log = logging.getLogger(__name__)

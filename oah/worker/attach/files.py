@@ -14,7 +14,7 @@ from datetime import timedelta
 from typing import IO
 
 from oah.core.model.ids import SessionId
-from oah.core.model.session_file import TRANSFER_CHUNK_BYTES, Upload
+from oah.core.model.storage.session_file import TRANSFER_CHUNK_BYTES, Upload
 from oah.errors import InvalidRequest, OahError
 from oah.ports.store.protocol import SessionStore
 from oah.ports.workdir import LocalDirectories

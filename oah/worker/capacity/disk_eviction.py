@@ -14,9 +14,9 @@ import threading
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
 
-from oah.core.model.home import HomeRules
 from oah.core.model.ids import SessionId
-from oah.core.model.session import HoldReason
+from oah.core.model.sessions.session import HoldReason
+from oah.core.model.storage.home import HomeRules
 from oah.core.policy.fleet.pressure import Resource
 from oah.errors import NotFound, Unavailable
 from oah.ports.clock import Clock

@@ -10,7 +10,7 @@ import threading
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
-from oah.core.model.lane import Lane
+from oah.core.model.dispatch.lane import Lane
 
 RESERVE_AFTER_SECONDS = 5.0
 """Seconds that a lane with ready sessions may wait before slots are reserved for it."""

@@ -9,8 +9,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import timedelta
 
-from oah.core.model.resources import SessionLoad
-from oah.core.model.worker import WorkerReport
+from oah.core.model.fleet.resources import SessionLoad
+from oah.core.model.fleet.worker import WorkerReport
 from oah.core.policy.fleet import capacity
 from oah.core.policy.fleet.pressure import Usage
 from oah.worker.context import WorkerContext

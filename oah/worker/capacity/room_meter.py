@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from oah.core.model.capacity import Limit, Offer, Room
+from oah.core.model.fleet.capacity import Limit, Offer, Room
 from oah.core.policy.fleet import capacity
 from oah.worker.capacity.lane_shares import LaneShares
 from oah.worker.capacity.memory_forecast import MemoryForecast

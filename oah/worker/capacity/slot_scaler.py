@@ -16,7 +16,7 @@ from collections.abc import Callable, Mapping, Sequence
 from datetime import timedelta
 from typing import Any, Protocol
 
-from oah.core.model.lane import Lane
+from oah.core.model.dispatch.lane import Lane
 from oah.core.policy.fleet.pressure import Pressure, Resource, Usage, evaluate_pressure
 from oah.core.policy.scaling.sizing import Decision, History, Rules, Signals, decide
 from oah.errors import LeaseError, Unavailable

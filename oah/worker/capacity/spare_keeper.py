@@ -10,10 +10,10 @@ import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 
-from oah.core.model.change import read_mark
-from oah.core.model.home import HomeMode
-from oah.core.model.repository import GitRepository
-from oah.core.model.session import Session
+from oah.core.model.changes.change import read_mark
+from oah.core.model.repositories.repository import GitRepository
+from oah.core.model.sessions.session import Session
+from oah.core.model.storage.home import HomeMode
 from oah.core.policy.storage import spare_directories as policy
 from oah.core.policy.storage.spare_directories import SpareKey
 from oah.errors import AgentError, Unavailable

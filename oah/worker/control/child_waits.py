@@ -13,7 +13,7 @@ from collections.abc import Callable
 from oah.core.model.ids import SessionId
 from oah.errors import LeaseError, Unavailable
 from oah.ports.broker.protocol import FreeRequest, TargetPlacement
-from oah.ports.store.commands import WorkerCommand
+from oah.ports.store.fleet.commands import WorkerCommand
 from oah.worker.capacity.slots import Slots
 from oah.worker.context import WorkerContext
 from oah.worker.state.assignments import Assignment

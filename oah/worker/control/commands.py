@@ -6,9 +6,9 @@ import logging
 import threading
 from collections.abc import Callable
 
-from oah.core.model.drain import parse_drain_options
+from oah.core.model.fleet.drain import parse_drain_options
 from oah.errors import Unavailable
-from oah.ports.store.commands import CommandKind, WorkerCommand
+from oah.ports.store.fleet.commands import CommandKind, WorkerCommand
 from oah.worker.capacity.container_guard import warn_active_runs
 from oah.worker.context import WorkerContext
 from oah.worker.control.cordons import CordonState

@@ -10,8 +10,8 @@ import logging
 import threading
 from collections.abc import Callable
 
-from oah.core.model.cordon import Cordon
-from oah.ports.store.commands import PERSISTENT_CORDON_KEY, WorkerCommand
+from oah.core.model.fleet.cordon import Cordon
+from oah.ports.store.fleet.commands import PERSISTENT_CORDON_KEY, WorkerCommand
 from oah.worker.context import WorkerContext
 
 log = logging.getLogger(__name__)

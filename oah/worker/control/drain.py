@@ -11,7 +11,7 @@ import threading
 from collections.abc import Callable, Sequence
 from datetime import timedelta
 
-from oah.core.model.drain import AtDeadline, DrainOptions
+from oah.core.model.fleet.drain import AtDeadline, DrainOptions
 from oah.worker.context import WorkerContext
 from oah.worker.state.assignments import Assignment, Drain
 

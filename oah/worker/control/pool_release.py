@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from oah.core.model.drain import AtDeadline
+from oah.core.model.fleet.drain import AtDeadline
 from oah.worker.capacity.slots import Slots
 from oah.worker.served_pools import ServedPools
 from oah.worker.state.assignments import Drain

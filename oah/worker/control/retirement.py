@@ -7,14 +7,14 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 
+from oah.core.model.fleet.worker import WorkerUse
 from oah.core.model.ids import SessionId
-from oah.core.model.run import ReadyClass, RunStatus
-from oah.core.model.session import Session, SessionState
-from oah.core.model.worker import WorkerUse
+from oah.core.model.runs.run import ReadyClass, RunStatus
+from oah.core.model.sessions.session import Session, SessionState
 from oah.core.policy.scaling import pod_life
 from oah.errors import NotFound
 from oah.ports.broker.protocol import BindRequest
-from oah.ports.store.audit import AuditFilter
+from oah.ports.store.access.audit import AuditFilter
 from oah.ports.store.protocol import RunFence
 from oah.ports.store.types import RunFilter
 from oah.worker.capacity.slots import Slots

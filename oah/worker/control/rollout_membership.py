@@ -10,7 +10,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable
 
-from oah.core.model.run import ReadyClass
+from oah.core.model.runs.run import ReadyClass
 from oah.core.policy.fleet.rollout import RELEASED_RUN_WAIT, awaits_restart
 from oah.worker.context import WorkerContext
 

@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from datetime import timedelta
 
 from oah.core.model.ids import ClaimToken, SessionId
-from oah.ports.store.commands import CommandKind, WorkerCommand
+from oah.ports.store.fleet.commands import CommandKind, WorkerCommand
 from oah.ports.store.protocol import RunTransitionResult
 from oah.runtime.threads import start_thread
 from oah.worker.capacity.slots import Slots

@@ -14,7 +14,7 @@ import threading
 from collections.abc import Callable, Sequence
 from datetime import timedelta
 
-from oah.core.model.drain import AtDeadline
+from oah.core.model.fleet.drain import AtDeadline
 from oah.errors import OahError
 from oah.runtime.component import Component
 from oah.runtime.threads import start_thread

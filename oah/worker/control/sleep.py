@@ -11,9 +11,9 @@ from dataclasses import dataclass
 from datetime import timedelta
 
 from oah.core.model.ids import SessionId
-from oah.core.model.run import Outcome, RunStatus
-from oah.core.model.timeout import TimeoutReason
-from oah.core.model.turn import Continue, Prompt
+from oah.core.model.runs.run import Outcome, RunStatus
+from oah.core.model.runs.timeout import TimeoutReason
+from oah.core.model.runs.turn import Continue, Prompt
 from oah.core.policy.runs import sleep
 from oah.errors import Unavailable
 from oah.ports.store.types import Settlement

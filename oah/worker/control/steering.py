@@ -12,11 +12,11 @@ from datetime import timedelta
 
 from oah.core.dialogue.input.message_format import format_agent_message
 from oah.core.model.ids import SessionId
-from oah.core.model.message import Sender
-from oah.core.model.turn import Describe
+from oah.core.model.messaging.message import Sender
+from oah.core.model.runs.turn import Describe
 from oah.errors import OahError, Unavailable
-from oah.ports.store.commands import CommandKind, InputDelivery, WorkerCommand
-from oah.ports.store.steps import RunCaller
+from oah.ports.store.fleet.commands import CommandKind, InputDelivery, WorkerCommand
+from oah.ports.store.runs.steps import RunCaller
 from oah.runtime.threads import start_thread
 from oah.worker.capacity.slots import Slots
 from oah.worker.context import WorkerContext

@@ -17,10 +17,10 @@ import math
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
 
-from oah.core.model.capacity import Offer
+from oah.core.model.dispatch.lane import Lane
+from oah.core.model.fleet.capacity import Offer
 from oah.core.model.ids import WorkerId
-from oah.core.model.lane import Lane
-from oah.core.model.run import ReadyClass
+from oah.core.model.runs.run import ReadyClass
 from oah.core.policy.dispatch.balance import compute_share, rank_peers
 from oah.core.policy.dispatch.claim_order import Order
 from oah.errors import Unavailable

@@ -12,8 +12,8 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from datetime import timedelta
 
+from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import ClaimToken, SessionId
-from oah.core.model.lane import Lane
 from oah.core.policy.dispatch.claim_order import Order, Rules, View, build_claim_order
 from oah.core.policy.fleet.capacity import count_excess_waiting
 from oah.core.policy.scaling.single_use import prefer_begun_work

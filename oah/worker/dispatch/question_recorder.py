@@ -12,7 +12,7 @@ from oah.core.model.ids import SessionId
 from oah.errors import RequestError
 from oah.ports.agent import Agent
 from oah.ports.store.protocol import RunFence
-from oah.ports.store.questions import NewQuestion
+from oah.ports.store.runs.questions import NewQuestion
 from oah.services.dispatch.settle import SettledSession, SettleRuns
 from oah.worker.context import WorkerContext
 from oah.worker.state.assignments import AutoAnswer, SuspendedAttempt

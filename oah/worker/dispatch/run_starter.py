@@ -10,12 +10,12 @@ import threading
 from collections.abc import Callable, Sequence
 
 from oah.core.model.ids import SessionId
-from oah.core.model.run import ReadyClass
+from oah.core.model.runs.run import ReadyClass
 from oah.core.policy.recovery.lost_runs import is_suspect
 from oah.errors import EpochMismatch, InDoubt, Unavailable
 from oah.ports.broker.protocol import ClaimedSession, FreeRequest, TargetPlacement
 from oah.ports.store.protocol import RunFence, StartClaim, StartedRun, StartReply
-from oah.ports.store.questions import ResumedAnswer
+from oah.ports.store.runs.questions import ResumedAnswer
 from oah.runtime.loop import STORE_BACKOFF
 from oah.services.dispatch.host_affinity import HostAffinity
 from oah.services.dispatch.start import StartRuns

@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 
 from oah.core.model.ids import SessionId
 from oah.errors import RequestError, Unavailable
-from oah.ports.store.results import AgentStep, AgentStepStore
+from oah.ports.store.runs.results import AgentStep, AgentStepStore
 from oah.ports.telemetry import Telemetry
 
 log = logging.getLogger(__name__)

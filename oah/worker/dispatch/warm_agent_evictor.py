@@ -11,8 +11,8 @@ import contextlib
 from collections.abc import Callable
 from datetime import timedelta
 
+from oah.core.model.fleet.worker import WorkerCheck
 from oah.core.model.ids import SessionId
-from oah.core.model.worker import WorkerCheck
 from oah.errors import NotFound
 from oah.ports.clock import Clock
 from oah.ports.store.protocol import QueuedSession

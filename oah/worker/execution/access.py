@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 
-from oah.core.model.project_config import ConfigSource
 from oah.core.model.record import record
-from oah.core.model.run import Run
-from oah.core.model.session import Session
-from oah.core.model.user_configuration import UserConfiguration
-from oah.core.model.user_environment import UserEnvironment
+from oah.core.model.runs.run import Run
+from oah.core.model.sessions.project_config import ConfigSource
+from oah.core.model.sessions.session import Session
+from oah.core.model.sessions.user_configuration import UserConfiguration
+from oah.core.model.sessions.user_environment import UserEnvironment
 from oah.core.parsing.secret_mask import RUN_KEY_MASK, SecretMask
 from oah.core.policy.providers.caller import Caller, apply_login, combine_environment
 from oah.core.policy.runs import auto_answer

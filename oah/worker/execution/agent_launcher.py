@@ -13,18 +13,18 @@ from functools import partial
 from weakref import WeakKeyDictionary
 
 from oah.core.dialogue.instructions import join_instructions
-from oah.core.model.checkpoint import OpenTurn
 from oah.core.model.ids import RunId, WorkerId, WorkspaceId
-from oah.core.model.project_config import NO_CONFIG, TrustedConfig
 from oah.core.model.record import record
-from oah.core.model.report import EMPTY_REPORT, RunReport
-from oah.core.model.run import Outcome, RunError, RunStatus
+from oah.core.model.runs.report import EMPTY_REPORT, RunReport
+from oah.core.model.runs.run import Outcome, RunError, RunStatus
+from oah.core.model.sessions.project_config import NO_CONFIG, TrustedConfig
+from oah.core.model.storage.checkpoint import OpenTurn
 from oah.core.options import AUTOMATIC_REVIEW
 from oah.errors import AgentError, LeaseError, NotFound, OahError
 from oah.ports.agent import RESUME_REFUSED, Agent, AgentFactory, AgentKind, AgentSpec, TurnResult
 from oah.ports.homes import PreparedHome
 from oah.ports.store.protocol import RunStore
-from oah.ports.store.resume_state import ConversationStore, OpenedAgent
+from oah.ports.store.runs.resume_state import ConversationStore, OpenedAgent
 from oah.ports.telemetry import Telemetry
 from oah.worker.context import ProfileRules
 from oah.worker.execution.access import Access

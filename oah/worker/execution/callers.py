@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 
 from oah.core.model.ids import SessionId
-from oah.core.model.session import Session
+from oah.core.model.sessions.session import Session
 from oah.core.policy.providers.caller_keys import CallerKeys
 from oah.errors import NotFound
 from oah.ports.store.protocol import Store

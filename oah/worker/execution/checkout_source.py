@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from pathlib import Path
 
-from oah.core.model.repository import GitRepository
+from oah.core.model.repositories.repository import GitRepository
 from oah.errors import AgentError
 from oah.ports.homes import CheckoutSource
 from oah.ports.secrets import require_secret

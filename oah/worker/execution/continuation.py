@@ -9,14 +9,14 @@ import logging
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 
-from oah.core.model.checkpoint import OpenTurn
-from oah.core.model.run import Step
-from oah.core.model.turn import Continue, Prompt
+from oah.core.model.runs.run import Step
+from oah.core.model.runs.turn import Continue, Prompt
+from oah.core.model.storage.checkpoint import OpenTurn
 from oah.core.policy.runs import continuation as policy
 from oah.core.policy.runs.sleep import find_answer
 from oah.errors import OahError, Unavailable
 from oah.ports.store.protocol import RunStore
-from oah.ports.store.resume_state import ConversationStore
+from oah.ports.store.runs.resume_state import ConversationStore
 from oah.worker.execution.session_files import AttemptFiles
 from oah.worker.state.assignments import Assignment
 

@@ -12,14 +12,14 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from datetime import timedelta
 
-from oah.core.model.drain import AtDeadline
-from oah.core.model.run import Outcome, Run, RunError, RunStatus
-from oah.core.model.timeout import TimeoutReason
-from oah.core.model.worker import WorkerCheck
+from oah.core.model.fleet.drain import AtDeadline
+from oah.core.model.fleet.worker import WorkerCheck
+from oah.core.model.runs.run import Outcome, Run, RunError, RunStatus
+from oah.core.model.runs.timeout import TimeoutReason
 from oah.errors import AgentError, LeaseError, OahError, Unavailable
 from oah.ports.agent import TurnResult, TurnStatus
 from oah.ports.homes import FILES_MISSING
-from oah.ports.store.questions import QuestionStore
+from oah.ports.store.runs.questions import QuestionStore
 from oah.ports.telemetry import Telemetry
 from oah.worker.key_check import KEY_ERRORS
 from oah.worker.preflight import Preflight

@@ -7,9 +7,9 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 from oah.core.model.ids import SessionId
-from oah.core.model.session import Session, SessionState
+from oah.core.model.sessions.session import Session, SessionState
 from oah.errors import Unavailable
-from oah.ports.store.audit import AuditFilter, AuditStore
+from oah.ports.store.access.audit import AuditFilter, AuditStore
 from oah.runtime.exec_records import ExecRecords
 from oah.worker.capacity.container_guard import ContainerGuard
 from oah.worker.capacity.disk_eviction import must_free_directories
@@ -114,7 +114,7 @@ class AttemptExecutor:
             reporter=AttemptReporter(
                 uploads=store.uploads,
                 directories=context.directories,
-                changes=context.changes,
+                changes=context.diffs,
                 resources=context.resources,
                 protection_warnings=context.protection_warnings,
                 read_blob=context.read_blob,

@@ -13,9 +13,9 @@ from collections.abc import Callable, Mapping, Sequence
 from datetime import timedelta
 from typing import Any
 
-from oah.core.model.hook import Hook, HookSubject, HookTrigger
 from oah.core.model.ids import SessionId
-from oah.core.model.run import Outcome, RunStatus
+from oah.core.model.runs.hook import Hook, HookSubject, HookTrigger
+from oah.core.model.runs.run import Outcome, RunStatus
 from oah.errors import OahError, Unavailable
 from oah.ports.hooks import HookResult
 from oah.ports.store.protocol import RunTransitionResult

@@ -14,16 +14,16 @@ from dataclasses import dataclass
 from enum import Enum
 
 from oah.core.dialogue.input.message_format import format_agent_message
-from oah.core.model.delivery import InjectionOutcome
 from oah.core.model.ids import SessionId
-from oah.core.model.message import AgentMessage, WakeMode
-from oah.core.model.provider_error import ProviderError
-from oah.core.model.run import RunKind
-from oah.core.model.turn import Message
+from oah.core.model.messaging.delivery import InjectionOutcome
+from oah.core.model.messaging.message import AgentMessage, WakeMode
+from oah.core.model.providers.provider_error import ProviderError
+from oah.core.model.runs.run import RunKind
+from oah.core.model.runs.turn import Message
 from oah.core.policy.messaging.wake import UNRECOVERABLE
 from oah.errors import AgentError, OahError, Unavailable
 from oah.ports.agent import MAX_RESULT_BYTES, AgentKind, ResumeInfo, TurnResult, TurnStatus
-from oah.ports.store.agent_messages import AgentMessageStore, InjectionReport
+from oah.ports.store.messaging.agent_messages import AgentMessageStore, InjectionReport
 from oah.ports.telemetry import Telemetry
 from oah.runtime.threads import start_thread
 from oah.worker.execution.endings import NOT_STARTED

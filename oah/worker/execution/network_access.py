@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
-from oah.core.model.session import Session
+from oah.core.model.sessions.session import Session
 from oah.core.options import INHERITED_HOSTS
 from oah.core.parsing.hosts import format_host
 from oah.core.policy.isolation import hosts

@@ -14,8 +14,8 @@ from typing import TypeVar
 
 from oah.core.dialogue.instructions import join_instructions
 from oah.core.dialogue.trusted_config import BranchConfig, BranchReader, name_instruction_files
-from oah.core.model.project_config import NO_CONFIG, ConfigSource
-from oah.core.model.repository import GitRepository
+from oah.core.model.repositories.repository import GitRepository
+from oah.core.model.sessions.project_config import NO_CONFIG, ConfigSource
 from oah.core.policy.repositories.publishing import describe_git_workflow
 from oah.core.policy.repositories.repository_environment import describe_situation
 from oah.errors import AgentError

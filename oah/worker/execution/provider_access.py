@@ -12,9 +12,9 @@ from collections.abc import Mapping, Set
 from dataclasses import dataclass, field
 
 from oah.core.model.ids import SessionId
-from oah.core.model.provider_rules import ProviderRules
+from oah.core.model.providers.provider_rules import ProviderRules
 from oah.core.model.record import record
-from oah.core.model.session import Session
+from oah.core.model.sessions.session import Session
 from oah.core.parsing.secret_mask import SecretMask
 from oah.core.policy.providers.proxy_routes import (
     PROXY_HOST_VARIABLE,

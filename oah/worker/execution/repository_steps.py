@@ -9,13 +9,13 @@ from dataclasses import dataclass, replace
 from datetime import timedelta
 from functools import cached_property, partial
 
-from oah.core.model.change import identify_member, read_mark
+from oah.core.model.changes.change import identify_member, read_mark
 from oah.core.model.ids import SessionId
-from oah.core.model.repository import FinishedTurn, GitRepository
-from oah.core.model.result_source import ResultSource
-from oah.core.model.session import Session
-from oah.core.model.turn import Continue, Describe, Prompt
-from oah.core.model.watch import RUN_METADATA_KEY, read_issue_number, read_released_commit, reads_review_rules
+from oah.core.model.repositories.repository import FinishedTurn, GitRepository
+from oah.core.model.runs.result_source import ResultSource
+from oah.core.model.runs.turn import Continue, Describe, Prompt
+from oah.core.model.sessions.session import Session
+from oah.core.model.watches.watch import WATCH_METADATA_KEY, read_issue_number, read_released_commit, reads_review_rules
 from oah.core.options import NEEDS_RELEASE, PublishOptions
 from oah.core.policy.repositories.publishing import add_setup_failure
 from oah.core.policy.runs.attempt import Done, Refused
@@ -95,7 +95,7 @@ class Repositories:
             raise AgentError("this worker cannot check out repositories", code="repository_forbidden")
         session = access.session
         run = control.assignment.started.run
-        from_forge = RUN_METADATA_KEY in run.metadata
+        from_forge = WATCH_METADATA_KEY in run.metadata
         if from_forge and not profile.has_model:  # Only workers know every profile.
             message = f"the agent '{session.lane.profile}' may execute its input, so it cannot take text from a forge"
             raise AgentError(message, code="cannot_watch")
@@ -218,7 +218,7 @@ class AttemptRepository:
     @property
     def _is_retry(self) -> bool:
         """Whether a writer on the forge has asked to finish and publish the work of earlier runs."""
-        request = self._run.metadata.get(RUN_METADATA_KEY)
+        request = self._run.metadata.get(WATCH_METADATA_KEY)
         return isinstance(request, dict) and bool(request.get("retry"))
 
     # --- before the turns ---

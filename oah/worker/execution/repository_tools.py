@@ -10,9 +10,9 @@ from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from typing import Any
 
-from oah.core.model.provider_rules import ProviderRules
-from oah.core.model.repository import Checkout, GitRepository
-from oah.core.model.step import StepKind, StepOutcome, StepReport
+from oah.core.model.providers.provider_rules import ProviderRules
+from oah.core.model.repositories.repository import Checkout, GitRepository
+from oah.core.model.runs.step import StepKind, StepOutcome, StepReport
 from oah.core.parsing.secret_mask import SecretMask
 from oah.core.policy.providers.proxy_routes import PROXY_HOST_VARIABLE
 from oah.core.policy.repositories.variables import is_forbidden

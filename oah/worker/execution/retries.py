@@ -11,9 +11,9 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from datetime import timedelta
 
-from oah.core.model.retry import NO_RETRY_OVERRIDES, RetryOptions
-from oah.core.model.retry_schema import parse_retry_options
-from oah.core.model.run import Run
+from oah.core.model.runs.retry import NO_RETRY_OVERRIDES, RetryOptions
+from oah.core.model.runs.retry_schema import parse_retry_options
+from oah.core.model.runs.run import Run
 from oah.core.policy.runs.retry import GiveUp, Retry, Rules, View, allow_pacing, apply_retry_options, decide
 from oah.errors import InvalidRequest
 from oah.ports.store.protocol import RetryPlan, Settlement

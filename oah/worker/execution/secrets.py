@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import field, replace
 
-from oah.core.model.question import Question
 from oah.core.model.record import record
-from oah.core.model.session import Session
+from oah.core.model.runs.question import Question
+from oah.core.model.sessions.session import Session
 from oah.core.options import AUTOMATIC_REVIEW
 from oah.core.parsing.secret_mask import SecretMask
 from oah.core.policy.providers.dummy_keys import is_placeholder_key

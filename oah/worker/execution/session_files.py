@@ -9,12 +9,12 @@ from dataclasses import dataclass, replace
 from datetime import timedelta
 from pathlib import Path
 
-from oah.core.model.artifact import is_checkpoint_key
-from oah.core.model.checkpoint import TurnPosition
-from oah.core.model.home import FileWarning, FileWarningCode, HomeRules, SessionHome, carry_warnings
 from oah.core.model.ids import SessionId
-from oah.core.model.run import Outcome, RunStatus
-from oah.core.model.session import Session
+from oah.core.model.runs.run import Outcome, RunStatus
+from oah.core.model.sessions.session import Session
+from oah.core.model.storage.artifact import is_checkpoint_key
+from oah.core.model.storage.checkpoint import TurnPosition
+from oah.core.model.storage.home import FileWarning, FileWarningCode, HomeRules, SessionHome, carry_warnings
 from oah.core.options import AUTOMATIC_REVIEW
 from oah.core.policy.runs.continuation import TRANSCRIPT_LAG, turn_key
 from oah.core.policy.scaling.pod_life import Arrival
@@ -23,7 +23,7 @@ from oah.ports.agent import AgentKind
 from oah.ports.clock import Clock
 from oah.ports.homes import FILES_MISSING, CheckoutSource, CompareCommits, Homes, PreparedHome
 from oah.ports.store.protocol import RunFence
-from oah.ports.store.resume_state import ConversationStore
+from oah.ports.store.runs.resume_state import ConversationStore
 from oah.ports.telemetry import Telemetry
 from oah.worker.execution.reporter import AttemptReport
 from oah.worker.sole_session import SoleSession

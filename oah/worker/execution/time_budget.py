@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from datetime import timedelta
 
-from oah.core.model.timeout import TimeoutReason
+from oah.core.model.runs.timeout import TimeoutReason
 from oah.ports.clock import Clock
 from oah.worker.state.assignments import Assignment
 

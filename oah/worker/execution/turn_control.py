@@ -10,10 +10,10 @@ from datetime import timedelta
 from typing import TypeVar
 
 from oah.core.dialogue.terminal.live_output import LIMIT_NOTICE
-from oah.core.model.question import Question
 from oah.core.model.record import record
-from oah.core.model.step import StepKind, StepReport
-from oah.core.model.timeout import TimeoutReason
+from oah.core.model.runs.question import Question
+from oah.core.model.runs.step import StepKind, StepReport
+from oah.core.model.runs.timeout import TimeoutReason
 from oah.core.policy.runs import auto_answer
 from oah.core.policy.runs.step_tracker import StepTracker, select_step_timeout
 from oah.errors import InDoubt, Unavailable

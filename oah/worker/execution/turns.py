@@ -8,11 +8,11 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import assert_never
 
-from oah.core.model.checkpoint import TurnProgress
-from oah.core.model.delivery import InjectionOutcome
-from oah.core.model.message import AgentMessage
-from oah.core.model.session import Session
-from oah.core.model.turn import Continue, Describe, Fix, Message, Prompt, Turn
+from oah.core.model.messaging.delivery import InjectionOutcome
+from oah.core.model.messaging.message import AgentMessage
+from oah.core.model.runs.turn import Continue, Describe, Fix, Message, Prompt, Turn
+from oah.core.model.sessions.session import Session
+from oah.core.model.storage.checkpoint import TurnProgress
 from oah.core.options import AUTOMATIC_REVIEW, RunOptions
 from oah.core.parsing.structured_output import extract_json
 from oah.core.policy.runs import auto_answer

@@ -7,12 +7,12 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import timedelta
 
-from oah.core.model.drain import AtDeadline
+from oah.core.model.fleet.drain import AtDeadline
 from oah.core.model.ids import ClaimToken, SessionId
-from oah.core.model.question import Question
 from oah.core.model.record import record
-from oah.core.model.run import ReadyClass
-from oah.core.model.turn import Turn
+from oah.core.model.runs.question import Question
+from oah.core.model.runs.run import ReadyClass
+from oah.core.model.runs.turn import Turn
 from oah.ports.agent import Agent
 from oah.ports.clock import Clock
 from oah.ports.resources import AttemptMeter

@@ -14,9 +14,9 @@ from datetime import timedelta
 from enum import StrEnum
 from operator import attrgetter
 
+from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import ClaimToken, SessionId, WorkspaceId
-from oah.core.model.lane import Lane
-from oah.core.model.run import ReadyClass, StopReason
+from oah.core.model.runs.run import ReadyClass, StopReason
 from oah.core.policy.recovery.lost_runs import is_suspect
 from oah.ports.broker.protocol import ClaimedSession, HeldLease
 from oah.ports.store.protocol import RunFence, StartedRun, StopRequest

@@ -16,9 +16,9 @@ from dataclasses import dataclass, field, replace
 from datetime import timedelta
 
 from oah.core.model.ids import WorkspaceId
-from oah.core.model.provider_error import ProviderError, ProviderFailure
-from oah.core.model.run import RunError
-from oah.core.model.usage import UNKNOWN_USAGE, Usage
+from oah.core.model.providers.provider_error import ProviderError, ProviderFailure
+from oah.core.model.providers.usage import UNKNOWN_USAGE, Usage
+from oah.core.model.runs.run import RunError
 from oah.core.policy.providers.proxy_routes import is_header_value
 from oah.core.policy.providers.usage_limits import find_reached_limit
 from oah.errors import AgentError, OahError, Unavailable
@@ -26,7 +26,7 @@ from oah.ports.agent import TurnResult, TurnStatus
 from oah.ports.clock import Clock
 from oah.ports.proxy import Forward, Hold, Refuse
 from oah.ports.secrets import Secrets
-from oah.ports.store.results import UsageStore
+from oah.ports.store.runs.results import UsageStore
 from oah.ports.store.types import RunFence
 from oah.ports.telemetry import Telemetry
 

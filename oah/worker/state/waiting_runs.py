@@ -16,11 +16,11 @@ from collections.abc import Callable
 from datetime import timedelta
 
 from oah.core.model.ids import SessionId
-from oah.core.model.run import ReadyClass
+from oah.core.model.runs.run import ReadyClass
 from oah.errors import Conflict, LeaseError, NotFound
 from oah.ports.broker.protocol import EnsureRequest
-from oah.ports.store.questions import TERMINAL_ACTOR
-from oah.ports.store.steps import RunCaller
+from oah.ports.store.runs.questions import TERMINAL_ACTOR
+from oah.ports.store.runs.steps import RunCaller
 from oah.runtime.threads import start_thread
 from oah.worker.context import WorkerContext
 from oah.worker.state.assignments import Assignment, Sleep, SuspendedTurn

@@ -7,10 +7,10 @@ from datetime import timedelta
 import pytest
 
 from oah.core.model.ids import ClaimToken
-from oah.core.model.run import ReadyClass
-from oah.core.model.session import HoldReason, Placement
+from oah.core.model.runs.run import ReadyClass
+from oah.core.model.sessions.session import HoldReason, Placement
 from oah.ports.broker.protocol import TargetPlacement
-from tests.support.broker_driver import BACKGROUND, W1, W2, BrokerDriver, S
+from tests.support.harnesses.broker_driver import BACKGROUND, W1, W2, BrokerDriver, S
 
 SECOND = timedelta(seconds=1)
 BACKOFF = (HoldReason.BACKOFF,)

@@ -9,14 +9,14 @@ from typing import Any
 import pytest
 
 from oah.adapters.redis import keys
+from oah.core.model.fleet.worker import WorkerReport, WorkerState
 from oah.core.model.ids import SessionId, WorkerId
-from oah.core.model.run import READY_CLASS_ORDER, ReadyClass
-from oah.core.model.session import HoldReason, Placement
-from oah.core.model.worker import WorkerReport, WorkerState
+from oah.core.model.runs.run import READY_CLASS_ORDER, ReadyClass
+from oah.core.model.sessions.session import HoldReason, Placement
 from oah.ports.broker.protocol import BindRequest, BoundSession, TargetPlacement, UnbindRequest
 from oah.ports.store.types import SessionOnOtherHost
 from oah.services.dispatch.host_affinity import HostAffinity
-from tests.support.broker_driver import BACKGROUND, INTERACTIVE, LANE, LEASE, ORDER, W1, W2, BrokerDriver, S
+from tests.support.harnesses.broker_driver import BACKGROUND, INTERACTIVE, LANE, LEASE, ORDER, W1, W2, BrokerDriver, S
 
 SECOND = timedelta(seconds=1)
 WAIT = timedelta(seconds=30)

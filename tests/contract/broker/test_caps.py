@@ -6,12 +6,12 @@ from datetime import timedelta
 
 import pytest
 
-from oah.core.model.group import ALL, Group, group_for_pool, group_for_profile
+from oah.core.model.dispatch.group import ALL, Group, group_for_pool, group_for_profile
+from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import SessionId, WorkspaceId
-from oah.core.model.lane import Lane
-from oah.core.model.run import READY_CLASS_ORDER, ReadyClass
+from oah.core.model.runs.run import READY_CLASS_ORDER, ReadyClass
 from oah.ports.broker.protocol import ClaimReply, GroupCap, TargetPlacement, WakeKind, WorkspaceLimit
-from tests.support.broker_driver import LANE, ORDER, W1, W2, WS, BrokerDriver, S
+from tests.support.harnesses.broker_driver import LANE, ORDER, W1, W2, WS, BrokerDriver, S
 
 SECOND = timedelta(seconds=1)
 OTHER = Lane("pool", "python")

@@ -9,11 +9,11 @@ from datetime import timedelta
 
 import pytest
 
-from oah.core.model.group import group_for_workspace
+from oah.core.model.dispatch.group import group_for_workspace
+from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import ClaimToken, RunId, SessionId, WorkerId, WorkspaceId
-from oah.core.model.lane import Lane
-from oah.core.model.run import ReadyClass
-from oah.core.model.session import HoldReason, Placement
+from oah.core.model.runs.run import ReadyClass
+from oah.core.model.sessions.session import HoldReason, Placement
 from oah.ports.broker.protocol import (
     ClaimRequest,
     EnqueueRequest,
@@ -23,7 +23,18 @@ from oah.ports.broker.protocol import (
     WakeKind,
     WorkspaceLimit,
 )
-from tests.support.broker_driver import BACKGROUND, INTERACTIVE, LANE, LEASE, ORDER, W1, W2, WS, BrokerDriver, S
+from tests.support.harnesses.broker_driver import (
+    BACKGROUND,
+    INTERACTIVE,
+    LANE,
+    LEASE,
+    ORDER,
+    W1,
+    W2,
+    WS,
+    BrokerDriver,
+    S,
+)
 
 SECOND = timedelta(seconds=1)
 

@@ -7,13 +7,13 @@ from typing import Any
 
 import pytest
 
-from oah.core.model.epoch import SCHEMA, EpochState
-from oah.core.model.group import group_for_workspace
+from oah.core.model.dispatch.epoch import SCHEMA, EpochState
+from oah.core.model.dispatch.group import group_for_workspace
 from oah.core.model.ids import EpochId, RunId, SessionId
-from oah.core.model.session import HoldReason, Placement
+from oah.core.model.sessions.session import HoldReason, Placement
 from oah.errors import EpochMismatch, Rebuilding
 from oah.ports.broker.protocol import Broker, TargetPlacement, WorkspaceLimit
-from tests.support.broker_driver import W1, W2, WS, BrokerDriver
+from tests.support.harnesses.broker_driver import W1, W2, WS, BrokerDriver
 
 CALLS = {
     "enqueue": lambda broker_driver: broker_driver.enqueue_run(),
@@ -159,7 +159,7 @@ def test_a_repeated_call_changes_nothing(broker_driver: BrokerDriver, call: str)
 
 def _session_states(client: Any) -> dict[str, Any]:
     """Return session states without timestamps and counters."""
-    from tests.support.broker_audit import sessions
+    from tests.support.checks.broker_audit import sessions
 
     return {
         name: {field: fields[field] for field in ("state", "worker", "token", "class", "heard") if field in fields}

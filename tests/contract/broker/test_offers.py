@@ -4,12 +4,12 @@ from dataclasses import replace
 from datetime import timedelta
 
 from oah.adapters.redis import keys
-from oah.core.model.capacity import Offer
-from oah.core.model.group import ALL
+from oah.core.model.dispatch.group import ALL
+from oah.core.model.fleet.capacity import Offer
 from oah.core.model.ids import WorkspaceId
 from oah.ports.broker.offers import Demand
 from oah.ports.broker.protocol import GroupCap, TargetPlacement, WorkspaceLimit
-from tests.support.broker_driver import BACKGROUND, INTERACTIVE, LANE, ORDER, W1, W2, WS, S
+from tests.support.harnesses.broker_driver import BACKGROUND, INTERACTIVE, LANE, ORDER, W1, W2, WS, S
 
 MINUTE = timedelta(minutes=1)
 

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 
+from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import WorkspaceId
-from oah.core.model.lane import Lane
-from oah.core.model.session import Placement
+from oah.core.model.sessions.session import Placement
 from oah.ports.broker.protocol import WorkspaceLimit
 from oah.ports.broker.ready_sets import EntryConsistency, ReadyEntry, ReadySet
-from tests.support.broker_driver import BACKGROUND, INTERACTIVE, LANE, WS, BrokerDriver
+from tests.support.harnesses.broker_driver import BACKGROUND, INTERACTIVE, LANE, WS, BrokerDriver
 
 AGES = ReadySet(LANE, INTERACTIVE)
 TAKEN_FROM = ReadySet(LANE, INTERACTIVE, WS)

@@ -8,18 +8,18 @@ from datetime import timedelta
 import pytest
 
 from oah.adapters.prometheus.telemetry import PrometheusTelemetry
+from oah.core.model.access.workspace import DEFAULT_WORKSPACE
 from oah.core.model.ids import SessionId
-from oah.core.model.session import HoldReason, Placement
-from oah.core.model.workspace import DEFAULT_WORKSPACE
+from oah.core.model.sessions.session import HoldReason, Placement
 from oah.core.policy.recovery.ready_faults import Fault
 from oah.errors import InvalidRequest, NotFound
 from oah.ports.broker.protocol import TargetPlacement
 from oah.services.decision_log import DecisionLog
 from oah.services.recovery.queue_repair import QueueRepair, ScanPage
 from oah.services.recovery.ready_set_cleanup import ReadySetCleanup
-from tests.support.broker_driver import LANE, BrokerDriver
 from tests.support.clock import ManualClock
-from tests.support.store_driver import StoreDriver
+from tests.support.harnesses.broker_driver import LANE, BrokerDriver
+from tests.support.harnesses.store_driver import StoreDriver
 
 LEASE = timedelta(seconds=6)
 SINCE = "oah:{0}:ready:since:pool/shell:interactive"

@@ -11,16 +11,16 @@ from typing import Any
 
 import pytest
 
-from oah.core.model.cordon import Cordon
-from oah.core.model.group import group_for_workspace
+from oah.core.model.dispatch.group import group_for_workspace
+from oah.core.model.dispatch.lane import Lane
+from oah.core.model.fleet.cordon import Cordon
+from oah.core.model.fleet.worker import WorkerReport, WorkerState
 from oah.core.model.ids import EpochId, SessionId, WorkerId, WorkspaceId
-from oah.core.model.lane import Lane
-from oah.core.model.session import HoldReason, Placement
-from oah.core.model.worker import WorkerReport, WorkerState
+from oah.core.model.sessions.session import HoldReason, Placement
 from oah.errors import Unavailable
 from oah.ports.broker.protocol import Broker, TargetPlacement, WakeKind
-from tests.support.broker_driver import BACKGROUND, INTERACTIVE, LANE, W1, W2, BrokerDriver, S
-from tests.support.servers_redis import open_epoch
+from tests.support.harnesses.broker_driver import BACKGROUND, INTERACTIVE, LANE, W1, W2, BrokerDriver, S
+from tests.support.servers.servers_redis import open_epoch
 from tests.support.waiting import eventually
 
 SECOND = timedelta(seconds=1)

@@ -7,12 +7,12 @@ from datetime import timedelta
 
 import pytest
 
-from oah.core.model.group import ALL, Group, group_for_pool, group_for_profile
+from oah.core.model.dispatch.group import ALL, Group, group_for_pool, group_for_profile
+from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import WorkspaceId
-from oah.core.model.lane import Lane
-from oah.core.model.run import ReadyClass
+from oah.core.model.runs.run import ReadyClass
 from oah.ports.broker.protocol import BindRequest, GroupCap, LaneDepth, WorkspaceLimit
-from tests.support.broker_driver import BACKGROUND, INTERACTIVE, LANE, BrokerDriver
+from tests.support.harnesses.broker_driver import BACKGROUND, INTERACTIVE, LANE, BrokerDriver
 
 SECOND = timedelta(seconds=1)
 OTHER = Lane("pool", "python")

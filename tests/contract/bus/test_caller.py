@@ -9,7 +9,7 @@ from sqlalchemy.orm import Session
 
 from oah.bus import MAX_PAYLOAD_BYTES, Caller, RetryPolicy, metadata
 from oah.errors import Conflict, InvalidRequest, NotFound, PayloadTooLarge, Unavailable
-from tests.support.bus import open_engine, running_broker, send
+from tests.support.harnesses.bus import open_engine, running_broker, send
 from tests.support.waiting import eventually
 
 

@@ -9,7 +9,7 @@ from datetime import timedelta
 
 import pytest
 
-from oah.bootstrap.bus_url import resolve_bus_url
+from oah.bootstrap.messaging.bus_url import resolve_bus_url
 from oah.bus import MAX_PAYLOAD_BYTES
 from oah.bus.transports import open_transport
 from oah.cli.supervisor.stack import free_port
@@ -17,7 +17,7 @@ from oah.core.policy.messaging.bus import encode_frame
 from oah.errors import OahError, Unavailable
 from oah.ports.bus import StreamLimits
 from oah.settings import Settings
-from tests.support.bus import BROKERS, make_envelope, running_broker
+from tests.support.harnesses.bus import BROKERS, make_envelope, running_broker
 from tests.support.source import ROOT
 
 BRIEF, LONG = timedelta(milliseconds=20), timedelta(seconds=60)

@@ -6,15 +6,15 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from oah.core.model.drain import AtDeadline, DrainOptions, parse_drain_options
+from oah.core.model.access.workspace import Scope
+from oah.core.model.dispatch.lane import Lane
+from oah.core.model.fleet.drain import AtDeadline, DrainOptions, parse_drain_options
 from oah.core.model.ids import KeyId, RunId, SessionId, WorkerId, WorkspaceId
-from oah.core.model.lane import Lane
-from oah.core.model.run import RecoveryState, RunClass, RunStatus
-from oah.core.model.session import HoldReason, Session, SessionState
-from oah.core.model.workspace import Scope
+from oah.core.model.runs.run import RecoveryState, RunClass, RunStatus
+from oah.core.model.sessions.session import HoldReason, Session, SessionState
 from oah.errors import Conflict, InvalidRequest, NotFound
 from oah.ports.store.protocol import CancelResult, CommandKind, RecoveryAction, RunFilter
-from tests.support.store_driver import StoreDriver, fence_of
+from tests.support.harnesses.store_driver import StoreDriver, fence_of
 
 S1, DEFAULT, OTHER = SessionId("s1"), WorkspaceId("default"), WorkspaceId("other")
 

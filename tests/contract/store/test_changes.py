@@ -7,15 +7,15 @@ from datetime import UTC, datetime
 import pytest
 from sqlalchemy import Engine, event
 
-from oah.core.model.change import Member, MemberKey
-from oah.core.model.lane import Lane
-from oah.core.model.session import Session, SessionState
-from oah.core.model.workspace import DEFAULT_WORKSPACE
+from oah.core.model.access.workspace import DEFAULT_WORKSPACE
+from oah.core.model.changes.change import Member, MemberKey
+from oah.core.model.dispatch.lane import Lane
+from oah.core.model.sessions.session import Session, SessionState
 from oah.core.policy.changes.pacing import Window
 from oah.errors import LimitReached
 from oah.ports.store.protocol import NewRun, SubmitLimits
 from oah.services.changes.table import read_members
-from tests.support.ordering import FULL
+from tests.support.plugins.ordering import FULL
 
 LIMITS = SubmitLimits()
 

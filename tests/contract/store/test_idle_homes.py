@@ -2,8 +2,8 @@
 
 from dataclasses import replace
 
-from oah.core.model.home import HomeMode, SessionHome
-from tests.support.store_driver import StoreDriver, fence_of
+from oah.core.model.storage.home import HomeMode, SessionHome
+from tests.support.harnesses.store_driver import StoreDriver, fence_of
 
 UNSAVED = SessionHome(mode=HomeMode.ARCHIVED, host="h", place="p", cwd="/w", unsaved=True)
 SAVED = replace(UNSAVED, unsaved=False, generation=1)

@@ -10,7 +10,7 @@ from datetime import timedelta
 
 from oah.adapters.sql.store import open_store
 from oah.core.model.ids import ClaimToken, RunId, SessionId, WorkerId
-from oah.core.model.run import Outcome, RunStatus
+from oah.core.model.runs.run import Outcome, RunStatus
 from oah.ports.store.protocol import (
     OutputChunk,
     RecoveryAction,
@@ -20,7 +20,7 @@ from oah.ports.store.protocol import (
     StartClaim,
     StartedRun,
 )
-from tests.support.store_driver import EPOCH, RawDatabase, StoreDriver, accepted, fence_of
+from tests.support.harnesses.store_driver import EPOCH, RawDatabase, StoreDriver, accepted, fence_of
 
 SESSIONS = [SessionId(f"t{n}") for n in range(12)]
 

@@ -16,25 +16,25 @@ from oah.adapters.cron.times import CronSimTimes
 from oah.adapters.sql.schedules import firings
 from oah.adapters.system.clock import SystemClock
 from oah.adapters.system.ids import SystemIds
+from oah.core.model.access.workspace import DEFAULT_WORKSPACE
 from oah.core.model.ids import SessionId
-from oah.core.model.run import RunStatus
-from oah.core.model.schedule import Firing, FiringOutcome, Overlap, Schedule
-from oah.core.model.session import SessionState
-from oah.core.model.workspace import DEFAULT_WORKSPACE
+from oah.core.model.runs.run import RunStatus
+from oah.core.model.runs.schedule import Firing, FiringOutcome, Overlap, Schedule
+from oah.core.model.sessions.session import SessionState
 from oah.core.policy.access import admission
 from oah.core.policy.runs.schedules import Rules
 from oah.errors import Conflict, LimitReached, NotFound, Unavailable
 from oah.ports.store.protocol import RunFilter, SubmitLimits
-from oah.ports.store.schedules import NewSchedule
+from oah.ports.store.runs.schedules import NewSchedule
 from oah.ports.telemetry import NullTelemetry
 from oah.services.changes.firings import build_firings
 from oah.services.changes.submitter import ChangeSubmitter
 from oah.services.schedules import scheduler as fire_service
 from oah.services.schedules.definitions import ScheduleRequest, ScheduleService
 from oah.services.schedules.scheduler import CronScheduler
-from tests.support.servers_redis import FakeServer
-from tests.support.store_doubles import StoreOverrides
-from tests.support.store_driver import StoreDriver
+from tests.support.harnesses.store_driver import StoreDriver
+from tests.support.mocks.store_doubles import StoreOverrides
+from tests.support.servers.servers_redis import FakeServer
 from tests.support.waiting import eventually
 
 S1 = SessionId("s1")

@@ -11,9 +11,9 @@ from typing import Any
 
 import pytest
 
+from oah.core.model.access.workspace import DEFAULT_WORKSPACE
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
-from oah.core.model.run import OnBusy, Outcome, RunStatus
-from oah.core.model.workspace import DEFAULT_WORKSPACE
+from oah.core.model.runs.run import OnBusy, Outcome, RunStatus
 from oah.core.policy.webhooks.delivery import (
     TEST_EVENT,
     AbandonDelivery,
@@ -22,10 +22,10 @@ from oah.core.policy.webhooks.delivery import (
     validate_subscription,
 )
 from oah.errors import Conflict, InvalidRequest, NotFound
-from oah.ports.store.dead_letters import DeadLetterFilter, DeadLetterKind, DeadLetterState
+from oah.ports.store.maintenance.dead_letters import DeadLetterFilter, DeadLetterKind, DeadLetterState
 from oah.ports.store.protocol import RecoveryAction, Settlement
 from oah.ports.store.webhooks import DeliveryAttemptResult, DeliveryBatch, DeliveryState, NewWebhook, Webhook
-from tests.support.store_driver import StoreDriver, fence_of
+from tests.support.harnesses.store_driver import StoreDriver, fence_of
 
 SECOND = timedelta(seconds=1)
 OTHER = WorkspaceId("ws_other")

@@ -4,9 +4,9 @@ from click.testing import CliRunner
 
 from oah.cli.main import oah
 from oah.client import Client
-from oah.core.model.usage import Usage
-from oah.ports.store.questions import NewQuestion
-from oah.ports.store.steps import RunCaller
+from oah.core.model.providers.usage import Usage
+from oah.ports.store.runs.questions import NewQuestion
+from oah.ports.store.runs.steps import RunCaller
 from oah.ports.store.types import NewRun, SubmitLimits
 from oah.services.access.run_keys import run_key
 

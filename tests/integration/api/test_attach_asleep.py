@@ -4,10 +4,10 @@ from datetime import timedelta
 
 import pytest
 
-from oah.core.model.artifact import recording_key
+from oah.core.model.storage.artifact import recording_key
 from oah.errors import NotFound
-from oah.ports.store.questions import NewQuestion
-from tests.support.scripted_agent import ASK
+from oah.ports.store.runs.questions import NewQuestion
+from tests.support.agents.scripted_agent import ASK
 
 
 def test_viewer_of_a_sleeping_run_learns_why_and_waits_for_the_run(apis, monkeypatch):

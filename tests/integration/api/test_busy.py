@@ -11,12 +11,12 @@ import pytest
 
 from oah.api import state
 from oah.core.model.ids import RunId, SessionId
-from oah.core.model.run import StopReason
+from oah.core.model.runs.run import StopReason
 from oah.errors import Conflict, InvalidRequest, PayloadTooLarge
-from oah.ports.store.commands import CommandKind, InputDelivery
+from oah.ports.store.fleet.commands import CommandKind, InputDelivery
 from oah.services.runs import steer
 from oah.services.runs.cancel import CancelChildren
-from tests.support.api import EPOCH, WORKER, Deployment
+from tests.support.harnesses.api import EPOCH, WORKER, Deployment
 
 pytestmark = pytest.mark.expensive
 

@@ -19,14 +19,14 @@ from oah.api.streaming import events as stream
 from oah.cli.main import oah
 from oah.client import OwnRun
 from oah.core.model.ids import RunId
-from oah.core.model.run import RunClass, RunStatus
+from oah.core.model.runs.run import RunClass, RunStatus
 from oah.core.policy.runs.children import ChildAllowlist, ChildBounds
 from oah.errors import NotFound
 from oah.ports.store.protocol import StartedRun
 from oah.services.access.run_keys import run_key
 from oah.services.runs.children import ChildRunRules
 from tests.support import eventually
-from tests.support.api import Deployment
+from tests.support.harnesses.api import Deployment
 
 pytestmark = pytest.mark.expensive
 

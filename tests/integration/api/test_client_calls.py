@@ -11,7 +11,7 @@ from oah.api.app import create_app
 from oah.api.server import Server
 from oah.client import Client
 from oah.client import transport as wire
-from oah.core.model.drain import AtDeadline, DrainOptions, parse_drain_options
+from oah.core.model.fleet.drain import AtDeadline, DrainOptions, parse_drain_options
 from oah.errors import (
     Backpressure,
     Broken,

@@ -14,8 +14,8 @@ from sqlalchemy import create_engine, text
 from oah.api.streaming import events as streams
 from oah.client import Client
 from tests.support import eventually
-from tests.support.api import deploy
-from tests.support.servers_redis import FakeServer
+from tests.support.harnesses.api import deploy
+from tests.support.servers.servers_redis import FakeServer
 
 pytestmark = pytest.mark.expensive
 

@@ -6,15 +6,15 @@ from datetime import timedelta
 
 import pytest
 
+from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import ClaimToken, SessionId
-from oah.core.model.lane import Lane
-from oah.core.model.run import ReadyClass
-from oah.core.model.session import Placement
+from oah.core.model.runs.run import ReadyClass
+from oah.core.model.sessions.session import Placement
 from oah.errors import Forbidden, InvalidRequest, LimitReached, NotFound
 from oah.ports.broker.protocol import ClaimRequest, FreeRequest, TargetPlacement
 from tests.support import eventually
-from tests.support.api import EPOCH, WORKER
 from tests.support.clock import Countdown
+from tests.support.harnesses.api import EPOCH, WORKER
 
 LANE = Lane("default", "shell")
 

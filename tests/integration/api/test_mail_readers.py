@@ -23,8 +23,8 @@ from oah.errors import Conflict, InvalidRequest, LimitReached, NotFound, Unavail
 from oah.services.access.run_keys import run_key
 from oah.services.messaging.mailboxes import MailRules
 from tests.support import eventually
-from tests.support.api import Deployment
-from tests.support.mail_driver import MINUTE, MailDriver
+from tests.support.harnesses.api import Deployment
+from tests.support.harnesses.mail_driver import MINUTE, MailDriver
 
 pytestmark = pytest.mark.expensive
 
@@ -167,7 +167,7 @@ def test_subscriber_receives_messages_from_other_processes(apis: Deployment) -> 
     from oah.services.messaging.mailboxes import MailboxService
 
     elsewhere = MailboxService(apis.store, apis.broker, apis.ids, MailRules(), apis.context.telemetry)
-    from oah.ports.store.mailboxes import OutgoingMessage
+    from oah.ports.store.messaging.mailboxes import OutgoingMessage
 
     def send(payload: bytes) -> None:
         elsewhere.send(

@@ -19,8 +19,8 @@ from oah.errors import Conflict, InvalidRequest, LimitReached, NotFound, Payload
 from oah.services.access.run_keys import run_key
 from oah.services.messaging.mailboxes import MailboxService, MailRules
 from oah.settings import AuthMode
-from tests.support.api import Deployment
-from tests.support.mail_driver import MINUTE, MailDriver
+from tests.support.harnesses.api import Deployment
+from tests.support.harnesses.mail_driver import MINUTE, MailDriver
 
 pytestmark = pytest.mark.expensive
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 import httpx
 import pytest
 
-from oah.ports.store.agent_messages import InjectionReport
+from oah.ports.store.messaging.agent_messages import InjectionReport
 from oah.ports.store.protocol import RunFence
 from oah.services.access.run_keys import run_key
-from tests.support.api import Deployment
+from tests.support.harnesses.api import Deployment
 
 
 def session_of(api: Deployment, **more: object) -> str:

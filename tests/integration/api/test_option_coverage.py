@@ -15,7 +15,7 @@ from click.testing import CliRunner
 from oah.cli.main import oah
 from oah.cli.spec_options import RUN_OPTIONS, SESSION_OPTIONS
 from oah.core.parsing.git_url import name_or_url
-from tests.support.entry_points import Submitted, read_stored, stop_at_waits
+from tests.support.harnesses.entry_points import Submitted, read_stored, stop_at_waits
 
 pytestmark = pytest.mark.parametrize("shared_api", ["sqlite"], indirect=True)
 
@@ -41,7 +41,7 @@ VALUES = {
     "--output-schema": '{"type": "object"}',
     "--session-metadata": '{"ticket": 7}',
     "--metadata": '{"commit": "abc"}',
-    "--attach": str(Path(__file__).parents[2] / "support" / "attachment.txt"),
+    "--attach": str(Path(__file__).parents[2] / "support" / "samples" / "attachment.txt"),
     "--wake": "eager",
     "--class": "subagent",
     "--on-busy": "interrupt",

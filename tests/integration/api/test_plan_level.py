@@ -7,8 +7,8 @@ from contextlib import closing
 import pytest
 
 from oah.core.specs.session import SessionSpec
-from tests.support.api import deploy
-from tests.support.servers_redis import FakeServer
+from tests.support.harnesses.api import deploy
+from tests.support.servers.servers_redis import FakeServer
 
 PLAN = {"agent": "shell", "permissions": "plan"}
 

@@ -16,12 +16,12 @@ from oah.core.model.ids import SessionId, WorkspaceId
 from oah.core.policy.monitoring.quantiles import bucket_index
 from oah.errors import Forbidden, NotFound, Unavailable
 from oah.ports.broker.protocol import WorkspaceLimit
-from oah.ports.store.audit import AuditFilter
-from oah.ports.store.scaling import NewDecision, ScaleOutcome
+from oah.ports.store.access.audit import AuditFilter
+from oah.ports.store.fleet.scaling import NewDecision, ScaleOutcome
 from oah.services.dispatch.placement import SessionPlacement
 from oah.services.monitoring.gauges import PoolGauges, QueueGauges
 from oah.services.monitoring.pool_load import PoolLoadReader
-from tests.support.api import EPOCH, Deployment
+from tests.support.harnesses.api import EPOCH, Deployment
 
 HOUR = timedelta(hours=1)
 

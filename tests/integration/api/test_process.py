@@ -18,19 +18,19 @@ from oah.api.admin_key import ensure_admin_key
 from oah.api.app import create_app
 from oah.api.server import Server
 from oah.core.dialogue.screens.reply import TRUNCATION_NOTICE
+from oah.core.model.dispatch.lane import Lane
+from oah.core.model.fleet.worker import WorkerState
 from oah.core.model.ids import ClaimToken
-from oah.core.model.lane import Lane
-from oah.core.model.run import Outcome, ReadyClass, RunStatus
-from oah.core.model.session import Placement
-from oah.core.model.worker import WorkerState
+from oah.core.model.runs.run import Outcome, ReadyClass, RunStatus
+from oah.core.model.sessions.session import Placement
 from oah.errors import Backpressure, InvalidRequest, NotFound, Unavailable
 from oah.ports.broker.protocol import ClaimRequest, FreeRequest, TargetPlacement, WakeKind
 from oah.ports.store.protocol import RecoveryAction, RecoveryWrite, Settlement
 from oah.services.access import api_keys
 from oah.settings import AuthMode
 from tests.support import eventually
-from tests.support.api import EPOCH, WORKER, deploy
-from tests.support.servers_redis import FakeServer
+from tests.support.harnesses.api import EPOCH, WORKER, deploy
+from tests.support.servers.servers_redis import FakeServer
 
 pytestmark = pytest.mark.expensive
 

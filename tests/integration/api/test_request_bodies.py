@@ -9,8 +9,8 @@ import pytest
 
 from oah.api.middleware import body_limit
 from tests.support import eventually
-from tests.support.api import deploy
-from tests.support.servers_redis import FakeServer
+from tests.support.harnesses.api import deploy
+from tests.support.servers.servers_redis import FakeServer
 
 LIMIT = 1_000_000
 

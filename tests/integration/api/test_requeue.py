@@ -12,15 +12,15 @@ from oah.adapters.inprocess.jobs import InlineJobQueue
 from oah.adapters.system.clock import SystemClock
 from oah.adapters.system.ids import SystemIds
 from oah.cli.main import oah
-from oah.core.model.run import RecoveryState
+from oah.core.model.runs.run import RecoveryState
 from oah.errors import Conflict, InvalidRequest, NotFound
 from oah.ports.store.protocol import RecoveryAction, RecoveryWrite
 from oah.runtime.loop import Loop
 from oah.services.maintenance import requeue
 from oah.services.maintenance.jobs import TASK, ReenqueueStalled, RunJob
-from tests.support.api import Deployment, deploy
-from tests.support.quarantine import quarantine
-from tests.support.servers_redis import FakeServer
+from tests.support.harnesses.api import Deployment, deploy
+from tests.support.samples.quarantine import quarantine
+from tests.support.servers.servers_redis import FakeServer
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.expensive

@@ -4,7 +4,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from oah.core.model.run import Outcome, RunError, RunStatus
+from oah.core.model.runs.run import Outcome, RunError, RunStatus
 from oah.ports.store.protocol import RetryPlan, Settlement
 
 

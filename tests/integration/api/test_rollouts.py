@@ -7,16 +7,16 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from oah.core.model.drain import AtDeadline, DrainOptions, parse_drain_options
+from oah.core.model.fleet.drain import AtDeadline, DrainOptions, parse_drain_options
+from oah.core.model.fleet.worker import WorkerReport
 from oah.core.model.ids import WorkerId
-from oah.core.model.worker import WorkerReport
 from oah.errors import Conflict, InvalidRequest, NotFound
-from oah.ports.store.commands import CommandKind
+from oah.ports.store.fleet.commands import CommandKind
 from oah.ports.telemetry import NullTelemetry
 from oah.services.decision_log import DecisionLog
 from oah.services.fleet.rollouts import RolloutRunner
-from tests.support.api import Deployment
 from tests.support.clock import ManualClock
+from tests.support.harnesses.api import Deployment
 
 
 class FakeWorkers:

@@ -11,16 +11,16 @@ from psycopg.pq import TransactionStatus
 
 from oah.adapters.redis.connection import RedisConnection
 from oah.adapters.sql.postgres.connections import BoundedConnection
-from oah.core.model.lane import Lane
-from oah.core.model.run import Outcome, ReadyClass, RunStatus
+from oah.core.model.dispatch.lane import Lane
+from oah.core.model.runs.run import Outcome, ReadyClass, RunStatus
 from oah.ports.broker.types import ClaimRequest
 from oah.ports.store.protocol import Settlement, StartClaim
 from oah.services.dispatch.claim import ClaimSessions
 from oah.services.dispatch.settle import SettledSession, SettleRuns
 from oah.settings import AuthMode
 from tests.support import eventually
-from tests.support.api import EPOCH, WORKER, deploy
-from tests.support.store_driver import StoreDriver
+from tests.support.harnesses.api import EPOCH, WORKER, deploy
+from tests.support.harnesses.store_driver import StoreDriver
 
 
 @pytest.fixture

@@ -7,13 +7,13 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from oah.api.submit import enqueuer
-from oah.core.model.session import Placement
+from oah.core.model.sessions.session import Placement
 from oah.errors import Unavailable
 from oah.services.dispatch.placement import SessionPlacement
 from oah.services.dispatch.relay import RelayRuns
 from tests.support import eventually
-from tests.support.api import EPOCH
-from tests.support.run_requests import new_session, problem, submit
+from tests.support.harnesses.api import EPOCH
+from tests.support.harnesses.run_requests import new_session, problem, submit
 
 pytestmark = pytest.mark.expensive
 

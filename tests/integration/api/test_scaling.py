@@ -3,9 +3,9 @@
 from datetime import UTC, datetime
 
 from oah.core.model.ids import WorkerId
-from oah.core.model.scaling import PendingRemoval
-from oah.ports.store.scaling import NewDecision, ScaleOutcome
-from tests.support.api import Deployment
+from oah.core.model.scaling.scale_down import PendingRemoval
+from oah.ports.store.fleet.scaling import NewDecision, ScaleOutcome
+from tests.support.harnesses.api import Deployment
 
 
 def decide(

@@ -8,7 +8,7 @@ import pytest
 from click.testing import CliRunner
 
 from oah.cli.main import oah
-from tests.support.api import Deployment
+from tests.support.harnesses.api import Deployment
 
 RUN = {"input": "tick"}
 

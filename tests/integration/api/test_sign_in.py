@@ -14,13 +14,13 @@ import pytest
 from click.testing import CliRunner
 
 from oah.adapters.oidc.provider import MAX_CONCURRENT_CALLS
-from oah.bootstrap.sign_in import build_sign_on
+from oah.bootstrap.access.sign_in import build_sign_on
 from oah.cli.main import oah
 from oah.client import Client
 from oah.errors import InvalidRequest, NotFound, Unauthorized
 from oah.runtime.credentials import load_credentials
 from oah.settings.loading import load
-from tests.support.mock_identity import mock_identity
+from tests.support.mocks.mock_identity import mock_identity
 
 pytestmark = pytest.mark.expensive
 

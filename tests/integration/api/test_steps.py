@@ -13,15 +13,15 @@ import pytest
 
 from oah.api import state
 from oah.core.model.ids import RunId, WorkerId
-from oah.core.model.question import Choice, DialogKind, Question
-from oah.core.model.run import RunStatus
-from oah.ports.store.commands import CommandKind, InputDelivery
+from oah.core.model.runs.question import Choice, DialogKind, Question
+from oah.core.model.runs.run import RunStatus
+from oah.ports.store.fleet.commands import CommandKind, InputDelivery
 from oah.ports.store.protocol import RunFence, StartedRun
-from oah.ports.store.questions import NewQuestion
-from oah.ports.store.steps import RunCaller
+from oah.ports.store.runs.questions import NewQuestion
+from oah.ports.store.runs.steps import RunCaller
 from oah.services.access.run_keys import run_key
 from tests.support import eventually
-from tests.support.api import WORKER, Deployment
+from tests.support.harnesses.api import WORKER, Deployment
 
 pytestmark = pytest.mark.expensive
 
@@ -169,7 +169,7 @@ def test_run_key_expires_with_attempt(api: Deployment, agent: Agent, end: str) -
 
 
 def settlement(fence: RunFence):
-    from oah.core.model.run import Outcome
+    from oah.core.model.runs.run import Outcome
     from oah.ports.store.protocol import Settlement
 
     return Settlement(fence, Outcome(RunStatus.COMPLETED))

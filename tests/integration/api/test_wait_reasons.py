@@ -1,9 +1,9 @@
 """Test workspace recovery settings, wait reasons and diagnosis over HTTP."""
 
 from oah.core.model.ids import SessionId
-from oah.core.model.session import HoldReason
+from oah.core.model.sessions.session import HoldReason
 from tests.support import eventually
-from tests.support.run_requests import new_session, problem, submit
+from tests.support.harnesses.run_requests import new_session, problem, submit
 
 
 def test_workspace_recovery_settings_can_be_set_and_cleared(api):

@@ -7,7 +7,7 @@ import pytest
 from oah.core.policy.webhooks.delivery import DEFAULT_EVENTS
 from oah.core.policy.webhooks.signatures import decode_secret, encode_secret
 from oah.errors import Conflict, InvalidRequest, NotFound
-from tests.support.api import Deployment
+from tests.support.harnesses.api import Deployment
 
 URL = "https://hooks.example.org/oah?x=1"
 

@@ -7,8 +7,8 @@ import pytest
 from click.testing import CliRunner
 
 from oah.cli.main import oah
-from tests.support.api import Deployment, deploy
-from tests.support.servers_redis import FakeServer
+from tests.support.harnesses.api import Deployment, deploy
+from tests.support.servers.servers_redis import FakeServer
 
 
 @pytest.fixture

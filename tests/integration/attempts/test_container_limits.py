@@ -5,12 +5,12 @@ from datetime import timedelta
 
 import pytest
 
-from oah.core.model.resources import SessionLoad
+from oah.core.model.fleet.resources import SessionLoad
 from oah.core.policy.fleet.container_limits import DISK_FULL_WARNING, Limited, Supply
 from oah.ports.resources import AttemptMeter
 from oah.worker.capacity import container_guard
 from tests.support import eventually
-from tests.support.scripted_agent import hold
+from tests.support.agents.scripted_agent import hold
 
 MIB = 2**20
 

@@ -9,15 +9,15 @@ import pytest
 from click.testing import CliRunner
 
 from oah.adapters.system.ids import SystemIds
-from oah.bootstrap.storage import build_storage_upkeep
+from oah.bootstrap.maintenance.storage_limits import build_storage_upkeep
 from oah.cli.main import oah
-from oah.core.model.artifact import blob_generation
+from oah.core.model.storage.artifact import blob_generation
 from oah.core.policy.storage import shared_bases
 from oah.errors import Conflict, RequestError
 from tests.support import eventually
-from tests.support.blob_damage import DAMAGES
-from tests.support.git_repos import git
-from tests.support.lfs_server import format_pointer, lfs_server
+from tests.support.mocks.blob_damage import DAMAGES
+from tests.support.mocks.lfs_server import format_pointer, lfs_server
+from tests.support.samples.git_repos import git
 
 pytestmark = pytest.mark.expensive
 

@@ -5,9 +5,9 @@ from pathlib import Path
 import pytest
 
 from oah.errors import InvalidRequest
-from tests.support.git_repos import create_repository, git
-from tests.support.git_server import BRANCH
-from tests.support.scripted_agent import reply
+from tests.support.agents.scripted_agent import reply
+from tests.support.mocks.git_server import BRANCH
+from tests.support.samples.git_repos import create_repository, git
 
 pytestmark = pytest.mark.expensive
 

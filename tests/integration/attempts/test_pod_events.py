@@ -6,15 +6,15 @@ from datetime import timedelta
 
 import pytest
 
-from oah.bootstrap.scaling import build_autoscalers
+from oah.bootstrap.scaling.autoscalers import build_autoscalers
 from oah.cli.doctor.scaling import check_scaling
 from oah.ports.resources import AttemptMeter
 from tests.support import eventually
-from tests.support.attempts import SkippingClock
-from tests.support.kube_api import NAMESPACE, KubeApi
-from tests.support.null_ports import NullResourceMonitor
-from tests.support.pod_statuses import NODE_PRESSURE, OVER_DISK, evicted, running, status, unscheduled, waiting
-from tests.support.scripted_agent import hold
+from tests.support.agents.scripted_agent import hold
+from tests.support.harnesses.attempts import SkippingClock
+from tests.support.mocks.kube_api import NAMESPACE, KubeApi
+from tests.support.mocks.null_ports import NullResourceMonitor
+from tests.support.samples.pod_statuses import NODE_PRESSURE, OVER_DISK, evicted, running, status, unscheduled, waiting
 
 pytestmark = pytest.mark.expensive
 

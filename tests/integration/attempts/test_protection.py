@@ -3,7 +3,7 @@
 import pytest
 
 from oah.cli.doctor.protection import check_protection
-from oah.core.model.protection import Protection
+from oah.core.model.fleet.protection import Protection
 
 GAP = "agents are not isolated"
 

@@ -8,16 +8,16 @@ import pytest
 from sqlalchemy import update
 
 from oah.adapters.sql.schema.runs import runs
-from oah.core.model.checkpoint import TurnProgress
-from oah.core.model.resources import ResourceLimits
-from oah.core.model.run import RunError
-from oah.core.model.step import StepKind, StepReport
-from oah.core.model.usage import Usage
+from oah.core.model.fleet.resources import ResourceLimits
+from oah.core.model.providers.usage import Usage
+from oah.core.model.runs.run import RunError
+from oah.core.model.runs.step import StepKind, StepReport
+from oah.core.model.storage.checkpoint import TurnProgress
 from oah.ports.hooks import HookResult
 from oah.ports.resources import AttemptMeter
 from tests.support import eventually
-from tests.support.scripted_agent import ASK, QUESTION, failure
-from tests.support.worker_doubles import Scripted
+from tests.support.agents.scripted_agent import ASK, QUESTION, failure
+from tests.support.mocks.worker_doubles import Scripted
 
 pytestmark = pytest.mark.expensive
 

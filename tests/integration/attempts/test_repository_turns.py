@@ -4,22 +4,22 @@ from datetime import timedelta
 
 import pytest
 
-from oah.core.model.branches import ReviewComment
-from oah.core.model.result_source import ResultSource
-from oah.core.model.watch import ISSUE_LABEL, RUN_METADATA_KEY
+from oah.core.model.repositories.branches import ReviewComment
+from oah.core.model.runs.result_source import ResultSource
+from oah.core.model.watches.watch import ISSUE_LABEL, WATCH_METADATA_KEY
 from oah.core.policy.repositories.publishing import REVIEW_FILE
 from oah.errors import AgentError
 from oah.ports.agent import TurnResult, TurnStatus
-from tests.support.git_repos import git
-from tests.support.git_server import BRANCH
-from tests.support.provider import scripted_provider
-from tests.support.scripted_agent import ASK, failure, hold, reply
+from tests.support.agents.scripted_agent import ASK, failure, hold, reply
+from tests.support.mocks.git_server import BRANCH
+from tests.support.mocks.provider import scripted_provider
+from tests.support.samples.git_repos import git
 
 pytestmark = pytest.mark.expensive
 
 EDIT = "echo > new"
 TEXTS = reply("<commit-message>Add a file</commit-message>", source=ResultSource.SCREEN, recording="description")
-WATCHED = {RUN_METADATA_KEY: {}}
+WATCHED = {WATCH_METADATA_KEY: {}}
 FORGE_RUN = {"metadata": WATCHED, "publish": {"title": "Mine"}}
 
 
@@ -195,7 +195,7 @@ def test_answer_on_a_forge_neither_checks_nor_pushes_cancelled_work_but_a_retry_
     answer = site.run("Why?", metadata=WATCHED)
     assert (answer["status"], answer["publication"], site.commands.turns) == ("completed", None, [])
     assert (site.server.changes(), site.agent.turns[-1].files) == ({"theirs"}, {"app", "new", "theirs"})
-    retried = site.run(metadata={RUN_METADATA_KEY: {"retry": True}})
+    retried = site.run(metadata={WATCH_METADATA_KEY: {"retry": True}})
     assert (retried["check"]["status"], site.server.changes()) == ("passed", {"new", "theirs"})
     site.run("Why?", metadata=WATCHED)
     assert site.store.sessions.get_session(site.session, None).checkout.check == "passed"

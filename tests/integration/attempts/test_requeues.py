@@ -4,7 +4,7 @@ import pytest
 
 from oah.core.policy.runs.continuation import NOTICE_START
 from oah.errors import Conflict
-from tests.support.scripted_agent import failure, hold
+from tests.support.agents.scripted_agent import failure, hold
 
 pytestmark = pytest.mark.expensive
 

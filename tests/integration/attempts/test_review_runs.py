@@ -4,9 +4,9 @@ import codecs
 
 import pytest
 
-from oah.core.model.review import MAX_RULES_CHARACTERS
+from oah.core.model.watches.review import MAX_RULES_CHARACTERS
 from oah.core.options import AUTOMATIC_REVIEW
-from tests.support.scripted_agent import hold
+from tests.support.agents.scripted_agent import hold
 
 pytestmark = pytest.mark.expensive
 

@@ -1,10 +1,10 @@
 """A session worker serves the pools that its supervisor names, and gives up the sessions of all others."""
 
-from oah.core.model.duty import Duty
+from oah.core.model.fleet.duty import Duty
 from oah.worker.served_pools import ServedPools
 from tests.support import eventually
-from tests.support.attempts import AGENT
-from tests.support.scripted_agent import ASK, hold
+from tests.support.agents.scripted_agent import ASK, hold
+from tests.support.harnesses.attempts import AGENT
 
 
 def test_runs_and_warm_agents_leave_with_their_pool_and_continue_when_it_returns(site):

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from oah.bootstrap.protection import require_private_credentials
+from oah.bootstrap.isolation.protection import require_private_credentials
 from oah.cli.doctor.files import check_unsaved_pods
 from oah.errors import InvalidRequest
 from oah.ports.store.protocol import RunFence
@@ -16,7 +16,7 @@ from oah.worker.control.retirement import Retirement
 from oah.worker.sole_session import SoleSession
 from oah.worker.state.lease_table import LeaseTable
 from tests.support import eventually
-from tests.support.scripted_agent import ASK, hold, reply
+from tests.support.agents.scripted_agent import ASK, hold, reply
 
 pytestmark = pytest.mark.expensive
 

@@ -12,18 +12,18 @@ import pytest
 
 from oah.adapters.homes import setup_cache, spare_storage
 from oah.adapters.homes.snapshots import writer
-from oah.bootstrap import spare_directories as bootstrap
-from oah.bootstrap.homes import build_disk_eviction
+from oah.bootstrap.storage import spare_directories as bootstrap
+from oah.bootstrap.storage.homes import build_disk_eviction
 from oah.core.policy.fleet.container_limits import Limited, Supply
 from oah.core.policy.fleet.pressure import Usage
 from oah.core.policy.storage import shared_bases
 from tests.support import eventually
-from tests.support.attempts import AGENT
-from tests.support.blob_damage import DAMAGES
-from tests.support.lfs_server import format_pointer, lfs_server
-from tests.support.scripted_agent import hold
-from tests.support.spare_sessions import FILES, MOVE, STATE, build_setup
-from tests.support.worker_doubles import Scripted
+from tests.support.agents.scripted_agent import hold
+from tests.support.harnesses.attempts import AGENT
+from tests.support.mocks.blob_damage import DAMAGES
+from tests.support.mocks.lfs_server import format_pointer, lfs_server
+from tests.support.mocks.worker_doubles import Scripted
+from tests.support.samples.spare_sessions import FILES, MOVE, STATE, build_setup
 
 pytestmark = pytest.mark.expensive
 

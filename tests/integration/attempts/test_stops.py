@@ -8,14 +8,14 @@ from pathlib import Path
 import pytest
 
 from oah.cli.doctor.files import examine_files
-from oah.core.model.checkpoint import Approval, TurnProgress
-from oah.core.model.usage import Usage
+from oah.core.model.providers.usage import Usage
+from oah.core.model.storage.checkpoint import Approval, TurnProgress
 from oah.core.policy.runs.continuation import NOTICE_START, TRANSCRIPT_LAG, WAKE_START
 from oah.errors import AgentError, LeaseError, Unavailable
 from tests.support import eventually
-from tests.support.attempts import AGENT
-from tests.support.git_server import BRANCH
-from tests.support.scripted_agent import ASK, CALL, failure, hold, reply
+from tests.support.agents.scripted_agent import ASK, CALL, failure, hold, reply
+from tests.support.harnesses.attempts import AGENT
+from tests.support.mocks.git_server import BRANCH
 
 pytestmark = pytest.mark.expensive
 

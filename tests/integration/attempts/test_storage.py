@@ -12,7 +12,7 @@ import pytest
 from click.testing import CliRunner
 
 from oah.adapters.homes.snapshots.store import SnapshotStore
-from oah.bootstrap.storage import build_storage_upkeep, open_session_storage
+from oah.bootstrap.maintenance.storage_limits import build_storage_upkeep, open_session_storage
 from oah.cli.doctor.work_health import check_work_health
 from oah.cli.main import oah
 from oah.core.policy.maintenance.retention import RetentionKind

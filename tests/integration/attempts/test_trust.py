@@ -2,14 +2,14 @@
 
 import pytest
 
-from oah.core.model.project_config import ProjectFile
-from oah.core.model.workspace import DEFAULT_WORKSPACE
+from oah.core.model.access.workspace import DEFAULT_WORKSPACE
+from oah.core.model.sessions.project_config import ProjectFile
 from oah.core.options import NEEDS_RELEASE
 from oah.core.policy.access.admission import Rules
 from oah.core.specs.run import RunSpec
 from oah.ports.store.protocol import SubmitLimits
 from oah.services.runs import submit
-from tests.support.git_server import BRANCH
+from tests.support.mocks.git_server import BRANCH
 
 pytestmark = pytest.mark.expensive
 

@@ -8,7 +8,7 @@ import pytest
 
 from oah.adapters.agents.host.sandbox.launcher_pool import LauncherPool
 from oah.adapters.homes.snapshots import writer
-from tests.support.scripted_agent import reply
+from tests.support.agents.scripted_agent import reply
 
 pytestmark = pytest.mark.expensive
 

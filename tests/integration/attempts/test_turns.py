@@ -6,18 +6,18 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from oah.core.dialogue.terminal.live_output import LIMIT_NOTICE
-from oah.core.model.step import StepKind, StepReport
-from oah.core.model.usage import Usage
-from oah.core.model.user_configuration import OwnPermissions, UserConfiguration
-from oah.core.model.user_environment import UserEnvironment
+from oah.core.model.providers.usage import Usage
+from oah.core.model.runs.step import StepKind, StepReport
+from oah.core.model.sessions.user_configuration import OwnPermissions, UserConfiguration
+from oah.core.model.sessions.user_environment import UserEnvironment
 from oah.core.policy.providers.caller import Caller
 from oah.core.policy.providers.caller_keys import CallerKeys
 from oah.errors import AgentError, InvalidRequest
 from oah.ports.agent import RESUME_REFUSED, ResumeInfo
 from oah.runtime.exec_records import ExecRecords
 from tests.support import eventually
-from tests.support.provider import scripted_provider
-from tests.support.scripted_agent import ASK, QUESTION, failure, hold, reply
+from tests.support.agents.scripted_agent import ASK, QUESTION, failure, hold, reply
+from tests.support.mocks.provider import scripted_provider
 
 pytestmark = pytest.mark.expensive
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.change_world import ChangeWorld
+from tests.support.harnesses.change_world import ChangeWorld
 
 
 @pytest.fixture

@@ -7,9 +7,9 @@ import pytest
 from oah.core.policy.changes.pacing import find_window
 from oah.errors import InvalidRequest, NotFound
 from tests.support import eventually
-from tests.support.attempts import AGENT
-from tests.support.change_world import NAME, SCRIPT, results
-from tests.support.scripted_agent import hold
+from tests.support.agents.scripted_agent import hold
+from tests.support.harnesses.attempts import AGENT
+from tests.support.harnesses.change_world import NAME, SCRIPT, results
 
 pytestmark = pytest.mark.expensive
 

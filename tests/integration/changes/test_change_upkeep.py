@@ -5,8 +5,8 @@ import pytest
 from oah.core.specs.session import ScheduledSession
 from oah.errors import InvalidRequest
 from tests.support import eventually
-from tests.support.attempts import AGENT
-from tests.support.change_world import NAME, SCRIPT, results
+from tests.support.harnesses.attempts import AGENT
+from tests.support.harnesses.change_world import NAME, SCRIPT, results
 
 pytestmark = pytest.mark.expensive
 

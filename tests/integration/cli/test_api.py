@@ -15,7 +15,7 @@ from click.testing import CliRunner, Result
 from oah.cli.main import oah
 from oah.testing.fleet import Fleet
 from tests.support import eventually
-from tests.support.warm import warm
+from tests.support.plugins.warm import warm
 
 pytestmark = pytest.mark.expensive
 

@@ -12,10 +12,10 @@ from oah.bootstrap.resources import load_admission_rules
 from oah.cli.main import oah
 from oah.errors import RequestError
 from oah.settings import Settings
-from tests.support.api import deploy
 from tests.support.clock import ManualClock
-from tests.support.mock_forge import TOKEN, MockForge, serve
-from tests.support.servers_redis import FakeServer
+from tests.support.harnesses.api import deploy
+from tests.support.mocks.mock_forge import TOKEN, MockForge, serve
+from tests.support.servers.servers_redis import FakeServer
 
 pytestmark = pytest.mark.expensive
 

@@ -8,7 +8,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from oah.cli.main import oah
-from tests.support.quarantine import quarantine
+from tests.support.samples.quarantine import quarantine
 
 
 @pytest.fixture(autouse=True)

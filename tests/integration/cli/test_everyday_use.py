@@ -14,7 +14,7 @@ from oah.cli.main import oah
 from oah.testing.fleet import Fleet
 from tests.compatibility.deployment import short_directory
 from tests.support import eventually
-from tests.support.warm import warm
+from tests.support.plugins.warm import warm
 
 pytestmark = pytest.mark.expensive
 

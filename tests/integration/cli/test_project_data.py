@@ -16,19 +16,19 @@ from click.testing import CliRunner
 
 from oah.adapters.git.worktree import GitWorktrees
 from oah.adapters.sql.store import open_store
-from oah.bootstrap.sandbox import build_sandbox
+from oah.bootstrap.isolation.sandbox import build_sandbox
 from oah.cli.connection import load_client_settings
 from oah.cli.data.last_sessions import LastSessions
 from oah.cli.data.location import find_moves
 from oah.cli.data.placement import load_server_settings
 from oah.cli.main import oah
-from oah.core.model.home import Worktree
-from oah.core.model.lane import Lane
-from oah.core.model.session import Session, SessionState
+from oah.core.model.dispatch.lane import Lane
+from oah.core.model.sessions.session import Session, SessionState
+from oah.core.model.storage.home import Worktree
 from oah.runtime.project_data import projects_directory
 from oah.runtime.running_stack import publish_settings
 from oah.settings import Settings
-from tests.support.moving_session import Killed, shell
+from tests.support.harnesses.moving_session import Killed, shell
 
 pytestmark = pytest.mark.expensive
 

@@ -10,8 +10,8 @@ import pytest
 from click.testing import CliRunner
 
 from oah.cli.main import oah
-from tests.support.retention import DAY, age_all, done
-from tests.support.store_driver import StoreDriver
+from tests.support.harnesses.retention import DAY, age_all, done
+from tests.support.harnesses.store_driver import StoreDriver
 
 
 @pytest.fixture

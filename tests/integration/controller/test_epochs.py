@@ -8,18 +8,18 @@ import psycopg
 import pytest
 
 from oah.adapters.sql.store import open_store
-from oah.core.model.epoch import EpochState
+from oah.core.model.dispatch.epoch import EpochState
 from oah.core.model.ids import EpochId
-from oah.core.model.run import RunStatus
-from oah.core.model.session import HoldReason, Placement
+from oah.core.model.runs.run import RunStatus
+from oah.core.model.sessions.session import HoldReason, Placement
 from oah.core.policy.dispatch.epochs import EpochMismatch, Suspect, Trusted
 from oah.errors import Rebuilding
 from oah.ports.telemetry import NullTelemetry
 from oah.services.dispatch.epoch import EpochTracker
 from tests.model.stores import RawPostgres, RawRedis, RawSqlite
 from tests.model.world import LEASE, SECOND, World
-from tests.support.servers_redis import REDIS_7, FakeServer, RealServer
-from tests.support.worlds import MakeWorld, warm_up
+from tests.support.harnesses.worlds import MakeWorld, warm_up
+from tests.support.servers.servers_redis import REDIS_7, FakeServer, RealServer
 
 pytestmark = pytest.mark.expensive
 

@@ -3,12 +3,12 @@
 from datetime import UTC, datetime, timedelta
 
 from oah.core.model.ids import SessionId
-from oah.core.model.run import RunStatus
-from oah.core.model.session import Placement
-from oah.ports.store.steps import NewStep, RunCaller, StepKind
+from oah.core.model.runs.run import RunStatus
+from oah.core.model.sessions.session import Placement
+from oah.ports.store.runs.steps import NewStep, RunCaller, StepKind
 from tests.model.world import World
 from tests.support import eventually
-from tests.support.worlds import MakeWorld
+from tests.support.harnesses.worlds import MakeWorld
 
 GONE = datetime(2020, 1, 1, tzinfo=UTC)
 

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from oah.core.model.group import ALL, group_for_pool, group_for_profile
-from oah.core.model.session import Placement
+from oah.core.model.dispatch.group import ALL, group_for_pool, group_for_profile
+from oah.core.model.sessions.session import Placement
 from oah.errors import Unavailable
 from oah.ports.telemetry import NullTelemetry
 from oah.services.dispatch.caps import LimitSync, RecomputeCaps
-from tests.support.api import SwitchablePort
-from tests.support.worlds import MakeWorld
+from tests.support.harnesses.api import SwitchablePort
+from tests.support.harnesses.worlds import MakeWorld
 
 
 def test_leader_syncs_pauses_after_broker_outage(make_world: MakeWorld) -> None:

@@ -17,9 +17,9 @@ from oah.adapters.system.ids import SystemIds
 from oah.bootstrap.resources import load_recovery_overrides
 from oah.controller.config import ControllerConfig, build_controller_config
 from oah.controller.process import ControllerContext, ProbeConfig, create_controller
-from oah.core.model.epoch import EpochState
-from oah.core.model.run import RunStatus
-from oah.core.model.session import Placement
+from oah.core.model.dispatch.epoch import EpochState
+from oah.core.model.runs.run import RunStatus
+from oah.core.model.sessions.session import Placement
 from oah.core.policy.recovery.lost_runs import Override, Rules, Strategy
 from oah.errors import Unavailable
 from oah.ports.election import Election
@@ -33,8 +33,8 @@ from oah.services.dispatch.epoch import EpochTracker
 from oah.settings import Settings
 from tests.model.world import World
 from tests.support import eventually
-from tests.support.api import SwitchablePort
-from tests.support.worlds import MakeWorld
+from tests.support.harnesses.api import SwitchablePort
+from tests.support.harnesses.worlds import MakeWorld
 
 SECOND = timedelta(seconds=1)
 """These tests use real time, without scaling."""

@@ -2,17 +2,17 @@
 
 import pytest
 
-from oah.core.model.group import group_for_workspace
+from oah.core.model.dispatch.group import group_for_workspace
 from oah.core.model.ids import RunId
-from oah.core.model.run import ReadyClass, RunStatus
-from oah.core.model.session import HoldReason, Placement
+from oah.core.model.runs.run import ReadyClass, RunStatus
+from oah.core.model.sessions.session import HoldReason, Placement
 from oah.errors import Backpressure
 from oah.ports.broker.protocol import ReleaseRequest
 from oah.ports.broker.types import WorkspaceLimit
 from oah.services.dispatch.caps import RecomputeCaps
 from oah.services.recovery.worker_cleanup import WorkerCleanup
 from tests.model.world import LEASE, SECOND, World
-from tests.support.worlds import MakeWorld
+from tests.support.harnesses.worlds import MakeWorld
 
 L = LEASE / SECOND
 

@@ -5,14 +5,14 @@ from datetime import timedelta
 import pytest
 
 from oah.core.model.ids import RunId, SessionId
-from oah.core.model.run import ReadyClass, RecoveryState, Run, RunStatus
-from oah.core.model.session import Placement
+from oah.core.model.runs.run import ReadyClass, RecoveryState, Run, RunStatus
+from oah.core.model.sessions.session import Placement
 from oah.core.policy.recovery.lost_runs import Strategy
 from oah.errors import Unavailable
 from oah.ports.broker.protocol import ClaimedSession
 from oah.services.runs.cancel import cancel
 from tests.model.world import LEASE, SECOND, Entry, World
-from tests.support.worlds import MakeWorld
+from tests.support.harnesses.worlds import MakeWorld
 
 pytestmark = pytest.mark.expensive
 

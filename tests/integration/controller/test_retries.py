@@ -7,14 +7,14 @@ from datetime import timedelta
 import pytest
 
 from oah.core.model.ids import RunId, SessionId
-from oah.core.model.run import OrderMode
-from oah.core.model.session import Placement
+from oah.core.model.runs.run import OrderMode
+from oah.core.model.sessions.session import Placement
 from oah.ports.broker.protocol import EnsureRequest
 from oah.services.maintenance.requeue import requeue
 from oah.services.runs.cancel import cancel
 from oah.services.runs.sessions import close
 from tests.model.world import LEASE, SECOND, World
-from tests.support.worlds import MakeWorld
+from tests.support.harnesses.worlds import MakeWorld
 
 pytestmark = pytest.mark.expensive
 

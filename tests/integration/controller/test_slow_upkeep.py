@@ -5,7 +5,7 @@ from contextlib import closing, contextmanager
 from datetime import timedelta
 
 from oah.bootstrap.controller import build_controller
-from oah.bootstrap.jobs import create_job_queue
+from oah.bootstrap.maintenance.jobs import create_job_queue
 from oah.bootstrap.resources import open_adapters
 from oah.runtime.group import ComponentGroup
 from oah.runtime.leadership import Leadership

@@ -9,14 +9,14 @@ import pytest
 
 from oah.adapters.prometheus.telemetry import PrometheusTelemetry
 from oah.api.queue_stats import DispatchStateReader
-from oah.core.model.lane import Lane
-from oah.core.model.run import RunStatus
-from oah.core.model.session import HoldReason
-from oah.core.model.workspace import DEFAULT_WORKSPACE
+from oah.core.model.access.workspace import DEFAULT_WORKSPACE
+from oah.core.model.dispatch.lane import Lane
+from oah.core.model.runs.run import RunStatus
+from oah.core.model.sessions.session import HoldReason
 from oah.services.monitoring.gauges import QueueGauges
 from oah.services.monitoring.wait_reasons import diagnose, get_wait_reasons, serialize_diagnosis
 from tests.model.world import LEASE, SECOND, World
-from tests.support.worlds import MakeWorld
+from tests.support.harnesses.worlds import MakeWorld
 
 SERVED = Lane("default", "shell")
 

@@ -10,11 +10,11 @@ import nats
 import pytest
 from nats.aio.client import Client
 
-from oah.core.model.workspace import DEFAULT_WORKSPACE, Scope
-from oah.ports.store.mailboxes import OutgoingMessage
+from oah.core.model.access.workspace import DEFAULT_WORKSPACE, Scope
+from oah.ports.store.messaging.mailboxes import OutgoingMessage
 from oah.services.access import api_keys
-from tests.support import nats_clients
-from tests.support.gateway import Gateway, MakeGateway, subject
+from tests.support.harnesses import nats_clients
+from tests.support.harnesses.gateway import Gateway, MakeGateway, subject
 
 
 def _check(seen: dict[str, Any]) -> None:

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from tests.support.gateway import Gateway, RawNatsClient, subject
+from tests.support.harnesses.gateway import Gateway, RawNatsClient, subject
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.expensive

@@ -5,8 +5,8 @@ from datetime import timedelta
 import pytest
 
 from oah.services.messaging.mailboxes import MailRules
-from tests.support.gateway import Gateway, MakeGateway, Message, RawNatsClient, subject
-from tests.support.mail_driver import MINUTE, SECOND, MailDriver
+from tests.support.harnesses.gateway import Gateway, MakeGateway, Message, RawNatsClient, subject
+from tests.support.harnesses.mail_driver import MINUTE, SECOND, MailDriver
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.expensive

@@ -8,12 +8,12 @@ from itertools import pairwise
 
 import pytest
 
-from oah.core.model.message import Message, Priority
+from oah.core.model.messaging.message import Message, Priority
 from oah.gateway.mailboxes.async_service import AsyncMailboxService
-from oah.ports.store.mailboxes import OutgoingMessage
+from oah.ports.store.messaging.mailboxes import OutgoingMessage
 from oah.services.messaging.mailboxes import MailboxService, MailRules
-from tests.support.gateway import Gateway, MakeGateway, RawNatsClient, subject
-from tests.support.mail_driver import MINUTE, MailDriver
+from tests.support.harnesses.gateway import Gateway, MakeGateway, RawNatsClient, subject
+from tests.support.harnesses.mail_driver import MINUTE, MailDriver
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.expensive

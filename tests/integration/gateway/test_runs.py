@@ -8,17 +8,17 @@ from typing import Any, cast
 
 import pytest
 
+from oah.core.model.access.workspace import DEFAULT_WORKSPACE, Scope
 from oah.core.model.ids import SessionId
-from oah.core.model.run import RunStatus
-from oah.core.model.workspace import DEFAULT_WORKSPACE, Scope
+from oah.core.model.runs.run import RunStatus
 from oah.gateway import connection
-from oah.ports.store.agent_messages import MessageFilter
+from oah.ports.store.messaging.agent_messages import MessageFilter
 from oah.services.access import api_keys, run_keys
 from oah.services.access.run_keys import run_key
 from tests.support import eventually
-from tests.support.gateway import Gateway, MakeGateway, subject
-from tests.support.store_doubles import intercept
-from tests.support.store_driver import StoreDriver, fence_of
+from tests.support.harnesses.gateway import Gateway, MakeGateway, subject
+from tests.support.harnesses.store_driver import StoreDriver, fence_of
+from tests.support.mocks.store_doubles import intercept
 
 REVOKED = b"-ERR 'User Authentication Revoked'"
 

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from oah.core.model.workspace import DEFAULT_WORKSPACE, Scope
+from oah.core.model.access.workspace import DEFAULT_WORKSPACE, Scope
 from oah.services.access import api_keys, workspaces
-from tests.support.gateway import Gateway, MakeGateway, RawNatsClient, subject
+from tests.support.harnesses.gateway import Gateway, MakeGateway, RawNatsClient, subject
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.expensive

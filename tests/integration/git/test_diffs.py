@@ -14,10 +14,10 @@ from oah.adapters.git.diffs import MAX_UNTRACKED_BYTES, GitChanges
 from oah.adapters.git.worktree import GitWorktrees
 from oah.adapters.homes.cleanup import DirectoryCleanup
 from oah.adapters.homes.workdir.agent_user import AgentUser
-from oah.bootstrap.hardening import secure_data_dir
+from oah.bootstrap.isolation.hardening import secure_data_dir
 from oah.core.parsing.patch import split_patch
 from oah.settings import Settings
-from tests.support.git_repos import create_repository, git
+from tests.support.samples.git_repos import create_repository, git
 
 FILES = {"a.txt": b"one\n", "crlf": b"x\r\ny\r\n", "gone": b"bye\n", ".gitignore": b"*.log\n"}
 

@@ -7,12 +7,11 @@ from unittest.mock import Mock
 import pytest
 from click.testing import CliRunner
 
-from oah.cli.commands.work import changes
 from oah.cli.connection import Connection
 from oah.cli.local_checkout import apply_patch
 from oah.cli.local_worktree import LocalWorktree
 from oah.errors import Conflict
-from tests.support.git_repos import create_repository, git
+from tests.support.samples.git_repos import create_repository, git
 
 
 @pytest.fixture
@@ -79,7 +78,7 @@ def test_conflict_in_text_does_not_mention_binary_files(change, monkeypatch):
     (repo / "a").write_text("mine\n2\n3\n4\n")
     monkeypatch.chdir(repo)
     session = {"id": "ses_1", "worktree": {"repo": str(repo)}, "metadata": {}}
-    result = CliRunner().invoke(changes.apply, ["ses_1"], obj=connect(session, patch))
+    result = CliRunner().invoke(diffs.apply, ["ses_1"], obj=connect(session, patch))
     assert (result.exit_code, result.stderr) == (1, "error: resolve the conflicts in a\n")
 
 
@@ -237,7 +236,7 @@ def test_apply_and_discard_say_how_to_keep_the_agents_commits(change, worktree, 
     monkeypatch.chdir(repo)
     session = {"id": "ses_1", "worktree": {"repo": str(repo)}, "directory": str(worktree.directory), "metadata": {}}
     connection = connect(session, patch)
-    assert "without the agent's 1 commit;" in CliRunner().invoke(changes.apply, ["ses_1"], obj=connection).stderr
-    restore = CliRunner().invoke(changes.discard, ["ses_1"], obj=connection).stderr.partition("run: git ")[2]
+    assert "without the agent's 1 commit;" in CliRunner().invoke(diffs.apply, ["ses_1"], obj=connection).stderr
+    restore = CliRunner().invoke(diffs.discard, ["ses_1"], obj=connection).stderr.partition("run: git ")[2]
     git(repo, *restore.split())
     assert git(repo, "log", "-1", "--format=%s", "oah/ses_1").strip() == "Explain the work"

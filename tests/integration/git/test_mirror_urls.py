@@ -3,8 +3,8 @@
 import pytest
 
 from oah.adapters.git.mirrors import format_url_rules
-from oah.core.model.repository import GitRepository
-from tests.support.git_repos import git
+from oah.core.model.repositories.repository import GitRepository
+from tests.support.samples.git_repos import git
 
 COPY = "file:///session/.oah/repositories/api"
 STARTS = ("https://git.test/", "https://git@git.test/", "ssh://git@git.test/", "ssh://git.test/", "git@git.test:")

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from oah.adapters.git.transport import GitTransport
-from oah.core.model.repository import GitRepository
+from oah.core.model.repositories.repository import GitRepository
 from oah.errors import AgentError
 
 

@@ -7,7 +7,7 @@ import pytest
 from oah.adapters.agents.host.sandbox.session_roots import Pin
 from oah.adapters.git import worktree
 from oah.errors import AgentError
-from tests.support.moving_session import MovingSession, shell
+from tests.support.harnesses.moving_session import MovingSession, shell
 
 pytestmark = pytest.mark.expensive
 

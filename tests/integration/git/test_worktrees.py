@@ -18,10 +18,10 @@ from oah.adapters.homes.cleanup import DirectoryCleanup
 from oah.adapters.homes.config import HomeDirectories
 from oah.adapters.homes.directory import DirectoryHomes
 from oah.adapters.homes.workdir.agent_user import AgentUser
-from oah.core.model.home import HomeRules, Worktree, is_valid_git_ref
 from oah.core.model.ids import SessionId
+from oah.core.model.storage.home import HomeRules, Worktree, is_valid_git_ref
 from oah.errors import AgentError
-from tests.support.home_sessions import commit, git, session
+from tests.support.samples.home_sessions import commit, git, session
 
 BRANCH = "oah/ses_1"
 # Only root can run agents as another user. Other users exercise the same code with their own ids.

@@ -14,13 +14,13 @@ from click.testing import CliRunner
 from oah.adapters.kubernetes.client import ClusterOptions, KubernetesClient
 from oah.adapters.kubernetes.diagnostics import election_permissions, scaling_permissions
 from oah.adapters.kubernetes.workload import WorkloadSelector
-from oah.bootstrap.kubernetes import build_kubernetes_target, open_cluster, open_election
+from oah.bootstrap.scaling.kubernetes import build_kubernetes_target, open_cluster, open_election
 from oah.cli.main import oah
 from oah.errors import InvalidRequest, Unavailable
 from oah.runtime.election import MirroredElection
 from oah.settings import ControllerSettings, KubernetesSettings, Settings
 from tests.support.clock import ManualClock
-from tests.support.kube_api import KubeApi
+from tests.support.mocks.kube_api import KubeApi
 from tests.support.source import ROOT, name, python
 
 
@@ -198,7 +198,7 @@ def test_a_kubeconfig_and_its_context_are_used(tmp_path: Path) -> None:
         "contexts:\n- {name: one, context: {cluster: here, user: me}}\n"
         "- {name: two, context: {cluster: there, user: me, namespace: fleet}}\n"
     )
-    from oah.bootstrap.kubernetes import open_cluster
+    from oah.bootstrap.scaling.kubernetes import open_cluster
 
     for context, server, namespace in ((None, "http://here:1", "default"), ("two", "http://there:2", "fleet")):
         cluster = open_cluster(Settings(kubernetes=KubernetesSettings(kubeconfig=path, context=context)))

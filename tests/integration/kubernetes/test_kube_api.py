@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.kube_api import COST, KubeApi
+from tests.support.mocks.kube_api import COST, KubeApi
 
 LEASES = "/apis/coordination.k8s.io/v1/namespaces/fleet/leases"
 APPS = "/apis/apps/v1/namespaces/fleet"

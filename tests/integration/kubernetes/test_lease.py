@@ -14,7 +14,7 @@ from oah.runtime.election import MirroredElection
 from oah.runtime.leadership import Leadership
 from tests.support import eventually
 from tests.support.clock import ManualClock
-from tests.support.kube_api import KubeApi, SlowResponse
+from tests.support.mocks.kube_api import KubeApi, SlowResponse
 
 LEASE = timedelta(seconds=15)
 ELECTION = {"get leases.coordination.k8s.io", "create leases.coordination.k8s.io", "update leases.coordination.k8s.io"}

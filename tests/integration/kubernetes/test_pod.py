@@ -9,11 +9,11 @@ from urllib.parse import urlsplit
 import pytest
 from lightkube.config.kubeconfig import DEFAULT_KUBECONFIG, KubeConfig
 
-from oah.bootstrap.kubernetes import open_cluster, open_election
+from oah.bootstrap.scaling.kubernetes import open_cluster, open_election
 from oah.errors import InvalidRequest, Unavailable
 from oah.settings import ControllerSettings, KubernetesSettings, Settings
 from tests.support.clock import ManualClock
-from tests.support.kube_api import KubeApi
+from tests.support.mocks.kube_api import KubeApi
 
 # Self-signed certificate for 127.0.0.1, used only by this test.
 CERTIFICATE = """\

@@ -11,11 +11,11 @@ from oah.adapters.kubernetes.pods import MIN_DELETION_COST
 from oah.adapters.kubernetes.target import COST_PROPAGATION_DELAY, KubernetesTarget
 from oah.adapters.kubernetes.workload import WorkloadSelector, parse_label_selector
 from oah.errors import Broken, InvalidRequest, Unavailable
-from oah.ports.store.scaling import ScaleOutcome
+from oah.ports.store.fleet.scaling import ScaleOutcome
 from tests.support.clock import ManualClock
-from tests.support.kube_api import COST, KubeApi
-from tests.support.kube_world import KubeWorld, cluster_of
-from tests.support.scale_world import QUICK, bounds
+from tests.support.harnesses.kube_world import KubeWorld, cluster_of
+from tests.support.harnesses.scale_world import QUICK, bounds
+from tests.support.mocks.kube_api import COST, KubeApi
 
 pytestmark = pytest.mark.expensive
 

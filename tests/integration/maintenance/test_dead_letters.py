@@ -12,15 +12,15 @@ from click.testing import CliRunner
 
 from oah.adapters.system.clock import SystemClock
 from oah.cli.main import oah
+from oah.core.model.access.workspace import DEFAULT_WORKSPACE
 from oah.core.model.ids import SessionId, WorkspaceId
-from oah.core.model.workspace import DEFAULT_WORKSPACE
 from oah.errors import Conflict, InvalidRequest, NotFound
-from oah.ports.store.dead_letters import DeadLetterKind, NewDeadLetter
-from oah.ports.store.jobs import JobState
+from oah.ports.store.maintenance.dead_letters import DeadLetterKind, NewDeadLetter
+from oah.ports.store.maintenance.jobs import JobState
 from oah.ports.store.protocol import RecoveryAction, RecoveryWrite
 from oah.services.maintenance import redrive
 from oah.services.maintenance.jobs import RunJob
-from tests.support.api import EPOCH, Deployment
+from tests.support.harnesses.api import EPOCH, Deployment
 
 
 def quarantine(api: Deployment, session: str, text: str = "echo poison") -> str:

@@ -12,8 +12,8 @@ from oah.adapters.rq.queue import QUEUE, RqJobQueue, make_job_id
 from oah.adapters.rq.worker import LOCK_SECONDS, Scheduler, TaskWorker
 from oah.errors import Unavailable
 from oah.ports.broker.protocol import BrokerOptions
-from oah.ports.store.jobs import TaskHandlers
-from tests.support.servers_redis import RealServer
+from oah.ports.store.maintenance.jobs import TaskHandlers
+from tests.support.servers.servers_redis import RealServer
 from tests.support.waiting import eventually
 
 

@@ -12,10 +12,10 @@ from oah.adapters.redis.poison import MAX_EXPORT_BYTES
 from oah.adapters.sql.store import open_store
 from oah.errors import Unavailable
 from oah.ports.broker.protocol import Broker
-from oah.ports.store.dead_letters import DeadLetter, DeadLetterFilter, DeadLetterKind
+from oah.ports.store.maintenance.dead_letters import DeadLetter, DeadLetterFilter, DeadLetterKind
 from oah.services.maintenance.dead_letter_sweep import PoisonSweep
-from tests.support.broker_driver import BrokerDriver
-from tests.support.store_driver import StoreDriver
+from tests.support.harnesses.broker_driver import BrokerDriver
+from tests.support.harnesses.store_driver import StoreDriver
 
 SESSION = "oah:{0}:session:s"
 

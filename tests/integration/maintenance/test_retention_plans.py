@@ -18,9 +18,9 @@ from sqlalchemy.engine import Engine
 from oah.adapters.sql.store import open_store
 from oah.core.model.ids import RunId, WorkspaceId
 from oah.core.policy.maintenance.retention import RetentionKind
-from oah.ports.store.dead_letters import DeadLetterFilter, DeadLetterKind, DeadLetterState
+from oah.ports.store.maintenance.dead_letters import DeadLetterFilter, DeadLetterKind, DeadLetterState
 from oah.ports.store.protocol import Store
-from tests.support.query_plans import nodes, pages, touched
+from tests.support.checks.query_plans import nodes, pages, touched
 
 DAY = timedelta(days=1)
 YOUNG, OLD = 20_000, 200

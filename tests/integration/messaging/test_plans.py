@@ -21,11 +21,11 @@ from sqlalchemy.engine import Engine
 from oah.adapters.sql.sqlite.connections import now_us
 from oah.adapters.sql.store import open_store
 from oah.core.model.ids import MailboxId
-from oah.core.model.message import Priority
+from oah.core.model.messaging.message import Priority
 from oah.errors import LimitReached
-from oah.ports.store.mailboxes import Watermarks
-from tests.support.mail_driver import MINUTE, MailDriver
-from tests.support.query_plans import nodes, pages, touched
+from oah.ports.store.messaging.mailboxes import Watermarks
+from tests.support.checks.query_plans import nodes, pages, touched
+from tests.support.harnesses.mail_driver import MINUTE, MailDriver
 
 LONG = 100_000
 """Size of the large mailbox. Another thousand mailboxes hold a few messages each."""

@@ -7,16 +7,16 @@ from datetime import timedelta
 import pytest
 
 from oah.core.model.ids import RunId, SessionId
-from oah.core.model.message import Sender
-from oah.core.model.run import RunStatus
+from oah.core.model.messaging.message import Sender
+from oah.core.model.runs.run import RunStatus
 from oah.core.policy.messaging.wake import Rules
 from oah.ports.telemetry import NullTelemetry
 from oah.services.decision_log import DecisionLog
 from oah.services.messaging.wake import AgentMessageSweep, AgentNotifier, wake
-from tests.support.agent_mail import AgentMail
 from tests.support.clock import ManualClock
-from tests.support.store_driver import EPOCH, StoreDriver
-from tests.support.worker_doubles import Scripted
+from tests.support.harnesses.agent_mail import AgentMail
+from tests.support.harnesses.store_driver import EPOCH, StoreDriver
+from tests.support.mocks.worker_doubles import Scripted
 
 
 @pytest.fixture

@@ -8,18 +8,18 @@ from datetime import timedelta
 import pytest
 
 from oah.adapters.system.ids import SystemIds
+from oah.core.model.access.workspace import DEFAULT_WORKSPACE
 from oah.core.model.ids import MailboxId
-from oah.core.model.workspace import DEFAULT_WORKSPACE
 from oah.errors import InvalidRequest, PayloadTooLarge, RequestError, Unavailable
-from oah.ports.store.mailboxes import MailboxHead, OutgoingMessage, SendReceipt
+from oah.ports.store.messaging.mailboxes import MailboxHead, OutgoingMessage, SendReceipt
 from oah.ports.telemetry import NullTelemetry
 from oah.runtime.group_commit import GroupCommit
 from oah.runtime.mailbox_watcher import MailboxWatcher
 from oah.services.messaging.expiry import MailboxExpiry
 from oah.services.messaging.mailboxes import MailboxService, MailRules
-from tests.support.broker_driver import BrokerDriver
 from tests.support.clock import ManualClock
-from tests.support.mail_driver import SECOND, MailDriver
+from tests.support.harnesses.broker_driver import BrokerDriver
+from tests.support.harnesses.mail_driver import SECOND, MailDriver
 from tests.support.waiting import eventually
 
 AT_ONCE = timedelta(milliseconds=1)

@@ -10,8 +10,8 @@ from sqlalchemy import update
 from oah.adapters.sql.schema.runs import sessions
 from oah.adapters.sql.store import open_store
 from oah.api.schemas.options import session_option_fields
-from oah.core.model.home import HomeRules
-from oah.core.model.provider_rules import ProviderKind
+from oah.core.model.providers.provider_rules import ProviderKind
+from oah.core.model.storage.home import HomeRules
 from oah.core.parsing.secret_mask import RUN_KEY_MASK
 from oah.core.policy.access.admission import Rules
 from oah.core.specs.session import SessionSpec
@@ -22,9 +22,9 @@ from oah.worker.context import ProfileRules
 from oah.worker.execution.access import Access
 from oah.worker.execution.network_access import NetworkAccess
 from oah.worker.execution.provider_access import ProxiedEnvironment
-from tests.support import worker_doubles
-from tests.support.provider import RULES
-from tests.support.store_driver import StoreDriver, fence_of
+from tests.support.harnesses.store_driver import StoreDriver, fence_of
+from tests.support.mocks import worker_doubles
+from tests.support.mocks.provider import RULES
 
 API, PROVIDER = "localhost:8787", "provider.invalid:443"
 

@@ -22,11 +22,11 @@ from oah.adapters.sql.store import open_store
 from oah.adapters.system.cipher import AesCipher
 from oah.adapters.system.ids import SystemIds
 from oah.adapters.system.secrets import WorkerSecrets
-from oah.core.model.budget import Budget, BudgetPeriod
-from oah.core.model.lane import Lane
-from oah.core.model.report import RunReport
-from oah.core.model.run import Outcome, RunStatus
-from oah.core.model.usage import Usage
+from oah.core.model.dispatch.lane import Lane
+from oah.core.model.providers.budget import Budget, BudgetPeriod
+from oah.core.model.providers.usage import Usage
+from oah.core.model.runs.report import RunReport
+from oah.core.model.runs.run import Outcome, RunStatus
 from oah.errors import AgentError, Unavailable
 from oah.ports.agent import TurnResult, TurnStatus
 from oah.ports.store.protocol import Settlement
@@ -34,9 +34,9 @@ from oah.services.access.secrets import WorkspaceSecrets
 from oah.services.monitoring.wait_reasons import get_wait_reasons
 from oah.worker.state.provider_requests import Route
 from tests.support import eventually
-from tests.support.cloud import EVENT_STREAM, encode_chunk, encode_frame
-from tests.support.provider import ProxyWorker, Reply, scripted_provider
-from tests.support.store_driver import StoreDriver
+from tests.support.harnesses.store_driver import StoreDriver
+from tests.support.mocks.cloud import EVENT_STREAM, encode_chunk, encode_frame
+from tests.support.mocks.provider import ProxyWorker, Reply, scripted_provider
 
 pytestmark = pytest.mark.expensive
 

@@ -9,8 +9,8 @@ from oah.bootstrap.resources import load_admission_rules
 from oah.cli.main import oah
 from oah.errors import AgentError, Forbidden, InvalidRequest
 from oah.settings import Settings
-from tests.support.api import deploy
-from tests.support.servers_redis import FakeServer
+from tests.support.harnesses.api import deploy
+from tests.support.servers.servers_redis import FakeServer
 
 ORIGIN = "https://provider.test"
 

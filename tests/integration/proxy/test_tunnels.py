@@ -11,7 +11,7 @@ from oah.adapters.proxy import server
 from oah.core.policy.isolation.hosts import expand
 from oah.worker.state.session_network import SessionNetwork
 from tests.support import eventually
-from tests.support.provider import Reply, scripted_provider
+from tests.support.mocks.provider import Reply, scripted_provider
 
 
 @pytest.fixture

@@ -11,18 +11,18 @@ from itertools import product
 
 import pytest
 
-from oah.core.model.event import EventType
+from oah.core.model.access.workspace import DEFAULT_WORKSPACE
+from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import RunId, SessionId
-from oah.core.model.lane import Lane
-from oah.core.model.run import ReadyClass, RunStatus
-from oah.core.model.session import Placement
-from oah.core.model.workspace import DEFAULT_WORKSPACE
+from oah.core.model.runs.event import EventType
+from oah.core.model.runs.run import ReadyClass, RunStatus
+from oah.core.model.sessions.session import Placement
 from oah.core.policy.recovery.lost_runs import Strategy
 from oah.ports.store.protocol import AcceptedRun, NewRun, SubmitLimits
 from oah.services.runs import submit
 from oah.services.runs.cancel import cancel
 from tests.model.world import LEASE, SECOND, World
-from tests.support.worlds import MakeWorld
+from tests.support.harnesses.worlds import MakeWorld
 
 pytestmark = pytest.mark.expensive
 

@@ -8,9 +8,9 @@ from collections import Counter
 import pytest
 
 from oah.core.model.ids import RunId, SessionId
-from oah.core.model.run import RecoveryState, Run, RunStatus
+from oah.core.model.runs.run import RecoveryState, Run, RunStatus
 from tests.model.world import LEASE, SECOND, SimWorker, World
-from tests.support.worlds import MakeWorld
+from tests.support.harnesses.worlds import MakeWorld
 
 pytestmark = pytest.mark.expensive
 

@@ -3,12 +3,12 @@
 import pytest
 
 from oah.core.model.ids import RunId, SessionId
-from oah.core.model.run import RunStatus
+from oah.core.model.runs.run import RunStatus
 from oah.core.policy.recovery import lost_runs
 from oah.core.policy.recovery.lost_runs import Strategy
-from oah.ports.store.commands import CommandKind
+from oah.ports.store.fleet.commands import CommandKind
 from tests.model.world import World
-from tests.support.worlds import MakeWorld
+from tests.support.harnesses.worlds import MakeWorld
 
 RUNS = 4
 

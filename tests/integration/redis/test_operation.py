@@ -12,7 +12,7 @@ from oah.adapters.redis.factory import open_broker
 from oah.errors import Conflict, Unavailable
 from oah.services.dispatch.reservation import PrefixReservation
 from tests.support.clock import ManualClock
-from tests.support.servers_redis import open_epoch
+from tests.support.servers.servers_redis import open_epoch
 
 TTL = timedelta(minutes=10)
 

@@ -18,7 +18,7 @@ import pytest
 
 from oah.adapters.redis.factory import open_broker
 from oah.core.model.ids import ClaimToken, EpochId, RunId, SessionId
-from oah.core.model.session import HoldReason, Placement
+from oah.core.model.sessions.session import HoldReason, Placement
 from oah.errors import Backpressure, EpochMismatch, Unavailable
 from oah.ports.broker.protocol import (
     BrokerOptions,
@@ -32,8 +32,8 @@ from oah.ports.broker.protocol import (
     TargetPlacement,
     WakeKind,
 )
-from tests.support.broker_driver import INTERACTIVE, LANE, LEASE, ORDER, W1, W2, WS, BrokerDriver, S
-from tests.support.servers_redis import REDIS_7, RealServer, open_epoch, valkey_binary
+from tests.support.harnesses.broker_driver import INTERACTIVE, LANE, LEASE, ORDER, W1, W2, WS, BrokerDriver, S
+from tests.support.servers.servers_redis import REDIS_7, RealServer, open_epoch, valkey_binary
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.expensive

@@ -6,16 +6,16 @@ from datetime import UTC, datetime
 import pytest
 
 from oah.adapters.sql.store import open_store
-from oah.core.model.lane import Lane
-from oah.core.model.session import Session, SessionState
-from oah.core.model.watch import REPOSITORY_LABEL
+from oah.core.model.dispatch.lane import Lane
+from oah.core.model.sessions.session import Session, SessionState
+from oah.core.model.watches.watch import REPOSITORY_LABEL
 from oah.core.policy.access.admission import Rules
 from oah.core.specs.session import SessionSpec
 from oah.errors import RequestError
 from oah.services.runs.children import ChildRunRules, load_parent_scope
-from tests.support import worker_doubles
-from tests.support.provider import RULES
-from tests.support.store_driver import StoreDriver, fence_of
+from tests.support.harnesses.store_driver import StoreDriver, fence_of
+from tests.support.mocks import worker_doubles
+from tests.support.mocks.provider import RULES
 
 SHOP = {"name": "shop", "url": "https://git.test/shop.git"}
 AGENTS = Rules(

@@ -5,9 +5,9 @@ from dataclasses import replace
 import pytest
 
 from oah.ports.repositories import ExistingPullRequest
-from tests.support.git_repos import create_repository, git
-from tests.support.git_server import BRANCH
-from tests.support.gitea import generate_key
+from tests.support.mocks.git_server import BRANCH
+from tests.support.samples.git_repos import create_repository, git
+from tests.support.servers.gitea import generate_key
 
 pytestmark = pytest.mark.expensive
 

@@ -20,8 +20,8 @@ from oah.adapters.forge.github_app import AppTokens
 from oah.adapters.forge.pull_requests import HttpForge
 from oah.adapters.git.transport import GitTransport
 from oah.adapters.system.cipher import sign_rs256
-from oah.core.model.branches import PullRequestState
-from oah.core.model.repository import GitRepository
+from oah.core.model.repositories.branches import PullRequestState
+from oah.core.model.repositories.repository import GitRepository
 from oah.core.parsing.git_url import parse_git_url
 from oah.errors import AgentError
 from oah.ports.repositories import ExistingPullRequest, PullRequest, RetryLater

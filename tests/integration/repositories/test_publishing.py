@@ -5,8 +5,8 @@ from dataclasses import replace
 
 import pytest
 
-from tests.support.git_repos import git
-from tests.support.git_server import BRANCH
+from tests.support.mocks.git_server import BRANCH
+from tests.support.samples.git_repos import git
 
 pytestmark = pytest.mark.expensive
 

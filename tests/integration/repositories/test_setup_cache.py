@@ -6,9 +6,9 @@ import pytest
 
 from oah.adapters.git.clone import GitClone
 from oah.core.policy.storage.shared_bases import SETUP_SUBJECT, name_subject
-from tests.support.git_repos import create_repository, git
-from tests.support.git_server import BRANCH
-from tests.support.published_session import PublishedSession
+from tests.support.harnesses.published_session import PublishedSession
+from tests.support.mocks.git_server import BRANCH
+from tests.support.samples.git_repos import create_repository, git
 
 pytestmark = pytest.mark.expensive
 

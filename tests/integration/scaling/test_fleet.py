@@ -10,16 +10,16 @@ from pathlib import Path
 
 import pytest
 
-from oah.core.model.drain import AtDeadline, DrainOptions
+from oah.core.model.fleet.drain import AtDeadline, DrainOptions
+from oah.core.model.fleet.rollout import Member, RolloutRules
+from oah.core.model.fleet.worker import WorkerReport
 from oah.core.model.ids import WorkerId
-from oah.core.model.rollout import Member, RolloutRules
-from oah.core.model.worker import WorkerReport
 from oah.core.policy.scaling.sizing import Rules
 from oah.errors import Broken, Unavailable
-from oah.ports.store.audit import AuditFilter
-from oah.ports.store.scaling import ScaleOutcome
+from oah.ports.store.access.audit import AuditFilter
+from oah.ports.store.fleet.scaling import ScaleOutcome
 from oah.services.scaling.observation import NAME_MISMATCH
-from tests.support.scale_world import POOL, QUICK, ScaleWorld, Unit, bounds
+from tests.support.harnesses.scale_world import POOL, QUICK, ScaleWorld, Unit, bounds
 
 pytestmark = pytest.mark.expensive
 

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.scale_world import ScaleWorld, bounds
+from tests.support.harnesses.scale_world import ScaleWorld, bounds
 
 
 @pytest.fixture

@@ -6,15 +6,15 @@ from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
 
 from oah.adapters.system.ids import SystemIds
+from oah.core.model.fleet.worker import WorkerReport, WorkerState
 from oah.core.model.ids import WorkerId
-from oah.core.model.worker import WorkerReport, WorkerState
 from oah.core.policy.scaling import sizing
-from oah.ports.store.scaling import DecisionFilter, TargetState
+from oah.ports.store.fleet.scaling import DecisionFilter, TargetState
 from oah.ports.telemetry import NullTelemetry
 from oah.services.monitoring.pool_load import PoolLoadReader
 from oah.services.scaling.autoscaler import Autoscaler, ScaleRules
 from tests.model.world import LEASE, SECOND, World
-from tests.support.worlds import MakeWorld
+from tests.support.harnesses.worlds import MakeWorld
 
 NAMES = ("w1", "w2", "w3", "w4")
 

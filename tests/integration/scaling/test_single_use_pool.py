@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from oah.core.model.worker import WorkerUse
+from oah.core.model.fleet.worker import WorkerUse
 from oah.services.scaling.autoscaler import SingleUsePool
-from tests.support.scale_world import ScaleWorld, bounds
+from tests.support.harnesses.scale_world import ScaleWorld, bounds
 
 
 @pytest.fixture

@@ -12,15 +12,15 @@ from oah.adapters.blobs.directory import DirectoryBlobs
 from oah.adapters.sql.store import open_store
 from oah.adapters.system.clock import SystemClock
 from oah.adapters.system.ids import SystemIds
-from oah.bootstrap.storage import open_session_storage
+from oah.bootstrap.maintenance.storage_limits import open_session_storage
 from oah.cli.main import oah
-from oah.core.model.home import HomeMode, SessionHome
-from oah.core.model.run import Outcome, RunStatus
+from oah.core.model.runs.run import Outcome, RunStatus
+from oah.core.model.storage.home import HomeMode, SessionHome
 from oah.ports.store.protocol import Settlement
 from oah.ports.telemetry import NullTelemetry
 from oah.services.maintenance.storage import StorageUpkeep
 from oah.settings import Settings
-from tests.support.store_driver import StoreDriver, fence_of
+from tests.support.harnesses.store_driver import StoreDriver, fence_of
 
 HOUR = 3600
 

@@ -8,10 +8,10 @@ import pytest
 
 from oah.adapters.sql.runs import listing, queued_counts
 from oah.adapters.sql.store import open_store
-from oah.core.model.run import RunStatus
+from oah.core.model.runs.run import RunStatus
 from oah.ports.store.protocol import RunFilter
 from tests.support import eventually
-from tests.support.store_driver import StoreDriver
+from tests.support.harnesses.store_driver import StoreDriver
 
 CLIENTS = """SELECT 1 FROM pg_stat_activity WHERE datname = current_database() AND pid <> pg_backend_pid()
     AND backend_type = 'client backend' AND application_name <> 'snapshot'"""

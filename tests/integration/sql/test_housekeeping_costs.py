@@ -11,9 +11,9 @@ from oah.adapters.sql.schema.runs import runs, sessions
 from oah.adapters.sql.store import open_store
 from oah.ports.store.types import ListFilter, RunFilter
 from oah.services.maintenance.idle_sessions import IdleSessionCloser
-from tests.support.query_plans import pages
-from tests.support.retention import done
-from tests.support.store_driver import StoreDriver
+from tests.support.checks.query_plans import pages
+from tests.support.harnesses.retention import done
+from tests.support.harnesses.store_driver import StoreDriver
 
 pytestmark = pytest.mark.expensive
 

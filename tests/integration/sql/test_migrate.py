@@ -20,12 +20,12 @@ from oah.adapters.sql.migrate import alembic_configuration, list_revisions
 from oah.adapters.sql.schema.runs import metadata
 from oah.adapters.sql.store import open_store
 from oah.core.model.ids import ClaimToken, RunId, SessionId, WorkerId
-from oah.core.model.run import OnBusy, OrderMode, RunStatus, StopReason
+from oah.core.model.runs.run import OnBusy, OrderMode, RunStatus, StopReason
 from oah.errors import Broken, Unavailable
-from oah.ports.store.commands import CommandKind
+from oah.ports.store.fleet.commands import CommandKind
 from oah.ports.store.protocol import RunFence
-from tests.support.servers_sql import PostgresServer
-from tests.support.store_driver import StoreDriver
+from tests.support.harnesses.store_driver import StoreDriver
+from tests.support.servers.servers_sql import PostgresServer
 
 pytestmark = pytest.mark.expensive
 

@@ -15,12 +15,12 @@ import pytest
 from oah.adapters.sql.postgres import connections
 from oah.adapters.sql.store import open_store
 from oah.core.model.ids import ClaimToken, RunId, SessionId, WorkerId
-from oah.core.model.run import Outcome, RunStatus
+from oah.core.model.runs.run import Outcome, RunStatus
 from oah.errors import InDoubt, InvalidRequest, Unavailable
 from oah.ports.store.protocol import NothingEligible, Settlement, StartedRun, Store
 from tests.support import eventually
-from tests.support.proxy_sql import AtCommit, CommitProxy, commit_proxy
-from tests.support.store_driver import EPOCH, StoreDriver, accepted, fence_of
+from tests.support.harnesses.store_driver import EPOCH, StoreDriver, accepted, fence_of
+from tests.support.servers.proxy_sql import AtCommit, CommitProxy, commit_proxy
 
 S1, W1 = SessionId("s1"), WorkerId("w.1")
 

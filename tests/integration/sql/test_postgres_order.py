@@ -14,13 +14,13 @@ import pytest
 from oah.adapters.sql.db.transaction import Transaction
 from oah.adapters.sql.store import open_store
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
-from oah.core.model.run import Outcome, RunError, RunStatus
+from oah.core.model.runs.run import Outcome, RunError, RunStatus
 from oah.core.policy.runs.children import ChildBounds
 from oah.errors import Conflict
-from oah.ports.store.children import ParentAttempt
 from oah.ports.store.protocol import AcceptedRun, RecoveryAction, RecoveryWrite, RetryPlan, Settlement
+from oah.ports.store.sessions.children import ParentAttempt
 from tests.support import eventually
-from tests.support.store_driver import StoreDriver, fence_of
+from tests.support.harnesses.store_driver import StoreDriver, fence_of
 
 WAITS = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'"
 TAKE = "UPDATE workspace_counters SET queued = queued WHERE workspace_id = %s"

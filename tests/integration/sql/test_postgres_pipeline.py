@@ -13,7 +13,7 @@ from oah.adapters.sql.postgres.database import PostgresDatabase
 from oah.adapters.sql.store import open_store
 from oah.errors import Conflict, InDoubt, InvalidRequest, Unavailable
 from tests.support import eventually
-from tests.support.store_driver import StoreDriver
+from tests.support.harnesses.store_driver import StoreDriver
 
 INSERT = "INSERT INTO numbers VALUES (%(n)s)"
 SELECT = "SELECT n FROM numbers ORDER BY n"

@@ -23,10 +23,10 @@ from oah.adapters.sql.postgres.connections import BoundedConnection, Connector
 from oah.adapters.sql.recovery import queued_sessions as queues
 from oah.adapters.sql.runs import timeouts as limits
 from oah.adapters.sql.store import open_store
-from oah.core.model.run import RunClass
+from oah.core.model.runs.run import RunClass
 from tests.support import eventually
-from tests.support.query_plans import nodes, pages
-from tests.support.store_driver import EPOCH, StoreDriver
+from tests.support.checks.query_plans import nodes, pages
+from tests.support.harnesses.store_driver import EPOCH, StoreDriver
 
 pytestmark = pytest.mark.expensive
 

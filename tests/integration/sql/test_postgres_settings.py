@@ -10,9 +10,9 @@ import pytest
 
 from oah.adapters.sql.store import open_store
 from oah.cli.doctor.servers import OLD_SNAPSHOT_TRANSACTIONS, check_database_server
-from oah.core.model.group import Group, GroupKind
+from oah.core.model.dispatch.group import Group, GroupKind
 from oah.errors import Broken, InvalidRequest
-from tests.support.store_driver import StoreDriver
+from tests.support.harnesses.store_driver import StoreDriver
 
 
 def test_concurrent_writes_succeed_with_other_database_defaults(postgres_fresh_url):

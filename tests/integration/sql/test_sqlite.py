@@ -23,9 +23,9 @@ from oah.adapters.sql.sqlite import connections, execution, submit
 from oah.adapters.sql.sqlite import database as sqlite_database
 from oah.adapters.sql.store import open_store
 from oah.core.model.ids import RunId, SessionId, WorkerId, WorkspaceId
-from oah.core.model.run import RunStatus
+from oah.core.model.runs.run import RunStatus
 from oah.errors import Broken, InDoubt, InvalidRequest, Unavailable
-from tests.support.store_driver import StoreDriver, fence_of
+from tests.support.harnesses.store_driver import StoreDriver, fence_of
 
 S1, W1 = SessionId("s1"), WorkerId("w.1")
 
@@ -47,9 +47,9 @@ def path_of(store_driver: StoreDriver) -> Path:
 WORKER = """
 import json, sys
 from oah.adapters.sql.store import open_store
-from oah.core.model.run import Outcome, RunStatus
+from oah.core.model.runs.run import Outcome, RunStatus
 from oah.ports.store.protocol import *
-from tests.support.store_driver import StoreDriver, fence_of
+from tests.support.harnesses.store_driver import StoreDriver, fence_of
 url, who, rounds = sys.argv[1], sys.argv[2], int(sys.argv[3])
 store_driver = StoreDriver(open_store(url), url)
 sessions = [f"t{n}" for n in range(6)]

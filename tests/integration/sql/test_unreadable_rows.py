@@ -7,14 +7,14 @@ import pytest
 
 from oah.adapters.sql.store import open_store
 from oah.cli.doctor.servers import check_database_server
-from oah.core.model.group import Group, GroupKind
-from oah.core.model.run import Outcome, RunStatus
+from oah.core.model.dispatch.group import Group, GroupKind
+from oah.core.model.runs.run import Outcome, RunStatus
 from oah.errors import Conflict, InvalidRequest
 from oah.ports.store.protocol import NothingEligible, OutputChunk, RunFilter, Settlement
-from oah.ports.store.questions import NewQuestion
+from oah.ports.store.runs.questions import NewQuestion
 from oah.ports.telemetry import NullTelemetry
 from oah.services.dispatch.settle import SettleRuns
-from tests.support.store_driver import StoreDriver, accepted, fence_of, started
+from tests.support.harnesses.store_driver import StoreDriver, accepted, fence_of, started
 
 
 @pytest.mark.parametrize("damage", ["""holds = '{"unknown": null}'""", """holds = '[1]'"""])

@@ -13,7 +13,7 @@ from oah.adapters.blobs.directory import DirectoryBlobs
 from oah.errors import PayloadTooLarge, RequestError, Unavailable
 from oah.ports.agent import TurnStatus
 from tests.support import eventually
-from tests.support.terminals import Bench, bench
+from tests.support.harnesses.terminals import Bench, bench
 
 
 @pytest.fixture

@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.support.mock_forge import MockForge, in_process
-from tests.support.watch_world import WatchWorld
+from tests.support.harnesses.watch_world import WatchWorld
+from tests.support.mocks.mock_forge import MockForge, in_process
 
 
 @pytest.fixture

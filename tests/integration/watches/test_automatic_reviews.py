@@ -2,15 +2,15 @@
 
 import pytest
 
-from oah.core.model.run import RunClass, RunStatus
-from oah.core.model.session import SessionState
-from oah.core.model.usage import ReviewCounts
-from oah.core.model.workspace import DEFAULT_WORKSPACE
+from oah.core.model.access.workspace import DEFAULT_WORKSPACE
+from oah.core.model.providers.usage import ReviewCounts
+from oah.core.model.runs.run import RunClass, RunStatus
+from oah.core.model.sessions.session import SessionState
 from oah.core.policy.watches.texts import REVIEWS_STOPPED
 from oah.errors import InvalidRequest
-from tests.support.mock_forge import KINDS, line_comments, resolve
-from tests.support.mock_repository import DIFF
-from tests.support.watch_world import REVIEWER, comments, start_pull_request
+from tests.support.harnesses.watch_world import REVIEWER, comments, start_pull_request
+from tests.support.mocks.mock_forge import KINDS, line_comments, resolve
+from tests.support.mocks.mock_repository import DIFF
 
 every_forge = pytest.mark.parametrize("kind", KINDS)
 CLEAN = "All good. <no-findings/>"

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.watch_world import comments, start_issue, start_pull_request
+from tests.support.harnesses.watch_world import comments, start_issue, start_pull_request
 
 pytestmark = [pytest.mark.parametrize("store_url", ["sqlite"], indirect=True), pytest.mark.expensive]
 

@@ -4,10 +4,10 @@ import re
 
 import pytest
 
-from oah.core.model.step import StepKind
+from oah.core.model.runs.step import StepKind
 from oah.core.policy.watches.prompts import THREAD_FILE
-from tests.support.mock_forge import FINE_GRAINED, KINDS
-from tests.support.watch_world import comments, start_issue, start_pull_request
+from tests.support.harnesses.watch_world import comments, start_issue, start_pull_request
+from tests.support.mocks.mock_forge import FINE_GRAINED, KINDS
 
 pytestmark = [pytest.mark.parametrize("store_url", ["sqlite"], indirect=True), pytest.mark.expensive]
 PNG = b"\x89PNG\r\n\x1a\n"

@@ -6,10 +6,10 @@ from dataclasses import replace
 
 import pytest
 
-from oah.core.model.session import SessionState
-from oah.core.model.workspace import DEFAULT_WORKSPACE
-from tests.support.mock_forge import APP_ID, KINDS
-from tests.support.watch_world import comments, start_issue, start_pull_request
+from oah.core.model.access.workspace import DEFAULT_WORKSPACE
+from oah.core.model.sessions.session import SessionState
+from tests.support.harnesses.watch_world import comments, start_issue, start_pull_request
+from tests.support.mocks.mock_forge import APP_ID, KINDS
 
 pytestmark = [pytest.mark.parametrize("store_url", ["sqlite"], indirect=True), pytest.mark.expensive]
 on_github = pytest.mark.parametrize("kind", ["github"])

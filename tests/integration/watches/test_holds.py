@@ -2,10 +2,10 @@
 
 import pytest
 
-from oah.core.model.repository import Checkout, Hold
-from oah.core.model.watch import read_released_commit
+from oah.core.model.repositories.repository import Checkout, Hold
+from oah.core.model.watches.watch import read_released_commit
 from oah.core.options import NEEDS_RELEASE
-from tests.support.watch_world import comments, start_issue
+from tests.support.harnesses.watch_world import comments, start_issue
 
 pytestmark = [pytest.mark.parametrize("store_url", ["sqlite"], indirect=True), pytest.mark.expensive]
 HOLD = Hold(commit="ab" * 20, files="`CODEOWNERS`", patch="-* @ann\n+* @eve\n```\n/oah stop\n")

@@ -5,18 +5,18 @@ from datetime import timedelta
 
 import pytest
 
-from oah.core.model.run import RunStatus
-from oah.core.model.session import SessionState
-from oah.core.model.workspace import DEFAULT_WORKSPACE
+from oah.core.model.access.workspace import DEFAULT_WORKSPACE
+from oah.core.model.runs.run import RunStatus
+from oah.core.model.sessions.session import SessionState
 from oah.core.policy.access.admission import Rules
 from oah.core.specs.run import RunSpec
 from oah.core.specs.session import SessionSpec
 from oah.errors import Conflict, InvalidRequest
 from oah.ports.store.protocol import SubmitLimits
-from oah.ports.store.questions import NewQuestion
+from oah.ports.store.runs.questions import NewQuestion
 from oah.services.runs import sessions, submit
-from tests.support.mock_forge import KINDS
-from tests.support.watch_world import comments, start_issue
+from tests.support.harnesses.watch_world import comments, start_issue
+from tests.support.mocks.mock_forge import KINDS
 
 pytestmark = pytest.mark.expensive
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.support.mock_forge import KINDS, line_comments
-from tests.support.watch_world import comments
+from tests.support.harnesses.watch_world import comments
+from tests.support.mocks.mock_forge import KINDS, line_comments
 
 pytestmark = pytest.mark.parametrize("kind", KINDS)
 

@@ -4,14 +4,14 @@ from dataclasses import replace
 
 import pytest
 
-from oah.core.model.question import Choice, DialogKind, Question
-from oah.core.model.run import RunStatus
-from oah.core.model.session import SessionState
+from oah.core.model.runs.question import Choice, DialogKind, Question
+from oah.core.model.runs.run import RunStatus
+from oah.core.model.sessions.session import SessionState
 from oah.errors import Unavailable
-from oah.ports.store.questions import NewQuestion
-from oah.ports.store.steps import RunCaller
-from tests.support.mock_forge import KINDS, line_comments
-from tests.support.watch_world import WORKER, comments, start_issue, start_pull_request
+from oah.ports.store.runs.questions import NewQuestion
+from oah.ports.store.runs.steps import RunCaller
+from tests.support.harnesses.watch_world import WORKER, comments, start_issue, start_pull_request
+from tests.support.mocks.mock_forge import KINDS, line_comments
 
 pytestmark = [pytest.mark.parametrize("store_url", ["sqlite"], indirect=True), pytest.mark.expensive]
 CHOICES = (Choice("1", "Yes"), Choice("2", "Always: allow rm"), Choice("3", "No"))

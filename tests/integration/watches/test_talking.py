@@ -5,13 +5,13 @@ from datetime import date, timedelta
 
 import pytest
 
-from oah.core.model.workspace import DEFAULT_WORKSPACE
+from oah.core.model.access.workspace import DEFAULT_WORKSPACE
 from oah.core.policy.webhooks.delivery import validate_subscription
 from oah.core.specs.watch import WatchSpec
-from oah.ports.store.questions import NewQuestion
+from oah.ports.store.runs.questions import NewQuestion
 from oah.ports.store.webhooks import NewWebhook
-from tests.support.mock_forge import APP_ID, KINDS, line_comments
-from tests.support.watch_world import comments, start_issue, start_pull_request
+from tests.support.harnesses.watch_world import comments, start_issue, start_pull_request
+from tests.support.mocks.mock_forge import APP_ID, KINDS, line_comments
 
 pytestmark = pytest.mark.expensive
 on_sqlite = pytest.mark.parametrize("store_url", ["sqlite"], indirect=True)

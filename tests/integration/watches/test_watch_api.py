@@ -17,10 +17,10 @@ from oah.cli.doctor.watches import check_watch, examine_watches
 from oah.cli.main import oah
 from oah.errors import NotFound, RequestError
 from oah.settings import Settings
-from tests.support.api import deploy
 from tests.support.clock import ManualClock
-from tests.support.mock_forge import BASE_COMMIT, TOKEN, MockForge, serve
-from tests.support.servers_redis import FakeServer
+from tests.support.harnesses.api import deploy
+from tests.support.mocks.mock_forge import BASE_COMMIT, TOKEN, MockForge, serve
+from tests.support.servers.servers_redis import FakeServer
 
 AGENT, KEY = "claude-code-acp", "ANTHROPIC_API_KEY"
 

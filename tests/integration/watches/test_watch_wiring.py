@@ -5,7 +5,7 @@ from contextlib import closing
 from datetime import timedelta
 
 from oah.bootstrap.controller import build_controller
-from oah.bootstrap.jobs import create_job_queue
+from oah.bootstrap.maintenance.jobs import create_job_queue
 from oah.bootstrap.resources import load_admission_rules, open_adapters
 from oah.bootstrap.watches import build_forge_access
 from oah.core.specs.watch import WatchSpec
@@ -14,7 +14,7 @@ from oah.runtime.leadership import Leadership
 from oah.services.watches.definitions import WatchService
 from oah.settings import Settings
 from tests.support import eventually
-from tests.support.mock_forge import TOKEN, MockForge, serve
+from tests.support.mocks.mock_forge import TOKEN, MockForge, serve
 
 
 def test_leader_polls_outside_its_hang_detection(sqlite_url, tmp_path, monkeypatch):

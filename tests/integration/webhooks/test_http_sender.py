@@ -13,7 +13,7 @@ import pytest
 from oah.adapters.http.sender import HttpCoreSender
 from oah.core.policy.isolation.egress import Rules
 from oah.ports.http import HttpFailure, HttpFault, HttpRequest, HttpResponse
-from tests.support.receiver import NAME, Receiver, receiving, status
+from tests.support.mocks.receiver import NAME, Receiver, receiving, status
 
 OPEN = HttpCoreSender(Rules(allow_private=True))
 STRICT = HttpCoreSender(Rules())

@@ -10,18 +10,18 @@ from oah.adapters.http.sender import HttpCoreSender
 from oah.adapters.prometheus.telemetry import PrometheusTelemetry
 from oah.adapters.system.clock import SystemClock
 from oah.adapters.system.ids import SystemIds
-from oah.core.model.run import RunStatus
-from oah.core.model.workspace import DEFAULT_WORKSPACE
+from oah.core.model.access.workspace import DEFAULT_WORKSPACE
+from oah.core.model.runs.run import RunStatus
 from oah.core.policy.isolation import egress
 from oah.core.policy.webhooks.delivery import Rules
 from oah.core.policy.webhooks.signatures import encode_secret
 from oah.errors import InvalidRequest
-from oah.ports.store.dead_letters import DeadLetterFilter, DeadLetterKind
+from oah.ports.store.maintenance.dead_letters import DeadLetterFilter, DeadLetterKind
 from oah.ports.store.webhooks import DeliveryState, WebhookDelivery
 from oah.services.webhooks import endpoints as webhooks
 from oah.services.webhooks.deliver import DeliverWebhook
-from tests.support.receiver import Receiver, status
-from tests.support.store_driver import StoreDriver
+from tests.support.harnesses.store_driver import StoreDriver
+from tests.support.mocks.receiver import Receiver, status
 
 INSIDE = egress.Rules(allow_private=True)
 QUICK = Rules(

@@ -14,14 +14,15 @@ import pytest
 from oah.adapters.agents.host_client.connection import boottime
 from oah.adapters.agents.logs.checkpoint import REPEAT_NOTE
 from oah.adapters.agents.protocol import pipes
-from oah.core.model.checkpoint import Approval, OpenTurn
+from oah.core.model.storage.checkpoint import Approval, OpenTurn
 from oah.errors import AgentError, InvalidRequest, LeaseError
 from oah.ports.agent import TurnRequest
-from oah.ports.store.commands import InputDelivery
+from oah.ports.store.fleet.commands import InputDelivery
 from oah.testing import processes
 from oah.testing.turns import HeldTurn
-from tests.support import acp_agent, eventually
-from tests.support.terminals import Bench, bench, sleep_argument, sleeping_pids
+from tests.support import eventually
+from tests.support.agents import acp_agent
+from tests.support.harnesses.terminals import Bench, bench, sleep_argument, sleeping_pids
 
 pytestmark = pytest.mark.expensive
 

@@ -12,7 +12,7 @@ import pytest
 from oah.adapters.agents.host_client.spawn_request import NONINTERACTIVE_ENV
 from oah.ports.agent import TurnStatus
 from oah.testing import processes
-from tests.support.terminals import Bench, bench
+from tests.support.harnesses.terminals import Bench, bench
 
 SECRET = "hush-hush-7b1f"
 RUN = {"OAH_RUN_ID": "run_1", "OAH_ATTEMPT": "1", "OAH_RUN_KEY": "key-of-the-run", "OAH_API_URL": "http://api"}

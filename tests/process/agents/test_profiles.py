@@ -14,7 +14,7 @@ from oah.ports.agent import KillEscalation, TurnResult, TurnStatus
 from oah.testing import processes
 from oah.testing.turns import HeldTurn
 from tests.support import eventually
-from tests.support.terminals import LONG, Bench, bench, sleep_argument, sleeping_pids
+from tests.support.harnesses.terminals import LONG, Bench, bench, sleep_argument, sleeping_pids
 from tests.support.waiting import until_exists
 
 DONE, FAILED, CANCELLED, TIMED_OUT = TurnStatus.COMPLETED, TurnStatus.FAILED, TurnStatus.CANCELLED, TurnStatus.TIMED_OUT

@@ -12,12 +12,12 @@ from pathlib import Path
 import pytest
 
 from oah.adapters.agents.logs.checkpoint import REPEAT_NOTE
+from oah.adapters.mock_model import MockModel, ModelRequest, mock_model
 from oah.core.dialogue.profiles import PROFILES_DIR
-from tests.support.arena import FleetHarness, Own, open_fleet_harness
-from tests.support.mock_llm import MockModel, ModelRequest, mock_model
-from tests.support.real_agents import environment, path
-from tests.support.servers_redis import RealServer
-from tests.support.servers_sql import PostgresServer
+from tests.support.agents.real_agents import environment, path
+from tests.support.harnesses.arena import FleetHarness, Own, open_fleet_harness
+from tests.support.servers.servers_redis import RealServer
+from tests.support.servers.servers_sql import PostgresServer
 
 pytestmark = [pytest.mark.process, pytest.mark.system, pytest.mark.timeout(900)]
 

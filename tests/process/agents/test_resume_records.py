@@ -16,7 +16,7 @@ import oah.testing
 from oah.adapters.agents.drivers.resume import Conversation
 from oah.errors import AgentError
 from oah.ports.agent import RESUME_REFUSED, AgentKind, AgentSpec
-from tests.support.terminals import bench
+from tests.support.harnesses.terminals import bench
 from tests.support.waiting import eventually
 
 PROGRAM = Path(oah.testing.__file__).parent / "diary_agent.py"

@@ -12,8 +12,8 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from oah.cli.supervisor.stack import free_port
 from oah.testing.fleet import Fleet
+from tests.support.plugins.warm import warm
 from tests.support.waiting import eventually
-from tests.support.warm import warm
 
 UID, GID = (65534, 65534) if os.getuid() == 0 else (os.getuid(), os.getgid())
 

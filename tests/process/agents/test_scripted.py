@@ -15,7 +15,7 @@ from oah.testing import processes
 from oah.testing.ledger import LedgerRun, judge, read_ledger
 from oah.testing.turns import HeldTurn
 from tests.support import eventually
-from tests.support.terminals import QUICK_LADDER, Bench, bench, sleep_argument, sleeping_pids
+from tests.support.harnesses.terminals import QUICK_LADDER, Bench, bench, sleep_argument, sleeping_pids
 
 DONE, FAILED, CANCELLED, TIMED_OUT = TurnStatus.COMPLETED, TurnStatus.FAILED, TurnStatus.CANCELLED, TurnStatus.TIMED_OUT
 

@@ -17,7 +17,7 @@ from oah.core.dialogue.terminal.live_output import LIMIT_NOTICE
 from oah.ports.agent import KillEscalation, TurnStatus
 from oah.testing.turns import HeldTurn
 from tests.support import eventually
-from tests.support.terminals import LONG, Bench, bench
+from tests.support.harnesses.terminals import LONG, Bench, bench
 
 READ_FOR_A_SECOND = "timeout --foreground 1 cat; echo $?"
 

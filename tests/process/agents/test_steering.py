@@ -12,10 +12,10 @@ import pytest
 from oah.adapters.agents.drivers import steering_queue
 from oah.adapters.agents.drivers.base import PtyAgent
 from oah.ports.agent import TurnResult, TurnStatus
-from oah.ports.store.commands import InputDelivery
+from oah.ports.store.fleet.commands import InputDelivery
 from oah.testing.turns import HeldTurn
 from tests.support import eventually
-from tests.support.terminals import Bench, bench, pass_time
+from tests.support.harnesses.terminals import Bench, bench, pass_time
 from tests.support.waiting import until_exists
 
 PATIENCE = timedelta(seconds=30)

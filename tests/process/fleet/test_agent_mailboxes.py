@@ -16,8 +16,8 @@ from click.testing import CliRunner, Result
 from oah.cli.main import oah
 from oah.testing.fleet import Fleet
 from tests.support import eventually
+from tests.support.plugins.warm import warm
 from tests.support.source import ROOT
-from tests.support.warm import warm
 
 pytestmark = pytest.mark.process
 

@@ -31,9 +31,9 @@ from oah.core.dialogue.frames import BEARER, SUBPROTOCOL, Output, Snapshot
 from oah.errors import Conflict, Forbidden, NotFound, Unauthorized, Unavailable
 from oah.testing import profiles
 from oah.testing.fleet import API, Fleet
-from tests.support.viewers import Watcher
+from tests.support.harnesses.viewers import Watcher
+from tests.support.plugins.warm import warm
 from tests.support.waiting import eventually
-from tests.support.warm import warm
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(180)]
 
@@ -174,7 +174,7 @@ def test_stalled_viewer_resyncs_from_snapshot(fleet: Fleet, client: Client) -> N
     code = (
         "import sys\n"
         "from oah.client import Client\n"
-        "from tests.support.viewers import Watcher\n"
+        "from tests.support.harnesses.viewers import Watcher\n"
         "url, key, run = sys.argv[1:]\n"
         "with Client(url, key).attach(run_id=run) as terminal:\n"
         "    viewer = Watcher(terminal)\n"

@@ -13,8 +13,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.arena import FleetHarness, open_fleet_harness
-from tests.support.servers_sql import PostgresServer
+from tests.support.harnesses.arena import FleetHarness, open_fleet_harness
+from tests.support.servers.servers_sql import PostgresServer
 from tests.support.waiting import eventually, until_exists
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(240)]

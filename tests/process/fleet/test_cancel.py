@@ -10,15 +10,15 @@ from pathlib import Path
 import pytest
 
 from oah.adapters.sql.store import open_store
+from oah.core.model.access.workspace import DEFAULT_WORKSPACE
 from oah.core.model.ids import RunId, SessionId
-from oah.core.model.workspace import DEFAULT_WORKSPACE
 from oah.ports.store.protocol import AcceptedRun, NewRun, SubmitLimits
 from oah.services.runs.cancel import cancel
 from oah.services.runs.submit import commit, enqueue_accepted
-from tests.support.arena import FleetHarness, open_fleet_harness
-from tests.support.ordering import FULL
-from tests.support.servers_sql import PostgresServer
-from tests.support.terminals import sleep_argument, sleeping_pids
+from tests.support.harnesses.arena import FleetHarness, open_fleet_harness
+from tests.support.harnesses.terminals import sleep_argument, sleeping_pids
+from tests.support.plugins.ordering import FULL
+from tests.support.servers.servers_sql import PostgresServer
 from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(240)]

@@ -6,7 +6,7 @@ from collections import Counter
 import pytest
 
 from oah.worker.dispatch.balancer import PATIENCE_SECONDS
-from tests.support.arena import open_fleet_harness
+from tests.support.harnesses.arena import open_fleet_harness
 from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(240)]

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from oah.testing.fleet import Fleet
+from tests.support.plugins.warm import warm
 from tests.support.source import ROOT
-from tests.support.warm import warm
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(120)]
 

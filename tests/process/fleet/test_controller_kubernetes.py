@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from oah.testing.fleet import CONTROLLER, Fleet
-from tests.support.kube_api import NAMESPACE, KubeApi
+from tests.support.mocks.kube_api import NAMESPACE, KubeApi
 from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(120)]

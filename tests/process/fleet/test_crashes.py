@@ -13,10 +13,10 @@ import pytest
 from psycopg.conninfo import conninfo_to_dict
 
 from oah.testing import processes
-from tests.support.arena import LEASE_SECONDS, FleetHarness, Own, first_long, ledger_line, open_fleet_harness
-from tests.support.proxy import Commits, Loss, Proxy, RedisReplies, Replies
-from tests.support.servers_redis import RealServer
-from tests.support.servers_sql import PostgresServer
+from tests.support.harnesses.arena import LEASE_SECONDS, FleetHarness, Own, first_long, ledger_line, open_fleet_harness
+from tests.support.servers.proxy import Commits, Loss, Proxy, RedisReplies, Replies
+from tests.support.servers.servers_redis import RealServer
+from tests.support.servers.servers_sql import PostgresServer
 from tests.support.waiting import eventually, until_exists
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(240)]

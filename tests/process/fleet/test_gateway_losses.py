@@ -13,9 +13,9 @@ from pathlib import Path
 
 import pytest
 
-from oah.core.model.message import Priority
+from oah.core.model.messaging.message import Priority
 from oah.testing.fleet import GATEWAY, Fleet
-from tests.support.gateway import Message, RawNatsClient, subject
+from tests.support.harnesses.gateway import Message, RawNatsClient, subject
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.process

@@ -11,10 +11,10 @@ import pytest
 
 from oah.core.dialogue.profiles import PROFILES_DIR
 from oah.testing import profiles
-from tests.support.arena import FleetHarness, Own, Row, open_fleet_harness
-from tests.support.home_sessions import commit, git
-from tests.support.servers_redis import RealServer
-from tests.support.servers_sql import PostgresServer
+from tests.support.harnesses.arena import FleetHarness, Own, Row, open_fleet_harness
+from tests.support.samples.home_sessions import commit, git
+from tests.support.servers.servers_redis import RealServer
+from tests.support.servers.servers_sql import PostgresServer
 
 FIRST, SECOND = "worker-1", "worker-2"
 MODES = ("local", "archived", "shared")

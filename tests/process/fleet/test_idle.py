@@ -5,10 +5,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.arena import Own, open_fleet_harness
-from tests.support.proxy import Proxy
-from tests.support.servers_redis import RealServer
-from tests.support.servers_sql import PostgresServer
+from tests.support.harnesses.arena import Own, open_fleet_harness
+from tests.support.servers.proxy import Proxy
+from tests.support.servers.servers_redis import RealServer
+from tests.support.servers.servers_sql import PostgresServer
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.process

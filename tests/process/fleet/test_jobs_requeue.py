@@ -11,10 +11,10 @@ from rq import Queue, Worker
 from oah.client import Client
 from oah.testing.fleet import API, CONTROLLER, Fleet
 from oah.testing.processes import alive
-from tests.support.ordering import FULL
-from tests.support.quarantine import each_was_requeued_once, quarantine
-from tests.support.servers_redis import RealServer
-from tests.support.store_driver import RawDatabase
+from tests.support.harnesses.store_driver import RawDatabase
+from tests.support.plugins.ordering import FULL
+from tests.support.samples.quarantine import each_was_requeued_once, quarantine
+from tests.support.servers.servers_redis import RealServer
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.process

@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
-from tests.support.arena import FleetHarness, first_long, ledger_line, open_fleet_harness
-from tests.support.servers_sql import PostgresServer
+from tests.support.harnesses.arena import FleetHarness, first_long, ledger_line, open_fleet_harness
+from tests.support.servers.servers_sql import PostgresServer
 from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(240)]

@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 
 from oah.testing import processes
-from tests.support.arena import FleetHarness, Own, first_long, open_fleet_harness
-from tests.support.servers_redis import RealServer
-from tests.support.servers_sql import PostgresServer
+from tests.support.harnesses.arena import FleetHarness, Own, first_long, open_fleet_harness
+from tests.support.servers.servers_redis import RealServer
+from tests.support.servers.servers_sql import PostgresServer
 from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(240)]

@@ -12,8 +12,8 @@ from dataclasses import dataclass
 import pytest
 
 from oah.testing import processes
-from tests.support.arena import FleetHarness, first_long, ledger_line, open_fleet_harness, writers
-from tests.support.servers_sql import PostgresServer
+from tests.support.harnesses.arena import FleetHarness, first_long, ledger_line, open_fleet_harness, writers
+from tests.support.servers.servers_sql import PostgresServer
 from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(240)]

@@ -14,8 +14,8 @@ import pytest
 from oah.adapters.embedded.private import stop_if_unused
 from oah.testing.fleet import Fleet
 from oah.testing.profiles import install_testing_agents
+from tests.support.plugins.warm import warm
 from tests.support.waiting import eventually
-from tests.support.warm import warm
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(240)]
 

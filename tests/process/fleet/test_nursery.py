@@ -16,7 +16,7 @@ from oah.errors import Unavailable
 from oah.testing.nursery import Nursery
 from oah.testing.processes import alive, descriptors
 from tests.support import eventually
-from tests.support.warm import warm
+from tests.support.plugins.warm import warm
 
 pytestmark = pytest.mark.process
 

@@ -11,7 +11,7 @@ from oah.cli.supervisor.stack import free_port
 from oah.core.dialogue.profiles import PROFILES_DIR
 from oah.testing.fleet import Fleet
 from tests.support import eventually
-from tests.support.probe_pages import page
+from tests.support.checks.probe_pages import page
 
 pytestmark = pytest.mark.process
 

@@ -11,7 +11,7 @@ import pytest
 from oah.cli.doctor.command import check_workers
 from oah.cli.supervisor.stack import free_port
 from tests.support import eventually
-from tests.support.traffic import run_doctor
+from tests.support.harnesses.traffic import run_doctor
 
 pytestmark = pytest.mark.timeout(300)
 

@@ -19,10 +19,10 @@ from oah.adapters.embedded.private import stop_if_unused
 from oah.cli.main import oah
 from oah.errors import InvalidRequest, NotFound
 from oah.testing.fleet import Fleet
-from tests.support import acp_agent
-from tests.support.git_repos import create_repository, git
-from tests.support.servers_redis import RealServer, valkey_binary
-from tests.support.warm import warm
+from tests.support.agents import acp_agent
+from tests.support.plugins.warm import warm
+from tests.support.samples.git_repos import create_repository, git
+from tests.support.servers.servers_redis import RealServer, valkey_binary
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(240)]
 

@@ -4,8 +4,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.arena import FleetHarness, ledger_line, open_fleet_harness
-from tests.support.servers_sql import PostgresServer
+from tests.support.harnesses.arena import FleetHarness, ledger_line, open_fleet_harness
+from tests.support.servers.servers_sql import PostgresServer
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(240)]
 

@@ -5,8 +5,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.arena import FleetHarness, ledger_line, open_fleet_harness, writers
-from tests.support.servers_sql import PostgresServer
+from tests.support.harnesses.arena import FleetHarness, ledger_line, open_fleet_harness, writers
+from tests.support.servers.servers_sql import PostgresServer
 from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(240)]

@@ -16,9 +16,9 @@ from oah.adapters.system.clock import SystemClock
 from oah.adapters.system.ids import SystemIds
 from oah.bootstrap.resources import open_broker, open_database
 from oah.cli.supervisor.worker_pool import LocalWorkerPool
-from oah.core.model.drain import DrainOptions
+from oah.core.model.fleet.drain import DrainOptions
 from oah.core.policy.scaling import sizing
-from oah.ports.store.scaling import DecisionFilter, ScaleOutcome
+from oah.ports.store.fleet.scaling import DecisionFilter, ScaleOutcome
 from oah.ports.telemetry import NullTelemetry
 from oah.services.monitoring.pool_load import PoolLoadReader
 from oah.services.scaling.autoscaler import Autoscaler, ScaleRules

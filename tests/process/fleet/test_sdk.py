@@ -14,8 +14,8 @@ from oah.errors import AgentError, NotFound
 from oah.testing.fleet import Fleet
 from tests.compatibility.deployment import short_directory
 from tests.support import eventually
+from tests.support.plugins.warm import warm
 from tests.support.source import ROOT
-from tests.support.warm import warm
 
 pytestmark = pytest.mark.process
 

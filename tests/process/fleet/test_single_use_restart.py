@@ -5,8 +5,8 @@ import contextlib
 import pytest
 
 from tests.support import eventually
-from tests.support.arena import open_fleet_harness
-from tests.support.small_disks import FIRST, SECOND, WORKERS, complete, disk, restart
+from tests.support.harnesses.arena import open_fleet_harness
+from tests.support.harnesses.small_disks import FIRST, SECOND, WORKERS, complete, disk, restart
 
 pytestmark = pytest.mark.timeout(240)
 

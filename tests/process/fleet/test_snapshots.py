@@ -9,9 +9,9 @@ from oah.errors import Conflict, NotFound
 from oah.testing.fleet import Fleet
 from tests.compatibility.deployment import run_cli, short_directory
 from tests.support import eventually
-from tests.support.moving_session import shell
-from tests.support.small_disks import DISK_MIB, FIRST, SECOND, WORKERS, complete, disk, small_disk_fleet
-from tests.support.warm import warm
+from tests.support.harnesses.moving_session import shell
+from tests.support.harnesses.small_disks import DISK_MIB, FIRST, SECOND, WORKERS, complete, disk, small_disk_fleet
+from tests.support.plugins.warm import warm
 
 pytestmark = pytest.mark.timeout(240)
 

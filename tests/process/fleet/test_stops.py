@@ -8,8 +8,8 @@ import pytest
 
 from oah.errors import Unavailable
 from oah.testing.fleet import API, Fleet
-from tests.support.arena import FleetHarness, first_long, ledger_line, open_fleet_harness, writers
-from tests.support.servers_sql import PostgresServer
+from tests.support.harnesses.arena import FleetHarness, first_long, ledger_line, open_fleet_harness, writers
+from tests.support.servers.servers_sql import PostgresServer
 from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(240)]

@@ -19,8 +19,8 @@ from oah.client import Client, OwnRun
 from oah.errors import Conflict, Unauthorized
 from oah.testing.fleet import Fleet
 from tests.support import eventually
+from tests.support.plugins.warm import warm
 from tests.support.waiting import until_exists
-from tests.support.warm import warm
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(240)]
 

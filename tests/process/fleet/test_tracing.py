@@ -11,8 +11,9 @@ from opentelemetry.sdk.trace import TracerProvider
 
 from oah.bootstrap.tracing import build_trace_exporter
 from oah.settings.tracing import TracingSettings
-from tests.support import acp_agent, eventually
-from tests.support.receiver import receiving, status
+from tests.support import eventually
+from tests.support.agents import acp_agent
+from tests.support.mocks.receiver import receiving, status
 
 PROMPT = [
     [

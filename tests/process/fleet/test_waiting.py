@@ -14,9 +14,9 @@ import pytest
 from oah.client import Client
 from oah.errors import Conflict, InvalidRequest
 from oah.testing import processes
-from tests.support.arena import FleetHarness, open_fleet_harness
-from tests.support.servers_sql import PostgresServer
-from tests.support.viewers import Watcher
+from tests.support.harnesses.arena import FleetHarness, open_fleet_harness
+from tests.support.harnesses.viewers import Watcher
+from tests.support.servers.servers_sql import PostgresServer
 from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(240)]

@@ -13,7 +13,7 @@ from click.testing import CliRunner
 from oah.cli.main import oah
 from oah.testing import processes
 from oah.testing.fleet import API, CONTROLLER, Fleet
-from tests.support.receiver import Receiver, status
+from tests.support.mocks.receiver import Receiver, status
 from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(180)]

@@ -20,7 +20,7 @@ from oah.errors import AgentError, Unavailable
 from oah.ports.terminal import ExitCause
 from oah.testing import processes
 from tests.support import eventually
-from tests.support.terminals import LONG, pty_host, read_all, read_until, sleep_argument, sleeping_pids, spec
+from tests.support.harnesses.terminals import LONG, pty_host, read_all, read_until, sleep_argument, sleeping_pids, spec
 
 RUNAWAYS = "setsid sleep {0} & (setsid sleep {0} &) ; (env -i setsid sleep {0} &) ; sleep {0} & echo up; sleep {0}"
 

@@ -20,7 +20,7 @@ from oah.ports.terminal import ExitCause, HostLost
 from oah.testing import processes
 from oah.testing.processes import stopped
 from tests.support import eventually
-from tests.support.terminals import LONG, pass_time, pty_host, read_until, sleep_argument, sleeping_pids, spec
+from tests.support.harnesses.terminals import LONG, pass_time, pty_host, read_until, sleep_argument, sleeping_pids, spec
 
 pytestmark = pytest.mark.expensive
 
@@ -29,10 +29,18 @@ TREE = "trap '' HUP INT TERM; setsid sleep {0} & (env -i setsid sleep {0} &); ec
 
 
 class Worker:
-    """The worker process of tests.support.pty_worker."""
+    """The worker process of tests.support.harnesses.pty_worker."""
 
     def __init__(self, state_dir: Path, *, margin: float, life: float, options: tuple[str, ...] = ()) -> None:
-        command = [sys.executable, "-m", "tests.support.pty_worker", str(state_dir), str(margin), str(life), *options]
+        command = [
+            sys.executable,
+            "-m",
+            "tests.support.harnesses.pty_worker",
+            str(state_dir),
+            str(margin),
+            str(life),
+            *options,
+        ]
         self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
         assert self.process.stdout is not None
         self.greeting = json.loads(self.process.stdout.readline())

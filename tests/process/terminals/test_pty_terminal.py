@@ -10,7 +10,7 @@ from oah.adapters.agents.host_client.client import PtyHostClient
 from oah.adapters.agents.terminal.matching import Match, Matcher, TerminalEof, compile_re2
 from oah.errors import AgentError, InvalidRequest
 from tests.support import eventually
-from tests.support.terminals import LONG, pty_host, read_all, read_until, spec
+from tests.support.harnesses.terminals import LONG, pty_host, read_all, read_until, spec
 
 SOON = timedelta(seconds=0.5)
 

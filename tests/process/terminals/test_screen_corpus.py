@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 
 from oah.core.dialogue.input.injection import sanitize_input
-from oah.core.model.delivery import InjectionOutcome
+from oah.core.model.messaging.delivery import InjectionOutcome
 from oah.ports.agent import TurnStatus
-from tests.support.terminals import Bench, bench
+from tests.support.harnesses.terminals import Bench, bench
 
 RULE = "─" * 60
 

@@ -7,11 +7,11 @@ from collections.abc import Iterator
 
 import pytest
 
-from oah.core.model.delivery import InjectionOutcome
+from oah.core.model.messaging.delivery import InjectionOutcome
 from oah.ports.agent import TurnStatus
 from tests.support import eventually
-from tests.support.real_agents import node
-from tests.support.terminals import Bench, bench
+from tests.support.agents.real_agents import node
+from tests.support.harnesses.terminals import Bench, bench
 
 DONE = TurnStatus.COMPLETED
 

@@ -20,15 +20,15 @@ from oah.adapters.agents.drivers.screen import ScreenAgent
 from oah.adapters.agents.drivers.screen_turn import summarize_screen
 from oah.adapters.agents.terminal.screen_terminal import ScreenTerminal
 from oah.core.dialogue.screens.reply import TRUNCATION_NOTICE
-from oah.core.model.delivery import InjectionOutcome
-from oah.core.model.question import Choice
-from oah.core.model.timeout import TimeoutReason
+from oah.core.model.messaging.delivery import InjectionOutcome
+from oah.core.model.runs.question import Choice
+from oah.core.model.runs.timeout import TimeoutReason
 from oah.errors import AgentError, Conflict, InvalidRequest
 from oah.ports.agent import TurnRequest, TurnResult, TurnStatus
-from oah.ports.store.commands import InputDelivery
+from oah.ports.store.fleet.commands import InputDelivery
 from oah.testing.turns import HeldTurn
 from tests.support import eventually
-from tests.support.terminals import QUICK_LADDER, TESTING_AGENTS, Bench, bench, sleep_argument, sleeping_pids
+from tests.support.harnesses.terminals import QUICK_LADDER, TESTING_AGENTS, Bench, bench, sleep_argument, sleeping_pids
 
 pytestmark = pytest.mark.expensive
 

@@ -18,8 +18,8 @@ import pytest
 from oah.ports.agent import TurnStatus
 from oah.testing import processes
 from tests.support import eventually
-from tests.support.ordering import FULL
-from tests.support.terminals import LONG, Bench, bench, read_all, resident_kib, spec
+from tests.support.harnesses.terminals import LONG, Bench, bench, read_all, resident_kib, spec
+from tests.support.plugins.ordering import FULL
 
 pytestmark = pytest.mark.system  # Only root can count the PTY host's descriptors.
 

@@ -19,8 +19,7 @@ from oah.errors import AgentError
 from oah.ports.agent import KillEscalation, TurnRequest, TurnStatus
 from oah.testing.turns import HeldTurn
 from tests.support import eventually
-from tests.support.ordering import FULL
-from tests.support.terminals import (
+from tests.support.harnesses.terminals import (
     LONG,
     Bench,
     bench,
@@ -31,6 +30,7 @@ from tests.support.terminals import (
     spec,
     watched_memory,
 )
+from tests.support.plugins.ordering import FULL
 
 pytestmark = pytest.mark.expensive
 

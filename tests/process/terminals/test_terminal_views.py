@@ -16,7 +16,7 @@ from oah.core.model.ids import SessionId
 from oah.errors import AgentError
 from oah.ports.agent import TurnStatus
 from tests.support import eventually
-from tests.support.terminals import Bench, bench
+from tests.support.harnesses.terminals import Bench, bench
 
 SOON = timedelta(seconds=5)
 SESSION = SessionId("ses_1")

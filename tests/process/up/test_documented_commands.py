@@ -14,9 +14,9 @@ from pathlib import Path
 import pytest
 
 from tests.support import eventually
-from tests.support.doc_examples import console_examples
+from tests.support.checks.doc_examples import console_examples
+from tests.support.harnesses.up import Up
 from tests.support.source import ROOT
-from tests.support.up import Up
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(400), pytest.mark.expensive]
 

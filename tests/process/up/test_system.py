@@ -13,7 +13,7 @@ import pytest
 from oah.cli.probe_client import responds_ok
 from oah.cli.supervisor.stack import free_port
 from tests.support import eventually
-from tests.support.up import OAH, Up
+from tests.support.harnesses.up import OAH, Up
 
 pytestmark = [pytest.mark.process, pytest.mark.expensive]
 

@@ -10,7 +10,7 @@ from pathlib import Path
 from oah.testing.fleet import Fleet
 from tests.support.chaos.plan import Action, FaultKind
 from tests.support.chaos.stage import ChaosEnvironment, create_fleet
-from tests.support.replicated import PostgresPair, SentinelGroup, postgres_pair
+from tests.support.servers.replicated import PostgresPair, SentinelGroup, postgres_pair
 
 
 class FailoverEnvironment(ChaosEnvironment):

@@ -21,13 +21,13 @@ from oah.errors import OahError
 from oah.testing import processes
 from oah.testing.fleet import Fleet
 from oah.testing.profiles import install_testing_agents
-from tests.support import acp_agent
+from tests.support.agents import acp_agent
 from tests.support.chaos.plan import ASKING, CONTROLLERS, LEASE, NEAR, POOLS, Action, FaultKind, resource_of
-from tests.support.proxy import Loss, Proxy
-from tests.support.scenes import StoreProxies, create_store_proxies
-from tests.support.servers_sql import running_postgres
-from tests.support.shifted_clock import ShiftedPostgres, ShiftedRedis
-from tests.support.warm import warm
+from tests.support.harnesses.scenes import StoreProxies, create_store_proxies
+from tests.support.plugins.warm import warm
+from tests.support.servers.proxy import Loss, Proxy
+from tests.support.servers.servers_sql import running_postgres
+from tests.support.servers.shifted_clock import ShiftedPostgres, ShiftedRedis
 
 SETTINGS = {
     "OAH_STALE_RUN_RECOVERY_MAX_ATTEMPTS": "50",

@@ -14,8 +14,8 @@ from typing import Any
 from oah.client import Client
 from oah.client.transport import Transport
 from oah.errors import Conflict, RequestError, Unavailable
-from tests.support.arena import ledger_line
 from tests.support.chaos.plan import LEASE, Plan, PlannedSubmit
+from tests.support.harnesses.arena import ledger_line
 
 USERS = 3
 LISTENED = 3

@@ -9,8 +9,8 @@ import subprocess
 
 import httpx
 
-from tests.support.conda import conda_bin
-from tests.support.servers_s3 import reserved_ports
+from tests.support.servers.conda import conda_bin
+from tests.support.servers.servers_s3 import reserved_ports
 from tests.support.source import ROOT
 from tests.support.waiting import eventually
 

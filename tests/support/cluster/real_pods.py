@@ -16,12 +16,12 @@ from urllib.parse import urlsplit
 import yaml
 from prometheus_client.parser import text_string_to_metric_families
 
+from oah.adapters.mock_model import mock_model
 from oah.cli.supervisor.stack import free_port
 from oah.client import Client
 from tests.support import eventually
 from tests.support.cluster import guide
-from tests.support.gitea import gitea_server
-from tests.support.mock_llm import mock_model
+from tests.support.servers.gitea import gitea_server
 from tests.support.source import ROOT
 from tests.support.waiting import PATIENCE
 

@@ -4,7 +4,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.support.conda import conda_bin
+from tests.support.servers.conda import conda_bin
 
 # The new network namespace has no route to the outside. The shell reaps orphans, and all processes end with it.
 ISOLATE = ("unshare", "--net", "--pid", "--fork", "--kill-child", "--mount-proc", "sh", "-c", '"$@"; exit $?', "sh")

@@ -20,9 +20,9 @@ from oah.client import Client
 from oah.errors import Unavailable
 from tests.support.hosts.network import Network
 from tests.support.hosts.plan import CONTROLLERS, LEADER_LEASE, LEASE, PROCESSES, STORES, WORKERS
-from tests.support.servers_redis import valkey_binary
-from tests.support.servers_s3 import BUCKET, CREDENTIALS, seaweedfs
-from tests.support.servers_sql import running_postgres
+from tests.support.servers.servers_redis import valkey_binary
+from tests.support.servers.servers_s3 import BUCKET, CREDENTIALS, seaweedfs
+from tests.support.servers.servers_sql import running_postgres
 from tests.support.waiting import eventually
 
 SETTINGS = {

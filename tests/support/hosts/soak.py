@@ -11,12 +11,12 @@ from statistics import median
 
 import psutil
 
+from tests.support.harnesses.terminals import pass_time
 from tests.support.hosts.deployment import Deployment
 from tests.support.hosts.plan import CONTROLLERS, PROCESSES, WORKERS, Kind, plan_faults
 from tests.support.hosts.trial import Trial
 from tests.support.hosts.workload import Workload
-from tests.support.servers_s3 import BUCKET, s3_client
-from tests.support.terminals import pass_time
+from tests.support.servers.servers_s3 import BUCKET, s3_client
 
 RUNS_PER_SECOND = 5.7
 FAULT_EVERY_SECONDS = 180

@@ -8,10 +8,10 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 
+from tests.support.harnesses.terminals import pass_time
 from tests.support.hosts.deployment import Deployment
 from tests.support.hosts.plan import CONTROLLERS, CUTS, LEADER_LEASE, LEASE, WORKERS, Fault, Kind
 from tests.support.hosts.workload import Workload, find_violations
-from tests.support.terminals import pass_time
 from tests.support.waiting import PATIENCE, eventually
 
 SLACK = 15

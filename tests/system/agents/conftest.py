@@ -5,13 +5,13 @@ from pathlib import Path
 
 import pytest
 
+from oah.adapters.mock_model import mock_model
 from oah.testing.fleet import Fleet
-from tests.support.agent_stack import Stack
-from tests.support.conformance import SECONDS
-from tests.support.git_server import SSH
-from tests.support.mock_llm import mock_model
-from tests.support.real_agents import chosen, chosen_adapters, path
-from tests.support.warm import warm
+from tests.support.agents.conformance import SECONDS
+from tests.support.agents.real_agents import chosen, chosen_adapters, path
+from tests.support.harnesses.agent_stack import Stack
+from tests.support.mocks.git_server import SSH
+from tests.support.plugins.warm import warm
 
 
 @pytest.fixture(scope="module")

@@ -9,13 +9,13 @@ from datetime import UTC, datetime, timedelta
 import pytest
 from click.testing import CliRunner
 
-from oah.adapters.mock_model import Response
+from oah.adapters.mock_model import Response, mock_model
 from oah.cli.main import oah
 from oah.errors import Conflict
-from tests.support import eventually, real_agents
-from tests.support.gitea import gitea_server
-from tests.support.mock_llm import mock_model
-from tests.support.separate_disks import fleet_with_separate_disks
+from tests.support import eventually
+from tests.support.agents import real_agents
+from tests.support.harnesses.separate_disks import fleet_with_separate_disks
+from tests.support.servers.gitea import gitea_server
 
 pytestmark = pytest.mark.timeout(1500)
 

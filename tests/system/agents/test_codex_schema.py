@@ -8,8 +8,8 @@ import jsonschema
 import pytest
 
 from oah.core.dialogue.direct.codex import MODES
-from tests.support import real_agents
-from tests.support.direct_program import Program
+from tests.support.agents import real_agents
+from tests.support.agents.direct_program import Program
 
 IMAGE = {"type": "image", "mimeType": "image/png", "data": "AAAA"}
 REQUESTS = {

@@ -1,6 +1,7 @@
 """Conformance of real agent programs: program by driver by behaviour, through the API and against the mock model.
 
-tests/support/conformance.py lists the cells. The cells of one agent share a session, because starts are expensive.
+tests/support/agents/conformance.py lists the cells. The cells of one agent share a session, because starts are
+expensive.
 """
 
 from __future__ import annotations
@@ -16,10 +17,9 @@ from pathlib import Path
 import pytest
 
 from oah.adapters.agents.logs.checkpoint import REPEAT_NOTE
-from oah.adapters.mock_model import Response
+from oah.adapters.mock_model import TOKENS, WRONG_KEY, Response
 from oah.core.dialogue.turn_log import REFUSAL_WARNING
-from tests.support.agent_stack import Stack, processes_in
-from tests.support.conformance import (
+from tests.support.agents.conformance import (
     BEHAVIOURS,
     COMPACTS,
     KEEPS_PROMPT,
@@ -30,9 +30,9 @@ from tests.support.conformance import (
     selected_cells,
     unique,
 )
-from tests.support.mock_llm import TOKENS, WRONG_KEY
-from tests.support.real_agents import chosen, chosen_adapters, path
-from tests.support.viewers import Watcher
+from tests.support.agents.real_agents import chosen, chosen_adapters, path
+from tests.support.harnesses.agent_stack import Stack, processes_in
+from tests.support.harnesses.viewers import Watcher
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.timeout(900)

@@ -5,13 +5,14 @@ from contextlib import closing
 
 import pytest
 
+from oah.adapters.mock_model import TOKENS
 from oah.adapters.sql.store import open_store
 from oah.core.policy.runs.continuation import NOTICE_START
-from tests.support import eventually, real_agents
-from tests.support.mock_llm import TOKENS
-from tests.support.numbered_calls import PROMPT, NumberedCalls
-from tests.support.saved_home import read_saved_home
-from tests.support.separate_disks import fleet_with_separate_disks
+from tests.support import eventually
+from tests.support.agents import real_agents
+from tests.support.checks.saved_home import read_saved_home
+from tests.support.harnesses.separate_disks import fleet_with_separate_disks
+from tests.support.mocks.numbered_calls import PROMPT, NumberedCalls
 
 pytestmark = pytest.mark.timeout(900)
 

@@ -1,4 +1,7 @@
-"""Longer, everyday turns of Claude Code and Codex with each driver. tests/support/conformance.py lists the cells."""
+"""Longer, everyday turns of Claude Code and Codex with each driver.
+
+tests/support/agents/conformance.py lists the cells.
+"""
 
 import base64
 import json
@@ -12,9 +15,10 @@ import pytest
 from oah.adapters.agents.drivers.coding_agent import BACKGROUND_WARNING
 from oah.adapters.mock_model import TOKENS, Response
 from oah.core.dialogue.turn_log import REFUSAL_WARNING
-from tests.support import eventually, mcp_server
-from tests.support.agent_stack import processes_in
-from tests.support.conformance import DAILY_WORK, SECONDS, find_plan_file, selected_cells, unique
+from tests.support import eventually
+from tests.support.agents.conformance import DAILY_WORK, SECONDS, find_plan_file, selected_cells, unique
+from tests.support.harnesses.agent_stack import processes_in
+from tests.support.mocks import mcp_server
 
 pytestmark = pytest.mark.timeout(900)
 

@@ -7,11 +7,10 @@ import pexpect
 import pytest
 from playwright.sync_api import expect
 
-from oah.adapters.mock_model import Response
-from tests.support import real_agents
-from tests.support.console import DESKTOP, chromium
-from tests.support.laptop import laptop as open_laptop
-from tests.support.mock_llm import mock_model
+from oah.adapters.mock_model import Response, mock_model
+from tests.support.agents import real_agents
+from tests.support.harnesses.console import DESKTOP, chromium
+from tests.support.harnesses.laptop import laptop as open_laptop
 
 pytestmark = pytest.mark.timeout(900)
 

@@ -7,14 +7,14 @@ from types import SimpleNamespace
 
 import pytest
 
+from oah.adapters.mock_model import TOKENS
 from oah.testing.fleet import Fleet
 from tests.support import eventually
-from tests.support.cloud import mock_cloud
-from tests.support.conformance import SECONDS
-from tests.support.litellm_gateway import KEY, litellm_gateway
-from tests.support.mock_llm import TOKENS
-from tests.support.real_agents import ACP_ADAPTERS, path
-from tests.support.warm import warm
+from tests.support.agents.conformance import SECONDS
+from tests.support.agents.real_agents import ACP_ADAPTERS, path
+from tests.support.mocks.cloud import mock_cloud
+from tests.support.plugins.warm import warm
+from tests.support.servers.litellm_gateway import KEY, litellm_gateway
 
 pytestmark = pytest.mark.timeout(1800)
 

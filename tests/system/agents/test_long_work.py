@@ -8,10 +8,11 @@ import pytest
 
 from oah.core.policy.runs.continuation import NOTICE_START
 from oah.testing import processes
-from tests.support import eventually, real_agents
-from tests.support.numbered_calls import PROMPT, NumberedCalls
-from tests.support.separate_disks import fleet_with_separate_disks
-from tests.support.up import Up
+from tests.support import eventually
+from tests.support.agents import real_agents
+from tests.support.harnesses.separate_disks import fleet_with_separate_disks
+from tests.support.harnesses.up import Up
+from tests.support.mocks.numbered_calls import PROMPT, NumberedCalls
 
 pytestmark = [pytest.mark.timeout(1500), pytest.mark.parametrize("agent", ["claude-code-acp", "codex-acp"])]
 

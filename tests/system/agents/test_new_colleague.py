@@ -14,15 +14,14 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import expect
 
-from oah.adapters.mock_model import Response
+from oah.adapters.mock_model import Response, mock_model
 from oah.cli.supervisor.stack import free_port, is_port_in_use
-from tests import support
-from tests.support import eventually, real_agents
-from tests.support.console import DESKTOP, check_accessibility, chromium, install_axe
-from tests.support.gitea import gitea_server
-from tests.support.laptop import laptop as open_laptop
-from tests.support.mock_llm import mock_model
-from tests.support.separate_disks import fleet_with_separate_disks
+from tests.support import eventually, servers
+from tests.support.agents import real_agents
+from tests.support.harnesses.console import DESKTOP, check_accessibility, chromium, install_axe
+from tests.support.harnesses.laptop import laptop as open_laptop
+from tests.support.harnesses.separate_disks import fleet_with_separate_disks
+from tests.support.servers.gitea import gitea_server
 
 pytestmark = pytest.mark.timeout(900)
 
@@ -59,7 +58,7 @@ def wait_for(condition):
 @pytest.fixture
 def colleague(postgres_server, tmp_path):
     real_agents.npm("install", "--no-audit", "--no-fund", "--prefix", str(tmp_path), "oidc-provider@9.16.1")
-    script = shutil.copy(Path(support.__file__).with_name("identity_server.mjs"), tmp_path)
+    script = shutil.copy(Path(servers.__file__).with_name("identity_server.mjs"), tmp_path)
     provider_port, replica_port = free_port(), free_port()
     with ExitStack() as stack:
         gitea = stack.enter_context(gitea_server())

@@ -11,12 +11,12 @@ from pathlib import Path
 
 import pytest
 
+from oah.adapters.mock_model import mock_model
 from oah.testing.fleet import Fleet
-from tests.support import real_agents
-from tests.support.gitea import gitea_server
-from tests.support.mock_llm import mock_model
-from tests.support.real_agents import PROGRAMS, package_of, program_of
-from tests.support.warm import warm
+from tests.support.agents import real_agents
+from tests.support.agents.real_agents import PROGRAMS, package_of, program_of
+from tests.support.plugins.warm import warm
+from tests.support.servers.gitea import gitea_server
 
 pytestmark = pytest.mark.timeout(900)
 

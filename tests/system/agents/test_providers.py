@@ -5,11 +5,11 @@ import subprocess
 
 import pytest
 
-from tests.support.cloud import mock_cloud
-from tests.support.conformance import SECONDS
-from tests.support.laptop import laptop as open_laptop
-from tests.support.mock_llm import TOKENS
-from tests.support.real_agents import PROGRAMS, package_of, path, program_of
+from oah.adapters.mock_model import TOKENS
+from tests.support.agents.conformance import SECONDS
+from tests.support.agents.real_agents import PROGRAMS, package_of, path, program_of
+from tests.support.harnesses.laptop import laptop as open_laptop
+from tests.support.mocks.cloud import mock_cloud
 
 pytestmark = pytest.mark.timeout(900)
 

@@ -9,11 +9,11 @@ import psutil
 import pytest
 
 from oah.adapters.homes.snapshots.store import zstd
+from oah.adapters.mock_model import TOKENS
 from oah.ports.proxy import PLACEHOLDER_PATTERN
 from tests.support import eventually
-from tests.support.conformance import SECONDS
-from tests.support.mock_llm import TOKENS
-from tests.support.real_agents import PROGRAMS, chosen_adapters, program_of
+from tests.support.agents.conformance import SECONDS
+from tests.support.agents.real_agents import PROGRAMS, chosen_adapters, program_of
 
 pytestmark = pytest.mark.timeout(900)
 

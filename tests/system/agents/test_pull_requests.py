@@ -4,11 +4,10 @@ import shutil
 
 import pytest
 
-from oah.adapters.mock_model import Response
-from tests.support import real_agents
-from tests.support.gitea import gitea_server
-from tests.support.mock_llm import mock_model
-from tests.support.separate_disks import fleet_with_separate_disks
+from oah.adapters.mock_model import Response, mock_model
+from tests.support.agents import real_agents
+from tests.support.harnesses.separate_disks import fleet_with_separate_disks
+from tests.support.servers.gitea import gitea_server
 
 pytestmark = pytest.mark.timeout(900)
 

@@ -8,14 +8,13 @@ from pathlib import Path
 
 import pytest
 
-from oah.adapters.mock_model import Response
+from oah.adapters.mock_model import TOKENS, WRONG_KEY, Response, mock_model
 from tests.support import eventually
-from tests.support.conformance import find_plan_file
-from tests.support.laptop import find_servers
-from tests.support.laptop import laptop as open_laptop
-from tests.support.mock_llm import TOKENS, WRONG_KEY, mock_model
-from tests.support.real_agents import PROGRAMS, install, package_of, path, program_of
-from tests.support.up import Up
+from tests.support.agents.conformance import find_plan_file
+from tests.support.agents.real_agents import PROGRAMS, install, package_of, path, program_of
+from tests.support.harnesses.laptop import find_servers
+from tests.support.harnesses.laptop import laptop as open_laptop
+from tests.support.harnesses.up import Up
 
 pytestmark = pytest.mark.timeout(900)
 

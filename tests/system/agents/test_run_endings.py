@@ -1,4 +1,4 @@
-"""What a run of Claude Code or Codex includes and reports. tests/support/conformance.py lists the cells."""
+"""What a run of Claude Code or Codex includes and reports. tests/support/agents/conformance.py lists the cells."""
 
 import copy
 import json
@@ -12,10 +12,10 @@ from oah.adapters.agents.drivers.coding_agent import BACKGROUND_WARNING
 from oah.adapters.agents.drivers.stray_turns import STRAY_TURN_WARNING
 from oah.adapters.mock_model import TOKENS, Response, mock_model
 from tests.support import eventually
-from tests.support.agent_stack import processes_in
-from tests.support.conformance import RUN_ENDINGS, SECONDS, selected_cells, unique
-from tests.support.git_server import Server
-from tests.support.real_agents import PROGRAMS, environment, program_of
+from tests.support.agents.conformance import RUN_ENDINGS, SECONDS, selected_cells, unique
+from tests.support.agents.real_agents import PROGRAMS, environment, program_of
+from tests.support.harnesses.agent_stack import processes_in
+from tests.support.mocks.git_server import Server
 
 pytestmark = pytest.mark.timeout(900)
 

@@ -6,8 +6,9 @@ from pathlib import Path
 import pytest
 
 from oah.adapters.mock_model import Response
-from tests.support import eventually, mcp_server
-from tests.support.conformance import SECONDS, find_plan_file
+from tests.support import eventually
+from tests.support.agents.conformance import SECONDS, find_plan_file
+from tests.support.mocks import mcp_server
 
 pytestmark = pytest.mark.timeout(900)
 

@@ -9,12 +9,11 @@ from unittest.mock import ANY
 
 import pytest
 
-from oah.adapters.mock_model import Response
-from tests.support import mcp_server
-from tests.support.laptop import laptop as open_laptop
-from tests.support.mock_llm import mock_model
-from tests.support.privileges import NO_NAMESPACES
-from tests.support.real_agents import PROGRAMS, node, package_of, path, program_of
+from oah.adapters.mock_model import Response, mock_model
+from tests.support.agents.real_agents import PROGRAMS, node, package_of, path, program_of
+from tests.support.harnesses.laptop import laptop as open_laptop
+from tests.support.harnesses.privileges import NO_NAMESPACES
+from tests.support.mocks import mcp_server
 
 pytestmark = pytest.mark.timeout(900)
 

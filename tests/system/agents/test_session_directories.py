@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.support.conformance import SECONDS, unique
-from tests.support.real_agents import PROGRAMS, environment, program_of
+from tests.support.agents.conformance import SECONDS, unique
+from tests.support.agents.real_agents import PROGRAMS, environment, program_of
 
 pytestmark = pytest.mark.timeout(900)
 

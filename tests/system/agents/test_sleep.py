@@ -6,14 +6,14 @@ from contextlib import closing
 
 import pytest
 
-from oah.adapters.mock_model import Response
+from oah.adapters.mock_model import Response, mock_model
 from oah.testing.fleet import Fleet
-from tests.support import eventually, real_agents
-from tests.support.conformance import find_plan_file
-from tests.support.mock_llm import mock_model
-from tests.support.numbered_calls import PROMPT, NumberedCalls
-from tests.support.separate_disks import fleet_with_separate_disks
-from tests.support.warm import warm
+from tests.support import eventually
+from tests.support.agents import real_agents
+from tests.support.agents.conformance import find_plan_file
+from tests.support.harnesses.separate_disks import fleet_with_separate_disks
+from tests.support.mocks.numbered_calls import PROMPT, NumberedCalls
+from tests.support.plugins.warm import warm
 
 pytestmark = pytest.mark.timeout(900)
 

@@ -15,18 +15,19 @@ import httpx
 import pytest
 from click.testing import CliRunner
 
+from oah.adapters.mock_model import mock_model
 from oah.bus import Caller
 from oah.cli.main import oah
 from oah.client import Client
 from oah.errors import Forbidden
 from oah.testing.fleet import Fleet
-from tests.support import acp_agent, eventually
-from tests.support.bus import open_engine, send
-from tests.support.git_repos import create_repository
-from tests.support.mock_llm import mock_model
-from tests.support.real_agents import PROGRAMS, path
-from tests.support.receiver import receiving
-from tests.support.warm import warm
+from tests.support import eventually
+from tests.support.agents import acp_agent
+from tests.support.agents.real_agents import PROGRAMS, path
+from tests.support.harnesses.bus import open_engine, send
+from tests.support.mocks.receiver import receiving
+from tests.support.plugins.warm import warm
+from tests.support.samples.git_repos import create_repository
 
 pytestmark = pytest.mark.timeout(900)
 

@@ -12,16 +12,16 @@ import pytest
 
 from oah.adapters.forge.client import ForgeClient
 from oah.adapters.forge.projects.factory import HttpProjects
-from oah.adapters.mock_model import Response
-from oah.core.model.forge import Attachment, ItemKind, ItemRef
+from oah.adapters.mock_model import Response, mock_model
+from oah.core.model.watches.forge import Attachment, ItemKind, ItemRef
 from oah.core.parsing.forge_text import defuse, visible_text
 from oah.core.parsing.git_url import parse_git_url
 from oah.core.policy.watches.prompts import name_attachment
-from tests.support import eventually, real_agents
-from tests.support.gitea import gitea_server
-from tests.support.markdown_samples import Page, Sample
-from tests.support.mock_llm import mock_model
-from tests.support.separate_disks import fleet_with_separate_disks
+from tests.support import eventually
+from tests.support.agents import real_agents
+from tests.support.harnesses.separate_disks import fleet_with_separate_disks
+from tests.support.samples.markdown_samples import Page, Sample
+from tests.support.servers.gitea import gitea_server
 
 pytestmark = pytest.mark.timeout(900)
 

@@ -9,11 +9,11 @@ import pytest
 
 from oah.adapters.git.diffs import GitChanges
 from oah.adapters.homes.snapshots import writer
-from oah.core.model.artifact import is_checkpoint_key
-from oah.core.model.home import HomeMode
+from oah.core.model.storage.artifact import is_checkpoint_key
+from oah.core.model.storage.home import HomeMode
 from oah.errors import AgentError, Conflict
-from tests.support.moving_session import MovingSession, shell
-from tests.support.worker_doubles import started
+from tests.support.harnesses.moving_session import MovingSession, shell
+from tests.support.mocks.worker_doubles import started
 
 
 @pytest.fixture

@@ -14,9 +14,9 @@ from oah.adapters.git.worktree import GitWorktrees
 from oah.adapters.homes.cleanup import DirectoryCleanup
 from oah.adapters.homes.config import HomeDirectories
 from oah.adapters.homes.directory import DirectoryHomes
-from oah.core.model.home import HomeMode, HomeRules, SessionHome, session_home_from_dict
+from oah.core.model.storage.home import HomeMode, HomeRules, SessionHome, session_home_from_dict
 from oah.errors import AgentError, Unavailable
-from tests.support.home_sessions import session
+from tests.support.samples.home_sessions import session
 
 ARCHIVED = HomeRules(mode=HomeMode.ARCHIVED)
 LOCAL = HomeRules(mode=HomeMode.LOCAL)

@@ -8,7 +8,7 @@ import pytest
 
 from oah.adapters.inprocess.jobs import InlineJobQueue
 from oah.errors import Broken, InvalidRequest, LeaseError, Unavailable
-from oah.ports.store.jobs import Job, JobFence, JobState, JobStats
+from oah.ports.store.maintenance.jobs import Job, JobFence, JobState, JobStats
 from oah.services.maintenance.jobs import NO_DELAY, JobMetrics, RunJob
 from tests.support.clock import ManualClock
 

@@ -3,8 +3,8 @@
 import pytest
 
 from oah.adapters.kubernetes import pod_status
-from oah.core.model.pods import Restart, StartStage
-from tests.support.pod_statuses import (
+from oah.core.model.scaling.pods import Restart, StartStage
+from tests.support.samples.pod_statuses import (
     EARLIER,
     NODE_PRESSURE,
     OVER_DISK,

@@ -15,8 +15,8 @@ from oah.adapters.proxy import server
 from oah.adapters.proxy.headers import KeyFilter, read_wait
 from oah.adapters.proxy.metering import MAX_DOCUMENT_BYTES, UsageReader
 from oah.adapters.proxy.price_list import PriceList
-from oah.core.model.prices import TokenPrices
-from oah.core.model.usage import UNKNOWN_USAGE, Usage
+from oah.core.model.providers.prices import TokenPrices
+from oah.core.model.providers.usage import UNKNOWN_USAGE, Usage
 
 USAGE = Usage(input_tokens=100, output_tokens=20, cached_tokens=60)
 MESSAGES = {"input_tokens": 30, "cache_creation_input_tokens": 10, "cache_read_input_tokens": 60, "output_tokens": 1}

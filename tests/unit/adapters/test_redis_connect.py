@@ -11,7 +11,7 @@ from oah.adapters.redis.codec import as_ms, chunks, from_ms, maybe_from_ms
 from oah.adapters.redis.factory import open_broker
 from oah.adapters.redis.urls import parse_endpoint
 from oah.errors import Backpressure, Broken, InvalidRequest, Rebuilding, Unavailable
-from tests.support.servers_redis import FakeServer
+from tests.support.servers.servers_redis import FakeServer
 
 
 @pytest.mark.parametrize(

@@ -12,7 +12,7 @@ from oah.adapters.blobs.retrying import RetryingBlobs, StartingBlobs
 from oah.adapters.blobs.s3 import S3Blobs
 from oah.errors import Unavailable
 from tests.support.clock import ManualClock
-from tests.support.servers_s3 import CREDENTIALS
+from tests.support.servers.servers_s3 import CREDENTIALS
 
 
 class FlakyBlobs(DirectoryBlobs):

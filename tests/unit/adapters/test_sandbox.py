@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from oah.bootstrap import sandbox
+from oah.bootstrap.isolation import sandbox
 from oah.cli.doctor.execution import examine_isolation
 from oah.cli.doctor.findings import Level
 from oah.core.policy.isolation.sandbox import PathPolicy

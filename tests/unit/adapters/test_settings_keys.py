@@ -9,7 +9,7 @@ import pytest
 from oah.adapters.agents.drivers.settings_keys import isolate_from_settings
 from oah.adapters.agents.profiles import load_profiles
 from oah.core.dialogue.launch import Launch
-from oah.core.model.project_config import NO_CONFIG, ConfigSource
+from oah.core.model.sessions.project_config import NO_CONFIG, ConfigSource
 
 ISOLATED = {"CLAUDE_CODE_PROVIDER_MANAGED_BY_HOST": "1"}
 TOKEN = {"ANTHROPIC_AUTH_TOKEN": "project"}

@@ -19,12 +19,12 @@ from oah.adapters.homes.snapshots import writer
 from oah.adapters.homes.snapshots.access import BlobSnapshots
 from oah.adapters.homes.snapshots.format import Chunk, Node, Snapshot, Tree, hash_chunk
 from oah.adapters.homes.snapshots.store import SnapshotStore
-from oah.core.model.home import HomeMode, SessionHome
-from oah.core.model.session import SessionState
+from oah.core.model.sessions.session import SessionState
+from oah.core.model.storage.home import HomeMode, SessionHome
 from oah.core.policy.fleet.pressure import Usage
 from oah.core.policy.storage.snapshots import needs_disk_space
 from oah.errors import AgentError, Conflict, NotFound
-from tests.support.moving_session import MovingSession, shell
+from tests.support.harnesses.moving_session import MovingSession, shell
 
 
 @pytest.fixture

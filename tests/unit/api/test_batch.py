@@ -7,9 +7,9 @@ from datetime import UTC, datetime
 import pytest
 
 from oah.api.submit.batcher import SubmitBatcher
+from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
-from oah.core.model.lane import Lane
-from oah.core.model.run import ReadyClass, Run, RunClass, RunStatus
+from oah.core.model.runs.run import ReadyClass, Run, RunClass, RunStatus
 from oah.errors import Conflict, RequestError, Unavailable
 from oah.ports.store.protocol import AcceptedRun, NewRun
 from oah.ports.telemetry import NullTelemetry

@@ -10,8 +10,8 @@ from oah.api.all_routes import ROUTERS
 from oah.api.openapi.document import build_openapi
 from oah.api.openapi.schemas import schema_of
 from oah.core import documents
-from oah.core.model.run import RunStatus
-from tests.support.response_checker import find_mismatches
+from oah.core.model.runs.run import RunStatus
+from tests.support.checks.response_checker import find_mismatches
 
 
 @pytest.fixture(scope="module")

@@ -10,11 +10,11 @@ from typing import Any
 import pytest
 
 from oah.api.queue_stats import DispatchStateReader
-from oah.core.model.epoch import EpochState
+from oah.core.model.dispatch.epoch import EpochState
 from oah.errors import Broken, Unavailable
 from oah.services.monitoring.wait_reasons import DispatchState
+from tests.support.mocks.worker_doubles import Scripted
 from tests.support.waiting import eventually
-from tests.support.worker_doubles import Scripted
 
 OPEN = SimpleNamespace(state=EpochState.OPEN)
 UNAVAILABLE = DispatchState(unavailable=True)

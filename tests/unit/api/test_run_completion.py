@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from oah.api.streaming import run_completion
-from oah.core.model.run import RunStatus
+from oah.core.model.runs.run import RunStatus
 
 
 def wait_for(statuses, during_read, *, seconds=3600):

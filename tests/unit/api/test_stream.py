@@ -8,9 +8,9 @@ import pytest
 
 from oah.api.streaming import events
 from oah.api.streaming.events import EventBuffer, EventStreams, _Stream
-from oah.core.model.event import Event
 from oah.core.model.ids import RunId, SessionId
-from oah.core.model.run import RunStatus
+from oah.core.model.runs.event import Event
+from oah.core.model.runs.run import RunStatus
 from oah.ports.telemetry import NullTelemetry
 from oah.services.runs.events import StreamSource
 

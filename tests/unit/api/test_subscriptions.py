@@ -22,9 +22,9 @@ from oah.api.streaming.mailbox_subscriptions import (
     allow_while_active,
 )
 from oah.core.model.ids import MailboxId, MessageId
-from oah.core.model.message import Message, Priority
+from oah.core.model.messaging.message import Message, Priority
 from oah.errors import LimitReached, NotFound, Unavailable
-from oah.ports.store.mailboxes import LeasedMessage, Watermarks
+from oah.ports.store.messaging.mailboxes import LeasedMessage, Watermarks
 from oah.ports.telemetry import NullTelemetry
 
 BOX = MailboxId("mbx_1")

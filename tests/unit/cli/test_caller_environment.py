@@ -14,7 +14,7 @@ from oah.cli.commands.start.caller_environment import CallerEnvironment
 from oah.cli.commands.start.user_settings import describe_unapplied_rules
 from oah.core.dialogue.config.profile import build_provider_rules
 from oah.core.dialogue.launch import Launch
-from oah.core.model.provider_rules import ProviderRules
+from oah.core.model.providers.provider_rules import ProviderRules
 from oah.core.policy.providers.caller import apply_login, combine_environment
 from oah.errors import AgentError, InvalidRequest
 

@@ -13,7 +13,7 @@ from oah.cli.commands.start import continuation, exec_server, execute
 from oah.cli.commands.start.exec_options import ExecOptions
 from oah.cli.commands.start.exec_session import open_session
 from oah.cli.commands.start.server_choice import choose_server
-from oah.cli.commands.work.changes import DISCARDED
+from oah.cli.commands.work.diffs import DISCARDED
 from oah.core.policy.sessions.exec_pools import is_exec_pool
 from oah.errors import Conflict, InvalidRequest, NotFound
 from oah.runtime.exec_records import ExecRecords

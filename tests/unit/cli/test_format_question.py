@@ -3,7 +3,7 @@
 import pytest
 
 from oah.cli.commands.work.run_steps import format_question
-from oah.core.model.question import Choice, DialogKind, Question
+from oah.core.model.runs.question import Choice, DialogKind, Question
 
 
 def test_permission_shows_its_edit_without_control_characters():

@@ -4,8 +4,8 @@ import re
 
 import click
 
+from docs.generators.commands_page import EVERYWHERE, PAGE, commands, page_with
 from oah.cli.main import oah
-from tests.support.commands_page import EVERYWHERE, PAGE, commands, page_with
 
 
 def test_the_page_is_up_to_date() -> None:

@@ -178,14 +178,14 @@ def test_server_import_leaves_optional_features_unloaded() -> None:
     )
     output = subprocess.check_output([sys.executable, "-c", code], text=True, timeout=120)
     api, with_worker = (set(line.split()) for line in output.splitlines())
-    assert "oah.bootstrap.homes" not in api
+    assert "oah.bootstrap.storage.homes" not in api
     assert not {"httpx", "oah.gateway", "oah.adapters.agents.acp.client"} & with_worker
 
 
 def test_exec_can_start_its_server_before_slow_imports() -> None:
     code = "import sys, oah.cli.commands.start.execute; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", code], text=True, timeout=120).split()
-    assert not {"httpx", "pydantic", "oah.core.model.session"} & set(loaded)
+    assert not {"httpx", "pydantic", "oah.core.model.sessions.session"} & set(loaded)
 
 
 def test_plain_connection_needs_no_settings_models(tmp_path) -> None:

@@ -19,8 +19,8 @@ from oah.cli.supervisor.private_launch import compute_fingerprint
 from oah.cli.supervisor.stack import StackPlan
 from oah.cli.supervisor.supervisor import Supervisor
 from oah.cli.supervisor.worker_process import WorkerProcess
-from oah.core.model.duty import Duty
-from oah.core.model.user_environment import UserEnvironment
+from oah.core.model.fleet.duty import Duty
+from oah.core.model.sessions.user_environment import UserEnvironment
 from oah.core.policy.providers.caller import Caller
 from oah.core.policy.providers.caller_keys import CallerKeys
 from oah.core.policy.sessions.supervision import IDLE, Ending, Forever, WhileUsed, WithCommand

@@ -2,7 +2,7 @@
 
 from oah.api.schemas.results import usage_document
 from oah.cli.commands.work.usage import describe_usage
-from oah.core.model.usage import Usage, sum_usage
+from oah.core.model.providers.usage import Usage, sum_usage
 
 
 def test_incomplete_cost_names_its_tokens_without_a_price():

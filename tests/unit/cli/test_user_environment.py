@@ -14,8 +14,8 @@ from oah.adapters.agents.profiles import load_profiles
 from oah.cli.commands.start.exec_options import ExecOptions
 from oah.cli.commands.start.user_environment import UserEnvironmentReader, choose_environment
 from oah.core.dialogue.launch import plan_launch
-from oah.core.model.user_configuration import UserConfiguration
-from oah.core.model.user_environment import EnvironmentChoice, UserEnvironment
+from oah.core.model.sessions.user_configuration import UserConfiguration
+from oah.core.model.sessions.user_environment import EnvironmentChoice, UserEnvironment
 from oah.core.policy.sessions.user_environment import select_variables
 from oah.errors import InvalidRequest
 from oah.runtime.exec_records import ExecRecords

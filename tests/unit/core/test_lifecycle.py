@@ -5,8 +5,8 @@ from enum import StrEnum
 
 import pytest
 
-from oah.core.lifecycle import MESSAGE, StateMachine
-from oah.core.model.message import MessageState
+from oah.core.message_states import MESSAGE, StateMachine
+from oah.core.model.messaging.message import MessageState
 from oah.errors import Broken
 
 TABLES = [MESSAGE]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import fields
 
-from oah.bootstrap.messaging import build_mailbox_rules
+from oah.bootstrap.messaging.mailboxes import build_mailbox_rules
 from oah.services.messaging.mailboxes import MailRules
 from oah.settings import MailSettings, Settings
 

@@ -10,13 +10,13 @@ from typing import Any, cast
 
 import pytest
 
-from oah.core.model.workspace import DEFAULT_WORKSPACE
+from oah.core.model.access.workspace import DEFAULT_WORKSPACE
 from oah.gateway import keepalive
 from oah.gateway.auth import Identity
 from oah.gateway.keepalive import Keepalive
 from oah.gateway.slow_clients import ClientWatchlist
 from tests.support.clock import ManualClock
-from tests.support.gateway import RULES
+from tests.support.harnesses.gateway import RULES
 
 
 class Client:

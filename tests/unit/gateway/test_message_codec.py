@@ -10,7 +10,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from oah.core.model.ids import MailboxId, MessageId, WorkspaceId
-from oah.core.model.message import Message, Priority
+from oah.core.model.messaging.message import Message, Priority
 from oah.core.parsing.validation import validate
 from oah.errors import (
     Conflict,
@@ -27,7 +27,7 @@ from oah.gateway.protocol import frames, headers, message_codec, responses
 from oah.gateway.protocol import request_bodies as bodies
 from oah.gateway.protocol.commands import Publish
 from oah.gateway.protocol.subjects import ProtocolVersion, RequestSubject, Verb
-from oah.ports.store.mailboxes import SendReceipt
+from oah.ports.store.messaging.mailboxes import SendReceipt
 
 HERE = WorkspaceId("default")
 AT = datetime(2030, 1, 2, 3, 4, 5, 678_000, tzinfo=UTC)

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from oah.core.model.message import Priority
+from oah.core.model.messaging.message import Priority
 from oah.gateway.protocol import subjects
 from oah.gateway.protocol.subjects import InvalidSubject, MailboxSelector, ProtocolVersion, RequestSubject, Verb
 from oah.gateway.pubsub.subject_trie import SubjectTrie

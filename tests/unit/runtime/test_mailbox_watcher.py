@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 
 from oah.core.model.ids import MailboxId
-from oah.ports.store.mailboxes import HINT_GONE, HINT_REDELIVERABLE, MailboxHead
+from oah.ports.store.messaging.mailboxes import HINT_GONE, HINT_REDELIVERABLE, MailboxHead
 from oah.runtime.mailbox_watcher import MailboxWatcher
 from tests.support.clock import ManualClock
 

@@ -7,13 +7,13 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from oah.core.model.drain import DrainOptions
+from oah.core.model.fleet.drain import DrainOptions
+from oah.core.model.fleet.worker import WorkerReport, WorkerState
 from oah.core.model.ids import WorkerId
-from oah.core.model.worker import WorkerReport, WorkerState
 from oah.errors import Conflict, NotFound, Unavailable
-from oah.ports.store.commands import CommandKind
+from oah.ports.store.fleet.commands import CommandKind
 from oah.services.fleet import commands
-from tests.support.worker_doubles import Scripted, ScriptedStore
+from tests.support.mocks.worker_doubles import Scripted, ScriptedStore
 
 BEGIN = datetime(2030, 1, 1, tzinfo=UTC)
 FIRST = WorkerReport(

@@ -7,12 +7,12 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from oah.core.model.cordon import Cordon
+from oah.core.model.fleet.cordon import Cordon
+from oah.core.model.fleet.worker import WorkerReport, WorkerState
 from oah.core.model.ids import WorkerId
-from oah.core.model.worker import WorkerReport, WorkerState
 from oah.errors import Conflict, NotFound, Unavailable
 from oah.services.fleet import cordons
-from tests.support.worker_doubles import Scripted
+from tests.support.mocks.worker_doubles import Scripted
 
 BEGIN = datetime(2030, 1, 1, tzinfo=UTC)
 W1 = WorkerReport(

@@ -6,7 +6,7 @@ from datetime import timedelta
 from typing import Any
 
 from oah.core.model.ids import SessionId, WorkspaceId
-from oah.ports.store.dead_letters import DeadLetterKind, EvictedDeadLetter
+from oah.ports.store.maintenance.dead_letters import DeadLetterKind, EvictedDeadLetter
 from oah.ports.telemetry import NullTelemetry
 from oah.services.maintenance.dead_letter_sweep import SCAN_WINDOW, DeadLetterEvictor
 

@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 
 from oah.core.model.ids import RunId, SessionId, WorkerId, WorkspaceId
-from oah.core.model.run import OnBusy
+from oah.core.model.runs.run import OnBusy
 from oah.errors import Unavailable
 from oah.ports.store.protocol import InterruptedRun, NewRun
 from oah.services.runs.interrupt import interrupt_current_run
-from tests.support.worker_doubles import Scripted, ScriptedStore
+from tests.support.mocks.worker_doubles import Scripted, ScriptedStore
 
 OWNER = WorkerId("w.1")
 

@@ -8,21 +8,21 @@ from typing import Any
 
 import pytest
 
-from oah.core.model.capacity import Limit, Room
-from oah.core.model.epoch import EpochState, EpochView
+from oah.core.model.dispatch.epoch import EpochState, EpochView
+from oah.core.model.dispatch.lane import Lane
+from oah.core.model.fleet.capacity import Limit, Room
+from oah.core.model.fleet.worker import WorkerReport, WorkerState
 from oah.core.model.ids import EpochId, WorkerId
-from oah.core.model.lane import Lane
-from oah.core.model.run import ReadyClass
-from oah.core.model.worker import WorkerReport, WorkerState
+from oah.core.model.runs.run import ReadyClass
 from oah.core.policy.monitoring.quantiles import bucket_index
 from oah.core.policy.scaling import sizing
 from oah.core.policy.scaling.sizing import Signals
 from oah.errors import Unavailable
 from oah.ports.broker.types import BrokerQueueStats, LaneDepth
-from oah.ports.store.stats import LaneRunCounts
+from oah.ports.store.monitoring.stats import LaneRunCounts
 from oah.services.monitoring.pool_load import PoolLoadReader
 from tests.support.clock import ManualClock
-from tests.support.worker_doubles import Scripted, ScriptedStore
+from tests.support.mocks.worker_doubles import Scripted, ScriptedStore
 
 EPOCH = EpochId("e1")
 TRUST = timedelta(seconds=30)

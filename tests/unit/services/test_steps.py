@@ -9,10 +9,10 @@ import pytest
 from oah.core.model.ids import RunId
 from oah.core.policy.access import admission
 from oah.errors import InDoubt, Unavailable
-from oah.ports.store.commands import InputDelivery, RunCommandStatus
-from oah.ports.store.steps import RunCaller
+from oah.ports.store.fleet.commands import InputDelivery, RunCommandStatus
+from oah.ports.store.runs.steps import RunCaller
 from oah.services.runs.steps import StepService
-from tests.support.worker_doubles import Scripted, ScriptedStore
+from tests.support.mocks.worker_doubles import Scripted, ScriptedStore
 
 RUN, REQUEST = RunId("r"), RunId("q")
 UNAVAILABLE = Unavailable("the store is away")

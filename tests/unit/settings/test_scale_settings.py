@@ -10,8 +10,8 @@ import pytest
 from pydantic import ValidationError
 
 from oah.adapters.processes.target import ProcessTarget
-from oah.bootstrap.scaling import build_scale_rules, build_scale_target, resolve_scaled_pools
-from oah.core.model.drain import AtDeadline, DrainOptions
+from oah.bootstrap.scaling.autoscalers import build_scale_rules, build_scale_target, resolve_scaled_pools
+from oah.core.model.fleet.drain import AtDeadline, DrainOptions
 from oah.errors import InvalidRequest
 from oah.settings import PoolScaleSettings, Settings
 

@@ -11,7 +11,7 @@ from oah.adapters.blobs.directory import DirectoryBlobs
 from oah.adapters.homes.workdir.agent_user import AgentUser
 from oah.adapters.homes.workdir.archived import ArchivedDirectory
 from oah.adapters.homes.workdir.local import LocalDirectory
-from oah.core.model.session_file import FileEntry, Upload, normalize_path
+from oah.core.model.storage.session_file import FileEntry, Upload, normalize_path
 from oah.errors import Forbidden, InvalidRequest, RequestError
 
 

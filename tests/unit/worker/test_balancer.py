@@ -5,11 +5,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from oah.core.model.capacity import Limit, Offer, Room
+from oah.core.model.dispatch.lane import Lane
+from oah.core.model.fleet.capacity import Limit, Offer, Room
+from oah.core.model.fleet.resources import UNLIMITED, SessionLoad
 from oah.core.model.ids import SessionId, WorkerId
-from oah.core.model.lane import Lane
-from oah.core.model.resources import UNLIMITED, SessionLoad
-from oah.core.model.run import ReadyClass
+from oah.core.model.runs.run import ReadyClass
 from oah.core.policy.fleet.capacity import STARTUP_PERIOD
 from oah.core.policy.fleet.pressure import Usage
 from oah.errors import Unavailable
@@ -32,8 +32,8 @@ from oah.worker.state.assignments import Assignment
 from oah.worker.state.lease_table import LeaseTable
 from oah.worker.state.waiting_runs import WaitingRuns
 from tests.support.clock import ManualClock
-from tests.support.worker_components import build
-from tests.support.worker_doubles import Scripted, context, started
+from tests.support.harnesses.worker_components import build
+from tests.support.mocks.worker_doubles import Scripted, context, started
 
 MIB = 2**20
 LANE, SMALL = Lane("default", "noop"), Lane("default", "small")

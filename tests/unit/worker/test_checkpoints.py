@@ -7,10 +7,10 @@ from datetime import UTC, datetime, timedelta
 from types import SimpleNamespace
 
 from oah.adapters.system.clock import SystemClock
-from oah.core.model.checkpoint import TurnPosition, TurnProgress
-from oah.core.model.home import HomeMode, HomeRules, SessionHome
-from oah.core.model.run import ReadyClass
-from oah.core.model.usage import Usage
+from oah.core.model.providers.usage import Usage
+from oah.core.model.runs.run import ReadyClass
+from oah.core.model.storage.checkpoint import TurnPosition, TurnProgress
+from oah.core.model.storage.home import HomeMode, HomeRules, SessionHome
 from oah.core.parsing.secret_mask import RUN_KEY_MASK
 from oah.core.policy.runs.continuation import TRANSCRIPT_LAG
 from oah.errors import AgentError, Unavailable
@@ -22,7 +22,7 @@ from oah.worker.execution.reporter import AttemptReport
 from oah.worker.execution.session_files import AttemptFiles, SessionHomes
 from oah.worker.state.assignments import Assignment, LeaseLost
 from tests.support import eventually
-from tests.support.worker_doubles import Scripted, ScriptedStore, fence, started
+from tests.support.mocks.worker_doubles import Scripted, ScriptedStore, fence, started
 
 HOME = SessionHome(mode=HomeMode.ARCHIVED, host="h", place="p", cwd="/w", snapshot="0")
 RULES = HomeRules(transcripts=("*.jsonl",))

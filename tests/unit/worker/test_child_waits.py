@@ -10,13 +10,13 @@ from typing import Any
 
 import pytest
 
-from oah.core.model.lane import Lane
-from oah.core.model.run import ReadyClass
+from oah.core.model.dispatch.lane import Lane
+from oah.core.model.runs.run import ReadyClass
 from oah.core.policy.dispatch.claim_order import Rules
 from oah.errors import EpochMismatch, Unavailable
 from oah.ports.broker.protocol import ClaimedSession, ClaimReply, TargetPlacement
-from oah.ports.store.commands import CommandKind, WorkerCommand
-from oah.ports.store.questions import ResumedAnswer
+from oah.ports.store.fleet.commands import CommandKind, WorkerCommand
+from oah.ports.store.runs.questions import ResumedAnswer
 from oah.worker.capacity.lane_shares import LaneShares
 from oah.worker.capacity.slots import Slots
 from oah.worker.control.child_waits import ChildWaitHandler
@@ -25,9 +25,9 @@ from oah.worker.state.assignments import Assignment
 from oah.worker.state.lease_table import LeasePhase, LeaseTable
 from oah.worker.state.waiting_runs import WaitingRuns
 from tests.support.clock import ManualClock
+from tests.support.harnesses.worker_components import build
+from tests.support.mocks.worker_doubles import WORKER, Scripted, ScriptedStore, context, fence, started
 from tests.support.waiting import eventually
-from tests.support.worker_components import build
-from tests.support.worker_doubles import WORKER, Scripted, ScriptedStore, context, fence, started
 
 F = fence()
 LANE = Lane("default", "noop")

@@ -10,10 +10,10 @@ from typing import Any
 
 import pytest
 
+from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import SessionId, WorkerId
-from oah.core.model.lane import Lane
-from oah.core.model.run import ReadyClass
-from oah.core.model.session import HoldReason, Placement
+from oah.core.model.runs.run import ReadyClass
+from oah.core.model.sessions.session import HoldReason, Placement
 from oah.core.policy.dispatch.claim_order import build_class_cycle
 from oah.errors import InDoubt, Unavailable
 from oah.ports.broker.protocol import ClaimedSession, ClaimReply, FreeRequest, FreeResult, TargetPlacement
@@ -22,9 +22,9 @@ from oah.worker.capacity.slots import Slots
 from oah.worker.context import ProfileRules
 from oah.worker.dispatch.claimer import Claimer
 from oah.worker.state.lease_table import LeasePhase, LeaseTable
-from tests.support.claimer_harness import CALLED, ClaimerHarness, S, T, U
-from tests.support.worker_components import build
-from tests.support.worker_doubles import Scripted, ScriptedStore, WarmAgent, context, started
+from tests.support.harnesses.claimer_harness import CALLED, ClaimerHarness, S, T, U
+from tests.support.harnesses.worker_components import build
+from tests.support.mocks.worker_doubles import Scripted, ScriptedStore, WarmAgent, context, started
 
 NEW = ClaimReply((ClaimedSession(S, U, False, ReadyClass.INTERACTIVE),), False, None, timedelta(0))
 BACKGROUND = ReadyClass.BACKGROUND

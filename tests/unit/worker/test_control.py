@@ -7,17 +7,17 @@ from datetime import timedelta
 import pytest
 
 from oah.core.model.ids import SessionId
-from oah.core.model.run import ReadyClass, StopReason
-from oah.core.model.step import StepKind, StepOutcome, StepReport
-from oah.core.model.timeout import TimeoutReason
+from oah.core.model.runs.run import ReadyClass, StopReason
+from oah.core.model.runs.step import StepKind, StepOutcome, StepReport
+from oah.core.model.runs.timeout import TimeoutReason
 from oah.ports.store.protocol import StopRequest
 from oah.worker.dispatch.settler import Settler
 from oah.worker.execution.turn_control import AttemptControl
 from oah.worker.state.assignments import Assignment
 from oah.worker.state.lease_table import LeaseEntry, LeasePhase, LeaseTable
 from tests.support.clock import ManualClock
-from tests.support.worker_components import build
-from tests.support.worker_doubles import Scripted, ScriptedStore, context, fence, started
+from tests.support.harnesses.worker_components import build
+from tests.support.mocks.worker_doubles import Scripted, ScriptedStore, context, fence, started
 
 SECOND = timedelta(seconds=1)
 

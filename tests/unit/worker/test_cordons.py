@@ -9,14 +9,14 @@ from typing import Any
 
 import pytest
 
-from oah.core.model.cordon import Cordon
+from oah.core.model.fleet.cordon import Cordon
 from oah.core.model.ids import WorkerId
 from oah.errors import Unavailable
-from oah.ports.store.commands import PERSISTENT_CORDON_KEY, CommandKind, WorkerCommand
+from oah.ports.store.fleet.commands import PERSISTENT_CORDON_KEY, CommandKind, WorkerCommand
 from oah.worker.control.cordons import POLL_INTERVAL_SECONDS, CordonState
 from tests.support.clock import ManualClock
+from tests.support.mocks.worker_doubles import Scripted, ScriptedStore, context
 from tests.support.waiting import eventually
-from tests.support.worker_doubles import Scripted, ScriptedStore, context
 
 OP = Cordon(
     host="ant", name="w", pool="default", worker_id=WorkerId("w.1"), by="op", at=datetime(2030, 1, 1, tzinfo=UTC)

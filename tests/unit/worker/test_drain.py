@@ -10,11 +10,11 @@ from typing import Any
 
 import pytest
 
-from oah.core.model.drain import DrainOptions
+from oah.core.model.fleet.drain import DrainOptions
+from oah.core.model.fleet.worker import WorkerState
 from oah.core.model.ids import ClaimToken, SessionId
-from oah.core.model.run import ReadyClass
-from oah.core.model.session import Placement
-from oah.core.model.worker import WorkerState
+from oah.core.model.runs.run import ReadyClass
+from oah.core.model.sessions.session import Placement
 from oah.errors import Unavailable
 from oah.ports.broker.protocol import ClaimedSession, ClaimReply, FreeResult
 from oah.ports.store.protocol import CommandKind, RunTransitionResult
@@ -22,7 +22,16 @@ from oah.services.fleet.commands import DEFAULT_DRAIN
 from oah.worker.worker import Worker
 from tests.support import eventually
 from tests.support.clock import ManualClock
-from tests.support.worker_doubles import Scripted, ScriptedStore, WarmAgent, context, fence, finished, settled, started
+from tests.support.mocks.worker_doubles import (
+    Scripted,
+    ScriptedStore,
+    WarmAgent,
+    context,
+    fence,
+    finished,
+    settled,
+    started,
+)
 
 S, T = SessionId("ses_1"), ClaimToken("f" * 32)
 F = fence()

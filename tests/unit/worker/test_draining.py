@@ -7,9 +7,9 @@ from datetime import timedelta
 
 import pytest
 
-from oah.core.model.drain import AtDeadline, DrainOptions, parse_drain_options
+from oah.core.model.fleet.drain import AtDeadline, DrainOptions, parse_drain_options
 from oah.core.model.ids import ClaimToken, SessionId
-from oah.core.model.run import ReadyClass
+from oah.core.model.runs.run import ReadyClass
 from oah.worker.control.drain import UNLIMITED_GRACE, DrainController, interrupt_assignments, resolve_shutdown_grace
 from oah.worker.state.assignments import (
     Assignment,
@@ -18,7 +18,7 @@ from oah.worker.state.assignments import (
     Sleep,
 )
 from tests.support.clock import ManualClock
-from tests.support.worker_doubles import Scripted, ScriptedStore, context, fence, started
+from tests.support.mocks.worker_doubles import Scripted, ScriptedStore, context, fence, started
 
 T = ClaimToken("f" * 32)
 SECOND = timedelta(seconds=1)

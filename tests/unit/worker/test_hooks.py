@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from oah.core.model.hook import Hook, HookTrigger
-from oah.core.model.run import Outcome, ReadyClass, RunError, RunStatus
+from oah.core.model.runs.hook import Hook, HookTrigger
+from oah.core.model.runs.run import Outcome, ReadyClass, RunError, RunStatus
 from oah.errors import Unavailable
 from oah.ports.hooks import HookResult
 from oah.ports.store.protocol import RunTransitionResult, Settlement
@@ -20,8 +20,8 @@ from oah.worker.execution import hooks as module
 from oah.worker.execution.hooks import HookRunner
 from oah.worker.state.assignments import Assignment, FinishedAttempt
 from tests.support import eventually
-from tests.support.worker_components import build
-from tests.support.worker_doubles import Scripted, ScriptedStore, context, fence, started
+from tests.support.harnesses.worker_components import build
+from tests.support.mocks.worker_doubles import Scripted, ScriptedStore, context, fence, started
 
 FINE = HookResult(None, "", timedelta(0))
 HUNG = HookResult("timeout", "did not end in time", timedelta(seconds=2), "begun\n")

@@ -9,14 +9,14 @@ import pytest
 
 from oah.adapters.prometheus.telemetry import PrometheusTelemetry
 from oah.core.model.ids import ClaimToken, SessionId
-from oah.core.model.run import ReadyClass
+from oah.core.model.runs.run import ReadyClass
 from oah.errors import Unavailable
 from oah.ports.broker.protocol import ClaimedSession, RenewReply
 from oah.ports.store.protocol import MarkReply
 from oah.worker.leases.renewal import HealthMonitor, LeaseRenewer, LivenessMarker
 from oah.worker.state.lease_table import LeaseTable
 from tests.support.clock import ManualClock
-from tests.support.worker_doubles import Scripted, ScriptedStore, context, started
+from tests.support.mocks.worker_doubles import Scripted, ScriptedStore, context, started
 
 S, T = SessionId("ses_1"), ClaimToken("a" * 32)
 

@@ -7,10 +7,10 @@ from datetime import UTC, datetime, timedelta
 from hypothesis import given
 from hypothesis import strategies as st
 
+from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import ClaimToken, RunId, SessionId, WorkspaceId
-from oah.core.model.lane import Lane
-from oah.core.model.run import ReadyClass, Run, RunClass, RunStatus, StartReason
-from oah.core.model.session import Session, SessionState
+from oah.core.model.runs.run import ReadyClass, Run, RunClass, RunStatus, StartReason
+from oah.core.model.sessions.session import Session, SessionState
 from oah.ports.broker.protocol import ClaimedSession, HeldLease
 from oah.ports.store.protocol import StartedRun
 from oah.worker.state.lease_table import LeasePhase, LeaseTable

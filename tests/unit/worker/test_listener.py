@@ -8,12 +8,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from oah.core.model.lane import Lane
+from oah.core.model.dispatch.lane import Lane
 from oah.errors import EpochMismatch, OahError, Rebuilding, Unavailable
 from oah.ports.broker.protocol import WakeKind
 from oah.worker.dispatch.listener import DispatchListener
 from tests.support import eventually
-from tests.support.worker_doubles import Scripted, context
+from tests.support.mocks.worker_doubles import Scripted, context
 
 
 @pytest.mark.parametrize("error", [EpochMismatch("flushed"), Rebuilding("wait"), Unavailable("away")], ids=str)

@@ -13,9 +13,9 @@ from oah.ports.store.protocol import NothingEligible
 from oah.worker.dispatch_loop import DispatchLoop
 from oah.worker.liveness import LivenessCheck
 from tests.support import eventually
-from tests.support.claimer_harness import ClaimerHarness, S
 from tests.support.clock import ManualClock
-from tests.support.worker_doubles import ScriptedStore
+from tests.support.harnesses.claimer_harness import ClaimerHarness, S
+from tests.support.mocks.worker_doubles import ScriptedStore
 
 
 class Duty:

@@ -8,19 +8,19 @@ from typing import Any
 
 import pytest
 
-from oah.core.model.delivery import InjectionOutcome
 from oah.core.model.ids import ClaimToken, DeliveryId, MessageId, SessionId, WorkspaceId
-from oah.core.model.message import AgentMessage, MessageMode, MessageState, Sender, WakeMode
-from oah.core.model.run import ReadyClass, RunKind
+from oah.core.model.messaging.delivery import InjectionOutcome
+from oah.core.model.messaging.message import AgentMessage, MessageMode, MessageState, Sender, WakeMode
+from oah.core.model.runs.run import ReadyClass, RunKind
 from oah.errors import AgentError, Unavailable
 from oah.ports.agent import ResumeInfo, TurnResult, TurnStatus
-from oah.ports.store.agent_messages import InjectionReport, RecordedInjections
+from oah.ports.store.messaging.agent_messages import InjectionReport, RecordedInjections
 from oah.ports.telemetry import NullTelemetry
 from oah.worker.execution import message_delivery
 from oah.worker.execution.message_delivery import Inbox, MessageDeliverer, NextAction
 from oah.worker.state.assignments import Assignment
 from tests.support import eventually
-from tests.support.worker_doubles import Scripted, ScriptedStore, fence, started
+from tests.support.mocks.worker_doubles import Scripted, ScriptedStore, fence, started
 
 F = fence()
 LETTER = AgentMessage(

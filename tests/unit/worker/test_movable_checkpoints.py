@@ -6,12 +6,12 @@ import pytest
 
 from oah.adapters.agents.profiles import load_profiles
 from oah.bootstrap.worker import build_profile_rules
-from oah.core.model.home import HomeRules
-from oah.core.model.session_file import Upload
+from oah.core.model.storage.home import HomeRules
+from oah.core.model.storage.session_file import Upload
 from oah.services.runs.files import SessionFiles
 from oah.settings import Settings
-from tests.support.moving_session import MovingSession, shell
-from tests.support.worker_doubles import Scripted
+from tests.support.harnesses.moving_session import MovingSession, shell
+from tests.support.mocks.worker_doubles import Scripted
 
 COMMON = {"blobs_url": "database://"}
 

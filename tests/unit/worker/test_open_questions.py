@@ -6,9 +6,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from oah.core.model.drain import AtDeadline
-from oah.core.model.question import DialogKind, Question
-from oah.core.model.run import Outcome, ReadyClass
+from oah.core.model.fleet.drain import AtDeadline
+from oah.core.model.runs.question import DialogKind, Question
+from oah.core.model.runs.run import Outcome, ReadyClass
 from oah.errors import Unavailable
 from oah.worker.control.open_questions import ANSWER_WINDOW_SECONDS, OpenQuestions
 from oah.worker.dispatch.settler import Settler
@@ -22,8 +22,8 @@ from oah.worker.state.assignments import (
 )
 from oah.worker.state.lease_table import LeaseTable
 from tests.support.clock import ManualClock
-from tests.support.worker_components import build
-from tests.support.worker_doubles import Scripted, ScriptedStore, context, fence, refused, started, suspended
+from tests.support.harnesses.worker_components import build
+from tests.support.mocks.worker_doubles import Scripted, ScriptedStore, context, fence, refused, started, suspended
 
 F = fence()
 QUESTION = Question(name="permission", kind=DialogKind.PERMISSION, text="may I?")

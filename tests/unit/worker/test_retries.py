@@ -13,8 +13,8 @@ from oah.adapters.agents.profiles import load_profiles
 from oah.adapters.sql.outcome_spool import SqliteOutcomeSpool
 from oah.bootstrap.worker import build_profile_rules
 from oah.core.model.ids import SessionId, WorkspaceId
-from oah.core.model.run import Outcome, ReadyClass, Run, RunClass, RunError, RunStatus
-from oah.core.model.session import HoldReason, Placement
+from oah.core.model.runs.run import Outcome, ReadyClass, Run, RunClass, RunError, RunStatus
+from oah.core.model.sessions.session import HoldReason, Placement
 from oah.core.policy.runs.retry import Rules
 from oah.errors import Unavailable
 from oah.ports.broker.protocol import FreeRequest, FreeResult, TargetPlacement
@@ -27,8 +27,8 @@ from oah.worker.execution.retries import RetryPlanner
 from oah.worker.state.assignments import FinishedAttempt
 from oah.worker.state.lease_table import LeasePhase, LeaseTable
 from oah.worker.state.warm_agents import WarmAgents
-from tests.support.worker_components import build
-from tests.support.worker_doubles import Scripted, ScriptedStore, WarmAgent, context, epochs, fence, started
+from tests.support.harnesses.worker_components import build
+from tests.support.mocks.worker_doubles import Scripted, ScriptedStore, WarmAgent, context, epochs, fence, started
 
 SECOND = timedelta(seconds=1)
 RULES = Rules(max_retries=2, initial=4 * SECOND, factor=2, jitter=0.5)

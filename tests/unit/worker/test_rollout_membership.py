@@ -5,10 +5,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from oah.core.model.lane import Lane
-from oah.core.model.rollout import Stage
-from oah.core.model.run import ReadyClass, RunStatus
-from oah.core.model.session import Placement
+from oah.core.model.dispatch.lane import Lane
+from oah.core.model.fleet.rollout import Stage
+from oah.core.model.runs.run import ReadyClass, RunStatus
+from oah.core.model.sessions.session import Placement
 from oah.core.policy.fleet.rollout import RELEASED_RUN_WAIT
 from oah.ports.broker.protocol import FreeResult
 from oah.ports.broker.types import LaneDepth
@@ -17,8 +17,8 @@ from oah.worker.control.rollout_membership import RolloutMembership
 from oah.worker.dispatch.settler import Settler
 from oah.worker.state.assignments import ReleasedAttempt
 from oah.worker.state.lease_table import LeaseTable
-from tests.support.worker_components import build
-from tests.support.worker_doubles import WORKER, Scripted, ScriptedStore, context, fence
+from tests.support.harnesses.worker_components import build
+from tests.support.mocks.worker_doubles import WORKER, Scripted, ScriptedStore, context, fence
 
 LANE = Lane("default", "noop")
 OPEN = [SimpleNamespace(members=[SimpleNamespace(worker_id=WORKER, stage=Stage.PENDING)])]

@@ -10,18 +10,18 @@ from typing import Any
 import pytest
 
 from oah.core.model.ids import SessionId
-from oah.core.model.run import ReadyClass
+from oah.core.model.runs.run import ReadyClass
 from oah.errors import NotFound, Unavailable
 from oah.ports.broker.protocol import ClaimedSession
-from oah.ports.store.commands import CommandKind, InputDelivery, WorkerCommand
+from oah.ports.store.fleet.commands import CommandKind, InputDelivery, WorkerCommand
 from oah.ports.store.protocol import RunTransitionResult
 from oah.worker.control import steering
 from oah.worker.control.run_commands import RunCommandHandler
 from oah.worker.state.assignments import Assignment, LeaseLost
 from oah.worker.state.lease_table import LeaseTable
+from tests.support.harnesses.worker_components import build
+from tests.support.mocks.worker_doubles import WORKER, Scripted, ScriptedStore, context, fence, started
 from tests.support.waiting import eventually
-from tests.support.worker_components import build
-from tests.support.worker_doubles import WORKER, Scripted, ScriptedStore, context, fence, started
 
 F = fence()
 

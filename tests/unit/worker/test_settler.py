@@ -5,10 +5,10 @@ from __future__ import annotations
 from datetime import timedelta
 
 from oah.adapters.prometheus.telemetry import PrometheusTelemetry
+from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import WorkspaceId
-from oah.core.model.lane import Lane
-from oah.core.model.run import ReadyClass, RunStatus
-from oah.core.model.session import Placement
+from oah.core.model.runs.run import ReadyClass, RunStatus
+from oah.core.model.sessions.session import Placement
 from oah.errors import EpochMismatch, InDoubt, Unavailable
 from oah.ports.broker.protocol import ClaimedSession, FreeRequest, FreeResult, TargetPlacement
 from oah.ports.store.protocol import OutputChunk, OwnerRow, RecoveryAction
@@ -19,8 +19,8 @@ from oah.worker.state.assignments import OrphanedAttempt
 from oah.worker.state.lease_table import LeaseTable
 from oah.worker.state.warm_agents import WarmAgents
 from tests.support.clock import ManualClock
-from tests.support.worker_components import build
-from tests.support.worker_doubles import (
+from tests.support.harnesses.worker_components import build
+from tests.support.mocks.worker_doubles import (
     WORKER,
     Log,
     Scripted,

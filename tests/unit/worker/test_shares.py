@@ -8,10 +8,10 @@ from itertools import cycle
 from hypothesis import given
 from hypothesis import strategies as st
 
-from oah.core.model.lane import Lane
+from oah.core.model.dispatch.lane import Lane
 from oah.worker.capacity.lane_shares import RESERVE_AFTER_SECONDS, LaneShare, LaneShares
 from tests.support.examples import examples
-from tests.support.worker_components import build
+from tests.support.harnesses.worker_components import build
 
 LIGHT, HEAVY, HUGE = Lane("default", "light"), Lane("default", "heavy"), Lane("default", "huge")
 WEIGHTS = {"light": 1, "heavy": 6, "huge": 99}

@@ -11,9 +11,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from oah.core.model.lane import Lane
-from oah.core.model.run import ReadyClass
-from oah.core.model.worker import WorkerReport, WorkerState
+from oah.core.model.dispatch.lane import Lane
+from oah.core.model.fleet.worker import WorkerReport, WorkerState
+from oah.core.model.runs.run import ReadyClass
 from oah.core.policy.dispatch import claim_order
 from oah.core.policy.fleet import pressure
 from oah.core.policy.fleet.pressure import Usage
@@ -23,8 +23,8 @@ from oah.worker.capacity.slot_scaler import SlotScaler
 from oah.worker.context import ProfileRules
 from tests.support.clock import ManualClock
 from tests.support.examples import examples
-from tests.support.worker_components import build
-from tests.support.worker_doubles import Scripted, context, started
+from tests.support.harnesses.worker_components import build
+from tests.support.mocks.worker_doubles import Scripted, context, started
 
 OWN, OTHER = Lane("default", "noop"), Lane("gpu", "noop")
 CALM, SHORT = Usage(memory=0.5, load=1.0, disk=0.5), Usage(memory=0.95, load=1.0, disk=0.5)

@@ -6,7 +6,7 @@ from typing import Any
 
 from oah.worker.leases.renewal import HealthMonitor
 from tests.support.clock import ManualClock
-from tests.support.worker_doubles import Scripted, context
+from tests.support.mocks.worker_doubles import Scripted, context
 
 PERIOD = 5.0
 """One sixth of the test lease, in seconds."""

@@ -9,11 +9,11 @@ from typing import Any
 import pytest
 
 from oah.core.model.ids import WorkerId
-from oah.core.model.question import Choice, DialogKind, Question
-from oah.core.model.run import ReadyClass
+from oah.core.model.runs.question import Choice, DialogKind, Question
+from oah.core.model.runs.run import ReadyClass
 from oah.errors import Conflict, EpochMismatch, Unavailable
 from oah.ports.broker.protocol import ClaimedSession, ClaimReply, TargetPlacement
-from oah.ports.store.questions import RecordedQuestion, ResumedAnswer
+from oah.ports.store.runs.questions import RecordedQuestion, ResumedAnswer
 from oah.services.dispatch.settle import SettleRuns
 from oah.worker.dispatch.claimer import Claimer
 from oah.worker.dispatch.question_recorder import QuestionRecorder
@@ -21,9 +21,18 @@ from oah.worker.state.assignments import Assignment, LeaseLost, SuspendedAttempt
 from oah.worker.state.lease_table import LeasePhase, LeaseTable
 from oah.worker.state.waiting_runs import WaitingRuns
 from tests.support.clock import ManualClock
+from tests.support.harnesses.worker_components import build
+from tests.support.mocks.worker_doubles import (
+    Scripted,
+    ScriptedStore,
+    context,
+    fence,
+    refused,
+    settled,
+    started,
+    suspended,
+)
 from tests.support.waiting import eventually
-from tests.support.worker_components import build
-from tests.support.worker_doubles import Scripted, ScriptedStore, context, fence, refused, settled, started, suspended
 
 QUESTION = Question(name="permission", kind=DialogKind.PERMISSION, text="may I?", choices=(Choice("1", "Yes"),))
 F = fence()

@@ -9,14 +9,14 @@ from typing import Any
 import pytest
 
 from oah.core.model.ids import SessionId
-from oah.core.model.run import ReadyClass
+from oah.core.model.runs.run import ReadyClass
 from oah.core.policy.fleet.pressure import Pressure
 from oah.worker.dispatch.warm_agent_evictor import MAX_BLOCKED_WINDOWS, WarmAgentEvictor
 from oah.worker.state.lease_table import LeaseTable
 from oah.worker.state.warm_agents import WarmAgents
 from tests.support.clock import ManualClock
-from tests.support.worker_components import build
-from tests.support.worker_doubles import Scripted, ScriptedStore, WarmAgent, context, fence
+from tests.support.harnesses.worker_components import build
+from tests.support.mocks.worker_doubles import Scripted, ScriptedStore, WarmAgent, context, fence
 
 CALLED, IDLE = fence(1), fence(2)
 WINDOW = 2.0

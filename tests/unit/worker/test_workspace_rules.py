@@ -3,7 +3,7 @@
 from types import SimpleNamespace
 
 from oah.adapters.system.clock import SystemClock
-from oah.bootstrap.auto_answer import WorkspaceRuleCache
+from oah.bootstrap.sessions.auto_answer import WorkspaceRuleCache
 
 
 def test_invalid_rules_affect_only_their_own_workspace() -> None:

@@ -35,14 +35,14 @@ from oah.core.dialogue.config.home_and_limits import parse_resource_limits
 from oah.core.dialogue.config.profile import Profile
 from oah.core.dialogue.outcome import TurnFacts, determine_outcome
 from oah.core.dialogue.turn_timeouts import TurnTimeouts
-from oah.core.model.artifact import output_key, recording_key
 from oah.core.model.ids import SessionId
+from oah.core.model.storage.artifact import output_key, recording_key
 from oah.core.policy.providers.turn_cost import TurnPricer
 from oah.errors import AgentError, Broken, Conflict, Unavailable
 from oah.ports.agent import AgentSpec, ResumeInfo, TurnControl, TurnRequest, TurnResult, TurnStatus
 from oah.ports.blobs import Blobs
 from oah.ports.sandbox import Confinement, Sandbox
-from oah.ports.store.commands import InputDelivery
+from oah.ports.store.fleet.commands import InputDelivery
 from oah.ports.telemetry import NullTelemetry, Telemetry
 from oah.ports.terminal import ExitCause, SpawnSpec
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from oah.core.dialogue.config.profile import Profile
 from oah.core.dialogue.launch import Launch
-from oah.core.model.project_config import NO_CONFIG
+from oah.core.model.sessions.project_config import NO_CONFIG
 from oah.errors import AgentError
 from oah.files.checkouts import is_checkout
 from oah.ports.agent import AgentSpec

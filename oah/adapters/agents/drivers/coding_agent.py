@@ -24,7 +24,7 @@ from oah.core.dialogue.config.profile import Kind, Profile
 from oah.core.dialogue.launch import plan_launch
 from oah.core.dialogue.trusted_config import add_permissions
 from oah.core.dialogue.turn_log import TurnLog
-from oah.core.model.usage import Usage
+from oah.core.model.providers.usage import Usage
 from oah.core.parsing.structured_output import format_instruction
 from oah.errors import AgentError
 from oah.ports.agent import AgentSpec, TurnRequest, TurnResult, TurnStatus

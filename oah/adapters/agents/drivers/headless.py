@@ -29,9 +29,9 @@ from oah.core.dialogue.outcome import TurnFacts
 from oah.core.dialogue.terminal.text import BoundedOutput, strip_escapes
 from oah.core.dialogue.transcripts.json_paths import parse_documents
 from oah.core.dialogue.turn_log import TurnLog, find_provider_error
-from oah.core.model.delivery import InjectionOutcome
-from oah.core.model.provider_error import ProviderError, classify_provider_error
-from oah.core.model.result_source import ResultSource
+from oah.core.model.messaging.delivery import InjectionOutcome
+from oah.core.model.providers.provider_error import ProviderError, classify_provider_error
+from oah.core.model.runs.result_source import ResultSource
 from oah.errors import AgentError, Broken, Unavailable
 from oah.ports.agent import MAX_RESULT_BYTES, AgentSpec, TurnControl, TurnRequest, TurnResult, TurnStatus
 

@@ -23,7 +23,7 @@ from oah.core.dialogue.marker import (
 )
 from oah.core.dialogue.outcome import TurnFacts
 from oah.core.dialogue.terminal.text import BoundedOutput
-from oah.core.model.delivery import InjectionOutcome
+from oah.core.model.messaging.delivery import InjectionOutcome
 from oah.errors import AgentError, LeaseError, Unavailable
 from oah.ports.agent import MAX_RESULT_BYTES, TurnControl, TurnRequest, TurnResult, TurnStatus
 from oah.ports.terminal import ExitCause

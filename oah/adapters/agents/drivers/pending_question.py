@@ -12,7 +12,7 @@ from datetime import timedelta
 from oah.adapters.agents.terminal.screen_terminal import ScreenTerminal
 from oah.core.dialogue.screens import dialog_identity
 from oah.core.dialogue.screens.classify import Dialog, ScreenClassification, ScreenState, is_dialog_still_shown
-from oah.core.model.question import Question
+from oah.core.model.runs.question import Question
 from oah.core.policy.runs.auto_answer import UNKNOWN
 
 MAX_UNPROMPTED_CHANGES = 3

@@ -10,7 +10,7 @@ from urllib.parse import parse_qsl
 from oah.core.dialogue.config.options import ProxyTable
 from oah.core.dialogue.config.profile import Kind, Profile, build_provider_rules
 from oah.core.dialogue.launch import Launch, merge_config
-from oah.core.model.provider_rules import HEADERS_VARIABLE, MODEL_VARIABLE, QUERY_VARIABLE
+from oah.core.model.providers.provider_rules import HEADERS_VARIABLE, MODEL_VARIABLE, QUERY_VARIABLE
 from oah.core.options import SessionOptions
 from oah.core.policy.providers.resolution import resolve_provider, uses_gateway
 from oah.errors import AgentError

@@ -14,7 +14,7 @@ from datetime import timedelta
 
 from oah.core.dialogue.terminal.text import strip_escapes
 from oah.errors import AgentError
-from oah.ports.store.commands import InputDelivery
+from oah.ports.store.fleet.commands import InputDelivery
 from oah.ports.terminal import Terminal
 
 ECHO_MATCH_CHARACTERS = 80

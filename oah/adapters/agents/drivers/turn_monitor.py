@@ -11,7 +11,7 @@ from datetime import timedelta
 from oah.core.dialogue.kill_escalation import EscalationStep, select_escalation_step
 from oah.core.dialogue.terminal.progress import StreamProgress
 from oah.core.dialogue.turn_timeouts import Elapsed, TurnTimeouts, find_expired_timeout
-from oah.core.model.timeout import TimeoutReason
+from oah.core.model.runs.timeout import TimeoutReason
 from oah.errors import AgentError, LeaseError
 from oah.ports.agent import TurnControl, TurnRequest
 from oah.ports.terminal import AgentHost, AgentProcess, ExitCause

@@ -25,7 +25,7 @@ from oah.adapters.agents.host_client.process import PtyProcess
 from oah.adapters.agents.host_client.resource_monitor import ProcResourceMonitor
 from oah.adapters.agents.host_client.spawn_request import build_spawn_error, build_spawn_request
 from oah.adapters.agents.terminal.io import BUFFER_BYTES, PtyTerminal, TerminalReader
-from oah.core.model.resources import UNLIMITED, ResourceLimits
+from oah.core.model.fleet.resources import UNLIMITED, ResourceLimits
 from oah.errors import AgentError, Unavailable
 from oah.ports.terminal import UNKILLABLE_AFTER, ExitCause, ExitNotice, HostLost, SpawnSpec, SweepReport
 

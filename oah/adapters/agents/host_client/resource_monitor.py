@@ -18,8 +18,8 @@ from weakref import WeakValueDictionary
 
 from oah.adapters.agents.host.tree import Scanner, Tree
 from oah.adapters.agents.host_client.process_memory import Resident, read_resident, read_share
-from oah.core.model.resources import UNLIMITED, ResourceLimits, SessionLoad
-from oah.core.model.run import RunError
+from oah.core.model.fleet.resources import UNLIMITED, ResourceLimits, SessionLoad
+from oah.core.model.runs.run import RunError
 from oah.ports.resources import AttemptMeter
 
 SAMPLE_SECONDS = 0.2

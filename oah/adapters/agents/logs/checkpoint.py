@@ -20,7 +20,7 @@ from oah.core.dialogue.config.signals import SignalRules
 from oah.core.dialogue.transcripts.resume_rules import ResumeRules
 from oah.core.dialogue.transcripts.validation import parse_transcript_line
 from oah.core.dialogue.turn_log import TurnLog
-from oah.core.model.checkpoint import OpenTurn
+from oah.core.model.storage.checkpoint import OpenTurn
 from oah.ports.agent import AgentSpec, TurnRequest
 
 REPEAT_NOTE = " (An earlier attempt at this request was interrupted. Continue it, and do not redo finished steps.)"

@@ -16,7 +16,7 @@ from oah.adapters.agents.logs.tool_hook import ToolHook
 from oah.adapters.agents.logs.transcript import TranscriptSource
 from oah.core.dialogue.config.signals import SignalRules
 from oah.core.dialogue.turn_log import TurnLog
-from oah.core.model.step import StepOutcome
+from oah.core.model.runs.step import StepOutcome
 from oah.core.parsing.values import parse_duration
 from oah.errors import AgentError
 from oah.ports.agent import AgentSpec, TurnControl

@@ -40,14 +40,14 @@ from oah.core.dialogue.protocol.usage import UsageMeter
 from oah.core.dialogue.terminal.text import strip_escapes
 from oah.core.dialogue.turn_log import REFUSAL_WARNING, TurnLog
 from oah.core.dialogue.user_configuration import OWN_MODE, add_beneath
-from oah.core.model.checkpoint import TurnProgress
-from oah.core.model.delivery import InjectionOutcome
-from oah.core.model.result_source import ResultSource
-from oah.core.model.step import StepOutcome
-from oah.core.model.usage import Usage
+from oah.core.model.messaging.delivery import InjectionOutcome
+from oah.core.model.providers.usage import Usage
+from oah.core.model.runs.result_source import ResultSource
+from oah.core.model.runs.step import StepOutcome
+from oah.core.model.storage.checkpoint import TurnProgress
 from oah.errors import AgentError, LeaseError, Unavailable
 from oah.ports.agent import MAX_RESULT_BYTES, AgentSpec, TurnControl, TurnRequest, TurnResult, TurnStatus
-from oah.ports.store.commands import InputDelivery
+from oah.ports.store.fleet.commands import InputDelivery
 from oah.ports.terminal import ExitCause
 
 _SLASH_COMMAND = re.compile(r"\s*(/[\w:-]+)(?:\s|\Z)")

@@ -10,7 +10,7 @@ from oah.core.dialogue.protocol.content import list_mcp_servers
 from oah.core.dialogue.protocol.fields import Json, get_object, get_text, get_value
 from oah.core.dialogue.protocol.rules import ProtocolRules
 from oah.core.dialogue.protocol.turn import INTERNAL_ERROR, RpcError
-from oah.core.model.provider_error import ProviderError, classify_provider_error
+from oah.core.model.providers.provider_error import ProviderError, classify_provider_error
 from oah.errors import AgentError
 from oah.ports.agent import RESUME_REFUSED, AgentKind, AgentSpec, ResumeInfo
 

@@ -20,7 +20,7 @@ from oah.adapters.forge.projects.github import GitHubProject
 from oah.adapters.forge.projects.gitlab import GitLabProject
 from oah.adapters.forge.pull_requests import ForgeApi, HttpForge, list_candidate_apis
 from oah.core.parsing.git_url import GitUrl
-from oah.ports.projects import Project
+from oah.ports.forge_projects import Project
 
 _APP_TOKEN_SECONDS = 55 * 60
 """Polling keeps an App's token for most of its hour, because a new token invalidates every `ETag`."""

@@ -12,7 +12,7 @@ from typing import Any
 from oah.adapters.forge.client import ForgeRefusal
 from oah.adapters.forge.projects.api import checked, name_place, parse_time
 from oah.adapters.forge.projects.hub import HubProject, read_labelling, read_latest, read_revision
-from oah.core.model.forge import (
+from oah.core.model.watches.forge import (
     Attachment,
     Check,
     Comment,
@@ -23,8 +23,8 @@ from oah.core.model.forge import (
     PullSummary,
     Revision,
 )
-from oah.core.model.review import FileDiff, LineComment
-from oah.core.model.watch import LABEL
+from oah.core.model.watches.review import FileDiff, LineComment
+from oah.core.model.watches.watch import LABEL
 from oah.core.parsing.patch import split_patch
 from oah.errors import AgentError
 

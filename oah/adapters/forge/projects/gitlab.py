@@ -12,14 +12,14 @@ from urllib.parse import quote, unquote
 
 from oah.adapters.forge.client import ForgeRefusal
 from oah.adapters.forge.projects.api import ProjectApi, checked, format_time, name_place, parse_time, read_edit_time
-from oah.core.model.forge import (
+from oah.core.model.watches.forge import (
     Attachment,
-    Change,
     Check,
     Comment,
     Item,
     ItemKind,
     ItemRef,
+    ItemUpdate,
     Labelling,
     Person,
     ProjectInfo,
@@ -28,8 +28,8 @@ from oah.core.model.forge import (
     Revision,
     TextRef,
 )
-from oah.core.model.review import FileDiff, LineComment
-from oah.core.model.watch import LABEL, LABEL_COLOR, LABEL_DESCRIPTION, MARKER_START
+from oah.core.model.watches.review import FileDiff, LineComment
+from oah.core.model.watches.watch import LABEL, LABEL_COLOR, LABEL_DESCRIPTION, MARKER_START
 
 _COLLECTIONS = {ItemKind.ISSUE: "issues", ItemKind.PULL_REQUEST: "merge_requests"}
 _LEFT_OUT = ("system", "internal", "confidential")
@@ -67,11 +67,13 @@ class GitLabProject:
         self._api.find("repository/commits")
 
     @checked
-    def list_changes(self, since: datetime) -> list[Change]:
+    def list_changes(self, since: datetime) -> list[ItemUpdate]:
         """List the issues and the merge requests. A project can have its issues turned off."""
         has_issues = self._api.client.poll(self._api.token, self._api.url).get("issues_enabled", True)
         return [
-            Change(ItemRef(kind, int(each["iid"])), parse_time(each["updated_at"]), is_open=each["state"] == "opened")
+            ItemUpdate(
+                ItemRef(kind, int(each["iid"])), parse_time(each["updated_at"]), is_open=each["state"] == "opened"
+            )
             for kind, collection in _COLLECTIONS.items()
             if has_issues or kind is not ItemKind.ISSUE
             for each in self._api.pages(collection, scope="all", updated_after=format_time(since))

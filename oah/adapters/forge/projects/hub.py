@@ -10,22 +10,22 @@ from typing import Any, ClassVar, Literal
 from urllib.parse import quote
 
 from oah.adapters.forge.projects.api import ProjectApi, checked, format_time, parse_time, read_edit_time
-from oah.core.model.forge import (
+from oah.core.model.watches.forge import (
     Attachment,
-    Change,
     Check,
     Comment,
     Item,
     ItemKind,
     ItemRef,
+    ItemUpdate,
     Labelling,
     Person,
     Quota,
     Revision,
     TextRef,
 )
-from oah.core.model.review import FileDiff
-from oah.core.model.watch import LABEL, LABEL_COLOR, LABEL_DESCRIPTION
+from oah.core.model.watches.review import FileDiff
+from oah.core.model.watches.watch import LABEL, LABEL_COLOR, LABEL_DESCRIPTION
 
 _STATES: Mapping[str, Literal["pending", "failed"]] = {"pending": "pending", "failure": "failed", "error": "failed"}
 
@@ -48,10 +48,10 @@ class HubProject(ABC):
         return self._api.list_quotas()
 
     @checked
-    def list_changes(self, since: datetime) -> list[Change]:
+    def list_changes(self, since: datetime) -> list[ItemUpdate]:
         """List the issues, which include the pull requests. Their order of creation keeps the pages stable."""
         return [
-            Change(
+            ItemUpdate(
                 ItemRef(ItemKind.PULL_REQUEST if each.get("pull_request") else ItemKind.ISSUE, int(each["number"])),
                 parse_time(each["updated_at"]),
                 is_open=each["state"] == "open",

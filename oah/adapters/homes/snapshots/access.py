@@ -17,10 +17,10 @@ from oah.adapters.homes.snapshots.store import SnapshotStore
 from oah.adapters.homes.snapshots.verification import Verification
 from oah.adapters.homes.workdir.archived import ArchivedDirectory
 from oah.adapters.homes.workdir.file_errors import file_error
-from oah.core.model.artifact import is_checkpoint_key, is_snapshot_key
 from oah.core.model.ids import SessionId
-from oah.core.model.session import Session
-from oah.core.model.session_file import FileEntry
+from oah.core.model.sessions.session import Session
+from oah.core.model.storage.artifact import is_checkpoint_key, is_snapshot_key
+from oah.core.model.storage.session_file import FileEntry
 from oah.errors import Conflict
 from oah.ports.blobs import Blobs
 from oah.ports.workdir import DamagedBlob, ReadableDirectory

@@ -18,7 +18,7 @@ from dataclasses import asdict, dataclass, field
 from datetime import datetime
 from typing import Any, NamedTuple
 
-from oah.core.model.checkpoint import TurnPosition
+from oah.core.model.storage.checkpoint import TurnPosition
 from oah.core.policy.storage.shared_bases import is_git_store, is_shared
 
 CHUNK_BYTES = 512 * 1024

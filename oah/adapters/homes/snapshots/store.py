@@ -16,7 +16,7 @@ from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 
 from oah.adapters.homes.snapshots.format import Chunk, SharedBaseDamaged, Snapshot, SnapshotDamaged, Tree, hash_chunk
-from oah.core.model.artifact import (
+from oah.core.model.storage.artifact import (
     blob_generation,
     home_archive_prefix,
     is_checkpoint_key,

@@ -10,9 +10,9 @@ from collections.abc import Iterable, Iterator
 from oah.adapters.homes.snapshots.format import Chunk, Node, SnapshotDamaged, Tree
 from oah.adapters.homes.snapshots.shared_bases import SharedBaseStore
 from oah.adapters.homes.snapshots.store import PackStore, SnapshotStore
-from oah.core.model.artifact import accepted_loss_key, home_archive_prefix, is_snapshot_key
 from oah.core.model.ids import SessionId
-from oah.core.model.session import Session
+from oah.core.model.sessions.session import Session
+from oah.core.model.storage.artifact import accepted_loss_key, home_archive_prefix, is_snapshot_key
 from oah.core.policy.storage import shared_bases
 from oah.ports.blobs import Blobs
 from oah.ports.workdir import DamagedBlob

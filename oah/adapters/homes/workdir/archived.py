@@ -15,7 +15,7 @@ from gzip import GzipFile
 from typing import IO, Any
 
 from oah.adapters.homes.workdir.file_errors import file_error
-from oah.core.model.session_file import FileEntry
+from oah.core.model.storage.session_file import FileEntry
 from oah.errors import Conflict
 from oah.ports.blobs import Blobs
 

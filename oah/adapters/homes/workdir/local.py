@@ -14,8 +14,8 @@ from typing import IO
 from oah.adapters.homes.layout import resolve_path
 from oah.adapters.homes.workdir.agent_user import AgentUser
 from oah.adapters.homes.workdir.file_errors import file_error
-from oah.core.model.session import Session
-from oah.core.model.session_file import FileEntry, Upload, normalize_path
+from oah.core.model.sessions.session import Session
+from oah.core.model.storage.session_file import FileEntry, Upload, normalize_path
 from oah.errors import Conflict, Forbidden, Unavailable
 from oah.ports.homes import PreparedHome
 

@@ -14,7 +14,7 @@ from sqlalchemy.schema import CreateTable
 from oah.adapters.sql.bus.database import BusDatabase
 from oah.adapters.sql.schema.bus_messages import define_bus_tables
 from oah.errors import InvalidRequest, Unavailable
-from oah.ports.store.dead_letters import NewDeadLetter
+from oah.ports.store.maintenance.dead_letters import NewDeadLetter
 
 if TYPE_CHECKING:
     from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine, AsyncSession

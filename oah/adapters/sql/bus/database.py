@@ -15,7 +15,7 @@ from sqlalchemy import ColumnElement, Connection, Executable, Table, any_, liter
 from sqlalchemy.dialects import postgresql, sqlite
 
 from oah.adapters.sql.schema.bus_messages import BusTables
-from oah.ports.store.dead_letters import NewDeadLetter
+from oah.ports.store.maintenance.dead_letters import NewDeadLetter
 
 # Statistics of a queue table are outdated within seconds, and a plan made while it was empty would scan it.
 _POSTGRES_BEGIN = """

@@ -16,12 +16,12 @@ from oah.adapters.sql.bus.outbox import DEAD_LETTER_PREFIX, SqlOutbox
 from oah.adapters.sql.bus.repeats import Repeats
 from oah.adapters.sql.columns import MICROSECOND
 from oah.adapters.sql.schema.bus_messages import OPEN, RECEIVED
-from oah.core.model.bus import BATCH_SIZE, InboxState, MessageKind
 from oah.core.model.ids import WorkspaceId
+from oah.core.model.messaging.bus import BATCH_SIZE, InboxState, MessageKind
 from oah.core.policy.messaging.bus import load_envelope
 from oah.errors import Unauthorized
-from oah.ports.store.bus import Arrival, Completion, InboxMessage
-from oah.ports.store.dead_letters import DeadLetterKind, NewDeadLetter
+from oah.ports.store.maintenance.dead_letters import DeadLetterKind, NewDeadLetter
+from oah.ports.store.messaging.bus import Arrival, Completion, InboxMessage
 
 WORKSPACE_LIMIT = "workspace_limit"
 """Error code of a deferred request that makes all other requests of its workspace wait too."""

@@ -11,8 +11,8 @@ from sqlalchemy import Connection, Table, delete, exists, func, select, update
 from oah.adapters.sql.bus.database import BusDatabase
 from oah.adapters.sql.columns import MICROSECOND, from_us
 from oah.adapters.sql.schema.bus_messages import AWAITING_RESPONSE, DEAD, OPEN, UNCONFIRMED, UNSENT, BusTables
-from oah.core.model.bus import AGENTS, BATCH_SIZE, InboxState, MessageKind, OutboxState
-from oah.ports.store.bus import BusStatus, TraceStep
+from oah.core.model.messaging.bus import AGENTS, BATCH_SIZE, InboxState, MessageKind, OutboxState
+from oah.ports.store.messaging.bus import BusStatus, TraceStep
 
 HISTORY_ROWS = 100_000
 """Counts of finished messages and searches by trace id cover this many recent rows of each table."""

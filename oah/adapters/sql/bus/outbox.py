@@ -13,12 +13,12 @@ from sqlalchemy import ColumnElement, Connection, Update, bindparam, delete, fun
 from oah.adapters.sql.bus.database import BusDatabase
 from oah.adapters.sql.columns import MICROSECOND
 from oah.adapters.sql.schema.bus_messages import AWAITING_RESPONSE, UNCONFIRMED, UNSENT
-from oah.core.model.bus import BATCH_SIZE, RELAY, Envelope, InboxState, MessageKind, OutboxState
+from oah.core.model.messaging.bus import BATCH_SIZE, RELAY, Envelope, InboxState, MessageKind, OutboxState
 from oah.core.policy.messaging.bus import load_envelope
 from oah.errors import LeaseError, OahError
 from oah.ports.bus import StreamState
-from oah.ports.store.bus import ClaimedBatch, Outgoing
-from oah.ports.store.dead_letters import DeadLetterKind, NewDeadLetter
+from oah.ports.store.maintenance.dead_letters import DeadLetterKind, NewDeadLetter
+from oah.ports.store.messaging.bus import ClaimedBatch, Outgoing
 from oah.ports.telemetry import Telemetry
 
 MAX_BATCH_BYTES = 256 * 1024

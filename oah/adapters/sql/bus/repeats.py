@@ -11,9 +11,17 @@ from sqlalchemy import Connection, Table, bindparam, select, update
 
 from oah.adapters.sql.bus.database import BusDatabase
 from oah.adapters.sql.bus.outbox import SqlOutbox, dead_letter_subject
-from oah.core.model.bus import OUTAGE_CODES, RELAY, Envelope, MessageKind, OutboxState, ResponseStatus, reply_stream
+from oah.core.model.messaging.bus import (
+    OUTAGE_CODES,
+    RELAY,
+    Envelope,
+    MessageKind,
+    OutboxState,
+    ResponseStatus,
+    reply_stream,
+)
 from oah.core.policy.messaging.bus import build_response, encode_frame, load_envelope
-from oah.ports.store.bus import Arrival, Outgoing
+from oah.ports.store.messaging.bus import Arrival, Outgoing
 
 _NOTICE = "response:notice"
 """The outbox kind of an error response that is sent beside the stored one."""

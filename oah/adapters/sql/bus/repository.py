@@ -26,13 +26,13 @@ from oah.adapters.sql.schema.bus import bus_handlers, bus_routes, bus_tables
 from oah.adapters.sql.schema.bus_messages import OPEN
 from oah.adapters.sql.schema.maintenance import DEAD, dead_letters
 from oah.adapters.sql.schema.runs import api_keys, runs, sessions
-from oah.core.model.bus import AGENTS, BATCH_SIZE, MAX_PAYLOAD_BYTES, InboxState
 from oah.core.model.ids import SessionId
-from oah.core.model.session import Session, SessionState
+from oah.core.model.messaging.bus import AGENTS, BATCH_SIZE, MAX_PAYLOAD_BYTES, InboxState
+from oah.core.model.sessions.session import Session, SessionState
 from oah.core.policy.messaging.bus import load_envelope
 from oah.errors import Conflict, Forbidden, OahError
-from oah.ports.store.bus import BusStatus, EndedRun, InboxMessage, RouteKey, TraceStep
-from oah.ports.store.dead_letters import DeadLetterKind, DeadLetterState, NewDeadLetter
+from oah.ports.store.maintenance.dead_letters import DeadLetterKind, DeadLetterState, NewDeadLetter
+from oah.ports.store.messaging.bus import BusStatus, EndedRun, InboxMessage, RouteKey, TraceStep
 from oah.ports.store.types import AcceptedRun, NewRun, SubmitLimits
 from oah.ports.telemetry import Telemetry
 

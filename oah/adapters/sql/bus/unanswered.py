@@ -11,7 +11,7 @@ from oah.adapters.sql.bus.database import BusDatabase
 from oah.adapters.sql.bus.operations import is_answered, is_recent
 from oah.adapters.sql.bus.outbox import count_fitting
 from oah.adapters.sql.schema.bus_messages import AWAITING_RESPONSE
-from oah.core.model.bus import BATCH_SIZE, MessageKind, OutboxState
+from oah.core.model.messaging.bus import BATCH_SIZE, MessageKind, OutboxState
 
 
 class OverdueRequest(NamedTuple):

@@ -13,14 +13,14 @@ from typing import Any
 from oah.adapters.sql.columns import from_us
 from oah.adapters.sql.db.decoding import decode_or, row_decoder
 from oah.adapters.sql.db.plan_level import decode_options, decode_template
-from oah.core.model.event import Event
-from oah.core.model.home import session_home_from_dict, worktree_from_dict
+from oah.core.model.access.workspace import ApiKey, Scope, SignInKind, Workspace
+from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import ClaimToken, KeyId, RunId, SessionId, WorkerId, WorkspaceId
-from oah.core.model.lane import Lane
-from oah.core.model.message import WakeMode
-from oah.core.model.report import report_from_dict, usage_from_dict
-from oah.core.model.repository import Checkout, from_stored
-from oah.core.model.run import (
+from oah.core.model.messaging.message import WakeMode
+from oah.core.model.repositories.repository import Checkout, from_stored
+from oah.core.model.runs.event import Event
+from oah.core.model.runs.report import report_from_dict, usage_from_dict
+from oah.core.model.runs.run import (
     Attempt,
     OrderMode,
     RecoveryState,
@@ -34,8 +34,8 @@ from oah.core.model.run import (
     Step,
     StopReason,
 )
-from oah.core.model.session import HoldReason, Session, SessionState
-from oah.core.model.workspace import ApiKey, Scope, SignInKind, Workspace
+from oah.core.model.sessions.session import HoldReason, Session, SessionState
+from oah.core.model.storage.home import session_home_from_dict, worktree_from_dict
 
 RUN_COLUMNS = (
     "id", "session_id", "workspace_id", "position", "class", "status", "input", "created_at", "queued_at", "deferred",

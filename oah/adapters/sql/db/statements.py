@@ -13,11 +13,11 @@ from typing import Any, NamedTuple, Protocol
 
 from oah.adapters.sql.db.decoding import decode_or, row_decoder
 from oah.adapters.sql.db.rows import decode_holds, decode_json
+from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import WorkspaceId
-from oah.core.model.lane import Lane
 from oah.core.model.record import record
-from oah.core.model.run import ReadyClass
-from oah.core.model.session import HoldReason, SessionState
+from oah.core.model.runs.run import ReadyClass
+from oah.core.model.sessions.session import HoldReason, SessionState
 from oah.core.policy.access.rate_limit import Rate, build_rate
 
 

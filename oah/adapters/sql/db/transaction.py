@@ -22,7 +22,7 @@ from oah.adapters.sql.db.statements import SessionQueueState, Statements
 from oah.adapters.sql.db.usage_metrics import RecordedUsage, count_usage
 from oah.adapters.sql.schema.runs import run_events, run_steps, sessions, workspace_counters
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
-from oah.core.model.run import RunStatus
+from oah.core.model.runs.run import RunStatus
 from oah.core.policy.webhooks.delivery import is_webhook_event
 from oah.errors import NotFound
 from oah.ports.store.protocol import RunTransitionResult

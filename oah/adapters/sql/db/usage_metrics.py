@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from oah.core.model.usage import Usage
+from oah.core.model.providers.usage import Usage
 from oah.ports.telemetry import Telemetry
 
 

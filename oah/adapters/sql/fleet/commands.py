@@ -15,12 +15,12 @@ from oah.adapters.sql.db.transaction import Repository
 from oah.adapters.sql.messaging.agent_enqueue import record_steer_result
 from oah.adapters.sql.runs import owed_hooks
 from oah.adapters.sql.schema.runs import runs, session_owners, worker_commands
-from oah.core.model.event import EventType
-from oah.core.model.hook import OwedHooks
+from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import RunId, SessionId, WorkerId
-from oah.core.model.lane import Lane
+from oah.core.model.runs.event import EventType
+from oah.core.model.runs.hook import OwedHooks
 from oah.errors import NotFound
-from oah.ports.store.commands import CommandKind, InputDelivery, RunCommandStatus, WorkerCommand
+from oah.ports.store.fleet.commands import CommandKind, InputDelivery, RunCommandStatus, WorkerCommand
 
 _KNOWN_KINDS = frozenset(map(str, CommandKind))
 """Command kinds this release supports. Kinds from newer releases are skipped without affecting other commands."""

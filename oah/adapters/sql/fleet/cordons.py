@@ -15,10 +15,10 @@ from oah.adapters.sql.db.text import require_storable
 from oah.adapters.sql.db.transaction import Repository
 from oah.adapters.sql.fleet.commands import insert_worker_command
 from oah.adapters.sql.schema.fleet import worker_cordons as table
-from oah.core.model.cordon import Cordon
+from oah.core.model.fleet.cordon import Cordon
+from oah.core.model.fleet.worker import WorkerReport
 from oah.core.model.ids import WorkerId
-from oah.core.model.worker import WorkerReport
-from oah.ports.store.commands import PERSISTENT_CORDON_KEY, CommandKind
+from oah.ports.store.fleet.commands import PERSISTENT_CORDON_KEY, CommandKind
 
 IN_EFFECT = or_(table.c.until.is_(None), table.c.until > now())
 

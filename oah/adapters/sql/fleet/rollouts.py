@@ -20,12 +20,12 @@ from oah.adapters.sql.db.text import require_storable, sanitize_optional_text
 from oah.adapters.sql.db.transaction import Repository
 from oah.adapters.sql.fleet.commands import insert_worker_command
 from oah.adapters.sql.schema.fleet import rollouts as table
-from oah.core.model.drain import parse_drain_options
+from oah.core.model.fleet.drain import parse_drain_options
+from oah.core.model.fleet.rollout import Member, Rollout, RolloutRules, RolloutState, Stage
 from oah.core.model.ids import WorkerId
-from oah.core.model.rollout import Member, Rollout, RolloutRules, RolloutState, Stage
 from oah.errors import Conflict, NotFound
+from oah.ports.store.fleet.rollouts import NewWorkerCommand
 from oah.ports.store.protocol import Page
-from oah.ports.store.rollouts import NewWorkerCommand
 
 _TIMESTAMP_FIELDS = ("since", "told_at", "gone_at")
 _MAX_ERROR_CHARS = 2_000

@@ -51,11 +51,11 @@ from oah.adapters.sql.runs.runs import require_run
 from oah.adapters.sql.schema.maintenance import DEAD, dead_letters, jobs
 from oah.adapters.sql.schema.runs import runs
 from oah.adapters.sql.webhooks.deliveries import requeue_delivery
-from oah.core.model.event import EventType
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
-from oah.core.model.run import RecoveryState, Run
+from oah.core.model.runs.event import EventType
+from oah.core.model.runs.run import RecoveryState, Run
 from oah.errors import Conflict, NotFound, RequestError
-from oah.ports.store.dead_letters import (
+from oah.ports.store.maintenance.dead_letters import (
     DeadLetter,
     DeadLetterFilter,
     DeadLetterKind,
@@ -64,7 +64,7 @@ from oah.ports.store.dead_letters import (
     EvictedDeadLetter,
     NewDeadLetter,
 )
-from oah.ports.store.jobs import JobFence, JobItem
+from oah.ports.store.maintenance.jobs import JobFence, JobItem
 from oah.ports.store.protocol import AcceptedRun, Page
 
 IS_DEAD = text(DEAD)

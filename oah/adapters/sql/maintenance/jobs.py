@@ -23,7 +23,7 @@ from oah.adapters.sql.schema.maintenance import job_items
 from oah.adapters.sql.schema.maintenance import jobs as table
 from oah.core.model.ids import WorkspaceId
 from oah.errors import LeaseError, NotFound
-from oah.ports.store.jobs import Job, JobFence, JobItem, JobState, JobStats
+from oah.ports.store.maintenance.jobs import Job, JobFence, JobItem, JobState, JobStats
 from oah.ports.store.protocol import Page
 
 OPEN = (JobState.QUEUED.value, JobState.RUNNING.value)

@@ -25,15 +25,15 @@ from oah.adapters.sql.runs import transitions
 from oah.adapters.sql.runs.runs import EXCERPT_COLUMNS
 from oah.adapters.sql.schema.maintenance import job_items, jobs
 from oah.adapters.sql.schema.runs import run_steps, runs, sessions
-from oah.core.model.event import EventType
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
-from oah.core.model.run import ReadyClass, RecoveryState, Run, RunStatus, StartReason
-from oah.core.model.session import HoldReason, SessionState
+from oah.core.model.runs.event import EventType
+from oah.core.model.runs.run import ReadyClass, RecoveryState, Run, RunStatus, StartReason
+from oah.core.model.sessions.session import HoldReason, SessionState
 from oah.core.policy.runs.continuation import CONTINUED_TURN, turn_key
 from oah.errors import Conflict, NotFound
-from oah.ports.store.jobs import JobFence
+from oah.ports.store.maintenance.jobs import JobFence
+from oah.ports.store.maintenance.requeue import RequeueCount, RequeueFilter, RequeueOutcome, RequeueResult
 from oah.ports.store.protocol import AcceptedRun
-from oah.ports.store.requeue import RequeueCount, RequeueFilter, RequeueOutcome, RequeueResult
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,7 +106,7 @@ def requeue_locked_runs(transaction: Transaction, found: Sequence[Run], origin: 
         [_build_redriven_event(run, letters[run.id], origin) for run in found if run.id in letters]
     )
     changes = [
-        transitions.Change(
+        transitions.RunTransition(
             run,
             {**origin.data, "position": position, "previous_status": run.status.value},
             {"position": position, "recovery": _build_recovery_record(run, origin)},

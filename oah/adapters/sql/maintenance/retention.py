@@ -39,11 +39,11 @@ from oah.adapters.sql.schema.runs import (
     workers,
 )
 from oah.core.model.ids import RunId, SessionId
-from oah.core.model.session import HoldReason, SessionState
+from oah.core.model.sessions.session import HoldReason, SessionState
 from oah.core.options import AUTOMATIC_REVIEW
 from oah.core.policy.maintenance.retention import RetentionKind
 from oah.errors import Broken
-from oah.ports.store.retention import (
+from oah.ports.store.maintenance.retention import (
     ExpiredArchiveBatch,
     ExpiredRecording,
     ExpiredRecordingBatch,

@@ -23,11 +23,11 @@ from oah.adapters.sql.schema.bus import bus_routes
 from oah.adapters.sql.schema.fleet import schedules
 from oah.adapters.sql.schema.maintenance import audit
 from oah.adapters.sql.schema.runs import ACTIVE, runs, session_owners, sessions, workspaces
-from oah.core.model.artifact import is_snapshot_key, snapshot_timestamp
 from oah.core.model.ids import WorkspaceId
-from oah.core.model.report import EMPTY_REPORT, RunReport, report_from_dict
-from oah.core.model.run import RunStatus
-from oah.core.model.session import Session, SessionState
+from oah.core.model.runs.report import EMPTY_REPORT, RunReport, report_from_dict
+from oah.core.model.runs.run import RunStatus
+from oah.core.model.sessions.session import Session, SessionState
+from oah.core.model.storage.artifact import is_snapshot_key, snapshot_timestamp
 from oah.core.policy.maintenance.idle_sessions import Activity, IdleSession, KeepReason, Verdict
 from oah.core.policy.storage.ownership import Deployment
 

@@ -31,10 +31,9 @@ from oah.adapters.sql.messaging.wakes import (
 )
 from oah.adapters.sql.schema.messaging import agent_messages, messages
 from oah.adapters.sql.schema.runs import runs, sessions
-from oah.core.model.delivery import InjectionOutcome
-from oah.core.model.event import EventType
 from oah.core.model.ids import DeliveryId, MessageId, RunId, SessionId, WorkspaceId
-from oah.core.model.message import (
+from oah.core.model.messaging.delivery import InjectionOutcome
+from oah.core.model.messaging.message import (
     AgentMessage,
     Cursors,
     MessageMode,
@@ -42,10 +41,17 @@ from oah.core.model.message import (
     Priority,
     Sender,
 )
-from oah.core.model.session import SessionState
+from oah.core.model.runs.event import EventType
+from oah.core.model.sessions.session import SessionState
 from oah.core.policy.messaging.wake import SESSION_CLOSED, SkipWake, Undeliverable, WakeSkipReason
 from oah.errors import Conflict, NotFound
-from oah.ports.store.agent_messages import InjectionReport, MessageFilter, RecordedInjections, TakenMessages, WakeResult
+from oah.ports.store.messaging.agent_messages import (
+    InjectionReport,
+    MessageFilter,
+    RecordedInjections,
+    TakenMessages,
+    WakeResult,
+)
 from oah.ports.store.types import Page, RunFence
 
 message_columns = agent_messages.c

@@ -36,17 +36,17 @@ from oah.adapters.sql.messaging.wakes import (
 )
 from oah.adapters.sql.schema.messaging import agent_messages, messages
 from oah.adapters.sql.schema.runs import WORKER_LOST, run_attempts, sessions, worker_commands
-from oah.core.model.delivery import InjectionOutcome
-from oah.core.model.event import EventType
 from oah.core.model.ids import SessionId, WorkerId
-from oah.core.model.mailbox import Mailbox
-from oah.core.model.message import MessageMode, MessageState, Sender
-from oah.core.model.run import RunClass, RunKind
-from oah.core.model.session import Session, SessionState
+from oah.core.model.messaging.delivery import InjectionOutcome
+from oah.core.model.messaging.mailbox import Mailbox
+from oah.core.model.messaging.message import MessageMode, MessageState, Sender
+from oah.core.model.runs.event import EventType
+from oah.core.model.runs.run import RunClass, RunKind
+from oah.core.model.sessions.session import Session, SessionState
 from oah.core.policy.messaging.wake import SESSION_CLOSED, Rules, Undeliverable
 from oah.errors import Conflict, InvalidRequest, LimitReached
-from oah.ports.store.commands import CommandKind, InputDelivery
-from oah.ports.store.mailboxes import AgentDeliveryOptions, NewMessage
+from oah.ports.store.fleet.commands import CommandKind, InputDelivery
+from oah.ports.store.messaging.mailboxes import AgentDeliveryOptions, NewMessage
 from oah.ports.store.protocol import AcceptedRun
 
 DEFAULT_WAKE_INTERVAL = Rules().pause

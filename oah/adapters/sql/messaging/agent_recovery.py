@@ -41,13 +41,13 @@ from oah.adapters.sql.messaging.wakes import (
 from oah.adapters.sql.schema.messaging import UNSETTLED as OPEN
 from oah.adapters.sql.schema.messaging import agent_messages
 from oah.adapters.sql.schema.runs import HAS_PENDING_MAIL, runs, session_owners, sessions
-from oah.core.model.event import EventType
 from oah.core.model.ids import SessionId
-from oah.core.model.message import MessageMode, MessageState, WakeMode
-from oah.core.model.run import RunStatus
-from oah.core.model.session import SessionState
+from oah.core.model.messaging.message import MessageMode, MessageState, WakeMode
+from oah.core.model.runs.event import EventType
+from oah.core.model.runs.run import RunStatus
+from oah.core.model.sessions.session import SessionState
 from oah.core.policy.messaging.wake import Rules, should_disable_wakes
-from oah.ports.store.agent_messages import AgentMessageSweepResult, OverdueMessages
+from oah.ports.store.messaging.agent_messages import AgentMessageSweepResult, OverdueMessages
 from oah.ports.store.protocol import AcceptedRun
 
 WITH_MAIL = text(f"({HAS_PENDING_MAIL})")

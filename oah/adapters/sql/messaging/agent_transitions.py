@@ -21,12 +21,12 @@ from oah.adapters.sql.messaging.wakes import new_id, reload_session
 from oah.adapters.sql.schema.maintenance import webhook_deliveries, webhooks
 from oah.adapters.sql.schema.messaging import agent_messages, mailboxes, messages
 from oah.adapters.sql.schema.runs import sessions
-from oah.core.lifecycle import MESSAGE
-from oah.core.model.event import EventType
+from oah.core.message_states import MESSAGE
 from oah.core.model.ids import RunId, SessionId
-from oah.core.model.message import MessageMode, MessageState
-from oah.core.model.session import Session, SessionState
-from oah.ports.store.dead_letters import DeadLetterKind
+from oah.core.model.messaging.message import MessageMode, MessageState
+from oah.core.model.runs.event import EventType
+from oah.core.model.sessions.session import Session, SessionState
+from oah.ports.store.maintenance.dead_letters import DeadLetterKind
 
 REASONS = {
     "expired": "the message expired before delivery",

@@ -27,10 +27,10 @@ from oah.adapters.sql.messaging.rows import (
 )
 from oah.adapters.sql.schema.maintenance import dead_letters
 from oah.adapters.sql.schema.messaging import group_leases, mailboxes, messages
-from oah.core.model.mailbox import Mailbox
-from oah.core.model.message import Message, parse_priority
+from oah.core.model.messaging.mailbox import Mailbox
+from oah.core.model.messaging.message import Message, parse_priority
 from oah.errors import Conflict
-from oah.ports.store.dead_letters import DeadLetter, DeadLetterKind
+from oah.ports.store.maintenance.dead_letters import DeadLetter, DeadLetterKind
 
 REASON = "not acknowledged by queue group"
 

@@ -36,8 +36,8 @@ from oah.adapters.sql.schema.messaging import (
     messages,
 )
 from oah.core.model.ids import MailboxId, MessageId, SessionId
-from oah.core.model.mailbox import Mailbox
-from oah.ports.store.mailboxes import MailboxSweepResult, SendReceipt
+from oah.core.model.messaging.mailbox import Mailbox
+from oah.ports.store.messaging.mailboxes import MailboxSweepResult, SendReceipt
 
 # These conditions must match the predicates of the partial indexes.
 DELAYED = and_(messages.c.seq.is_(None), messages.c.settled_at.is_(None))

@@ -32,9 +32,9 @@ from oah.adapters.sql.messaging.rows import (
 from oah.adapters.sql.schema.messaging import mailboxes
 from oah.adapters.sql.schema.runs import workspaces
 from oah.core.model.ids import MailboxId, WorkspaceId
-from oah.core.model.mailbox import Mailbox
+from oah.core.model.messaging.mailbox import Mailbox
 from oah.errors import Broken, Conflict, InvalidRequest, NotFound
-from oah.ports.store.mailboxes import CreateMailboxResult, MailboxHead, MailboxStats, NewMailbox
+from oah.ports.store.messaging.mailboxes import CreateMailboxResult, MailboxHead, MailboxStats, NewMailbox
 from oah.ports.store.types import Page
 
 HEAD_COLUMNS = ("id", "last_seq", "turn")

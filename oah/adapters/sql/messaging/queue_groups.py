@@ -47,10 +47,10 @@ from oah.adapters.sql.messaging.rows import (
 )
 from oah.adapters.sql.schema.messaging import group_cursors, group_leases, mailboxes, messages
 from oah.core.model.ids import MailboxId
-from oah.core.model.mailbox import Mailbox
-from oah.core.model.message import Priority
+from oah.core.model.messaging.mailbox import Mailbox
+from oah.core.model.messaging.message import Priority
 from oah.errors import InvalidRequest, NotFound
-from oah.ports.store.mailboxes import MAX_READ_BYTES, LeasedMessage
+from oah.ports.store.messaging.mailboxes import MAX_READ_BYTES, LeasedMessage
 
 SEEN_REFRESH_INTERVAL = timedelta(hours=1)
 """How often `seen_at` is refreshed for a group whose polls find no messages."""

@@ -30,9 +30,9 @@ from oah.adapters.sql.messaging.rows import (
 )
 from oah.adapters.sql.schema.messaging import group_leases, mailboxes, messages
 from oah.core.model.ids import MailboxId, SessionId
-from oah.core.model.message import Message, Priority
+from oah.core.model.messaging.message import Message, Priority
 from oah.errors import InvalidRequest, NotFound
-from oah.ports.store.mailboxes import MAX_READ_BYTES, Watermarks
+from oah.ports.store.messaging.mailboxes import MAX_READ_BYTES, Watermarks
 from oah.ports.store.types import Page
 
 

@@ -27,8 +27,8 @@ from oah.adapters.sql.db.rows import decode_json, duration_from_ms, to_datetime
 from oah.adapters.sql.db.transaction import pick_columns
 from oah.adapters.sql.schema.messaging import LIVE, group_leases, mailboxes, messages
 from oah.core.model.ids import MailboxId, MessageId, SessionId, WorkspaceId
-from oah.core.model.mailbox import Mailbox
-from oah.core.model.message import Message, Priority
+from oah.core.model.messaging.mailbox import Mailbox
+from oah.core.model.messaging.message import Message, Priority
 from oah.errors import Conflict, NotFound
 
 _SELECT_NOW = select(now())

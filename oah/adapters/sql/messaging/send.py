@@ -31,9 +31,9 @@ from oah.adapters.sql.messaging.rows import (
 )
 from oah.adapters.sql.schema.messaging import HAS_EXPIRY, mailboxes, message_keys, messages
 from oah.core.model.ids import MailboxId, MessageId, SessionId
-from oah.core.model.mailbox import SESSION_PREFIX, Mailbox
+from oah.core.model.messaging.mailbox import SESSION_PREFIX, Mailbox
 from oah.errors import InvalidRequest, LimitReached, RequestError
-from oah.ports.store.mailboxes import NewMessage, SendReceipt
+from oah.ports.store.messaging.mailboxes import NewMessage, SendReceipt
 
 MailboxKey = tuple[str, str]
 """A mailbox's workspace ID and address."""

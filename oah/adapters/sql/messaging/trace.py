@@ -15,11 +15,11 @@ from oah.adapters.sql.messaging.rows import MAILBOX_COLUMNS, MESSAGE_SUMMARY_COL
 from oah.adapters.sql.schema.maintenance import dead_letters
 from oah.adapters.sql.schema.messaging import agent_messages, group_cursors, group_leases, mailboxes, messages
 from oah.adapters.sql.schema.runs import run_events
-from oah.core.model.event import Event
 from oah.core.model.ids import MessageId, WorkspaceId
-from oah.core.model.message import AgentMessage, Message
+from oah.core.model.messaging.message import AgentMessage, Message
+from oah.core.model.runs.event import Event
 from oah.errors import NotFound
-from oah.ports.store.message_traces import DeadLetterSummary, GroupDelivery, GroupDeliveryState, MessageTrace
+from oah.ports.store.messaging.message_traces import DeadLetterSummary, GroupDelivery, GroupDeliveryState, MessageTrace
 
 MAX_EVENTS = 200
 

@@ -19,12 +19,12 @@ from oah.adapters.sql.db.rows import RUN_COLUMNS, SESSION_COLUMNS, run_from_row,
 from oah.adapters.sql.db.transaction import Transaction, pick_columns
 from oah.adapters.sql.schema.messaging import agent_messages
 from oah.adapters.sql.schema.runs import CLASS_RANKS, run_attempts, runs, session_owners, sessions
-from oah.core.model import actor
-from oah.core.model.event import EventType
+from oah.core.model.access import actor
 from oah.core.model.ids import RunId, SessionId
-from oah.core.model.message import MessageMode, MessageState
-from oah.core.model.run import ReadyClass, RunClass, RunKind, RunStatus
-from oah.core.model.session import Session, SessionState
+from oah.core.model.messaging.message import MessageMode, MessageState
+from oah.core.model.runs.event import EventType
+from oah.core.model.runs.run import ReadyClass, RunClass, RunKind, RunStatus
+from oah.core.model.sessions.session import Session, SessionState
 from oah.core.policy.messaging.wake import Decision, SkipWake, View, Wake, WakeSkipReason, decide
 from oah.ports.store.protocol import AcceptedRun
 

@@ -13,7 +13,7 @@ from oah.adapters.sql.monitoring.work_health import count_unsaved_sessions, read
 from oah.adapters.sql.runs.listing import UNFINISHED, in_workspace
 from oah.adapters.sql.schema.runs import ENDED, runs
 from oah.core.model.ids import WorkspaceId
-from oah.ports.store.activity import Activity, ActivityBucket, WorkHealth
+from oah.ports.store.monitoring.activity import Activity, ActivityBucket, WorkHealth
 
 
 class ActivityRepository(Repository):

@@ -25,11 +25,11 @@ from oah.adapters.sql.schema.runs import (
     session_owners,
     sessions,
 )
+from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import SessionId, WorkspaceId
-from oah.core.model.lane import Lane
-from oah.core.model.run import RecoveryState, RunClass, RunStatus
+from oah.core.model.runs.run import RecoveryState, RunClass, RunStatus
+from oah.ports.store.monitoring.stats import LaneRunCounts, RecoveryStats
 from oah.ports.store.protocol import StoreCounts
-from oah.ports.store.stats import LaneRunCounts, RecoveryStats
 
 LOOKUP_BATCH_SIZE = 500
 _SESSIONS = sessions

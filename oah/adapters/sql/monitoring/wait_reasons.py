@@ -19,15 +19,15 @@ from oah.adapters.sql.schema.fleet import scale_decisions
 from oah.adapters.sql.schema.results import budgets
 from oah.adapters.sql.schema.runs import dispatch_epochs, run_attempts, runs, session_owners, sessions, workspaces
 from oah.adapters.sql.usage import HOLD_MESSAGE
-from oah.core.model.home import session_home_from_dict
+from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import RunId, SessionId, WorkerId, WorkspaceId
-from oah.core.model.lane import Lane
-from oah.core.model.run import RunClass, RunStatus, StartReason
-from oah.core.model.session import HoldReason
+from oah.core.model.runs.run import RunClass, RunStatus, StartReason
+from oah.core.model.sessions.session import HoldReason
+from oah.core.model.storage.home import session_home_from_dict
 from oah.core.policy.monitoring.wait_reasons import BlockingRun, CapUsage
 from oah.core.policy.recovery.lost_runs import is_suspect
 from oah.core.policy.scaling import pod_start
-from oah.ports.store.wait_reasons import Diagnosis, ProviderWait, StuckItem, WaitDetails
+from oah.ports.store.monitoring.wait_reasons import Diagnosis, ProviderWait, StuckItem, WaitDetails
 
 _SQLITE_HAS_HOLD = "json_type(sessions.holds, '$.' || :held_for) IS NOT NULL"
 MAX_SCANNED_RUNS = 10_000

@@ -13,9 +13,9 @@ from oah.adapters.sql.runs.listing import in_workspace
 from oah.adapters.sql.schema.blobs import SHARED_BASES, storage_formats
 from oah.adapters.sql.schema.runs import ACTIVE, ENDED, IS_UNSAVED, run_attempts, runs, sessions
 from oah.core.model.ids import WorkspaceId
-from oah.core.model.run import RunStatus
+from oah.core.model.runs.run import RunStatus
 from oah.core.policy.monitoring.failure_rates import MAX_RUNS, WINDOW, PoolOutcomes
-from oah.ports.store.activity import ConnectionSlots, WorkHealth
+from oah.ports.store.monitoring.activity import ConnectionSlots, WorkHealth
 
 _RECENT_SESSIONS = 100
 _YOUNG_ATTEMPT = timedelta(minutes=1)

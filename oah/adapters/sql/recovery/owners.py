@@ -14,10 +14,10 @@ from oah.adapters.sql.db.decoding import decode_or
 from oah.adapters.sql.db.rows import to_datetime
 from oah.adapters.sql.db.transaction import Repository
 from oah.adapters.sql.schema.runs import runs, session_owners, sessions, workers, workspaces
+from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import ClaimToken, RunId, SessionId, WorkerId, WorkspaceId
-from oah.core.model.lane import Lane
-from oah.core.model.run import ReadyClass, RunStatus, StopReason
-from oah.core.model.timeout import TimeoutReason
+from oah.core.model.runs.run import ReadyClass, RunStatus, StopReason
+from oah.core.model.runs.timeout import TimeoutReason
 from oah.core.policy.recovery.lost_runs import parse_override
 from oah.ports.store.protocol import OwnerRow
 

@@ -19,9 +19,9 @@ from oah.adapters.sql.db.statements import SessionQueueState
 from oah.adapters.sql.db.transaction import Repository, Transaction, pick_columns
 from oah.adapters.sql.recovery.owners import read_session_owners
 from oah.adapters.sql.schema.runs import runs, sessions
+from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import EpochId, RunId, SessionId, WorkspaceId
-from oah.core.model.lane import Lane
-from oah.core.model.run import ReadyClass
+from oah.core.model.runs.run import ReadyClass
 from oah.ports.store.protocol import AcceptedRun, DeferredRun, OwnerRow, QueuedSession
 
 # Skip scan over sessions with queued runs: one probe of ix_runs_waiting per session.

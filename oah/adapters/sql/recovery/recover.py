@@ -33,12 +33,12 @@ from oah.adapters.sql.schema.runs import (
     workers,
     workspaces,
 )
-from oah.core.model.event import EventType
 from oah.core.model.ids import EpochId, WorkerId
-from oah.core.model.run import RecoveryState, Run, RunError, RunStatus, StartReason
+from oah.core.model.runs.event import EventType
+from oah.core.model.runs.run import RecoveryState, Run, RunError, RunStatus, StartReason
 from oah.core.policy.recovery.lost_runs import is_suspect
 from oah.errors import RequestError
-from oah.ports.store.commands import CommandKind
+from oah.ports.store.fleet.commands import CommandKind
 from oah.ports.store.protocol import RecoveryAction, RecoveryWrite, RunTransitionResult
 
 log = logging.getLogger(__name__)
@@ -246,7 +246,7 @@ def _recover_run(transaction: Transaction, run: Run, write: RecoveryWrite, actio
     """Requeue or end the run, write any step or dead letter, and return the last event number."""
     if action is RecoveryAction.CANCEL:
         request = {"by": run.cancel_requested_by or write.by, "reason": run.stop_reason or write.reason}
-        return transitions.end(transaction, [transitions.Change(run, request)], RunStatus.CANCELLED)[0]
+        return transitions.end(transaction, [transitions.RunTransition(run, request)], RunStatus.CANCELLED)[0]
     record = _build_recovery_record(run, write, action, transaction.now_iso())
     columns = {"recovery_attempts": record["attempts"], "recovery_state": _STATE[action], "recovery": record}
     data = {
@@ -260,7 +260,7 @@ def _recover_run(transaction: Transaction, run: Run, write: RecoveryWrite, actio
     if action is RecoveryAction.REQUEUE:
         append_run_event(transaction, run, EventType.RUN_RECOVERED, data)
         transaction.append_step(run.id, run.attempt, "system", "run.requeued", data)
-        change = transitions.Change(run, {"reason": write.reason, "position": run.position, "recovered": True})
+        change = transitions.RunTransition(run, {"reason": write.reason, "position": run.position, "recovered": True})
         columns.update(error_code=None, error_message=None, queued_at=now(), dispatched_epoch="")
         return transitions.requeue(transaction, [change], StartReason.RECOVERED, **columns)[0]
     message = f"its worker {write.owner.worker_id} was lost ({write.reason})"
@@ -270,6 +270,6 @@ def _recover_run(transaction: Transaction, run: Run, write: RecoveryWrite, actio
         dead_letter_run(transaction, run, code=WORKER_LOST, reason=write.reason, recovery=record)
     error = write.error or RunError(WORKER_LOST, message)
     summary = error.message if write.error else "its worker was lost"
-    change = transitions.Change(run, {"error": {"code": error.code, "message": summary}, **data})
+    change = transitions.RunTransition(run, {"error": {"code": error.code, "message": summary}, **data})
     columns.update(error_code=error.code, error_message=error.message)
     return transitions.end(transaction, [change], RunStatus.FAILED, **columns)[0]

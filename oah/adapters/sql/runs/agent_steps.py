@@ -14,12 +14,12 @@ from oah.adapters.sql.db.text import sanitize_json, sanitize_text
 from oah.adapters.sql.db.transaction import NewEvent, Repository, Transaction
 from oah.adapters.sql.runs.steps import matches_fence
 from oah.adapters.sql.schema.runs import run_steps, runs
-from oah.core.model.event import EventType
 from oah.core.model.ids import SessionId
-from oah.core.model.run import Run
-from oah.core.model.step import StepReport
-from oah.ports.store.results import AgentStep
-from oah.ports.store.steps import MAX_STEPS_PER_RUN
+from oah.core.model.runs.event import EventType
+from oah.core.model.runs.run import Run
+from oah.core.model.runs.step import StepReport
+from oah.ports.store.runs.results import AgentStep
+from oah.ports.store.runs.steps import MAX_STEPS_PER_RUN
 
 _SAME_STEP = (run_steps.c.run_id == bindparam("step_run"), run_steps.c.number == bindparam("step_number"))
 _LAST_NUMBER = select(func.max(run_steps.c.number)).where(run_steps.c.run_id == runs.c.id).scalar_subquery()

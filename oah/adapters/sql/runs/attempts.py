@@ -41,12 +41,12 @@ from oah.adapters.sql.schema.runs import (
     workspaces,
 )
 from oah.adapters.sql.usage import record_reports
-from oah.core.model.home import session_home_from_dict
 from oah.core.model.ids import ClaimToken, EpochId, RunId, SessionId, WorkerId
-from oah.core.model.run import Run, RunStatus, StartReason, StopReason
-from oah.core.model.session import HoldReason
+from oah.core.model.runs.run import Run, RunStatus, StartReason, StopReason
+from oah.core.model.sessions.session import HoldReason
+from oah.core.model.storage.home import session_home_from_dict
 from oah.errors import InvalidRequest, RequestError
-from oah.ports.store.pauses import SessionPaused
+from oah.ports.store.dispatch.pauses import SessionPaused
 from oah.ports.store.protocol import (
     AlreadyActive,
     MarkReply,
@@ -63,7 +63,7 @@ from oah.ports.store.protocol import (
     StartReply,
     StopRequest,
 )
-from oah.ports.store.questions import TERMINAL_ACTOR
+from oah.ports.store.runs.questions import TERMINAL_ACTOR
 
 log = logging.getLogger(__name__)
 HOLDS_INDEX = SESSION_COLUMNS.index("holds")
@@ -357,13 +357,13 @@ def release_attempt(transaction: Transaction, fence: RunFence) -> FencedRow:
         return FencedRow(None, 0)
     if run.cancel_requested_at is None or run.stop_reason in ATTEMPT_TIMEOUT_REASONS:
         status, outcome = RunStatus.QUEUED, "released"
-        change = transitions.Change(run, _describe_open_question(transaction, run))
+        change = transitions.RunTransition(run, _describe_open_question(transaction, run))
         [number] = transitions.requeue(transaction, [change], StartReason.RELEASED, dispatched_epoch="")
     else:
         status, outcome = RunStatus.CANCELLED, "cancelled"
         request = {"by": run.cancel_requested_by, "reason": run.stop_reason}
         data = {name: value for name, value in request.items() if value is not None}
-        [number] = transitions.end(transaction, [transitions.Change(run, data)], status)
+        [number] = transitions.end(transaction, [transitions.RunTransition(run, data)], status)
     attempt = update(run_attempts).filter_by(run_id=run.id, attempt=run.attempt)
     transaction.connection.execute(attempt.values(ended_at=now(), outcome=outcome))
     transaction.connection.execute(delete(session_owners).filter_by(session_id=run.session_id, claim_token=fence.token))

@@ -20,7 +20,7 @@ from oah.adapters.sql.runs.runs import cancel_locked_runs, load_runs
 from oah.adapters.sql.runs.session_audit import audit_session, was_open
 from oah.adapters.sql.schema.runs import runs
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
-from oah.core.model.run import StopReason
+from oah.core.model.runs.run import StopReason
 from oah.errors import NotFound
 from oah.ports.store.protocol import CancelReply, CancelResult
 

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping
 from oah.adapters.sql.db.statements import ParentRow, Statements
 from oah.core.policy.runs.children import ParentCounts, find_child_limit_error
 from oah.errors import Conflict, RequestError
-from oah.ports.store.children import ParentAttempt
+from oah.ports.store.sessions.children import ParentAttempt
 
 
 class ChildLimits:

@@ -15,10 +15,10 @@ from oah.adapters.sql.runs.child_limits import require_active_parent
 from oah.adapters.sql.runs.sessions import insert_session
 from oah.adapters.sql.schema.runs import run_steps, runs, sessions
 from oah.core.model.ids import RunId
-from oah.core.model.run import StopReason
-from oah.core.model.session import Session
+from oah.core.model.runs.run import StopReason
+from oah.core.model.sessions.session import Session
 from oah.errors import Conflict
-from oah.ports.store.children import ParentAttempt
+from oah.ports.store.sessions.children import ParentAttempt
 
 LIVE = ("queued", "running", "waiting_tool")
 CASCADING_STOP_REASONS = (StopReason.CANCEL, StopReason.PARENT, StopReason.INTERRUPT, StopReason.ROLLBACK)

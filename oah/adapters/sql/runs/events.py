@@ -13,8 +13,8 @@ from oah.adapters.sql.db.decoding import decode_readable
 from oah.adapters.sql.db.rows import EVENT_COLUMNS, event_from_row
 from oah.adapters.sql.db.transaction import Repository, pick_columns
 from oah.adapters.sql.schema.runs import run_events
-from oah.core.model.event import Event
 from oah.core.model.ids import RunId, SessionId
+from oah.core.model.runs.event import Event
 
 
 class EventRepository(Repository):

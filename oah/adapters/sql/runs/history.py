@@ -12,9 +12,9 @@ from oah.adapters.sql.db.rows import ATTEMPT_COLUMNS, STEP_COLUMNS, attempt_from
 from oah.adapters.sql.db.transaction import Repository, pick_columns
 from oah.adapters.sql.runs.runs import EXCERPT_COLUMNS
 from oah.adapters.sql.schema.runs import ENDED, run_attempts, run_steps, runs, sessions
-from oah.core.model.run import Attempt, Step
-from oah.core.model.trace import RunHistory
-from oah.ports.store.run_history import HistoryCursor
+from oah.core.model.runs.run import Attempt, Step
+from oah.core.model.runs.trace import RunHistory
+from oah.ports.store.monitoring.run_history import HistoryCursor
 
 
 class RunHistoryRepository(Repository):

@@ -15,7 +15,7 @@ from sqlalchemy import ColumnElement, FromClause, Select, Table, false, func, se
 from oah.adapters.sql.db.pagination import MAX_PAGE_SIZE, after_cursor
 from oah.adapters.sql.schema.runs import QUEUED, UNSUCCESSFUL, runs, workspace_counters, workspaces
 from oah.core.model.ids import WorkspaceId
-from oah.core.model.run import RunStatus
+from oah.core.model.runs.run import RunStatus
 
 UNFINISHED = tuple(status for status in RunStatus if not status.terminal)
 MAX_SORTED_QUEUE = 1_000

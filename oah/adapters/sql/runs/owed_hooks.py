@@ -14,10 +14,10 @@ from sqlalchemy import Connection, Select, insert, select, update
 from oah.adapters.sql.columns import age_us, now
 from oah.adapters.sql.db.decoding import decode_readable, row_decoder
 from oah.adapters.sql.schema.runs import worker_commands
-from oah.core.model.hook import HookSubject, OwedHooks
+from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
-from oah.core.model.lane import Lane
-from oah.core.model.run import RunError, RunStatus
+from oah.core.model.runs.hook import HookSubject, OwedHooks
+from oah.core.model.runs.run import RunError, RunStatus
 
 _KIND = "hooks"
 _PREFIX = "lane:"

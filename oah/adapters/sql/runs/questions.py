@@ -32,14 +32,14 @@ from oah.adapters.sql.runs.steps import (
 )
 from oah.adapters.sql.schema.runs import run_steps
 from oah.adapters.sql.webhooks.outbox import enqueue_question
-from oah.core.model.checkpoint import ASLEEP_KEY, CHECKPOINT_KEY, HOOKS_KEY
-from oah.core.model.event import EventType
 from oah.core.model.ids import RunId, SessionId, WorkerId
-from oah.core.model.run import Run, RunStatus, Step
-from oah.core.model.step import StepKind, StepOutcome
+from oah.core.model.runs.event import EventType
+from oah.core.model.runs.run import Run, RunStatus, Step
+from oah.core.model.runs.step import StepKind, StepOutcome
+from oah.core.model.storage.checkpoint import ASLEEP_KEY, CHECKPOINT_KEY, HOOKS_KEY
 from oah.errors import Conflict
-from oah.ports.store.questions import TERMINAL_ACTOR, NewQuestion, RecordedQuestion, ResumedAnswer
-from oah.ports.store.steps import NewStep, RunCaller
+from oah.ports.store.runs.questions import TERMINAL_ACTOR, NewQuestion, RecordedQuestion, ResumedAnswer
+from oah.ports.store.runs.steps import NewStep, RunCaller
 from oah.ports.store.types import RunFence, RunTransitionResult
 
 

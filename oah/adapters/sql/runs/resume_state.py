@@ -20,14 +20,14 @@ from oah.adapters.sql.db.transaction import Repository, Transaction
 from oah.adapters.sql.runs.uploads import delete_written_uploads
 from oah.adapters.sql.schema.runs import run_attempts, run_steps, runs, session_owners, sessions
 from oah.adapters.sql.usage import record_attempt_usage
-from oah.core.model.checkpoint import CONTINUED_STEP, Continuation
-from oah.core.model.event import EventType
-from oah.core.model.home import FileWarning, SessionHome
 from oah.core.model.ids import ClaimToken, RunId, SessionId
-from oah.core.model.report import report_from_dict
-from oah.core.model.session import HoldReason, SessionState
-from oah.core.model.usage import Usage
-from oah.ports.store.resume_state import OpenedAgent
+from oah.core.model.providers.usage import Usage
+from oah.core.model.runs.event import EventType
+from oah.core.model.runs.report import report_from_dict
+from oah.core.model.sessions.session import HoldReason, SessionState
+from oah.core.model.storage.checkpoint import CONTINUED_STEP, Continuation
+from oah.core.model.storage.home import FileWarning, SessionHome
+from oah.ports.store.runs.resume_state import OpenedAgent
 from oah.ports.store.types import RunFence
 
 

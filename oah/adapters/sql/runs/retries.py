@@ -21,10 +21,10 @@ from oah.adapters.sql.db.transaction import Transaction
 from oah.adapters.sql.runs import transitions
 from oah.adapters.sql.runs.runs import find_fenced_run
 from oah.adapters.sql.schema.runs import ATTEMPT_TIMEOUT_REASONS, run_attempts, runs, session_owners, sessions
-from oah.core.model.event import EventType
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
-from oah.core.model.run import OrderMode, ReadyClass, Run, StartReason
-from oah.core.model.session import HoldReason
+from oah.core.model.runs.event import EventType
+from oah.core.model.runs.run import OrderMode, ReadyClass, Run, StartReason
+from oah.core.model.sessions.session import HoldReason
 from oah.ports.store.types import DeferredRun, RetryPlan, RunFence
 
 
@@ -101,7 +101,7 @@ def _requeue_run(transaction: Transaction, run: Run, row: SettleRow, plan: Retry
     }
     if deferred:
         columns["dispatched_epoch"] = ""  # lets the relay enqueue the run if the settler does not
-    change = transitions.Change(run, {"position": run.position, "retried": True})
+    change = transitions.RunTransition(run, {"position": run.position, "retried": True})
     return transitions.requeue(transaction, [change], StartReason.RETRIED, **columns)[0]
 
 

@@ -29,7 +29,7 @@ from oah.adapters.sql.runs.listing import PageCandidates, select_queued_count
 from oah.adapters.sql.runs.resume_state import read_continuations
 from oah.adapters.sql.schema.runs import run_attempts, run_steps, runs, session_owners
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
-from oah.core.model.run import (
+from oah.core.model.runs.run import (
     Attempt,
     Run,
     RunStatus,
@@ -163,7 +163,7 @@ def cancel_locked_runs(
     connection = transaction.connection
     queued = [run for run in targets if run.status is RunStatus.QUEUED]
     unheld = {run.id for run in queued if transitions.clear_backoff_for_run(transaction, run)}
-    changes = [transitions.Change(run, {"by": by, "reason": reason.value}) for run in queued]
+    changes = [transitions.RunTransition(run, {"by": by, "reason": reason.value}) for run in queued]
     request = {"cancel_requested_at": now(), "cancel_requested_by": by, "stop_reason": reason}
     numbers = iter(transitions.end(transaction, changes, RunStatus.CANCELLED, **request))
     for run in targets:

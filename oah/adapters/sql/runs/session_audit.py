@@ -9,7 +9,7 @@ from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
 from oah.adapters.sql.db.rows import SESSION_COLUMNS
 from oah.adapters.sql.db.transaction import Transaction
 from oah.core.model.ids import SessionId
-from oah.core.model.session import SessionState
+from oah.core.model.sessions.session import SessionState
 
 WORKSPACE_INDEX = SESSION_COLUMNS.index("workspace_id")
 _STATE_INDEX = SESSION_COLUMNS.index("state")

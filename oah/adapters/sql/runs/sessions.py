@@ -21,8 +21,8 @@ from oah.adapters.sql.runs.listing import PageCandidates
 from oah.adapters.sql.runs.session_audit import WORKSPACE_INDEX, audit_session, was_open
 from oah.adapters.sql.schema.runs import ACTIVE, idempotency_keys, runs, sessions, workspaces
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
-from oah.core.model.path_moves import PathMoves
-from oah.core.model.session import HoldReason, Session, SessionState
+from oah.core.model.sessions.session import HoldReason, Session, SessionState
+from oah.core.model.storage.path_moves import PathMoves
 from oah.errors import Conflict, InvalidRequest, NotFound
 from oah.ports.store.protocol import Page
 from oah.ports.store.types import ListFilter, SessionOverview

@@ -18,14 +18,14 @@ from oah.adapters.sql.runs import owed_hooks, transitions
 from oah.adapters.sql.runs.runs import load_runs
 from oah.adapters.sql.runs.steps import append_run_event, find_open_question, update_step
 from oah.adapters.sql.schema.runs import ACTIVE, run_attempts, run_steps, runs, session_owners
-from oah.core.model.checkpoint import HOOKS_KEY
-from oah.core.model.event import EventType
-from oah.core.model.hook import HookSubject, OwedHooks
 from oah.core.model.ids import RunId
-from oah.core.model.run import Run, RunError, RunStatus, StartReason, Step
-from oah.core.model.session import HoldReason
-from oah.core.model.step import StepKind, StepOutcome
-from oah.core.model.timeout import TimeoutReason
+from oah.core.model.runs.event import EventType
+from oah.core.model.runs.hook import HookSubject, OwedHooks
+from oah.core.model.runs.run import Run, RunError, RunStatus, StartReason, Step
+from oah.core.model.runs.step import StepKind, StepOutcome
+from oah.core.model.runs.timeout import TimeoutReason
+from oah.core.model.sessions.session import HoldReason
+from oah.core.model.storage.checkpoint import HOOKS_KEY
 
 _IS_LATE = age_us(runs.c.deadline_at) >= 0
 
@@ -72,16 +72,16 @@ def wake(transaction: Transaction, run_id: RunId, *, everyone: bool) -> int:
     if run.cancel_requested_at is not None and timeout is None:
         _owe_hooks(transaction, run, RunStatus.CANCELLED, None)
         request = {"by": run.cancel_requested_by, "reason": run.stop_reason}
-        return transitions.end(transaction, [transitions.Change(run, request)], RunStatus.CANCELLED)[0]
+        return transitions.end(transaction, [transitions.RunTransition(run, request)], RunStatus.CANCELLED)[0]
     if timeout is not None or connection.execute(select(_IS_LATE).where(runs.c.id == run_id)).scalar():
         error = (timeout or TimeoutReason.DEADLINE).error
         _owe_hooks(transaction, run, RunStatus.TIMED_OUT, error)
-        change = transitions.Change(run, {"error": {"code": error.code, "message": error.message}})
+        change = transitions.RunTransition(run, {"error": {"code": error.code, "message": error.message}})
         columns = {"error_code": error.code, "error_message": error.message, "failed_attempts": run.failed_attempts + 1}
         return transitions.end(transaction, [change], RunStatus.TIMED_OUT, **columns)[0]
     if (step := find_open_question(transaction, run)) is not None:
         _close_question(transaction, run, step)
-    change = transitions.Change(run, {"reason": "woken"})
+    change = transitions.RunTransition(run, {"reason": "woken"})
     return transitions.requeue(transaction, [change], StartReason.RELEASED, dispatched_epoch="", queued_at=now())[0]
 
 

@@ -26,13 +26,13 @@ from oah.adapters.sql.runs.child_limits import ChildLimits
 from oah.adapters.sql.runs.queued_counts import RecentQueuedCounts, has_headroom
 from oah.adapters.sql.runs.rate_limits import BatchRateLimiter
 from oah.adapters.sql.schema.runs import CLASS_RANKS
-from oah.core.model.event import EventType
 from oah.core.model.ids import EpochId, RunId, WorkerId, WorkspaceId
-from oah.core.model.run import OnBusy, ReadyClass, Run, RunStatus, StopReason
-from oah.core.model.session import SessionState
+from oah.core.model.runs.event import EventType
+from oah.core.model.runs.run import OnBusy, ReadyClass, Run, RunStatus, StopReason
+from oah.core.model.sessions.session import SessionState
 from oah.core.policy.monitoring.wait_reasons import WaitCode
 from oah.errors import Conflict, Forbidden, InvalidRequest, LimitReached, NotFound, RequestError
-from oah.ports.store.commands import CommandKind
+from oah.ports.store.fleet.commands import CommandKind
 from oah.ports.store.protocol import AcceptedRun, InterruptedRun, NewRun, SubmitLimits
 from oah.ports.telemetry import Telemetry
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
 from oah.adapters.sql.db.transaction import Repository
-from oah.core.model.event import EventType
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
+from oah.core.model.runs.event import EventType
 from oah.ports.attach import WriterEvent
 
 

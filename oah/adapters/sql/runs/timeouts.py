@@ -18,11 +18,11 @@ from oah.adapters.sql.db.transaction import Repository, Transaction, build_write
 from oah.adapters.sql.runs import transitions
 from oah.adapters.sql.schema.runs import run_steps, runs
 from oah.core.model.ids import RunId, SessionId
-from oah.core.model.run import Run, RunStatus, StopReason
-from oah.core.model.step import StepKind, StepOutcome
-from oah.core.model.timeout import TimeoutReason
+from oah.core.model.runs.run import Run, RunStatus, StopReason
+from oah.core.model.runs.step import StepKind, StepOutcome
+from oah.core.model.runs.timeout import TimeoutReason
 from oah.errors import Unavailable
-from oah.ports.store.steps import ExpiredRun, OverdueStep
+from oah.ports.store.runs.steps import ExpiredRun, OverdueStep
 
 T = TypeVar("T")
 ROWS_PER_TRANSACTION = 25
@@ -117,7 +117,7 @@ def _expire_if_overdue(transaction: Transaction, run_id: RunId) -> ExpiredRun | 
 def _time_out_run(transaction: Transaction, run: Run, reason: TimeoutReason) -> ExpiredRun:
     error = reason.error
     unheld = transitions.clear_backoff_for_run(transaction, run)
-    change = transitions.Change(run, {"error": {"code": error.code, "message": error.message}})
+    change = transitions.RunTransition(run, {"error": {"code": error.code, "message": error.message}})
     [number] = transitions.end(
         transaction, [change], RunStatus.TIMED_OUT, error_code=error.code, error_message=error.message
     )

@@ -16,17 +16,17 @@ from sqlalchemy import bindparam, or_, select, update
 from oah.adapters.sql.columns import from_us, now
 from oah.adapters.sql.db.transaction import NewEvent, Transaction
 from oah.adapters.sql.schema.runs import runs, sessions
-from oah.core.model.event import EventType
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
-from oah.core.model.run import OrderMode, Run, RunStatus, StartReason, StopReason
-from oah.core.model.session import HoldReason, SessionState
+from oah.core.model.runs.event import EventType
+from oah.core.model.runs.run import OrderMode, Run, RunStatus, StartReason, StopReason
+from oah.core.model.sessions.session import HoldReason, SessionState
 
 _NO_OWNER = dict.fromkeys(("worker_id", "claim_token"))
 _NOT_STARTED = dict.fromkeys(("started_at", "ended_at", "cancel_requested_at", "cancel_requested_by", "stop_reason"))
 
 
 @dataclass(frozen=True, slots=True)
-class Change:
+class RunTransition:
     """One run's part of a transition.
 
     Attributes:
@@ -40,7 +40,7 @@ class Change:
     columns: Mapping[str, Any] = field(default_factory=dict)
 
 
-def end(transaction: Transaction, changes: Sequence[Change], status: RunStatus, **columns: Any) -> list[int]:
+def end(transaction: Transaction, changes: Sequence[RunTransition], status: RunStatus, **columns: Any) -> list[int]:
     """End queued or active runs and return their event numbers. A closing session closes with its last run."""
     values = {**_NO_OWNER, "deferred": False, "ended_at": now(), **columns}
     numbers = _apply(transaction, changes, status, EventType(f"run.{status}"), values)
@@ -50,7 +50,9 @@ def end(transaction: Transaction, changes: Sequence[Change], status: RunStatus, 
     return numbers
 
 
-def requeue(transaction: Transaction, changes: Sequence[Change], reason: StartReason, **columns: Any) -> list[int]:
+def requeue(
+    transaction: Transaction, changes: Sequence[RunTransition], reason: StartReason, **columns: Any
+) -> list[int]:
     """Return active or finished runs to the queue and return their event numbers."""
     kind = EventType.RUN_RELEASED if reason is StartReason.RELEASED else EventType.RUN_QUEUED
     values = {**_NO_OWNER, **_NOT_STARTED, "queued_reason": reason, **columns}
@@ -59,12 +61,12 @@ def requeue(transaction: Transaction, changes: Sequence[Change], reason: StartRe
 
 def wait(transaction: Transaction, run: Run, data: Mapping[str, Any]) -> int:
     """Mark an active run as waiting, keeping its owner, and return the event number."""
-    return _apply(transaction, [Change(run, data)], RunStatus.WAITING_TOOL, EventType.RUN_WAITING_TOOL, {})[0]
+    return _apply(transaction, [RunTransition(run, data)], RunStatus.WAITING_TOOL, EventType.RUN_WAITING_TOOL, {})[0]
 
 
 def resume(transaction: Transaction, run: Run, data: Mapping[str, Any]) -> int:
     """Mark a waiting run as running and return the event number."""
-    return _apply(transaction, [Change(run, data)], RunStatus.RUNNING, EventType.RUN_RESUMED, {})[0]
+    return _apply(transaction, [RunTransition(run, data)], RunStatus.RUNNING, EventType.RUN_RESUMED, {})[0]
 
 
 def request_stop(transaction: Transaction, run_id: RunId, *, by: str, reason: StopReason) -> None:
@@ -116,7 +118,11 @@ def clear_backoff(transaction: Transaction, session_id: SessionId) -> bool:
 
 
 def _apply(
-    transaction: Transaction, changes: Sequence[Change], status: RunStatus, kind: EventType, values: Mapping[str, Any]
+    transaction: Transaction,
+    changes: Sequence[RunTransition],
+    status: RunStatus,
+    kind: EventType,
+    values: Mapping[str, Any],
 ) -> list[int]:
     if not changes:
         return []

@@ -12,7 +12,7 @@ from oah.adapters.sql.db.transaction import Repository
 from oah.adapters.sql.schema.results import session_uploads
 from oah.adapters.sql.schema.runs import sessions
 from oah.core.model.ids import SessionId
-from oah.core.model.session_file import MAX_PENDING_BYTES, MAX_PENDING_FILES, Upload
+from oah.core.model.storage.session_file import MAX_PENDING_BYTES, MAX_PENDING_FILES, Upload
 from oah.errors import Conflict, PayloadTooLarge
 
 _c = session_uploads.c

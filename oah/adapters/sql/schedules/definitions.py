@@ -20,9 +20,9 @@ from oah.adapters.sql.db.transaction import Repository
 from oah.adapters.sql.schema.fleet import schedule_firings, schedules
 from oah.adapters.sql.schema.runs import workspaces
 from oah.core.model.ids import SessionId, WorkspaceId
-from oah.core.model.schedule import Overlap, Schedule
+from oah.core.model.runs.schedule import Overlap, Schedule
 from oah.errors import Conflict, InvalidRequest, NotFound
-from oah.ports.store.schedules import NewSchedule
+from oah.ports.store.runs.schedules import NewSchedule
 from oah.ports.store.types import Page
 
 UPDATABLE_FIELDS = frozenset({"name", "cron", "timezone", "overlap", "session_id", "template", "paused", "next_at"})

@@ -20,11 +20,11 @@ from oah.adapters.sql.runs.submit import submit_in_transaction
 from oah.adapters.sql.schedules.definitions import audit_schedule, schedule_from_row
 from oah.adapters.sql.schema.fleet import FIRING, schedule_firings, schedules
 from oah.core.model.ids import RunId
-from oah.core.model.schedule import Firing, FiringOutcome, Schedule, build_refused_firing
+from oah.core.model.runs.schedule import Firing, FiringOutcome, Schedule, build_refused_firing
 from oah.errors import NotFound, RequestError
 from oah.ports.store.changes import DueChange
 from oah.ports.store.protocol import AcceptedRun, SubmitLimits
-from oah.ports.store.schedules import DueRun, DueSchedule, FireResult
+from oah.ports.store.runs.schedules import DueRun, DueSchedule, FireResult
 
 
 class FiringRepository(Repository):

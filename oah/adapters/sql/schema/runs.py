@@ -22,7 +22,7 @@ from sqlalchemy import (
 )
 
 from oah.adapters.sql.columns import Json, Timestamp
-from oah.core.model.run import RunClass, StopReason
+from oah.core.model.runs.run import RunClass, StopReason
 
 metadata = MetaData(
     naming_convention={
@@ -102,7 +102,7 @@ sessions = Table(
     Column("holds", Json, nullable=False, server_default="{}"),
     Column("held", SmallInteger, nullable=False, server_default="0"),
     Column("session_ref", Text),
-    # Location of the agent's own session files. See `oah/core/model/home.py`.
+    # Location of the agent's own session files. See `oah/core/model/storage/home.py`.
     Column("home", Json),
     Column("cwd", Text),
     Column("worktree", Json),
@@ -128,7 +128,7 @@ sessions = Table(
     # Whether session_uploads has rows for the session. Saves a query on every start.
     Column("has_uploads", Boolean, nullable=False, server_default=text("false")),
     Column("options", Json),
-    # See `Checkout` in `oah/core/model/repository.py`.
+    # See `Checkout` in `oah/core/model/repositories/repository.py`.
     Column("checkout", Json),
     Column("actor", Text),
     Index(
@@ -208,7 +208,7 @@ runs = Table(
     Column("kind", Text, nullable=False, server_default="prompt"),
     # Within a workspace, sessions whose first run has a higher priority are claimed first.
     Column("priority", SmallInteger, nullable=False, server_default="0"),
-    # Usage, diff summary and result source. See `oah/core/model/report.py`.
+    # Usage, diff summary and result source. See `oah/core/model/runs/report.py`.
     Column("report", Json),
     Column("options", Json),
     # The latest attempt whose worker enforces usage limits and host lists. A trigger refuses other starts of such runs.
@@ -412,7 +412,7 @@ api_keys = Table(
     Column("created_at", Timestamp, nullable=False),
     Column("expires_at", Timestamp),
     Column("revoked_at", Timestamp),
-    # See `ApiKey` in `oah/core/model/workspace.py`.
+    # See `ApiKey` in `oah/core/model/access/workspace.py`.
     Column("person", Text),
     Column("sign_in", Text),
 )

@@ -15,10 +15,10 @@ from oah.adapters.sql.db.text import encode_json, sanitize_optional_text
 from oah.adapters.sql.db.transaction import Repository
 from oah.adapters.sql.schema.results import repositories
 from oah.adapters.sql.schema.watches import watch_named_items, watches
-from oah.core.model.forge import ItemKind, ItemRef
 from oah.core.model.ids import WorkspaceId
-from oah.core.model.repository import decode_repository
-from oah.core.model.watch import ReviewTrigger, Watch
+from oah.core.model.repositories.repository import decode_repository
+from oah.core.model.watches.forge import ItemKind, ItemRef
+from oah.core.model.watches.watch import ReviewTrigger, Watch
 from oah.errors import Conflict, NotFound
 
 _REPOSITORY = select(repositories.c.fields).filter_by(workspace_id=bindparam("workspace_id"), name=bindparam("name"))

@@ -20,13 +20,13 @@ from oah.adapters.sql.runs.uploads import add_upload
 from oah.adapters.sql.schema.runs import ACTIVE, runs, sessions
 from oah.adapters.sql.schema.watches import watch_threads, watches
 from oah.adapters.sql.workspace_usage import add_review
-from oah.core.model.forge import Attachment, ItemKind, ItemRef
-from oah.core.model.repository import Checkout, GitRepository, decode_repository, from_stored
-from oah.core.model.review import Finding, ReviewDraft, ReviewTally
-from oah.core.model.session import Session
-from oah.core.model.session_file import Upload
-from oah.core.model.usage import Usage
-from oah.core.model.watch import (
+from oah.core.model.providers.usage import Usage
+from oah.core.model.repositories.repository import Checkout, GitRepository, decode_repository, from_stored
+from oah.core.model.sessions.session import Session
+from oah.core.model.storage.session_file import Upload
+from oah.core.model.watches.forge import Attachment, ItemKind, ItemRef
+from oah.core.model.watches.review import Finding, ReviewDraft, ReviewTally
+from oah.core.model.watches.watch import (
     AutomaticReview,
     Description,
     Note,

@@ -22,11 +22,11 @@ from oah.adapters.sql.dead_letter_writer import upsert_dead_letter
 from oah.adapters.sql.schema.maintenance import DEAD, dead_letters, webhook_deliveries, webhooks
 from oah.adapters.sql.webhooks.endpoints import PENDING, audit_webhook, lock_webhook, read_webhook
 from oah.adapters.sql.webhooks.payloads import build_webhook_payload
-from oah.core.model.event import EventType
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
+from oah.core.model.runs.event import EventType
 from oah.core.policy.webhooks.delivery import TEST_EVENT, AbandonDelivery, Delivered, RetryDelivery
 from oah.errors import Conflict, NotFound
-from oah.ports.store.dead_letters import DeadLetterKind, DeadLetterState
+from oah.ports.store.maintenance.dead_letters import DeadLetterKind, DeadLetterState
 from oah.ports.store.types import Page
 from oah.ports.store.webhooks import (
     MAX_LOGGED_ATTEMPTS,

@@ -9,7 +9,7 @@ from sqlalchemy import select
 from oah.adapters.sql.columns import now
 from oah.adapters.sql.db.transaction import Transaction
 from oah.adapters.sql.schema.maintenance import webhook_deliveries, webhooks
-from oah.core.model.run import Run
+from oah.core.model.runs.run import Run
 from oah.core.policy.webhooks.delivery import QUESTION_ASKED
 
 

@@ -15,8 +15,8 @@ from oah.adapters.sql.db.decoding import decode_or
 from oah.adapters.sql.db.rows import decode_json, to_optional_datetime
 from oah.adapters.sql.schema.maintenance import webhook_deliveries
 from oah.adapters.sql.schema.runs import run_attempts, run_events, runs, sessions
-from oah.core.model.event import EventType
-from oah.core.model.watch import RUN_METADATA_KEY
+from oah.core.model.runs.event import EventType
+from oah.core.model.watches.watch import WATCH_METADATA_KEY
 from oah.core.policy.webhooks.delivery import QUESTION_ASKED, RUN_END_EVENTS
 
 MAX_EVENT_DATA_BYTES = 64 * 1024
@@ -90,7 +90,7 @@ def build_webhook_payload(connection: Connection, delivery_id: str, console_url:
 def _find_link(row: Any, data: dict[str, Any], console_url: str) -> str:
     """Return the page on which a person acts: the pull request, the discussion on the forge, or the console."""
     metadata = decode_or(decode_json, row.run_metadata, None)
-    request = metadata.get(RUN_METADATA_KEY) if isinstance(metadata, dict) else None
+    request = metadata.get(WATCH_METADATA_KEY) if isinstance(metadata, dict) else None
     link = data.get("url") or (request.get("url") if isinstance(request, dict) else None)
     return str(link or f"{console_url.rstrip('/')}/console/#/sessions/{row.session_id}")
 

@@ -18,7 +18,7 @@ from oah.errors import InvalidRequest, RequestError, Unauthorized
 
 if TYPE_CHECKING:
     from oah.cli.repository_entries import RepositoryEntries
-    from oah.core.policy.repositories.manifest import Change, Entry
+    from oah.core.policy.repositories.manifest import Entry, FieldDifference
 
 _Action = Literal["created", "updated", "unchanged", "deleted", "kept", "failed"]
 
@@ -29,7 +29,7 @@ class _Result:
 
     name: str
     action: _Action
-    changes: Sequence[Change] = ()
+    changes: Sequence[FieldDifference] = ()
     kept: Sequence[str] = ()
     warnings: Sequence[str] = ()
     error: str | None = None

@@ -59,7 +59,7 @@ def usage(connection: Connection, /, *, as_json: bool) -> None:
 
     Recordings, outputs and patches are not counted. Run this with the settings of the API.
     """
-    from oah.bootstrap.storage import open_session_storage
+    from oah.bootstrap.maintenance.storage_limits import open_session_storage
 
     with open_session_storage(connection.settings) as storage:
         items = [{"workspace": name, **asdict(row)} for name, row in storage.measure().items()]
@@ -82,7 +82,7 @@ def verify(connection: Connection, /, *, as_json: bool) -> None:
     takes no new sessions afterwards. The exit status is 1 if a session needs a damaged blob. Run this with the settings
     of the API.
     """
-    from oah.bootstrap.storage import open_session_storage
+    from oah.bootstrap.maintenance.storage_limits import open_session_storage
 
     with open_session_storage(connection.settings) as storage:
         items = [asdict(each) for each in storage.verify()]
@@ -108,8 +108,8 @@ def accept_loss(connection: Connection, /, session_id: str, *, as_json: bool) ->
     snapshot is kept until the session closes. If the session has already continued from an older snapshot, `verify`
     stops reporting the damaged one. Run this with the settings of the API.
     """
-    from oah.bootstrap.storage import open_session_storage
-    from oah.ports.store.short_ids import IdKind
+    from oah.bootstrap.maintenance.storage_limits import open_session_storage
+    from oah.ports.store.sessions.short_ids import IdKind
     from oah.services.access.short_ids import expand_id
 
     with direct_store(connection.settings) as store:
@@ -156,7 +156,7 @@ def prune(
     Restoring a database leaves these behind, and they may be the only copy of the work since the backup. The command
     refuses a store that the database does not own or that deployments share. Run it with the settings of the API.
     """
-    from oah.bootstrap.storage import open_session_storage
+    from oah.bootstrap.maintenance.storage_limits import open_session_storage
 
     min_age = timedelta(minutes=min_age_minutes)
     click.echo(f"database: {mask_url(connection.settings.database)}", err=True)

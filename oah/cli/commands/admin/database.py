@@ -53,8 +53,8 @@ def prune(*, dry_run: bool, as_json: bool) -> None:
     The leader also does this continuously, using the `retention` settings. A dry run counts all data that is old
     enough, including some that may still be needed and would be kept.
     """
-    from oah.bootstrap.retention import open_pruner
-    from oah.bootstrap.storage import open_session_storage
+    from oah.bootstrap.maintenance.retention import open_pruner
+    from oah.bootstrap.maintenance.storage_limits import open_session_storage
 
     settings = load_client_settings()
     with open_pruner(settings) as pruner:
@@ -81,7 +81,7 @@ def close_idle(*, days: int, workspace: str | None, discard_work: bool, dry_run:
     A session stays open if it is busy or paused, belongs to a schedule, a watch or an event route, holds unpublished or
     unapplied work, or has an open pull request. Run this with the settings of the controller.
     """
-    from oah.bootstrap.storage import open_session_storage
+    from oah.bootstrap.maintenance.storage_limits import open_session_storage
 
     with open_session_storage(load_client_settings()) as storage:
         workspace_id = None if workspace is None else storage.workspaces.get_workspace(workspace).id

@@ -14,7 +14,7 @@ from oah.cli.direct import direct_option, direct_store
 from oah.cli.output import emit_json, field, format_age, json_option, print_list, to_jsonable
 
 if TYPE_CHECKING:
-    from oah.core.model.workspace import ApiKey
+    from oah.core.model.access.workspace import ApiKey
     from oah.settings import Settings
 
 _SCOPES = ("read", "run", "operate", "manage", "admin")
@@ -149,8 +149,8 @@ def _create_directly(
     expires_at: datetime | None = None,
 ) -> dict[str, Any]:
     from oah.bootstrap.resources import system_ids
+    from oah.core.model.access.workspace import DEFAULT_WORKSPACE, Scope
     from oah.core.model.ids import WorkspaceId
-    from oah.core.model.workspace import DEFAULT_WORKSPACE, Scope
     from oah.services.access import api_keys
 
     key_scopes = frozenset(Scope(scope) for scope in scopes)

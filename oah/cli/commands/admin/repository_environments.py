@@ -12,7 +12,7 @@ from oah.cli.connection import Connection, pass_connection
 from oah.cli.errors import Exit, print_error, print_run_warnings, print_warning
 from oah.cli.needs import Need, needs
 from oah.cli.output import emit_json, format_cell, json_option, print_table, write_text
-from oah.core.model.environment_file import FILE_NAME, MAX_FILE_BYTES
+from oah.core.model.repositories.environment_file import FILE_NAME, MAX_FILE_BYTES
 from oah.errors import NotFound
 
 if TYPE_CHECKING:
@@ -85,7 +85,7 @@ def _fetch_server_file(client: Client, name: str, workspace: str | None) -> tupl
 
 
 def _resolve(name: str, entry: Entry, path: str, text: str, defaults: dict[str, Any]) -> RepositoryEnvironment:
-    from oah.core.model.repository import GitRepository, from_stored
+    from oah.core.model.repositories.repository import GitRepository, from_stored
     from oah.core.policy.repositories.repository_environment import resolve_environment
     from oah.core.specs.environment_file import parse_environment_file
 

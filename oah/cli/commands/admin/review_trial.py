@@ -13,7 +13,7 @@ from oah.cli.output import emit_json, write_text
 from oah.cli.waiting import report_waiting
 from oah.client import Client
 from oah.core import documents
-from oah.core.model.review import MAX_RULES_CHARACTERS
+from oah.core.model.watches.review import MAX_RULES_CHARACTERS
 from oah.core.parsing.toml_file import decode_file
 from oah.core.policy.watches.finding_tags import read_review
 from oah.core.policy.watches.findings import write_plainly

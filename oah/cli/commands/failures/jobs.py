@@ -107,7 +107,7 @@ def run_(ctx: click.Context, /) -> None:
     """
     with pause_gc():
         settings = load_server_settings()
-        from oah.bootstrap.jobs import run_job_worker
+        from oah.bootstrap.maintenance.jobs import run_job_worker
 
         ctx.exit(run_job_worker(settings))
 

@@ -18,7 +18,7 @@ from oah.cli.output import Column, emit_json, field, format_age, format_cell, js
 
 if TYPE_CHECKING:
     from oah.core import documents
-    from oah.ports.store.jobs import Job
+    from oah.ports.store.maintenance.jobs import Job
     from oah.ports.store.protocol import Store
     from oah.settings import Settings
 
@@ -246,7 +246,7 @@ class _DirectBackend:
     def requeue_ids(self, run_ids: Sequence[str], *, dry_run: bool, reason: str | None) -> documents.RequeueResult:
         """Requeue runs by ID and return individual results."""
         from oah.core.model.ids import RunId
-        from oah.ports.store.requeue import RequeueOutcome, RequeueResult
+        from oah.ports.store.maintenance.requeue import RequeueOutcome, RequeueResult
         from oah.services.maintenance.requeue import REQUEUE_BATCH_SIZE
 
         unique_ids = [RunId(run_id) for run_id in dict.fromkeys(run_ids)]
@@ -278,7 +278,7 @@ class _DirectBackend:
 
     def requeue_matching(self, selection: dict[str, Any], *, reason: str | None, wait: bool, as_json: bool) -> Exit:
         """Requeue the matching runs synchronously, regardless of `wait`."""
-        from oah.bootstrap.jobs import run_requeue_directly
+        from oah.bootstrap.maintenance.jobs import run_requeue_directly
 
         with direct_store(self._settings) as store, job_progress_bar("requeue") as advance:
             ended = run_requeue_directly(
@@ -294,8 +294,8 @@ class _DirectBackend:
 
 def _build_store_filter(store: Store, selection: dict[str, Any]) -> Any:
     from oah.core.model.ids import SessionId
-    from oah.core.model.run import RecoveryState, RunStatus
-    from oah.ports.store.requeue import RequeueFilter
+    from oah.core.model.runs.run import RecoveryState, RunStatus
+    from oah.ports.store.maintenance.requeue import RequeueFilter
 
     workspace, session, state = selection.get("workspace"), selection.get("session"), selection.get("recovery_state")
     fields = omit_unset(

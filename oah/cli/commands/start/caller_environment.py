@@ -19,7 +19,7 @@ from oah.cli.commands.start.user_settings import (
 )
 from oah.cli.errors import print_warning
 from oah.cli.notices import print_once
-from oah.core.model.provider_rules import ProviderRules
+from oah.core.model.providers.provider_rules import ProviderRules
 from oah.core.parsing.hosts import format_host
 from oah.core.parsing.masking import mask_text
 from oah.core.policy.isolation.hosts import allows, expand, find_endpoint
@@ -38,7 +38,7 @@ from oah.errors import InvalidRequest
 if TYPE_CHECKING:
     from oah.core import documents
     from oah.core.dialogue.config.profile import Profile
-    from oah.core.model.settings_layout import SettingsLayout
+    from oah.core.model.sessions.settings_layout import SettingsLayout
 
 _PROXIES = ("HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY", "NO_PROXY")
 _INHERITED = (

@@ -8,7 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
-from oah.cli.commands.work.changes import is_discarded
+from oah.cli.commands.work.diffs import is_discarded
 from oah.cli.connection import is_inside_run
 from oah.cli.data.last_sessions import LastSessions
 from oah.errors import NotFound

@@ -10,7 +10,7 @@ import click
 
 from oah.cli.agent_arguments import LOCAL_ATTACHMENT
 from oah.cli.spec_options import Spec, SpecOption, reject_session_options
-from oah.core.model.user_environment import EnvironmentMode
+from oah.core.model.sessions.user_environment import EnvironmentMode
 from oah.core.options import CHANGEABLE_OPTIONS
 
 OWN = "own"

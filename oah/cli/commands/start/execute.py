@@ -21,7 +21,7 @@ from oah.cli.commands.start.private_server import leads_terminal
 from oah.cli.commands.start.run_follower import RunFollower
 from oah.cli.commands.start.server_choice import choose_server
 from oah.cli.commands.start.standard_input import StandardInput
-from oah.cli.commands.work.changes import describe_diff, print_preview, print_repository_results
+from oah.cli.commands.work.diffs import describe_diff, print_preview, print_repository_results
 from oah.cli.commands.work.usage import describe_usage
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.errors import Exit, print_error, print_file_warnings, print_run_warnings, print_start_files, print_warning

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from oah.adapters.agents.version_probe import ProgramInfo
     from oah.client import Client
     from oah.core.dialogue.config.profile import Profile
-    from oah.core.model.drivers import Drivers
+    from oah.core.model.sessions.drivers import Drivers
     from oah.settings import Settings
 
 _POLL_SECONDS = 0.25
@@ -104,8 +104,8 @@ class InstalledAgents:
 
     def passes_check(self, agent: str) -> bool:
         """Check a profile that supersedes another as a shared worker would, and say why it is not used."""
-        from oah.bootstrap.agent_path import agent_path
-        from oah.bootstrap.program_gate import ProgramGate
+        from oah.bootstrap.sessions.agent_path import agent_path
+        from oah.bootstrap.sessions.program_gate import ProgramGate
 
         def announce(program: ProgramInfo) -> None:
             click.echo(f"checking this version of {program.program} once", err=True)
@@ -139,7 +139,7 @@ class InstalledAgents:
     def find_fault(self, profile: Profile) -> str | None:
         """Return why the profile's program cannot be run, or None if it can."""
         from oah.adapters.agents.version_probe import VersionProbe
-        from oah.bootstrap.agent_path import agent_path
+        from oah.bootstrap.sessions.agent_path import agent_path
 
         return VersionProbe(agent_path(self._settings)).locate(profile).fault
 

@@ -235,7 +235,7 @@ class PrivateHost:
             _validate_secrets_key(settings)
             server.start(settings, port=free_port(), with_worker=with_worker)
             if with_worker or stay:
-                from oah.bootstrap.sandbox import describe_isolation_limits
+                from oah.bootstrap.isolation.sandbox import describe_isolation_limits
 
                 print_once(self.data_dir, *describe_isolation_limits(settings))
             return server.wait_ready()

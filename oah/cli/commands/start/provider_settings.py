@@ -10,8 +10,8 @@ from pathlib import Path
 from urllib.parse import urlencode
 
 from oah.core.dialogue.protocol.fields import Json, get_object, get_text
-from oah.core.model.provider_rules import HEADERS_VARIABLE, MODEL_VARIABLE, QUERY_VARIABLE
-from oah.core.model.settings_layout import SettingsLayout
+from oah.core.model.providers.provider_rules import HEADERS_VARIABLE, MODEL_VARIABLE, QUERY_VARIABLE
+from oah.core.model.sessions.settings_layout import SettingsLayout
 
 _DEFAULT_PROVIDERS = ("", "openai")
 _NO_KEY = "no-key-required"

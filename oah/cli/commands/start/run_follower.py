@@ -17,7 +17,7 @@ from oah.cli.commands.work.run_steps import format_question, get_announced_wait
 from oah.cli.errors import print_error
 from oah.cli.output import format_cell
 from oah.core.dialogue.protocol.forms import FORM_ACTIONS
-from oah.core.model.question import Choice, Question, question_from_dict
+from oah.core.model.runs.question import Choice, Question, question_from_dict
 from oah.core.policy.runs import auto_answer
 from oah.errors import Conflict, InvalidRequest
 

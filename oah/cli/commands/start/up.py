@@ -95,7 +95,7 @@ def prepare_data_dir(settings: Settings) -> None:
 
 def _configure(settings: Settings, *, workers: WorkerRange, slots: int | None, gateway: bool) -> SupervisorConfig:
     """Plan the stack. Raises `Conflict` if one of its ports is in use."""
-    from oah.bootstrap.bus_url import resolve_bus_url
+    from oah.bootstrap.messaging.bus_url import resolve_bus_url
 
     require_port(settings.api_host, settings.api_port)
     if gateway:
@@ -129,8 +129,8 @@ def _create_secrets_key(settings: Settings) -> None:
 
     if settings.secrets_key is not None or (settings.data_dir / KEY_FILE).exists():
         return
+    from oah.bootstrap.access.secrets_key import list_unreadable_secrets
     from oah.bootstrap.resources import open_database
-    from oah.bootstrap.secrets_key import list_unreadable_secrets
 
     with suppress(OahError), closing(open_database(settings)) as store:  # The schema may not exist yet.
         if list_unreadable_secrets(settings, store):

@@ -30,8 +30,8 @@ from oah.core.dialogue.user_extensions import (
     list_server_variables,
     list_toml_servers,
 )
-from oah.core.model.user_configuration import OwnPermissions, UserConfiguration
-from oah.core.model.user_environment import EnvironmentChoice, EnvironmentMode, UserEnvironment
+from oah.core.model.sessions.user_configuration import OwnPermissions, UserConfiguration
+from oah.core.model.sessions.user_environment import EnvironmentChoice, EnvironmentMode, UserEnvironment
 from oah.core.parsing.text import decode_text
 from oah.core.policy.sessions.own_permissions import STORED_LEVEL
 from oah.core.policy.sessions.user_environment import is_credential, parse_names, select_variables
@@ -44,7 +44,7 @@ if TYPE_CHECKING:
     from oah.cli.commands.start.exec_options import ExecOptions
     from oah.core import documents
     from oah.core.dialogue.config.profile import Profile
-    from oah.core.model.settings_layout import SettingsLayout
+    from oah.core.model.sessions.settings_layout import SettingsLayout
 
 _INHERITED_ENTRIES = ("env", "mcp_servers", "developer_instructions")
 """The entries of the user's settings files that are read here."""

@@ -22,8 +22,8 @@ from oah.core.dialogue.user_settings import (
     parse_toml_endpoint,
     select_overridden,
 )
-from oah.core.model.provider_rules import MODEL_VARIABLE
-from oah.core.model.settings_layout import SettingsLayout
+from oah.core.model.providers.provider_rules import MODEL_VARIABLE
+from oah.core.model.sessions.settings_layout import SettingsLayout
 from oah.core.parsing.text import decode_text
 from oah.errors import InvalidRequest
 

@@ -124,8 +124,8 @@ def _print_results(items: list[dict[str, Any]], reports: list[dict[str, Any]]) -
 def _run_agent_check(
     connection: Connection, name: str, env: dict[str, str], home: Path | None, *, converse: bool, timeout: float
 ) -> dict[str, Any]:
-    from oah.bootstrap.agent_check import AgentCheckOptions, run_agent_check
-    from oah.bootstrap.agent_path import agent_path
+    from oah.bootstrap.sessions.agent_check import AgentCheckOptions, run_agent_check
+    from oah.bootstrap.sessions.agent_path import agent_path
 
     settings = connection.settings
     profiles = _load_profiles(settings.data_dir / PROFILES_DIR)
@@ -147,7 +147,7 @@ def _run_agent_check(
 
 def _list_local_profiles(connection: Connection, *, as_json: bool) -> None:
     from oah.adapters.agents.version_probe import VERSION_TIMEOUT, VersionProbe
-    from oah.bootstrap.agent_path import agent_path
+    from oah.bootstrap.sessions.agent_path import agent_path
 
     settings = connection.settings
     profiles = _load_profiles(settings.data_dir / PROFILES_DIR)

@@ -15,7 +15,7 @@ import click
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.needs import Need, needs
 from oah.cli.output import emit_json, field, format_cell, json_option, print_list
-from oah.core.model.session_file import normalize_path
+from oah.core.model.storage.session_file import normalize_path
 from oah.errors import Conflict, InvalidRequest, NotFound
 
 if TYPE_CHECKING:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import click
 
 from oah.cli.arguments import DURATION, Parsed, file_option, omit_unset, read_input, workspace_option
-from oah.cli.commands.work.changes import list_files
+from oah.cli.commands.work.diffs import list_files
 from oah.cli.confirmation import confirm
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.errors import Exit, print_error, print_warning

@@ -19,7 +19,7 @@ from oah.cli.arguments import (
     workspace_option,
 )
 from oah.cli.commands.work.attach import attach_run
-from oah.cli.commands.work.changes import diff
+from oah.cli.commands.work.diffs import diff
 from oah.cli.commands.work.run_batch import batch
 from oah.cli.commands.work.run_control import cancel, steer
 from oah.cli.commands.work.run_steps import format_question, give_input, steps, wait_children

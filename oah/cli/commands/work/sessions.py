@@ -16,7 +16,7 @@ from oah.cli.arguments import (
     workspace_option,
 )
 from oah.cli.commands.work.attach import attach_session
-from oah.cli.commands.work.changes import apply, discard, publish, session_diff
+from oah.cli.commands.work.diffs import apply, discard, publish, session_diff
 from oah.cli.commands.work.files import discard_uploads, download, files, upload
 from oah.cli.commands.work.session_messages import messages, send, wake
 from oah.cli.connection import Connection, pass_connection

@@ -7,7 +7,7 @@ from typing import Annotated, Any
 
 from pydantic import Field, field_validator
 
-from oah.core.model.home import HomeMode, HomeRules, is_valid_git_ref, worktree_from_dict
+from oah.core.model.storage.home import HomeMode, HomeRules, is_valid_git_ref, worktree_from_dict
 from oah.core.parsing.validation import Schema
 
 _Limit = Annotated[int, Field(ge=0, lt=2**62, description="a whole number, 0 or more")]

@@ -8,7 +8,7 @@ from typing import Annotated, Any, Self
 
 from pydantic import Field, field_validator, model_validator
 
-from oah.core.model.hook import Hook, HookTrigger
+from oah.core.model.runs.hook import Hook, HookTrigger
 from oah.core.parsing.validation import Schema, validate
 
 MAX_HOOK_TIMEOUT_SECONDS = 3600.0

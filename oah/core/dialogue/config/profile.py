@@ -19,13 +19,13 @@ from oah.core.dialogue.config.home_and_limits import HomeTable, LimitsTable, Wor
 from oah.core.dialogue.config.hooks import parse_hooks
 from oah.core.dialogue.config.options import OptionsTable, ProxyTable
 from oah.core.dialogue.config.program import UserSettingsTable
-from oah.core.model.drivers import Drivers
-from oah.core.model.hook import Hook
-from oah.core.model.provider_rules import ProviderKind, ProviderRules
-from oah.core.model.retry import NO_RETRY_OVERRIDES, RetryOptions
-from oah.core.model.retry_schema import RetryTable
-from oah.core.model.run import RecoveryStrategy
-from oah.core.model.settings_layout import SettingsLayout
+from oah.core.model.providers.provider_rules import ProviderKind, ProviderRules
+from oah.core.model.runs.hook import Hook
+from oah.core.model.runs.retry import NO_RETRY_OVERRIDES, RetryOptions
+from oah.core.model.runs.retry_schema import RetryTable
+from oah.core.model.runs.run import RecoveryStrategy
+from oah.core.model.sessions.drivers import Drivers
+from oah.core.model.sessions.settings_layout import SettingsLayout
 from oah.core.options import Permissions
 from oah.core.parsing.validation import Schema, validate
 from oah.errors import InvalidRequest

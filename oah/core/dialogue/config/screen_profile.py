@@ -18,7 +18,7 @@ from oah.core.dialogue.screens.turn import TurnRules
 from oah.core.dialogue.transcripts.json_paths import JsonSelector, parse_selector
 from oah.core.dialogue.transcripts.reply import TranscriptReplyRules
 from oah.core.dialogue.transcripts.resume_rules import ResumeRules
-from oah.core.model.question import Choice
+from oah.core.model.runs.question import Choice
 
 Compile = Callable[[str], Pattern]
 

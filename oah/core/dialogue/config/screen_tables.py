@@ -8,7 +8,7 @@ from typing import Any
 from pydantic import Field
 
 from oah.core.dialogue.config.fields import NonEmpty, Selector, SomeStrings, Strings
-from oah.core.model.question import DialogKind
+from oah.core.model.runs.question import DialogKind
 from oah.core.parsing.validation import Schema
 
 

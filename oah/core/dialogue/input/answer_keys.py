@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from oah.core.dialogue.input.injection import InjectionRules, sanitize_input
 from oah.core.dialogue.screens.menu import Menu
-from oah.core.model.question import Question
+from oah.core.model.runs.question import Question
 
 _NAMED_KEYS = {
     "<enter>": b"\r",

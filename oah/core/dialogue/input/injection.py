@@ -17,7 +17,7 @@ from typing import assert_never
 
 from oah.core.dialogue.screens.classify import Composer, Pattern, ScreenClassification, ScreenState
 from oah.core.dialogue.terminal.screen import Screen, fold_text
-from oah.core.model.delivery import InjectionOutcome
+from oah.core.model.messaging.delivery import InjectionOutcome
 
 PASTE_BEGIN, PASTE_END = b"\x1b[200~", b"\x1b[201~"
 MAX_LINE_BYTES = 4_095

@@ -7,7 +7,7 @@ line count, so a recipient can recognize a forged header inside the text.
 from __future__ import annotations
 
 from oah.core.dialogue.input.injection import sanitize_input
-from oah.core.model.message import Sender
+from oah.core.model.messaging.message import Sender
 
 REDELIVERY_NOTICE = "it may have reached you before"
 

@@ -8,7 +8,7 @@ import re
 from typing import Any
 
 from oah.core.dialogue.protocol.fields import Json, get_list, get_object, get_text, get_value, has_extension
-from oah.core.model.question import Choice, DialogKind, Question
+from oah.core.model.runs.question import Choice, DialogKind, Question
 from oah.core.parsing.structured_output import compile_schema
 from oah.errors import InvalidRequest
 

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 
 from oah.core.dialogue.protocol.fields import Json, get_list, get_text
 from oah.core.dialogue.tool_calls import find_commands
-from oah.core.model.question import MAX_QUESTION_CHARACTERS, Choice, DialogKind, Question
+from oah.core.model.runs.question import MAX_QUESTION_CHARACTERS, Choice, DialogKind, Question
 from oah.errors import InvalidRequest
 
 _LABELS = {"allow_once": "Yes", "allow_always": "Always", "reject_once": "No", "reject_always": "Never"}

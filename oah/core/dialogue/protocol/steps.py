@@ -9,7 +9,7 @@ from typing import Any
 
 from oah.core.dialogue.protocol.fields import Json, get_list, get_object, get_text
 from oah.core.dialogue.protocol.permissions import list_edits
-from oah.core.model.step import StepKind, StepOutcome, StepReport
+from oah.core.model.runs.step import StepKind, StepOutcome, StepReport
 
 SUBAGENT_FIELD = "bySubagent"
 """A client adds it to the update of a tool call that a subagent has made."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from oah.core.dialogue.protocol.fields import Json, get_list, get_object, get_text, get_value, has_extension
-from oah.core.model.usage import UNKNOWN_USAGE, Usage
+from oah.core.model.providers.usage import UNKNOWN_USAGE, Usage
 
 
 class UsageMeter:

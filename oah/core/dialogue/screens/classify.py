@@ -19,7 +19,7 @@ from typing import Protocol
 from oah.core.dialogue.screens import dialog_identity
 from oah.core.dialogue.screens.menu import Menu, find_menu, has_key_hint
 from oah.core.dialogue.terminal.screen import Screen
-from oah.core.model.question import Choice, DialogKind, Question
+from oah.core.model.runs.question import Choice, DialogKind, Question
 
 
 class PatternMatch(Protocol):

@@ -16,7 +16,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 
-from oah.core.model.question import Choice
+from oah.core.model.runs.question import Choice
 
 _MASK = "\0"
 """Placeholder for animated content. It never occurs on a screen."""

@@ -6,7 +6,7 @@ import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from oah.core.model.question import Choice
+from oah.core.model.runs.question import Choice
 
 _SELECTED = re.compile(r"[ │]*[❯›●>] (?=\S)")
 _NUMBERED = re.compile(r"(\d+)\. +(.*)")

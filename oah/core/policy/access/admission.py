@@ -13,9 +13,9 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from typing import Any
 
-from oah.core.model.lane import NAME_PATTERN
-from oah.core.model.provider_rules import ProviderRules
-from oah.core.model.session import EnvValue, is_secret_name
+from oah.core.model.dispatch.lane import NAME_PATTERN
+from oah.core.model.providers.provider_rules import ProviderRules
+from oah.core.model.sessions.session import EnvValue, is_secret_name
 from oah.errors import InvalidRequest, PayloadTooLarge
 
 _SURROGATE = re.compile("[\ud800-\udfff]")

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
-from oah.core.model.actor import of_person
-from oah.core.model.person import AccessRule, Person
-from oah.core.model.workspace import Scope
+from oah.core.model.access.actor import of_person
+from oah.core.model.access.person import AccessRule, Person
+from oah.core.model.access.workspace import Scope
 from oah.errors import Forbidden, Unauthorized
 
 MAX_NAME_LENGTH = 320

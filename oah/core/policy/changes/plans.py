@@ -9,12 +9,12 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Any
 
-from oah.core.model.change import Member, MemberKey, Result, StartRequest, read_mark
+from oah.core.model.changes.change import Member, MemberKey, Result, StartRequest, read_mark
+from oah.core.model.changes.task import Task, TaskState, Work
 from oah.core.model.ids import RunId
-from oah.core.model.run import RunStatus
-from oah.core.model.schedule import Overlap
-from oah.core.model.task import Task, TaskState, Work
-from oah.core.model.usage import UNKNOWN_USAGE
+from oah.core.model.providers.usage import UNKNOWN_USAGE
+from oah.core.model.runs.run import RunStatus
+from oah.core.model.runs.schedule import Overlap
 from oah.core.policy.changes.requests import digest_options, digest_prompt, name_branch
 from oah.core.policy.changes.tasks import has_unpublished_work, is_open
 

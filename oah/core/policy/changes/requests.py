@@ -8,10 +8,10 @@ from collections.abc import Collection, Mapping, Sequence
 from fnmatch import fnmatchcase
 from typing import Any
 
-from oah.core.model.change import RUN_METADATA_KEY, Ceiling, Change, StartRequest
-from oah.core.model.repository import SESSION_PLACEHOLDER
-from oah.core.model.run import RunClass
-from oah.core.model.watch import MAX_AUTOMATIC_TURNS
+from oah.core.model.changes.change import CHANGE_METADATA_KEY, Ceiling, Change, StartRequest
+from oah.core.model.repositories.repository import SESSION_PLACEHOLDER
+from oah.core.model.runs.run import RunClass
+from oah.core.model.watches.watch import MAX_AUTOMATIC_TURNS
 from oah.core.policy.runs.retry import UNATTENDED_RETRIES
 from oah.errors import InvalidRequest
 
@@ -98,7 +98,7 @@ def build_run_fields(run: Mapping[str, Any], *, is_script: bool, is_scheduled: b
     """Add a change's defaults to run fields. A script uses no model, so its usage limits apply only to repairs."""
     retries = {} if run.keys() & UNATTENDED_RETRIES.keys() else UNATTENDED_RETRIES
     given = {name: value for name, value in run.items() if not (is_script and name in _METERED_LIMITS)}
-    metadata = {**run.get("metadata", {}), RUN_METADATA_KEY: {"scheduled": is_scheduled}}
+    metadata = {**run.get("metadata", {}), CHANGE_METADATA_KEY: {"scheduled": is_scheduled}}
     return {"class": RunClass.BACKGROUND.value, **retries, **given, "metadata": metadata}
 
 

@@ -6,12 +6,12 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
-from oah.core.model.change import Member
-from oah.core.model.forge import Check
-from oah.core.model.run import RunStatus
-from oah.core.model.session import SessionState
-from oah.core.model.task import APPLIED, CheckCounts, PullRequestRecord, RunBrief, Task, TaskState, Work
-from oah.core.model.usage import sum_usage
+from oah.core.model.changes.change import Member
+from oah.core.model.changes.task import APPLIED, CheckCounts, PullRequestRecord, RunBrief, Task, TaskState, Work
+from oah.core.model.providers.usage import sum_usage
+from oah.core.model.runs.run import RunStatus
+from oah.core.model.sessions.session import SessionState
+from oah.core.model.watches.forge import Check
 
 _MAX_NOTE_CHARACTERS = 500
 _UNSUCCESSFUL = {

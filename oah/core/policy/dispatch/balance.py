@@ -10,7 +10,7 @@ from __future__ import annotations
 import heapq
 from collections.abc import Collection, Sequence
 
-from oah.core.model.capacity import Offer
+from oah.core.model.fleet.capacity import Offer
 
 
 def compute_share(own: Offer, peers: Sequence[Offer], profiles: Collection[str], *, ready: int, weight: int) -> int:

@@ -11,8 +11,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import cache
 
-from oah.core.model.lane import Lane
-from oah.core.model.run import ReadyClass
+from oah.core.model.dispatch.lane import Lane
+from oah.core.model.runs.run import ReadyClass
 
 Order = tuple[tuple[Lane, ReadyClass], ...]
 

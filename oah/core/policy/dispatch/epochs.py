@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from enum import StrEnum
 
-from oah.core.model.epoch import EpochState, EpochView
+from oah.core.model.dispatch.epoch import EpochState, EpochView
 from oah.core.model.ids import EpochId
 
 

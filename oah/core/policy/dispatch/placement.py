@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from datetime import timedelta
 
-from oah.core.model.run import ReadyClass
-from oah.core.model.session import HoldReason, Placement
+from oah.core.model.runs.run import ReadyClass
+from oah.core.model.sessions.session import HoldReason, Placement
 
 
 @dataclass(frozen=True, slots=True)

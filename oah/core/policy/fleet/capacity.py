@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 from statistics import median_high
 
-from oah.core.model.capacity import Limit, Room
+from oah.core.model.fleet.capacity import Limit, Room
 
 STARTUP_PERIOD = timedelta(minutes=2)
 """How long memory stays reserved for a new run. This includes the checkout and setup before its agent starts."""

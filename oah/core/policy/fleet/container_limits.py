@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import StrEnum
 
-from oah.core.model.run import RunError
+from oah.core.model.runs.run import RunError
 
 _MIB = 2**20
 TASK_RESERVE = 64

@@ -18,10 +18,10 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 
-from oah.core.model.drain import AtDeadline
+from oah.core.model.fleet.drain import AtDeadline
+from oah.core.model.fleet.rollout import Member, Rollout, RolloutRules, RolloutState, Stage
+from oah.core.model.fleet.worker import WorkerReport, WorkerState
 from oah.core.model.ids import WorkerId
-from oah.core.model.rollout import Member, Rollout, RolloutRules, RolloutState, Stage
-from oah.core.model.worker import WorkerReport, WorkerState
 
 EXIT_GRACE = timedelta(minutes=2)
 """Time after the drain deadline for a worker to stop its agents, record outcomes and exit."""

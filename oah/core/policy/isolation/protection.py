@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from oah.core.model.protection import Protection
+from oah.core.model.fleet.protection import Protection
 
 AGENT_SANDBOX_REMEDY = (
     "allow user namespaces for the workers; on Kubernetes, use the seccomp profile in docs/reference/kubernetes.md"

@@ -6,8 +6,8 @@ from collections.abc import Iterable
 from datetime import datetime
 
 from oah.core.model.ids import RunId
-from oah.core.model.run import Run
-from oah.core.model.session import Session
+from oah.core.model.runs.run import Run
+from oah.core.model.sessions.session import Session
 from oah.errors import Conflict
 
 

@@ -16,7 +16,14 @@ import re
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from oah.core.model.bus import BATCH_SIZE, ENVELOPE_VERSION, MAX_PAYLOAD_BYTES, Envelope, MessageKind, ResponseStatus
+from oah.core.model.messaging.bus import (
+    BATCH_SIZE,
+    ENVELOPE_VERSION,
+    MAX_PAYLOAD_BYTES,
+    Envelope,
+    MessageKind,
+    ResponseStatus,
+)
 from oah.core.policy.access.admission import Rules, validate_options, validate_text
 from oah.errors import InvalidRequest
 

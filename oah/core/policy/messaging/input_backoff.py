@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from datetime import timedelta
 
-from oah.core.model.delivery import InjectionOutcome
+from oah.core.model.messaging.delivery import InjectionOutcome
 
 MIN_INPUT_DELAY = timedelta(milliseconds=100)
 FAILURE_DELAYS = tuple(timedelta(milliseconds=each) for each in (100, 200, 500, 1_000, 2_000, 5_000))

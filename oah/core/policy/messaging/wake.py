@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 from enum import StrEnum
 
-from oah.core.model.message import WakeMode
+from oah.core.model.messaging.message import WakeMode
 
 SESSION_CLOSED = "session_closed"
 UNRECOVERABLE = "session_unrecoverable"

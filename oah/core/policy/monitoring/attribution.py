@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from oah.core.model import actor
-from oah.core.model.usage import Usage, sum_usage
+from oah.core.model.access import actor
+from oah.core.model.providers.usage import Usage, sum_usage
 
 ByAgent = Mapping[str, Usage]
 

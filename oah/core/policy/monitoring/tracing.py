@@ -9,8 +9,8 @@ from dataclasses import replace
 from datetime import datetime
 from typing import NamedTuple
 
-from oah.core.model.run import Run
-from oah.core.model.trace import RunHistory, Span
+from oah.core.model.runs.run import Run
+from oah.core.model.runs.trace import RunHistory, Span
 
 _TRACE_ID = re.compile(r"(?!0{32})[0-9a-f]{32}")
 _TRACEPARENT = re.compile(rf"00-({_TRACE_ID.pattern})-((?!0{{16}})[0-9a-f]{{16}})-([0-9a-f]{{2}})")

@@ -13,15 +13,15 @@ from datetime import datetime
 from enum import StrEnum
 from typing import Any
 
-from oah.core.model.capacity import Limit
-from oah.core.model.group import GroupKind, Pause
-from oah.core.model.home import SessionHome
+from oah.core.model.dispatch.group import GroupKind, Pause
+from oah.core.model.dispatch.lane import Lane
+from oah.core.model.fleet.capacity import Limit
+from oah.core.model.fleet.worker import WorkerReport, WorkerState, describe_pressure
 from oah.core.model.ids import RunId
-from oah.core.model.lane import Lane
-from oah.core.model.pods import NewWorkers
-from oah.core.model.run import RunStatus
-from oah.core.model.session import HoldReason
-from oah.core.model.worker import WorkerReport, WorkerState, describe_pressure
+from oah.core.model.runs.run import RunStatus
+from oah.core.model.scaling.pods import NewWorkers
+from oah.core.model.sessions.session import HoldReason
+from oah.core.model.storage.home import SessionHome
 
 MAX_WITHDRAWAL_REASONS = 5
 """Maximum number of distinct profile withdrawal reasons to report."""

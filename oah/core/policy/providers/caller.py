@@ -10,8 +10,8 @@ import json
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field, replace
 
-from oah.core.model.provider_rules import ProviderRules
-from oah.core.model.session import EnvValue, Session
+from oah.core.model.providers.provider_rules import ProviderRules
+from oah.core.model.sessions.session import EnvValue, Session
 from oah.core.parsing.masking import mask_text
 from oah.core.policy.providers.resolution import Provider, resolve_provider
 from oah.errors import AgentError

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from oah.core.model.user_configuration import UserConfiguration
-from oah.core.model.user_environment import UserEnvironment
+from oah.core.model.sessions.user_configuration import UserConfiguration
+from oah.core.model.sessions.user_environment import UserEnvironment
 from oah.core.policy.providers.caller import Caller
 
 _CALLER = "CALLER_ENVIRONMENT"

@@ -10,8 +10,8 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from fnmatch import fnmatchcase
 
-from oah.core.model.provider_rules import MODEL_VARIABLE, ProviderRules
-from oah.core.model.session import EnvValue
+from oah.core.model.providers.provider_rules import MODEL_VARIABLE, ProviderRules
+from oah.core.model.sessions.session import EnvValue
 from oah.core.policy.providers.caller import refer_to
 from oah.core.policy.providers.resolution import Provider, resolve_provider
 from oah.errors import InvalidRequest

@@ -9,8 +9,8 @@ import re
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 
-from oah.core.model.provider_rules import ProviderKind, ProviderRules
-from oah.core.model.session import EnvValue
+from oah.core.model.providers.provider_rules import ProviderKind, ProviderRules
+from oah.core.model.sessions.session import EnvValue
 from oah.core.policy.isolation import egress
 from oah.errors import InvalidRequest
 

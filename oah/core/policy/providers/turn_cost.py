@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, replace
 
-from oah.core.model.prices import ModelCall
-from oah.core.model.usage import Usage
+from oah.core.model.providers.prices import ModelCall
+from oah.core.model.providers.usage import Usage
 
 
 @dataclass(frozen=True, slots=True)

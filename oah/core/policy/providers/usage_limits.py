@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from oah.core.model.ids import RunId
-from oah.core.model.run import RunError
-from oah.core.model.usage_limit import UsageLimit
+from oah.core.model.providers.usage_limit import UsageLimit
+from oah.core.model.runs.run import RunError
 
 
 def find_reached_limit(limits: Iterable[UsageLimit], run_id: RunId, *, unpriced: str | None = None) -> RunError | None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from datetime import timedelta
 
-from oah.core.model.provider_error import ProviderError, ProviderFailure
+from oah.core.model.providers.provider_error import ProviderError, ProviderFailure
 
 MAX_WAIT = timedelta(hours=1)
 """A request that would wait longer than this in total gets the provider's response."""

@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any
 
-from oah.core.model.run import RecoveryStrategy, RunStatus
+from oah.core.model.runs.run import RecoveryStrategy, RunStatus
 
 Strategy = RecoveryStrategy
 

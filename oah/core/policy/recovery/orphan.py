@@ -12,7 +12,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from datetime import timedelta
 
-from oah.core.model.session import Placement
+from oah.core.model.sessions.session import Placement
 
 
 @dataclass(frozen=True, slots=True)

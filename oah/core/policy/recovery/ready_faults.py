@@ -7,7 +7,7 @@ from datetime import timedelta
 from enum import StrEnum
 
 from oah.core.model.ids import ClaimToken
-from oah.core.model.session import Placement
+from oah.core.model.sessions.session import Placement
 
 
 class Fault(StrEnum):

@@ -14,8 +14,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
-from oah.core.model.branches import Branches, Commit
-from oah.core.model.repository import Checkout
+from oah.core.model.repositories.branches import Branches, Commit
+from oah.core.model.repositories.repository import Checkout
 from oah.core.policy.repositories.publishing import pushed_commits, was_pushed_by
 
 

@@ -10,7 +10,7 @@ import hashlib
 import re
 from dataclasses import dataclass, replace
 
-from oah.core.model.repository import ChangeTexts
+from oah.core.model.repositories.repository import ChangeTexts
 from oah.core.parsing.forge_text import escape_quick_actions
 from oah.core.parsing.text import remove_controls
 from oah.core.policy.repositories.publishing import MAX_DESCRIPTION_CHARACTERS

@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, cast
 
-from oah.core.model.repository import SESSION_PLACEHOLDER, decode_repository, encode_repository
-from oah.core.model.session import Session
+from oah.core.model.repositories.repository import SESSION_PLACEHOLDER, decode_repository, encode_repository
+from oah.core.model.sessions.session import Session
 from oah.core.options import AUTOMATIC_REVIEW, CHANGE, NEEDS_RELEASE, RepositoryOptions, SessionOptions
 
 _STARTING_POINT = ("ref", "base", "branch", "pull_request", "directory", "pool")

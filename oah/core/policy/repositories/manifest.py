@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from oah.core.model.lane import NAME_PATTERN
+from oah.core.model.dispatch.lane import NAME_PATTERN
 from oah.core.parsing.toml_file import TomlFile, format_table, format_value, read_toml
 from oah.core.policy.sessions.user_environment import is_credential
 from oah.core.specs.files import refuse_fields_among_variables, validate_table
@@ -26,7 +26,7 @@ _REMEDY = "the fields are those of the HTTP API; `oah repo export` prints an exa
 
 
 @dataclass(frozen=True, slots=True)
-class Change:
+class FieldDifference:
     """A value that differs. None stands for a missing one."""
 
     path: str
@@ -143,13 +143,17 @@ def without(entry: Mapping[str, Any], path: str) -> Entry | None:
     return None if inner is None else {**entry, name: inner}
 
 
-def list_changes(before: Mapping[str, Any], after: Mapping[str, Any]) -> list[Change]:
+def list_changes(before: Mapping[str, Any], after: Mapping[str, Any]) -> list[FieldDifference]:
     """Compare two normalized entries."""
     old, new = (dict(_flatten(each)) | ({WATCH: True} if WATCH in each else {}) for each in (before, after))
-    return [Change(path, old.get(path), new.get(path)) for path in sorted(old | new) if old.get(path) != new.get(path)]
+    return [
+        FieldDifference(path, old.get(path), new.get(path))
+        for path in sorted(old | new)
+        if old.get(path) != new.get(path)
+    ]
 
 
-def list_removals(before: Mapping[str, Any], after: Mapping[str, Any]) -> list[Change]:
+def list_removals(before: Mapping[str, Any], after: Mapping[str, Any]) -> list[FieldDifference]:
     """Return the changes that remove a value."""
     return [each for each in list_changes(before, after) if each.new is None]
 

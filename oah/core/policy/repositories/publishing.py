@@ -7,8 +7,8 @@ import textwrap
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import replace
 
-from oah.core.model.branches import Commit, ReviewComment
-from oah.core.model.repository import Checkout, CheckStatus, GitRepository
+from oah.core.model.repositories.branches import Commit, ReviewComment
+from oah.core.model.repositories.repository import Checkout, CheckStatus, GitRepository
 from oah.errors import Forbidden
 
 _REMEMBERED_PUSHES = 20

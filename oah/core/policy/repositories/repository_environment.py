@@ -10,8 +10,8 @@ from dataclasses import dataclass, replace
 from fnmatch import fnmatchcase
 from typing import Any
 
-from oah.core.model.environment_file import FILE_NAME, EnvironmentFile
-from oah.core.model.repository import GitRepository
+from oah.core.model.repositories.environment_file import FILE_NAME, EnvironmentFile
+from oah.core.model.repositories.repository import GitRepository
 from oah.core.policy.repositories.dependencies import describe_inputs
 
 STORED = "stored repository"

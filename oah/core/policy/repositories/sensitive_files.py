@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from fnmatch import fnmatchcase
 
-from oah.core.model.environment_file import FILE_NAME
-from oah.core.model.repository import Hold
-from oah.core.model.review import RULES_FILE
+from oah.core.model.repositories.environment_file import FILE_NAME
+from oah.core.model.repositories.repository import Hold
+from oah.core.model.watches.review import RULES_FILE
 from oah.core.policy.repositories.publishing import name_files
 
 _CI = (

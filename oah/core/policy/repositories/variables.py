@@ -11,8 +11,8 @@ from collections.abc import Mapping
 from fnmatch import fnmatchcase
 from string import Template
 
-from oah.core.model.environment_file import VARIABLE_NAME, is_reserved_variable
-from oah.core.model.provider_rules import ProviderRules
+from oah.core.model.providers.provider_rules import ProviderRules
+from oah.core.model.repositories.environment_file import VARIABLE_NAME, is_reserved_variable
 from oah.core.policy.providers.resolution import resolve_provider
 
 _SHELL_STATE = frozenset({"_", "PWD", "OLDPWD", "SHLVL", "PS1", "PS2", "PS4"})

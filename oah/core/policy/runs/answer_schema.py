@@ -7,7 +7,7 @@ from typing import Annotated, Any, Self
 
 from pydantic import Field, model_validator
 
-from oah.core.model.question import DialogKind
+from oah.core.model.runs.question import DialogKind
 from oah.core.parsing.names import normalize_name
 from oah.core.parsing.validation import Schema, validate
 from oah.core.policy.runs.auto_answer import Action, Compile, Rule

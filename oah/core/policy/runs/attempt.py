@@ -6,7 +6,7 @@ from enum import Enum, auto
 from typing import assert_never
 
 from oah.core.model.record import record
-from oah.core.model.turn import Continue, Fix, Prompt
+from oah.core.model.runs.turn import Continue, Fix, Prompt
 
 
 @record

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Protocol
 
-from oah.core.model.question import Choice, DialogKind, Question
+from oah.core.model.runs.question import Choice, DialogKind, Question
 
 UNKNOWN = "unknown"
 """The name given to a dialog that the profile does not recognize."""

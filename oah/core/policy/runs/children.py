@@ -12,12 +12,12 @@ from __future__ import annotations
 from collections.abc import Set
 from dataclasses import dataclass
 
-from oah.core.model.home import Worktree
+from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import RunId
-from oah.core.model.lane import Lane
-from oah.core.model.message import WakeMode
-from oah.core.model.run import OnBusy, RunClass
-from oah.core.model.session import Session, secret_names
+from oah.core.model.messaging.message import WakeMode
+from oah.core.model.runs.run import OnBusy, RunClass
+from oah.core.model.sessions.session import Session, secret_names
+from oah.core.model.storage.home import Worktree
 from oah.errors import Conflict, Forbidden, LimitReached, RequestError
 
 ANY = "*"

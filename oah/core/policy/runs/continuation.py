@@ -6,10 +6,10 @@ import json
 from collections.abc import Iterable, Sequence
 from datetime import timedelta
 
-from oah.core.model.checkpoint import Continuation, OpenTurn, TurnPosition
-from oah.core.model.home import FileWarning
-from oah.core.model.run import Run, RunStatus, StartReason, Step
-from oah.core.model.step import StepKind, StepOutcome
+from oah.core.model.runs.run import Run, RunStatus, StartReason, Step
+from oah.core.model.runs.step import StepKind, StepOutcome
+from oah.core.model.storage.checkpoint import Continuation, OpenTurn, TurnPosition
+from oah.core.model.storage.home import FileWarning
 from oah.core.policy.runs.sleep import Answer
 
 NOTICE_START = "[OAH] Your work on the last request was interrupted because its process stopped."

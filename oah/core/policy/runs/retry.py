@@ -14,10 +14,10 @@ from datetime import timedelta
 from enum import StrEnum
 from typing import TypeVar
 
-from oah.core.model.provider_error import ProviderError
-from oah.core.model.retry import MAX_RETRIES, NON_RETRYABLE_CODES, RetryOptions
-from oah.core.model.run import RunStatus
-from oah.core.model.timeout import TimeoutReason
+from oah.core.model.providers.provider_error import ProviderError
+from oah.core.model.runs.retry import MAX_RETRIES, NON_RETRYABLE_CODES, RetryOptions
+from oah.core.model.runs.run import RunStatus
+from oah.core.model.runs.timeout import TimeoutReason
 
 T = TypeVar("T")
 OPT_IN_RETRY_CODES = frozenset(

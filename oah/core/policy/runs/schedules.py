@@ -9,8 +9,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 
-from oah.core.model.run import RunStatus
-from oah.core.model.schedule import Overlap
+from oah.core.model.runs.run import RunStatus
+from oah.core.model.runs.schedule import Overlap
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,10 +9,10 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import timedelta
 
-from oah.core.model.checkpoint import ASLEEP_KEY, CHECKPOINT_KEY, Approval
-from oah.core.model.drain import AtDeadline
-from oah.core.model.question import question_from_dict
-from oah.core.model.run import Step
+from oah.core.model.fleet.drain import AtDeadline
+from oah.core.model.runs.question import question_from_dict
+from oah.core.model.runs.run import Step
+from oah.core.model.storage.checkpoint import ASLEEP_KEY, CHECKPOINT_KEY, Approval
 
 DRAIN_DELAY = timedelta(seconds=2)
 """Wait before a run on a draining worker falls asleep, in which the program can write the call to its transcript.

@@ -9,9 +9,9 @@ from datetime import timedelta
 from itertools import islice
 from typing import Any
 
-from oah.core.model.run import Run
-from oah.core.model.step import StepKind, StepOutcome, StepReport
-from oah.core.model.timeout import TimeoutReason
+from oah.core.model.runs.run import Run
+from oah.core.model.runs.step import StepKind, StepOutcome, StepReport
+from oah.core.model.runs.timeout import TimeoutReason
 
 MAX_NAME_CHARACTERS = 200
 MAX_VALUE_CHARACTERS = 2_000

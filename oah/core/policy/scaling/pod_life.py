@@ -21,8 +21,8 @@ from datetime import timedelta
 from enum import Enum, auto
 from typing import assert_never
 
-from oah.core.model.home import FileWarning, FileWarningCode, SessionHome
-from oah.core.model.worker import WorkerUse
+from oah.core.model.fleet.worker import WorkerUse
+from oah.core.model.storage.home import FileWarning, FileWarningCode, SessionHome
 
 START_PATIENCE = timedelta(seconds=30)
 """How long a worker with saved files waits for a ready run that does not start, as under a workspace's limit."""

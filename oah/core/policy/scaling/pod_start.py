@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Mapping
 from datetime import timedelta
 from typing import Any
 
-from oah.core.model.pods import NewWorkers, PodStart, StartStage
+from oah.core.model.scaling.pods import NewWorkers, PodStart, StartStage
 
 NODE_PATIENCE = timedelta(minutes=5)
 """How long a pod may wait for a node before it counts as unable to start. Adding a node takes a few minutes."""

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 
-from oah.core.model.worker import WorkerReport
+from oah.core.model.fleet.worker import WorkerReport
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -13,8 +13,8 @@ from datetime import timedelta
 from enum import IntEnum
 from itertools import takewhile
 
-from oah.core.model.scaling import PendingRemoval
-from oah.core.model.worker import WorkerReport, WorkerUse
+from oah.core.model.fleet.worker import WorkerReport, WorkerUse
+from oah.core.model.scaling.scale_down import PendingRemoval
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -10,8 +10,8 @@ from collections.abc import Iterable
 from dataclasses import replace
 from datetime import timedelta
 
-from oah.core.model.run import ReadyClass
-from oah.core.model.worker import WorkerUse
+from oah.core.model.fleet.worker import WorkerUse
+from oah.core.model.runs.run import ReadyClass
 from oah.core.policy.dispatch.claim_order import Order
 from oah.core.policy.scaling import sizing
 

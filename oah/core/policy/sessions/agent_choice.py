@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
 
-from oah.core.model.drivers import Drivers
+from oah.core.model.sessions.drivers import Drivers
 from oah.errors import InvalidRequest
 
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, cast
 
-from oah.core.model.run import Run
-from oah.core.model.session import Session
-from oah.core.model.user_configuration import OwnPermissions
+from oah.core.model.runs.run import Run
+from oah.core.model.sessions.session import Session
+from oah.core.model.sessions.user_configuration import OwnPermissions
 from oah.core.options import OWN_PERMISSIONS, SessionOptions
 from oah.core.policy.runs.auto_answer import Action, Rules
 from oah.errors import InvalidRequest

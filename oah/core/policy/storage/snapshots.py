@@ -6,7 +6,7 @@ import itertools
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from datetime import timedelta
 
-from oah.core.model.artifact import (
+from oah.core.model.storage.artifact import (
     blob_generation,
     is_checkpoint_key,
     is_legacy_archive_key,

@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 
-from oah.core.model.event import Event, EventType
-from oah.core.model.result_source import ResultSource
-from oah.core.model.step import StepKind
+from oah.core.model.runs.event import Event, EventType
+from oah.core.model.runs.result_source import ResultSource
+from oah.core.model.runs.step import StepKind
 from oah.core.parsing.forge_text import defuse
 
 _SHORT_REPLY_CHARACTERS = 200

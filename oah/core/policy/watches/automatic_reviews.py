@@ -12,8 +12,8 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Literal
 
-from oah.core.model.review import ReviewTally
-from oah.core.model.watch import AutomaticReview, Thread
+from oah.core.model.watches.review import ReviewTally
+from oah.core.model.watches.watch import AutomaticReview, Thread
 from oah.core.policy.watches import findings, texts
 from oah.core.policy.watches.view import Action, Record, Submit, View
 

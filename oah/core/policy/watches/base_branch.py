@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
-from oah.core.model.watch import REBASED, Note
+from oah.core.model.watches.watch import REBASED, Note
 from oah.core.policy.watches import texts
 from oah.core.policy.watches.requests import Request
 from oah.core.policy.watches.view import Action, Record, View, digest, respond

@@ -17,7 +17,7 @@ from datetime import datetime, timedelta
 from enum import IntEnum
 from statistics import median_low
 
-from oah.core.model.forge import Quota
+from oah.core.model.watches.forge import Quota
 
 SURVEY_INTERVAL = timedelta(minutes=5)
 _SURVEY_SPACING = timedelta(seconds=3)

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
-from oah.core.model.run import RunClass
+from oah.core.model.runs.run import RunClass
 from oah.core.policy.changes.requests import tighten
 from oah.core.policy.watches.requests import Request, has_explicit
 from oah.core.policy.watches.view import Submit, View

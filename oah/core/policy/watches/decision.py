@@ -26,9 +26,9 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from datetime import timedelta
 
-from oah.core.model.forge import Check, Item
-from oah.core.model.run import RunStatus
-from oah.core.model.watch import (
+from oah.core.model.runs.run import RunStatus
+from oah.core.model.watches.forge import Check, Item
+from oah.core.model.watches.watch import (
     CLOSED,
     MAX_AUTOMATIC_TURNS,
     REBASED,

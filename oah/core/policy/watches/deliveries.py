@@ -10,8 +10,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from oah.core.model.forge import ItemKind, ItemRef
-from oah.core.model.watch import Thread
+from oah.core.model.watches.forge import ItemKind, ItemRef
+from oah.core.model.watches.watch import Thread
 
 _MAX_NUMBER = 2**53
 _GITLAB_KINDS = {"issue": ItemKind.ISSUE, "work_item": ItemKind.ISSUE, "merge_request": ItemKind.PULL_REQUEST}

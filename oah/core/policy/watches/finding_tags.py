@@ -6,7 +6,7 @@ import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
-from oah.core.model.review import Finding, Severity
+from oah.core.model.watches.review import Finding, Severity
 from oah.core.parsing.forge_text import one_line
 
 _TAG = re.compile(

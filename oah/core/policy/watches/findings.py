@@ -11,8 +11,8 @@ import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
-from oah.core.model.forge import Comment, Item
-from oah.core.model.review import DiffLine, FileDiff, Finding, LineComment, ReviewDraft
+from oah.core.model.watches.forge import Comment, Item
+from oah.core.model.watches.review import DiffLine, FileDiff, Finding, LineComment, ReviewDraft
 from oah.core.parsing.forge_text import defuse, fence, span
 from oah.core.policy.watches import requests
 from oah.core.policy.watches.view import digest

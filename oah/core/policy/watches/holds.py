@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from oah.core.model.watch import Unfinished
+from oah.core.model.watches.watch import Unfinished
 from oah.core.policy.watches import texts
 from oah.core.policy.watches.view import Action, Submit, View, respond
 

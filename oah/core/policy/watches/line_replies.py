@@ -6,7 +6,7 @@ import re
 from collections.abc import Sequence
 from dataclasses import replace
 
-from oah.core.model.watch import Note, RunResult, Thread
+from oah.core.model.watches.watch import Note, RunResult, Thread
 from oah.core.parsing.forge_text import defuse
 from oah.core.policy.watches import texts
 from oah.core.policy.watches.requests import Request

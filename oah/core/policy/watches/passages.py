@@ -11,8 +11,8 @@ from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import Literal
 
-from oah.core.model.forge import Attachment, Comment, Item, ItemRef, Person, Revision
-from oah.core.model.watch import Description
+from oah.core.model.watches.forge import Attachment, Comment, Item, ItemRef, Person, Revision
+from oah.core.model.watches.watch import Description
 from oah.core.parsing.forge_text import fence, one_line, printable, quote, read_visible, span
 from oah.core.parsing.markdown.incoming import Visible
 from oah.core.policy.watches import requests

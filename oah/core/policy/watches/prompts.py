@@ -9,8 +9,8 @@ import itertools
 import re
 from collections.abc import Iterator, Mapping, Sequence
 
-from oah.core.model.forge import Attachment, Check, Item
-from oah.core.model.watch import LABEL
+from oah.core.model.watches.forge import Attachment, Check, Item
+from oah.core.model.watches.watch import LABEL
 from oah.core.parsing.ci_log import excerpt_failure
 from oah.core.parsing.forge_text import fence, one_line, printable, quote, span
 from oah.core.policy.watches import findings, line_replies

@@ -10,9 +10,9 @@ import re
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 
-from oah.core.model.forge import Comment, Item
-from oah.core.model.question import DialogKind, Question
-from oah.core.model.watch import Note, OpenQuestion, Order
+from oah.core.model.runs.question import DialogKind, Question
+from oah.core.model.watches.forge import Comment, Item
+from oah.core.model.watches.watch import Note, OpenQuestion, Order
 from oah.core.parsing.forge_text import defuse, fence, printable
 from oah.core.policy.watches import requests
 from oah.core.policy.watches.view import Action, Record, View, respond

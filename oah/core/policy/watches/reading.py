@@ -10,9 +10,9 @@ from __future__ import annotations
 from dataclasses import replace
 from datetime import timedelta
 
-from oah.core.model.forge import PullSummary
-from oah.core.model.usage import UNKNOWN_USAGE
-from oah.core.model.watch import Seen, SessionFacts, SessionMark, Thread
+from oah.core.model.providers.usage import UNKNOWN_USAGE
+from oah.core.model.watches.forge import PullSummary
+from oah.core.model.watches.watch import Seen, SessionFacts, SessionMark, Thread
 from oah.core.policy.watches.automatic_reviews import REST
 from oah.core.policy.watches.decision import CONFLICT_DELAY, follows_checks
 from oah.core.policy.watches.texts import drop_numbers

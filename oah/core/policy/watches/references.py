@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Mapping, Sequence
 
-from oah.core.model.forge import ItemKind, ItemRef
+from oah.core.model.watches.forge import ItemKind, ItemRef
 from oah.core.policy.watches.passages import Passage
 
 _NUMBER = r"([1-9][0-9]{0,8})\b"

@@ -11,8 +11,8 @@ from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import Literal, cast
 
-from oah.core.model.forge import Comment, Item, Labelling, Person, Revision
-from oah.core.model.watch import MARKER_START, Thread
+from oah.core.model.watches.forge import Comment, Item, Labelling, Person, Revision
+from oah.core.model.watches.watch import MARKER_START, Thread
 from oah.core.parsing.forge_text import prose_lines, visible_text
 
 _COMMAND = re.compile(r"^ {0,3}/oah(?:[\s,:]|$)", re.IGNORECASE | re.MULTILINE)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from oah.core.model.review import RULES_FILE
+from oah.core.model.watches.review import RULES_FILE
 
 
 def describe_review_rules(text: str) -> str:

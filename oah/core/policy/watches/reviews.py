@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from oah.core.model.forge import Comment
-from oah.core.model.review import ReviewDraft, ReviewOutcome, ReviewTally
-from oah.core.model.run import RunStatus
-from oah.core.model.usage import UNKNOWN_USAGE
-from oah.core.model.watch import Note, PastReviews, Review, RunResult, Thread, Unfinished
+from oah.core.model.providers.usage import UNKNOWN_USAGE
+from oah.core.model.runs.run import RunStatus
+from oah.core.model.watches.forge import Comment
+from oah.core.model.watches.review import ReviewDraft, ReviewOutcome, ReviewTally
+from oah.core.model.watches.watch import Note, PastReviews, Review, RunResult, Thread, Unfinished
 from oah.core.policy.watches import automatic_reviews, findings, texts
 from oah.core.policy.watches.finding_tags import ReviewReply, read_review
 from oah.core.policy.watches.view import Action, CloseSession, Record, Resolve, Submit, View

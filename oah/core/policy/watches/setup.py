@@ -8,7 +8,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import replace
 from typing import cast
 
-from oah.core.model.session import Session
+from oah.core.model.sessions.session import Session
 from oah.core.options import AUTOMATIC_REVIEW, McpServer, SessionOptions
 from oah.core.policy.access.admission import Rules
 from oah.core.policy.providers.resolution import resolve_provider

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
 
-from oah.core.model.watch import Order, Thread, Unfinished
+from oah.core.model.watches.watch import Order, Thread, Unfinished
 from oah.core.policy.watches import texts
 from oah.core.policy.watches.requests import Request
 from oah.core.policy.watches.view import Action, Execute, Record, View, respond

@@ -6,11 +6,11 @@ import re
 from collections.abc import Sequence
 from dataclasses import replace
 
-from oah.core.model.forge import Comment
-from oah.core.model.repository import Hold
-from oah.core.model.run import RunStatus
-from oah.core.model.usage import UNKNOWN_USAGE, Usage
-from oah.core.model.watch import MERGED, REOPENED, RunResult, SessionFacts, Thread
+from oah.core.model.providers.usage import UNKNOWN_USAGE, Usage
+from oah.core.model.repositories.repository import Hold
+from oah.core.model.runs.run import RunStatus
+from oah.core.model.watches.forge import Comment
+from oah.core.model.watches.watch import MERGED, REOPENED, RunResult, SessionFacts, Thread
 from oah.core.parsing.forge_text import defuse, fence, one_line, printable, span
 from oah.core.policy.repositories.sensitive_files import HELD, WARNING
 from oah.core.policy.watches import answers

@@ -7,11 +7,11 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 
-from oah.core.model.change import RepairRules
-from oah.core.model.forge import Check, Comment, Item, Person, Revision
+from oah.core.model.changes.change import RepairRules
 from oah.core.model.ids import SessionId
-from oah.core.model.review import FileDiff, ReviewDraft, ReviewTally
-from oah.core.model.watch import Note, Order, Proposal, ReviewTrigger, SessionFacts, Thread
+from oah.core.model.watches.forge import Check, Comment, Item, Person, Revision
+from oah.core.model.watches.review import FileDiff, ReviewDraft, ReviewTally
+from oah.core.model.watches.watch import Note, Order, Proposal, ReviewTrigger, SessionFacts, Thread
 from oah.core.policy.watches import requests as watch_requests
 from oah.core.policy.watches.requests import Request
 

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any
 
-from oah.core.model.event import EventType
+from oah.core.model.runs.event import EventType
 from oah.errors import InvalidRequest
 
 TEST_EVENT = "webhook.test"

@@ -5,10 +5,10 @@ from __future__ import annotations
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
+from oah.core.model.fleet.worker import WorkerReport, WorkerState
 from oah.core.model.ids import WorkerId
-from oah.core.model.worker import WorkerReport, WorkerState
-from oah.ports.store.commands import CommandKind
-from tests.support.store_driver import StoreDriver
+from oah.ports.store.fleet.commands import CommandKind
+from tests.support.harnesses.store_driver import StoreDriver
 
 W1 = WorkerReport(
     id=WorkerId("w.1"), name="w", host="ant", pid=1, pool="default", profiles=("shell",), state=WorkerState.BUSY,

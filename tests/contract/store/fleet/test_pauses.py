@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import pytest
 
-from oah.core.model.group import ALL, Group, GroupKind, group_for_pool, group_for_profile, group_for_workspace
+from oah.core.model.access.workspace import DEFAULT_WORKSPACE
+from oah.core.model.dispatch.group import ALL, Group, GroupKind, group_for_pool, group_for_profile, group_for_workspace
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
-from oah.core.model.run import RunStatus
-from oah.core.model.workspace import DEFAULT_WORKSPACE
+from oah.core.model.runs.run import RunStatus
 from oah.core.policy.monitoring.wait_reasons import CapUsage
 from oah.errors import InvalidRequest, NotFound
-from oah.ports.store.audit import AuditFilter
-from oah.ports.store.pauses import SessionPaused
+from oah.ports.store.access.audit import AuditFilter
+from oah.ports.store.dispatch.pauses import SessionPaused
 from oah.ports.store.protocol import AlreadyActive, NothingEligible
-from tests.support.store_driver import StoreDriver
+from tests.support.harnesses.store_driver import StoreDriver
 
 DEFAULT_GROUP = group_for_workspace(DEFAULT_WORKSPACE)
 

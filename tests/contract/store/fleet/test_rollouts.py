@@ -7,14 +7,14 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from oah.core.model.drain import AtDeadline, DrainOptions, parse_drain_options
+from oah.core.model.fleet.drain import AtDeadline, DrainOptions, parse_drain_options
+from oah.core.model.fleet.rollout import Member, Rollout, RolloutRules, RolloutState, Stage
 from oah.core.model.ids import WorkerId
-from oah.core.model.rollout import Member, Rollout, RolloutRules, RolloutState, Stage
 from oah.core.policy.maintenance.retention import RetentionKind
 from oah.errors import Conflict, InvalidRequest, NotFound
-from oah.ports.store.commands import CommandKind
-from oah.ports.store.rollouts import NewWorkerCommand
-from tests.support.store_driver import StoreDriver
+from oah.ports.store.fleet.commands import CommandKind
+from oah.ports.store.fleet.rollouts import NewWorkerCommand
+from tests.support.harnesses.store_driver import StoreDriver
 
 W1, W2 = WorkerId("w1.aaaa"), WorkerId("w2.bbbb")
 RULES = RolloutRules(

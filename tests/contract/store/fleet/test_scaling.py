@@ -4,16 +4,16 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from oah.core.model.drain import DrainOptions
+from oah.core.model.fleet.drain import DrainOptions
 from oah.core.model.ids import WorkerId
-from oah.core.model.scaling import PendingRemoval
+from oah.core.model.scaling.scale_down import PendingRemoval
 from oah.core.policy.maintenance.retention import RetentionKind
 from oah.errors import Conflict, InvalidRequest
-from oah.ports.store.audit import AuditFilter
-from oah.ports.store.commands import CommandKind
-from oah.ports.store.rollouts import NewWorkerCommand
-from oah.ports.store.scaling import DecisionFilter, NewDecision, ScaleDecision, ScaleOutcome
-from tests.support.store_driver import StoreDriver
+from oah.ports.store.access.audit import AuditFilter
+from oah.ports.store.fleet.commands import CommandKind
+from oah.ports.store.fleet.rollouts import NewWorkerCommand
+from oah.ports.store.fleet.scaling import DecisionFilter, NewDecision, ScaleDecision, ScaleOutcome
+from tests.support.harnesses.store_driver import StoreDriver
 
 SINCE = datetime(2026, 1, 2, 3, 4, 5, 678901, tzinfo=UTC)
 GOING = {"w-1": PendingRemoval(SINCE, WorkerId("w-1.a")), "w-2": PendingRemoval(SINCE, None, ours=False, removing=True)}

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from oah.core.model.lane import Lane
-from oah.ports.store.stats import LaneRunCounts
-from tests.support.store_driver import StoreDriver
+from oah.core.model.dispatch.lane import Lane
+from oah.ports.store.monitoring.stats import LaneRunCounts
+from tests.support.harnesses.store_driver import StoreDriver
 
 
 def test_active_runs_by_lane(store_driver: StoreDriver) -> None:

@@ -4,13 +4,13 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
+from oah.core.model.access.workspace import DEFAULT_WORKSPACE, Scope
 from oah.core.model.ids import KeyId, RunId, WorkerId, WorkspaceId
-from oah.core.model.run import RunStatus
-from oah.core.model.workspace import DEFAULT_WORKSPACE, Scope
+from oah.core.model.runs.run import RunStatus
 from oah.errors import InvalidRequest
-from oah.ports.store.audit import AuditFilter
-from oah.ports.store.commands import CommandKind
-from tests.support.store_driver import StoreDriver
+from oah.ports.store.access.audit import AuditFilter
+from oah.ports.store.fleet.commands import CommandKind
+from tests.support.harnesses.store_driver import StoreDriver
 
 
 def test_operator_actions_are_audited(store_driver: StoreDriver) -> None:

@@ -11,13 +11,13 @@ import pytest
 
 from oah.adapters.sql.store import open_store
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
-from oah.core.model.run import RunStatus
+from oah.core.model.runs.run import RunStatus
 from oah.errors import Conflict, InvalidRequest, LeaseError, NotFound
-from oah.ports.store.dead_letters import DeadLetterFilter, DeadLetterKind, DeadLetterState, NewDeadLetter
-from oah.ports.store.jobs import JobFence
+from oah.ports.store.maintenance.dead_letters import DeadLetterFilter, DeadLetterKind, DeadLetterState, NewDeadLetter
+from oah.ports.store.maintenance.jobs import JobFence
 from oah.ports.store.protocol import RecoveryAction
 from oah.ports.telemetry import NullTelemetry
-from tests.support.store_driver import StoreDriver
+from tests.support.harnesses.store_driver import StoreDriver
 
 S1 = SessionId("s1")
 DEFAULT = WorkspaceId("default")

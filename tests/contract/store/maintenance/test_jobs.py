@@ -5,12 +5,12 @@ from datetime import timedelta
 import pytest
 
 from oah.adapters.sql.maintenance.jobs import record_job_progress
+from oah.core.model.access.workspace import DEFAULT_WORKSPACE
 from oah.core.model.ids import WorkspaceId
-from oah.core.model.workspace import DEFAULT_WORKSPACE
 from oah.errors import LeaseError, NotFound
-from oah.ports.store.jobs import JobFence, JobItem, JobState
+from oah.ports.store.maintenance.jobs import JobFence, JobItem, JobState
 from oah.ports.store.protocol import Store
-from tests.support.store_driver import StoreDriver
+from tests.support.harnesses.store_driver import StoreDriver
 
 LONG = timedelta(minutes=1)
 NOW = timedelta(0)

@@ -4,14 +4,14 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
+from oah.core.model.access.workspace import DEFAULT_WORKSPACE
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
-from oah.core.model.run import RecoveryState, RunStatus
-from oah.core.model.workspace import DEFAULT_WORKSPACE
+from oah.core.model.runs.run import RecoveryState, RunStatus
 from oah.errors import LeaseError
-from oah.ports.store.jobs import JobFence
+from oah.ports.store.maintenance.jobs import JobFence
+from oah.ports.store.maintenance.requeue import RequeueFilter, RequeueOutcome
 from oah.ports.store.protocol import RecoveryAction
-from oah.ports.store.requeue import RequeueFilter, RequeueOutcome
-from tests.support.store_driver import StoreDriver
+from tests.support.harnesses.store_driver import StoreDriver
 
 OTHER = WorkspaceId("other")
 LONG = timedelta(minutes=1)

@@ -14,19 +14,19 @@ import pytest
 
 from oah.adapters.blobs.directory import DirectoryBlobs
 from oah.bootstrap.blobs import choose_request_map
-from oah.core.model.artifact import home_archive_prefix, output_key, recording_key
 from oah.core.model.ids import RunId, SessionId, WorkerId
-from oah.core.model.run import RunStatus
+from oah.core.model.runs.run import RunStatus
+from oah.core.model.storage.artifact import home_archive_prefix, output_key, recording_key
 from oah.core.policy.maintenance.retention import RetentionKind, Rules, plan_pruning
 from oah.core.policy.storage.setup_cache import name_entry, name_key
 from oah.errors import Broken, Conflict, NotFound, Unavailable
-from oah.ports.store.dead_letters import DeadLetterFilter
+from oah.ports.store.maintenance.dead_letters import DeadLetterFilter
+from oah.ports.store.maintenance.retention import RetentionCursor
 from oah.ports.store.protocol import CommandKind, RecoveryAction
-from oah.ports.store.retention import RetentionCursor
 from oah.services.runs.events import StreamSource, find_reset_position
 from oah.settings import Settings
-from tests.support.retention import DAY, RULES, age, age_all, build_pruner, done, prune
-from tests.support.store_driver import StoreDriver
+from tests.support.harnesses.retention import DAY, RULES, age, age_all, build_pruner, done, prune
+from tests.support.harnesses.store_driver import StoreDriver
 
 S1 = SessionId("s1")
 
@@ -148,9 +148,9 @@ def test_parent_is_pruned_after_children(store_driver: StoreDriver, blobs: Direc
 def test_interrupted_blob_pruning_is_completed(store_driver: StoreDriver, blobs: DirectoryBlobs) -> None:
     for key in ("rec/a", "out/a", "rec/b"):
         blobs.put(key, b"x")
-    from oah.core.model.run import Outcome
+    from oah.core.model.runs.run import Outcome
     from oah.ports.store.protocol import Settlement
-    from tests.support.store_driver import fence_of
+    from tests.support.harnesses.store_driver import fence_of
 
     for run in ("a", "b"):
         store_driver.submit(run_id=run)

@@ -7,7 +7,7 @@ import pytest
 from oah.adapters.blobs.directory import DirectoryBlobs
 from oah.core.policy.maintenance.idle_sessions import KeepReason, Verdict
 from tests.support import eventually
-from tests.support.retention import age, age_all, done, prune
+from tests.support.harnesses.retention import age, age_all, done, prune
 
 
 def test_last_activity_outlives_the_runs(store_driver, tmp_path):

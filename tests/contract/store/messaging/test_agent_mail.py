@@ -6,19 +6,19 @@ from datetime import timedelta
 
 import pytest
 
+from oah.core.model.access.workspace import DEFAULT_WORKSPACE
 from oah.core.model.ids import MessageId, SessionId
-from oah.core.model.message import MessageMode, MessageState, Priority, Sender
-from oah.core.model.run import RunKind, RunStatus
-from oah.core.model.workspace import DEFAULT_WORKSPACE
+from oah.core.model.messaging.message import MessageMode, MessageState, Priority, Sender
+from oah.core.model.runs.run import RunKind, RunStatus
 from oah.core.policy.messaging.wake import Rules
 from oah.errors import Conflict, InvalidRequest, LimitReached
-from oah.ports.store.commands import InputDelivery
-from oah.ports.store.dead_letters import DeadLetterFilter, DeadLetterKind
-from oah.ports.store.mailboxes import NewMessage
+from oah.ports.store.fleet.commands import InputDelivery
+from oah.ports.store.maintenance.dead_letters import DeadLetterFilter, DeadLetterKind
+from oah.ports.store.messaging.mailboxes import NewMessage
 from oah.ports.store.webhooks import NewWebhook
 from oah.settings import MailSettings
-from tests.support.agent_mail import AgentMail
-from tests.support.store_driver import StoreDriver
+from tests.support.harnesses.agent_mail import AgentMail
+from tests.support.harnesses.store_driver import StoreDriver
 from tests.support.waiting import eventually
 
 

@@ -13,13 +13,13 @@ from sqlalchemy import Connection
 
 from oah.adapters.sql.messaging import read
 from oah.adapters.sql.store import open_store
+from oah.core.model.access.workspace import DEFAULT_WORKSPACE
 from oah.core.model.ids import MailboxId, WorkspaceId
-from oah.core.model.message import Message, Priority
-from oah.core.model.workspace import DEFAULT_WORKSPACE
+from oah.core.model.messaging.message import Message, Priority
 from oah.errors import Conflict, InvalidRequest, LimitReached, NotFound, RequestError
-from oah.ports.store.mailboxes import MailboxHead, SendReceipt, Watermarks
-from tests.support.mail_driver import MINUTE, SECOND, MailDriver
-from tests.support.store_driver import StoreDriver
+from oah.ports.store.messaging.mailboxes import MailboxHead, SendReceipt, Watermarks
+from tests.support.harnesses.mail_driver import MINUTE, SECOND, MailDriver
+from tests.support.harnesses.store_driver import StoreDriver
 
 T = TypeVar("T")
 U, C, N = Priority.URGENT, Priority.CRITICAL, Priority.NORMAL

@@ -14,13 +14,13 @@ from sqlalchemy import Connection, update
 from oah.adapters.sql.messaging import queue_groups
 from oah.adapters.sql.schema.messaging import messages
 from oah.adapters.sql.store import open_store
+from oah.core.model.access.workspace import DEFAULT_WORKSPACE
 from oah.core.model.ids import MailboxId
-from oah.core.model.message import Message, Priority
-from oah.core.model.workspace import DEFAULT_WORKSPACE
+from oah.core.model.messaging.message import Message, Priority
 from oah.errors import NotFound
-from oah.ports.store.dead_letters import DeadLetterFilter, DeadLetterKind
-from oah.ports.store.mailboxes import LeasedMessage
-from tests.support.mail_driver import MINUTE, SECOND, MailDriver
+from oah.ports.store.maintenance.dead_letters import DeadLetterFilter, DeadLetterKind
+from oah.ports.store.messaging.mailboxes import LeasedMessage
+from tests.support.harnesses.mail_driver import MINUTE, SECOND, MailDriver
 
 
 def seqs(leased: list[LeasedMessage]) -> list[int]:

@@ -8,11 +8,11 @@ from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor
 
 from oah.adapters.sql.store import open_store
-from oah.core.model.message import Priority
-from oah.core.model.workspace import DEFAULT_WORKSPACE
-from oah.ports.store.mailboxes import SendReceipt, Watermarks
+from oah.core.model.access.workspace import DEFAULT_WORKSPACE
+from oah.core.model.messaging.message import Priority
+from oah.ports.store.messaging.mailboxes import SendReceipt, Watermarks
 from oah.ports.store.protocol import Store
-from tests.support.mail_driver import MINUTE, MailDriver
+from tests.support.harnesses.mail_driver import MINUTE, MailDriver
 from tests.support.waiting import eventually
 
 SENDERS, MESSAGES = 4, 60

@@ -8,12 +8,12 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from oah.adapters.sql.store import open_store
+from oah.core.model.access.workspace import DEFAULT_WORKSPACE
 from oah.core.model.ids import WorkspaceId
-from oah.core.model.workspace import DEFAULT_WORKSPACE
 from oah.errors import LimitReached
 from oah.ports.store.protocol import Store
-from tests.support.mail_driver import MINUTE, SECOND, MailDriver
-from tests.support.store_driver import StoreDriver
+from tests.support.harnesses.mail_driver import MINUTE, SECOND, MailDriver
+from tests.support.harnesses.store_driver import StoreDriver
 
 
 def fits(mail: MailDriver, address: str, *, quota: int, store: Store | None = None, **more: object) -> bool:

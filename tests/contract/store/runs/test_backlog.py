@@ -3,7 +3,7 @@
 import pytest
 
 from oah.adapters.sql.runs import listing, queued_counts
-from oah.core.model.run import RunStatus
+from oah.core.model.runs.run import RunStatus
 from oah.ports.store.protocol import RunFilter, SubmitLimits
 
 

@@ -8,11 +8,11 @@ from datetime import timedelta
 import pytest
 
 from oah.core.model.ids import RunId, SessionId, WorkerId
-from oah.core.model.run import OnBusy, Outcome, RunStatus, StopReason
+from oah.core.model.runs.run import OnBusy, Outcome, RunStatus, StopReason
 from oah.errors import Conflict, LimitReached, NotFound
-from oah.ports.store.commands import CommandKind, InputDelivery
+from oah.ports.store.fleet.commands import CommandKind, InputDelivery
 from oah.ports.store.protocol import AcceptedRun, Settlement, SubmitLimits
-from tests.support.store_driver import StoreDriver, accepted, fence_of
+from tests.support.harnesses.store_driver import StoreDriver, accepted, fence_of
 
 S1 = SessionId("s1")
 STOPPING = (OnBusy.INTERRUPT, OnBusy.ROLLBACK)

@@ -9,11 +9,11 @@ import pytest
 
 from oah.adapters.sql.runs import cancellation
 from oah.core.model.ids import RunId, SessionId
-from oah.core.model.run import OnBusy, RunStatus, StopReason
-from oah.core.model.session import HoldReason
+from oah.core.model.runs.run import OnBusy, RunStatus, StopReason
+from oah.core.model.sessions.session import HoldReason
 from oah.errors import Unavailable
 from oah.ports.store.protocol import CancelResult, RecoveryAction, RetryPlan
-from tests.support.store_driver import StoreDriver, fence_of
+from tests.support.harnesses.store_driver import StoreDriver, fence_of
 
 S1 = SessionId("s1")
 

@@ -8,15 +8,15 @@ from datetime import UTC, datetime
 
 import pytest
 
+from oah.core.model.access.workspace import DEFAULT_WORKSPACE
+from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import RunId, SessionId
-from oah.core.model.lane import Lane
-from oah.core.model.session import Session, SessionState
-from oah.core.model.workspace import DEFAULT_WORKSPACE
+from oah.core.model.sessions.session import Session, SessionState
 from oah.core.policy.runs.children import ChildBounds
 from oah.errors import Conflict, RequestError
-from oah.ports.store.children import ParentAttempt
 from oah.ports.store.protocol import AcceptedRun, RunFence, RunFilter
-from tests.support.store_driver import LANE, StoreDriver, fence_of
+from oah.ports.store.sessions.children import ParentAttempt
+from tests.support.harnesses.store_driver import LANE, StoreDriver, fence_of
 
 P = RunId("parent")
 

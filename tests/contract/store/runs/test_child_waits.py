@@ -7,11 +7,11 @@ from datetime import timedelta
 import pytest
 
 from oah.core.model.ids import RunId, WorkerId
-from oah.core.model.run import RunStatus
-from oah.ports.store.commands import CommandKind
+from oah.core.model.runs.run import RunStatus
+from oah.ports.store.fleet.commands import CommandKind
 from oah.ports.store.protocol import RunFence
-from oah.ports.store.steps import RunCaller, RunUpdateResult
-from tests.support.store_driver import StoreDriver, fence_of
+from oah.ports.store.runs.steps import RunCaller, RunUpdateResult
+from tests.support.harnesses.store_driver import StoreDriver, fence_of
 
 W = WorkerId("w.1")
 PARENT = RunId("parent")

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from datetime import UTC, datetime, timedelta
 
-from oah.core.model.checkpoint import Continuation
-from oah.core.model.home import HomeMode, SessionHome
-from oah.core.model.report import RunReport
-from oah.core.model.run import Outcome, RunError, RunStatus
-from oah.core.model.session_file import Upload
-from oah.core.model.usage import UNKNOWN_USAGE, Usage
+from oah.core.model.providers.usage import UNKNOWN_USAGE, Usage
+from oah.core.model.runs.report import RunReport
+from oah.core.model.runs.run import Outcome, RunError, RunStatus
+from oah.core.model.storage.checkpoint import Continuation
+from oah.core.model.storage.home import HomeMode, SessionHome
+from oah.core.model.storage.session_file import Upload
 from oah.ports.store.protocol import RetryPlan, Settlement, Store
-from oah.ports.store.resume_state import OpenedAgent
-from tests.support.store_driver import StoreDriver, fence_of
+from oah.ports.store.runs.resume_state import OpenedAgent
+from tests.support.harnesses.store_driver import StoreDriver, fence_of
 
 HOME = SessionHome(mode=HomeMode.LOCAL, host="h1", place="p1", cwd="/w")
 MOVED = SessionHome(

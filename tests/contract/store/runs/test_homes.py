@@ -9,14 +9,15 @@ from pathlib import Path
 import pytest
 
 from oah.adapters.blobs.directory import DirectoryBlobs
-from oah.core.model.artifact import home_archive_prefix
-from oah.core.model.home import HomeMode, SessionHome, Worktree
 from oah.core.model.ids import SessionId
-from oah.core.model.path_moves import PathMoves
-from oah.core.model.run import Outcome, RunStatus
-from oah.core.model.session import HoldReason
+from oah.core.model.runs.run import Outcome, RunStatus
+from oah.core.model.sessions.session import HoldReason
+from oah.core.model.storage.artifact import home_archive_prefix
+from oah.core.model.storage.home import HomeMode, SessionHome, Worktree
+from oah.core.model.storage.path_moves import PathMoves
 from oah.core.policy.maintenance.retention import RetentionKind, Rules
 from oah.ports.homes import SessionDirectory
+from oah.ports.store.maintenance.retention import RemovableSessions
 from oah.ports.store.protocol import (
     AlreadyActive,
     NothingEligible,
@@ -26,11 +27,10 @@ from oah.ports.store.protocol import (
     StartReply,
     Store,
 )
-from oah.ports.store.retention import RemovableSessions
 from oah.ports.telemetry import NullTelemetry
 from oah.services.maintenance.home_cleanup import HomeCleanup
-from tests.support.retention import age, age_all, prune
-from tests.support.store_driver import StoreDriver, fence_of, started
+from tests.support.harnesses.retention import age, age_all, prune
+from tests.support.harnesses.store_driver import StoreDriver, fence_of, started
 
 S1, S2, GONE = SessionId("s1"), SessionId("s2"), SessionId("gone")
 DAY = timedelta(days=1)

@@ -9,15 +9,15 @@ from typing import Any
 import pytest
 
 from oah.core.model.ids import ClaimToken, RunId, SessionId, WorkerId, WorkspaceId
-from oah.core.model.run import RunStatus, StopReason
-from oah.core.model.session import SessionState
-from oah.core.model.timeout import TimeoutReason
+from oah.core.model.runs.run import RunStatus, StopReason
+from oah.core.model.runs.timeout import TimeoutReason
+from oah.core.model.sessions.session import SessionState
 from oah.errors import Conflict, LimitReached, NotFound
-from oah.ports.store import steps
-from oah.ports.store.commands import InputDelivery
-from oah.ports.store.steps import NewStep, RunCaller, StepKind, StepOutcome
+from oah.ports.store.fleet.commands import InputDelivery
+from oah.ports.store.runs import steps
+from oah.ports.store.runs.steps import NewStep, RunCaller, StepKind, StepOutcome
 from tests.support import eventually
-from tests.support.store_driver import StoreDriver, fence_of
+from tests.support.harnesses.store_driver import StoreDriver, fence_of
 
 SHORT, HOUR = timedelta(milliseconds=1), timedelta(hours=1)
 S1 = SessionId("s1")

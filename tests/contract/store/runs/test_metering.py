@@ -9,15 +9,15 @@ from sqlalchemy import insert, select, update
 from oah.adapters.sql.columns import now
 from oah.adapters.sql.schema.access import secrets
 from oah.adapters.sql.schema.runs import runs
-from oah.core.model.budget import Budget, BudgetPeriod
-from oah.core.model.report import RunReport
-from oah.core.model.run import Outcome, RunStatus
-from oah.core.model.usage import Usage
-from oah.core.model.usage_limit import UsageLimit
+from oah.core.model.providers.budget import Budget, BudgetPeriod
+from oah.core.model.providers.usage import Usage
+from oah.core.model.providers.usage_limit import UsageLimit
+from oah.core.model.runs.report import RunReport
+from oah.core.model.runs.run import Outcome, RunStatus
 from oah.errors import Conflict
+from oah.ports.store.access.secrets import EncryptedSecret
 from oah.ports.store.protocol import Settlement
-from oah.ports.store.secrets import EncryptedSecret
-from tests.support.store_driver import fence_of
+from tests.support.harnesses.store_driver import fence_of
 
 HARD_BUDGET = Budget(BudgetPeriod.MONTH, max_tokens=1_000, stop_active_runs=True)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from oah.core.model.ids import RunId, SessionId
 from oah.services.dispatch.relay import build_enqueue_entry
-from tests.support.store_driver import EPOCH, StoreDriver, accepted
+from tests.support.harnesses.store_driver import EPOCH, StoreDriver, accepted
 
 S1 = SessionId("s1")
 

@@ -9,14 +9,14 @@ import pytest
 
 from oah.adapters.sql.runs import steps
 from oah.core.model.ids import ClaimToken, RunId, SessionId, WorkerId, WorkspaceId
-from oah.core.model.question import Choice, DialogKind, Question, question_from_dict
-from oah.core.model.run import RunStatus, StopReason
+from oah.core.model.runs.question import Choice, DialogKind, Question, question_from_dict
+from oah.core.model.runs.run import RunStatus, StopReason
 from oah.errors import Conflict, NotFound
 from oah.ports.store.protocol import RecoveryAction, RunFence
-from oah.ports.store.questions import TERMINAL_ACTOR, NewQuestion, RecordedQuestion
-from oah.ports.store.steps import RunCaller
+from oah.ports.store.runs.questions import TERMINAL_ACTOR, NewQuestion, RecordedQuestion
+from oah.ports.store.runs.steps import RunCaller
 from tests.support import eventually
-from tests.support.store_driver import StoreDriver, fence_of
+from tests.support.harnesses.store_driver import StoreDriver, fence_of
 
 HOUR = timedelta(hours=1)
 W = WorkerId("w.1")

@@ -5,10 +5,10 @@ from __future__ import annotations
 from datetime import timedelta
 
 from oah.core.model.ids import EpochId, RunId, SessionId, WorkspaceId
-from oah.core.model.run import ReadyClass, RunClass, RunStatus
-from oah.core.model.session import HoldReason
+from oah.core.model.runs.run import ReadyClass, RunClass, RunStatus
+from oah.core.model.sessions.session import HoldReason
 from oah.ports.store.protocol import StoreCounts
-from tests.support.store_driver import EPOCH, LANE, StoreDriver, fence_of
+from tests.support.harnesses.store_driver import EPOCH, LANE, StoreDriver, fence_of
 
 S1 = SessionId("s1")
 NOW = timedelta(0)

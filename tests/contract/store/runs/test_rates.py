@@ -7,11 +7,11 @@ from datetime import timedelta
 from typing import Any
 
 from oah.core.model.ids import WorkspaceId
-from oah.core.model.run import OnBusy
+from oah.core.model.runs.run import OnBusy
 from oah.errors import LimitReached, RequestError
 from oah.ports.store.protocol import AcceptedRun
 from tests.support.clock import Countdown
-from tests.support.store_driver import StoreDriver
+from tests.support.harnesses.store_driver import StoreDriver
 
 WS = WorkspaceId("ws_rate")
 

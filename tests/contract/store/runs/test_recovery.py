@@ -12,11 +12,11 @@ import pytest
 from oah.adapters.sql.recovery import recover as recoveries
 from oah.adapters.sql.store import open_store
 from oah.core.model.ids import ClaimToken, EpochId, RunId, SessionId, WorkerId
-from oah.core.model.run import ReadyClass, RecoveryState, RunError, RunStatus, StopReason
-from oah.core.model.session import SessionState
+from oah.core.model.runs.run import ReadyClass, RecoveryState, RunError, RunStatus, StopReason
+from oah.core.model.sessions.session import SessionState
 from oah.core.policy.recovery.lost_runs import Override, Strategy
 from oah.ports.store.protocol import MarkReply, RecoveryAction, RecoveryWrite
-from tests.support.store_driver import StoreDriver, fence_of
+from tests.support.harnesses.store_driver import StoreDriver, fence_of
 
 S1, W1 = SessionId("s1"), WorkerId("w.1")
 SECOND = timedelta(seconds=1)

@@ -7,19 +7,19 @@ from datetime import date, timedelta
 
 import pytest
 
-from oah.core.model.budget import Budget, BudgetPeriod
+from oah.core.model.access.workspace import DEFAULT_WORKSPACE
 from oah.core.model.ids import SessionId
-from oah.core.model.report import DiffSummary, RunReport
-from oah.core.model.run import Outcome, RunStatus
-from oah.core.model.session_file import Upload
-from oah.core.model.step import StepKind, StepOutcome, StepReport
-from oah.core.model.usage import Usage
-from oah.core.model.workspace import DEFAULT_WORKSPACE
+from oah.core.model.providers.budget import Budget, BudgetPeriod
+from oah.core.model.providers.usage import Usage
+from oah.core.model.runs.report import DiffSummary, RunReport
+from oah.core.model.runs.run import Outcome, RunStatus
+from oah.core.model.runs.step import StepKind, StepOutcome, StepReport
+from oah.core.model.storage.session_file import Upload
 from oah.errors import Conflict, PayloadTooLarge
-from oah.ports.store.pauses import SessionPaused
+from oah.ports.store.dispatch.pauses import SessionPaused
 from oah.ports.store.protocol import RetryPlan, Settlement
-from oah.ports.store.results import AgentStep
-from tests.support.store_driver import StoreDriver, fence_of
+from oah.ports.store.runs.results import AgentStep
+from tests.support.harnesses.store_driver import StoreDriver, fence_of
 
 S1, S2 = SessionId("s1"), SessionId("s2")
 USAGE = Usage(input_tokens=10, output_tokens=5)

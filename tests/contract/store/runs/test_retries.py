@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from oah.core.model.ids import ClaimToken, RunId, SessionId, WorkerId
-from oah.core.model.run import (
+from oah.core.model.runs.run import (
     OrderMode,
     Outcome,
     ReadyClass,
@@ -19,10 +19,10 @@ from oah.core.model.run import (
     StartReason,
     StopReason,
 )
-from oah.core.model.session import HoldReason, SessionState
+from oah.core.model.sessions.session import HoldReason, SessionState
 from oah.ports.store.protocol import RetryPlan, RunFence, RunTransitionResult, SessionHeld, Settlement, StartedRun
 from tests.support.clock import Countdown
-from tests.support.store_driver import EPOCH, StoreDriver, fence_of, started
+from tests.support.harnesses.store_driver import EPOCH, StoreDriver, fence_of, started
 
 S1 = SessionId("s1")
 MINUTE = timedelta(minutes=1)

@@ -8,11 +8,11 @@ from datetime import timedelta
 import pytest
 
 from oah.core.model.ids import ClaimToken, RunId, SessionId, WorkerId
-from oah.core.model.run import Outcome, ReadyClass, RunClass, RunError, RunStatus
-from oah.core.model.session import HoldReason, SessionState
+from oah.core.model.runs.run import Outcome, ReadyClass, RunClass, RunError, RunStatus
+from oah.core.model.sessions.session import HoldReason, SessionState
 from oah.errors import InvalidRequest
 from oah.ports.store.protocol import OutputChunk, RecoveryAction, RunFence, Settlement
-from tests.support.store_driver import StoreDriver, fence_of
+from tests.support.harnesses.store_driver import StoreDriver, fence_of
 
 
 def test_settle_stores_full_outcome(store_driver: StoreDriver) -> None:

@@ -11,8 +11,8 @@ import pytest
 
 from oah.adapters.sql.store import open_store
 from oah.core.model.ids import ClaimToken, RunId, SessionId, WorkerId
-from oah.core.model.run import RunStatus, StartReason
-from oah.core.model.session import HoldReason
+from oah.core.model.runs.run import RunStatus, StartReason
+from oah.core.model.sessions.session import HoldReason
 from oah.core.policy.recovery.lost_runs import is_suspect
 from oah.ports.store.protocol import (
     AlreadyActive,
@@ -25,7 +25,7 @@ from oah.ports.store.protocol import (
     StartedRun,
 )
 from tests.support.clock import Countdown
-from tests.support.store_driver import EPOCH, StoreDriver, fence_of, started
+from tests.support.harnesses.store_driver import EPOCH, StoreDriver, fence_of, started
 
 
 def test_start_picks_first_eligible_run_and_records_owner(store_driver: StoreDriver) -> None:

@@ -10,12 +10,12 @@ import pytest
 
 from oah.adapters.sql.store import open_store
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
-from oah.core.model.run import OnBusy, ReadyClass, RunClass, RunStatus
-from oah.core.model.session import HoldReason
+from oah.core.model.runs.run import OnBusy, ReadyClass, RunClass, RunStatus
+from oah.core.model.sessions.session import HoldReason
 from oah.errors import Conflict, InvalidRequest, LimitReached, NotFound
 from oah.ports.store.protocol import SubmitLimits
 from tests.support.clock import Countdown
-from tests.support.store_driver import LANE, StoreDriver, accepted
+from tests.support.harnesses.store_driver import LANE, StoreDriver, accepted
 
 
 def test_an_accepted_run_is_a_committed_row(store_driver: StoreDriver) -> None:

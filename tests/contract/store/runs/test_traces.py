@@ -9,13 +9,13 @@ import pytest
 from oah.adapters.prometheus.telemetry import PrometheusTelemetry
 from oah.adapters.sql.store import open_store
 from oah.bootstrap.tracing import build_trace_exporter
-from oah.core.model.run import RunStatus
-from oah.core.model.trace import Span
+from oah.core.model.runs.run import RunStatus
+from oah.core.model.runs.trace import Span
 from oah.errors import InvalidRequest, Unavailable
 from oah.ports.store.protocol import RecoveryAction
 from oah.services.monitoring.traces import TraceExporter
 from oah.settings.tracing import TracingSettings
-from tests.support.store_driver import StoreDriver
+from tests.support.harnesses.store_driver import StoreDriver
 
 TRACE, PARENT = "ab" * 16, "cd" * 8
 

@@ -8,13 +8,13 @@ import pytest
 from sqlalchemy import event
 from sqlalchemy.engine import Engine
 
+from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import EpochId, RunId, SessionId, WorkspaceId
-from oah.core.model.lane import Lane
-from oah.core.model.run import RunStatus
-from oah.core.model.session import HoldReason
+from oah.core.model.runs.run import RunStatus
+from oah.core.model.sessions.session import HoldReason
 from oah.core.policy.monitoring.wait_reasons import BlockingRun, CapUsage
-from oah.ports.store.wait_reasons import Diagnosis
-from tests.support.store_driver import EPOCH, StoreDriver
+from oah.ports.store.monitoring.wait_reasons import Diagnosis
+from tests.support.harnesses.store_driver import EPOCH, StoreDriver
 
 SECOND = timedelta(seconds=1)
 S1, S2 = SessionId("s1"), SessionId("s2")

@@ -7,10 +7,10 @@ from sqlalchemy import update
 from oah.adapters.prometheus.telemetry import PrometheusTelemetry
 from oah.adapters.sql.schema.runs import run_attempts, runs
 from oah.cli.doctor.work_health import check_work_health
-from oah.core.model.run import Outcome, RunError, RunStatus
+from oah.core.model.runs.run import Outcome, RunError, RunStatus
 from oah.ports.store.protocol import Settlement
 from oah.services.monitoring.work_health import WorkGauges, serialize_work_health
-from tests.support.store_driver import fence_of
+from tests.support.harnesses.store_driver import fence_of
 
 LONG_AGO = datetime(2020, 1, 1, tzinfo=UTC)
 

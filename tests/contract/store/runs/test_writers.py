@@ -1,10 +1,10 @@
 """Test that a change of terminal writer records both a session event and an audit row."""
 
+from oah.core.model.access.workspace import DEFAULT_WORKSPACE
 from oah.core.model.ids import SessionId
-from oah.core.model.workspace import DEFAULT_WORKSPACE
 from oah.ports.attach import WriterEvent
-from oah.ports.store.audit import AuditFilter
-from tests.support.store_driver import StoreDriver
+from oah.ports.store.access.audit import AuditFilter
+from tests.support.harnesses.store_driver import StoreDriver
 
 
 def test_writer_change_records_event_and_audit_row(store_driver: StoreDriver) -> None:

@@ -10,7 +10,7 @@ from oah.core.dialogue.direct.codex import describe_item
 from oah.core.dialogue.protocol.permissions import PermissionPrompt, list_edits
 from oah.core.dialogue.protocol.turn import RpcError
 from oah.errors import AgentError
-from tests.support.direct_program import Program
+from tests.support.agents.direct_program import Program
 
 RESULT = {"type": "result", "subtype": "success"}
 RULE = {"type": "addRules", "behavior": "allow", "rules": [{"toolName": "Bash", "ruleContent": "make *"}]}

@@ -6,10 +6,10 @@ import pytest
 
 from oah.adapters.agents.drivers.instruction_updates import UNDELIVERED_WARNING, InstructionUpdates
 from oah.core.dialogue.instructions import format_update
-from oah.core.model.user_environment import UserEnvironment
+from oah.core.model.sessions.user_environment import UserEnvironment
 from oah.errors import Unavailable
 from oah.ports.agent import TurnRequest, TurnResult, TurnStatus
-from tests.support.agent_specs import build_spec
+from tests.support.agents.agent_specs import build_spec
 
 
 class Conversation:

@@ -17,7 +17,7 @@ from oah.core.dialogue.protocol.forms import FormPrompt
 from oah.core.dialogue.screens.classify import Dialog
 from oah.core.dialogue.tool_calls import ToolCall
 from oah.core.dialogue.tool_question import complete_question
-from oah.core.model.question import Choice, DialogKind, question_from_dict
+from oah.core.model.runs.question import Choice, DialogKind, question_from_dict
 from oah.core.parsing.structured_output import extract_json
 from oah.core.policy.runs import auto_answer
 from oah.core.policy.sessions.agent_choice import choose_agent, list_best

@@ -29,8 +29,8 @@ from oah.core.dialogue.screens.turn import (
     record_keystroke,
     record_output,
 )
-from oah.core.model.question import Choice, DialogKind, Question
-from tests.support.screens import ASKS, PROMPT, RULE, RULES, composed, pattern, screen
+from oah.core.model.runs.question import Choice, DialogKind, Question
+from tests.support.samples.screens import ASKS, PROMPT, RULE, RULES, composed, pattern, screen
 
 RULES_OF_TURN = TurnRules()
 

@@ -33,10 +33,10 @@ from oah.core.dialogue.screens.turn import (
     track_dialog,
 )
 from oah.core.dialogue.terminal.screen import Screen
-from oah.core.model.question import DialogKind
+from oah.core.model.runs.question import DialogKind
 from tests.support.clock import ManualClock
 from tests.support.examples import examples
-from tests.support.screens import RULES, pattern, screen
+from tests.support.samples.screens import RULES, pattern, screen
 
 FEW = examples(60)
 

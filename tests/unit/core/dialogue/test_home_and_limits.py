@@ -6,7 +6,7 @@ import pytest
 
 from oah.core.dialogue.config.home_and_limits import parse_home_rules, parse_resource_limits
 from oah.core.dialogue.config.profile import parse_profile
-from oah.core.model.home import HomeMode, HomeRules
+from oah.core.model.storage.home import HomeMode, HomeRules
 from oah.errors import InvalidRequest
 
 PLAIN = 'name = "x"\nkind = "command"\nargv = ["true"]\n'

@@ -32,10 +32,10 @@ from oah.core.dialogue.input.injection import (
     sanitize_input,
 )
 from oah.core.dialogue.screens.classify import Composer, ScreenClassification, ScreenState, classify_screen
-from oah.core.model.delivery import InjectionOutcome
-from oah.core.model.question import Choice, DialogKind, Question
+from oah.core.model.messaging.delivery import InjectionOutcome
+from oah.core.model.runs.question import Choice, DialogKind, Question
 from oah.core.policy.messaging.input_backoff import InputBackoff, update_backoff
-from tests.support.screens import ASKS, RULES, composed, pattern, screen
+from tests.support.samples.screens import ASKS, RULES, composed, pattern, screen
 
 PASTED = InjectionRules(commands="/!", placeholders=(pattern(r"\[Pasted text #\d+(?: \+(\d+) lines)?\]"),))
 

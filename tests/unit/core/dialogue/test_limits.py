@@ -6,8 +6,8 @@ import pytest
 
 from oah.core.dialogue.terminal.progress import StreamProgress, fingerprint_line
 from oah.core.dialogue.turn_timeouts import Elapsed, TurnTimeouts, find_expired_timeout
-from oah.core.model.run import StopReason
-from oah.core.model.timeout import TimeoutReason
+from oah.core.model.runs.run import StopReason
+from oah.core.model.runs.timeout import TimeoutReason
 
 
 def seconds(number: float | None) -> timedelta | None:

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from oah.core.dialogue.input.message_format import REDELIVERY_NOTICE, format_agent_message
 from oah.core.model.ids import RunId, SessionId
-from oah.core.model.message import Sender
+from oah.core.model.messaging.message import Sender
 
 KEY = Sender(by="key:k1")
 RUN = Sender(by="run:run_2", session_id=SessionId("ses_1"), run_id=RunId("run_2"))

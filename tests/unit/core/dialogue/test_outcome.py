@@ -6,7 +6,7 @@ import pytest
 
 from oah.core.dialogue.kill_escalation import EscalationStep, select_escalation_step
 from oah.core.dialogue.outcome import TurnFacts, Verdict, determine_outcome
-from oah.core.model.timeout import TimeoutReason
+from oah.core.model.runs.timeout import TimeoutReason
 
 
 @pytest.mark.parametrize(

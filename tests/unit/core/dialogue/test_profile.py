@@ -7,10 +7,10 @@ import pytest
 
 from oah.adapters.agents.profiles import load_profiles
 from oah.core.dialogue.config.profile import Kind, parse_profile
-from oah.core.model.retry import RetryOptions
-from oah.core.model.run import RecoveryStrategy
+from oah.core.model.runs.retry import RetryOptions
+from oah.core.model.runs.run import RecoveryStrategy
 from oah.errors import InvalidRequest
-from tests.support.terminals import TESTING_AGENTS
+from tests.support.harnesses.terminals import TESTING_AGENTS
 
 GOOD = 'name = "x"\nkind = "marker"\nargv = ["x"]\ninject = "{turn}"\n'
 

@@ -10,7 +10,7 @@ from oah.core.dialogue.protocol.rules import parse_protocol_rules
 from oah.core.dialogue.protocol.steps import StepLog
 from oah.core.dialogue.protocol.turn import RpcError, TurnEnding, TurnState
 from oah.core.dialogue.protocol.usage import UsageMeter, parse_tokens
-from oah.core.model.usage import Usage
+from oah.core.model.providers.usage import Usage
 from oah.core.policy.runs import auto_answer
 from oah.core.policy.runs.answer_schema import parse_answer_rules
 from oah.errors import InvalidRequest

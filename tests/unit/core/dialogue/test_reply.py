@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from oah.core.dialogue.screens.partial_reply import PartialReply
 from oah.core.dialogue.screens.reply import ReplyRules, extract_reply, is_reply_truncated
 from oah.core.dialogue.terminal.screen import Screen
-from tests.support.screens import COMPOSER, PROMPT, composed, pattern, screen
+from tests.support.samples.screens import COMPOSER, PROMPT, composed, pattern, screen
 
 REPLY_RULES = ReplyRules(echo=pattern(r"^> (.*)$"), begin=pattern(r"^● (.*)$"), noise=(pattern("^✻ "),))
 

@@ -13,7 +13,7 @@ import pytest
 from oah.core.dialogue.config.screen_profile import ScreenProfile, parse_screen_profile
 from oah.core.dialogue.screens.classify import Pattern, ScreenState, classify_screen
 from oah.core.dialogue.terminal.screen import Screen
-from oah.core.model.question import DialogKind
+from oah.core.model.runs.question import DialogKind
 from oah.errors import InvalidRequest
 
 

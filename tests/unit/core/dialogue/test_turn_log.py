@@ -11,7 +11,7 @@ from oah.core.dialogue.screens import turn
 from oah.core.dialogue.screens.classify import Composer, ScreenClassification, ScreenState, classify_screen
 from oah.core.dialogue.terminal.screen import Screen
 from oah.core.dialogue.turn_log import TurnLog
-from oah.core.model.usage import Usage
+from oah.core.model.providers.usage import Usage
 from tests.golden.replay import rules_of
 
 

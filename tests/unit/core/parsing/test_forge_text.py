@@ -5,7 +5,7 @@ from markdown_it import MarkdownIt
 
 from oah.core.parsing.forge_text import defuse, fence, one_line, prose_lines, read_visible, visible_text
 from oah.core.parsing.markdown.incoming import MAX_CHARACTERS
-from tests.support.markdown_samples import Page, Sample
+from tests.support.samples.markdown_samples import Page, Sample
 
 
 def render(markdown):

@@ -14,7 +14,7 @@ from oah.adapters.agents.terminal.secret_filter import compile_prefilter
 from oah.core.parsing.patch_scan import patch_contains_secret
 from oah.core.parsing.secret_mask import RUN_KEY_MASK, MaskedStream, SecretMask
 from oah.ports.proxy import format_placeholder
-from tests.support.git_repos import create_repository, git
+from tests.support.samples.git_repos import create_repository, git
 
 TOKEN = "sk-Zq81mVx07LbT4cRw9HyK2dNf6PgJ3sAe5UoX"
 PASSWORD = 'Pä55 w/rd&"+?~ with spaces'

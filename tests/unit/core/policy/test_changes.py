@@ -5,21 +5,21 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from oah.core.model.change import Change, ChangeMark, Member, MemberKey, Result, StartRequest, add_mark
-from oah.core.model.lane import Lane
-from oah.core.model.report import DiffSummary
-from oah.core.model.repository import Checkout
-from oah.core.model.run import RunStatus
-from oah.core.model.schedule import Overlap
-from oah.core.model.session import Session, SessionState
-from oah.core.model.task import APPLIED, CheckCounts, PullRequestRecord, RunBrief, Work
-from oah.core.model.usage import Usage
+from oah.core.model.changes.change import Change, ChangeMark, Member, MemberKey, Result, StartRequest, add_mark
+from oah.core.model.changes.task import APPLIED, CheckCounts, PullRequestRecord, RunBrief, Work
+from oah.core.model.dispatch.lane import Lane
+from oah.core.model.providers.usage import Usage
+from oah.core.model.repositories.repository import Checkout
+from oah.core.model.runs.report import DiffSummary
+from oah.core.model.runs.run import RunStatus
+from oah.core.model.runs.schedule import Overlap
+from oah.core.model.sessions.session import Session, SessionState
 from oah.core.parsing.values import parse_name
 from oah.core.policy.changes import pacing, plans, requests
 from oah.core.policy.changes.tasks import describe_task
 from oah.core.policy.runs import retry
 from tests.support.clock import ManualClock
-from tests.support.github_limits import Limits
+from tests.support.mocks.github_limits import Limits
 
 NOW = datetime(2030, 1, 1, tzinfo=UTC)
 KEY = MemberKey("ws", "bump", "shop")

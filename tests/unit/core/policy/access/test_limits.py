@@ -8,7 +8,7 @@ import pytest
 from oah.core.policy.access import admission
 from oah.errors import OahError
 from tests.support.case_ids import plain_id
-from tests.support.run_values import at
+from tests.support.samples.run_values import at
 
 RULES = admission.Rules(input_bytes=40, document_bytes=20, document_depth=2, furthest=timedelta(days=1))
 DAY = 86_400

@@ -2,8 +2,8 @@
 
 import pytest
 
-from oah.core.model.person import AccessRule, Person
-from oah.core.model.workspace import Scope
+from oah.core.model.access.person import AccessRule, Person
+from oah.core.model.access.workspace import Scope
 from oah.core.policy.access.sign_in import (
     MAX_NAME_LENGTH,
     highest_scope,

@@ -2,7 +2,7 @@
 
 import pytest
 
-from oah.core.model.change import RUN_METADATA_KEY, Ceiling, Change, StartRequest
+from oah.core.model.changes.change import CHANGE_METADATA_KEY, Ceiling, Change, StartRequest
 from oah.core.policy.changes.requests import (
     build_run_fields,
     find_ceiling,
@@ -79,7 +79,7 @@ def test_branch_is_named_after_the_change(requested, stored, number, expected):
 )
 def test_run_gets_the_defaults_for_unattended_work(run, is_script, expected):
     fields = build_run_fields({**run, "metadata": {"ticket": 7}}, is_script=is_script, is_scheduled=True)
-    assert fields == {**expected, "metadata": {"ticket": 7, RUN_METADATA_KEY: {"scheduled": True}}}
+    assert fields == {**expected, "metadata": {"ticket": 7, CHANGE_METADATA_KEY: {"scheduled": True}}}
 
 
 @pytest.mark.parametrize(

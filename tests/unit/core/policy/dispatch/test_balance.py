@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from oah.core.model.capacity import Offer
+from oah.core.model.fleet.capacity import Offer
 from oah.core.model.ids import WorkerId
 from oah.core.policy.dispatch.balance import compute_share, rank_peers
 

@@ -6,8 +6,8 @@ from collections import Counter
 from hypothesis import given
 from hypothesis import strategies as st
 
-from oah.core.model.lane import Lane
-from oah.core.model.run import ReadyClass
+from oah.core.model.dispatch.lane import Lane
+from oah.core.model.runs.run import ReadyClass
 from oah.core.policy.dispatch.claim_order import Rules, View, build_claim_order, build_class_cycle
 
 lanes = st.lists(st.integers(0, 30), min_size=1, max_size=20, unique=True).map(

@@ -5,7 +5,7 @@ from datetime import timedelta
 
 import pytest
 
-from oah.core.model.epoch import EpochState, EpochView
+from oah.core.model.dispatch.epoch import EpochState, EpochView
 from oah.core.model.ids import EpochId
 from oah.core.policy.dispatch.epochs import EpochMismatch, Suspect, Trusted, Unfinished, evaluate_epoch
 

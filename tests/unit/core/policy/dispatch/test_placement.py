@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from oah.core.model.run import ReadyClass
-from oah.core.model.session import HoldReason, Placement
+from oah.core.model.runs.run import ReadyClass
+from oah.core.model.sessions.session import HoldReason, Placement
 from oah.core.policy.dispatch.placement import InPlace, PutHeld, PutLeased, PutReady, Rules, View, evaluate_placement
 
 LEASE = timedelta(seconds=6)

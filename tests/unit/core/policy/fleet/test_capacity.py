@@ -4,7 +4,7 @@ from datetime import timedelta
 
 import pytest
 
-from oah.core.model.capacity import Limit, Room
+from oah.core.model.fleet.capacity import Limit, Room
 from oah.core.policy.fleet import capacity
 from oah.core.policy.fleet.capacity import (
     STARTUP_PERIOD,

@@ -10,11 +10,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from oah.core.model.cordon import Cordon
-from oah.core.model.drain import AtDeadline, DrainOptions
+from oah.core.model.fleet.cordon import Cordon
+from oah.core.model.fleet.drain import AtDeadline, DrainOptions
+from oah.core.model.fleet.rollout import Rollout, RolloutRules, RolloutState, Stage
+from oah.core.model.fleet.worker import WorkerReport, WorkerState
 from oah.core.model.ids import WorkerId
-from oah.core.model.rollout import Rollout, RolloutRules, RolloutState, Stage
-from oah.core.model.worker import WorkerReport, WorkerState
 from oah.core.policy.fleet import rollout as policy
 from tests.support.examples import examples
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from oah.core.model.protection import Protection
+from oah.core.model.fleet.protection import Protection
 from oah.core.policy.isolation.protection import list_run_warnings
 from oah.core.policy.isolation.sandbox import PathPolicy, is_within, list_exceptions, single_out
 

@@ -6,7 +6,7 @@ import pytest
 
 from oah.core.policy.maintenance.requeue import describe_current_files, describe_original_files, find_predecessor
 from oah.errors import Conflict
-from tests.support.run_values import at, run_value
+from tests.support.samples.run_values import at, run_value
 
 UNKNOWN = "snapshot_unavailable"
 REQUEUED = {"manual_requeue_count": 1}

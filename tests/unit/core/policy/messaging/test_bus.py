@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from oah.core.model.bus import BATCH_SIZE, MAX_PAYLOAD_BYTES, Envelope, MessageKind, ResponseStatus
+from oah.core.model.messaging.bus import BATCH_SIZE, MAX_PAYLOAD_BYTES, Envelope, MessageKind, ResponseStatus
 from oah.core.policy.messaging import bus
 from oah.errors import OahError
 from tests.support.case_ids import plain_id

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from oah.core.model.message import WakeMode
+from oah.core.model.messaging.message import WakeMode
 from oah.core.policy.messaging.wake import (
     SESSION_CLOSED,
     UNRECOVERABLE,

@@ -2,7 +2,7 @@
 
 import pytest
 
-from oah.core.model.usage import Usage
+from oah.core.model.providers.usage import Usage
 from oah.core.policy.monitoring.attribution import add_unattributed
 from oah.core.policy.monitoring.failure_rates import PoolOutcomes
 

@@ -4,12 +4,12 @@ from dataclasses import replace
 
 import pytest
 
-from oah.core.model.report import RunReport
-from oah.core.model.run import Attempt, RunError, RunStatus, StartReason, Step
-from oah.core.model.trace import RunHistory
-from oah.core.model.usage import Usage
+from oah.core.model.providers.usage import Usage
+from oah.core.model.runs.report import RunReport
+from oah.core.model.runs.run import Attempt, RunError, RunStatus, StartReason, Step
+from oah.core.model.runs.trace import RunHistory
 from oah.core.policy.monitoring.tracing import Sampler, build_spans, parse_sampler
-from tests.support.run_values import at, run_value
+from tests.support.samples.run_values import at, run_value
 
 HALF = "1" * 16 + "8" + "0" * 15
 """A trace ID whose low 64 bits are exactly half of their range."""

@@ -8,15 +8,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from oah.core.model.capacity import Limit, Room
-from oah.core.model.group import ALL, Group, GroupKind, Pause
-from oah.core.model.home import HomeMode, SessionHome
+from oah.core.model.dispatch.group import ALL, Group, GroupKind, Pause
+from oah.core.model.dispatch.lane import Lane
+from oah.core.model.fleet.capacity import Limit, Room
+from oah.core.model.fleet.worker import WorkerReport, WorkerState
 from oah.core.model.ids import RunId, WorkerId
-from oah.core.model.lane import Lane
-from oah.core.model.pods import NewWorkers
-from oah.core.model.run import RunStatus
-from oah.core.model.session import HoldReason
-from oah.core.model.worker import WorkerReport, WorkerState
+from oah.core.model.runs.run import RunStatus
+from oah.core.model.scaling.pods import NewWorkers
+from oah.core.model.sessions.session import HoldReason
+from oah.core.model.storage.home import HomeMode, SessionHome
 from oah.core.policy.monitoring.wait_reasons import BlockingRun, CapUsage, View, WaitCode, find_wait_reason
 
 LANE = Lane("default", "shell")

@@ -4,11 +4,11 @@ from dataclasses import replace
 
 import pytest
 
-from oah.core.model.provider_rules import MODEL_VARIABLE, ProviderKind, ProviderRules
+from oah.core.model.providers.provider_rules import MODEL_VARIABLE, ProviderKind, ProviderRules
 from oah.core.policy.providers.caller import EXPORTED_ENDPOINTS, Caller, combine_environment, refer_to
 from oah.core.policy.providers.choice import PassedVariables, UserProvider
 from oah.errors import AgentError, InvalidRequest
-from tests.support.worker_doubles import started
+from tests.support.mocks.worker_doubles import started
 
 CLOUD = ProviderKind(
     name="cloud",

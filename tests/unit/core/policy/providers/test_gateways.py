@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from oah.core.model.provider_rules import ProviderKind, ProviderRules
+from oah.core.model.providers.provider_rules import ProviderKind, ProviderRules
 from oah.core.policy.providers.resolution import resolve_provider, uses_gateway
 
 RULES = ProviderRules(keys=("KEY",), endpoint="BASE", default_url="https://api.maker.test/v1")

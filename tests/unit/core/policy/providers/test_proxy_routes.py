@@ -4,8 +4,8 @@ from datetime import timedelta
 
 import pytest
 
-from oah.core.model.provider_error import ProviderFailure, classify_provider_error
-from oah.core.model.provider_rules import ProviderRules
+from oah.core.model.providers.provider_error import ProviderFailure, classify_provider_error
+from oah.core.model.providers.provider_rules import ProviderRules
 from oah.core.policy.providers import proxy_routes
 from oah.core.policy.providers.proxy_routes import RoutePlan, exempt_loopback, parse_origin, plan_routes
 from oah.core.policy.providers.resolution import resolve_provider

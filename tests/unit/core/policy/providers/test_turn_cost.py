@@ -4,10 +4,10 @@ from dataclasses import replace
 
 import pytest
 
-from oah.bootstrap.prices import build_turn_pricer
+from oah.bootstrap.providers.prices import build_turn_pricer
 from oah.cli.connection import load_settings
-from oah.core.model.prices import ModelCall
-from oah.core.model.usage import UNKNOWN_USAGE, Usage
+from oah.core.model.providers.prices import ModelCall
+from oah.core.model.providers.usage import UNKNOWN_USAGE, Usage
 from oah.errors import OahError
 
 SONNET = "claude-sonnet-4-5"

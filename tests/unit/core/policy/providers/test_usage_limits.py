@@ -2,8 +2,8 @@
 
 import pytest
 
-from oah.core.model.usage import Usage
-from oah.core.model.usage_limit import UsageLimit
+from oah.core.model.providers.usage import Usage
+from oah.core.model.providers.usage_limit import UsageLimit
 from oah.core.policy.providers.usage_limits import find_reached_limit
 
 USED = Usage(input_tokens=100, cost_usd=2.5)

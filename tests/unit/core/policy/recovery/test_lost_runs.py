@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from oah.core.model.run import RunStatus
+from oah.core.model.runs.run import RunStatus
 from oah.core.policy.recovery.lost_runs import (
     SUSPECT_AFTER_LOSSES,
     Cancel,

@@ -6,7 +6,7 @@ from datetime import timedelta
 from hypothesis import given
 from hypothesis import strategies as st
 
-from oah.core.model.session import Placement
+from oah.core.model.sessions.session import Placement
 from oah.core.policy.recovery.orphan import Orphan, Restore, Rules, View, Wait, evaluate_owner
 
 LEASE = timedelta(seconds=6)

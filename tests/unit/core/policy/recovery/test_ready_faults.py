@@ -7,7 +7,7 @@ from datetime import timedelta
 import pytest
 
 from oah.core.model.ids import ClaimToken
-from oah.core.model.session import Placement
+from oah.core.model.sessions.session import Placement
 from oah.core.policy.recovery.ready_faults import (
     FAULT_DESCRIPTIONS,
     LEADER_ONLY_FAULTS,

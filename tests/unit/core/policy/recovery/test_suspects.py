@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from hypothesis import given
 from hypothesis import strategies as st
 
-from oah.core.model.run import RunStatus
+from oah.core.model.runs.run import RunStatus
 from oah.core.policy.recovery.lost_runs import (
     Quarantine,
     Requeue,

@@ -8,8 +8,8 @@ from dataclasses import replace
 
 import pytest
 
-from oah.core.model.branches import Branches, Commit, PullRequestState
-from oah.core.model.repository import Checkout
+from oah.core.model.repositories.branches import Branches, Commit, PullRequestState
+from oah.core.model.repositories.repository import Checkout
 from oah.core.policy.repositories.branches import (
     Merge,
     Pick,

@@ -2,12 +2,12 @@
 
 import pytest
 
-from oah.core.model.lane import Lane
-from oah.core.model.repository import Checkout, decode_repository
-from oah.core.model.session import Session, SessionState
+from oah.core.model.dispatch.lane import Lane
+from oah.core.model.repositories.repository import Checkout, decode_repository
+from oah.core.model.sessions.session import Session, SessionState
 from oah.core.parsing.git_url import parse_git_url
 from oah.core.policy.repositories.definitions import combine, follow, for_fork
-from tests.support.run_values import at
+from tests.support.samples.run_values import at
 
 SHOP = {"name": "shop", "url": "git@git.example.test:team/shop.git", "check": "old", "setup": "old"}
 

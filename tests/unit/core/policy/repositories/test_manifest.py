@@ -3,7 +3,7 @@
 import pytest
 
 from oah.core.policy.repositories.manifest import (
-    Change,
+    FieldDifference,
     build_entry,
     format_manifest,
     list_changes,
@@ -146,8 +146,12 @@ def test_value_is_removed_by_its_dotted_path(path, rest):
 
 def test_changes_are_listed_by_path_and_a_variable_is_one_value():
     after = {"url": "u", "check": "", "env": {"A": {"secret": "A"}, "B.C": "2"}}
-    removals = [Change("watch", old=True, new=None), Change("watch.run.max_tokens", 5, None)]
-    assert list_changes(ENTRY, after) == [Change("check", None, ""), Change("env.A", "1", {"secret": "A"}), *removals]
+    removals = [FieldDifference("watch", old=True, new=None), FieldDifference("watch.run.max_tokens", 5, None)]
+    assert list_changes(ENTRY, after) == [
+        FieldDifference("check", None, ""),
+        FieldDifference("env.A", "1", {"secret": "A"}),
+        *removals,
+    ]
     assert list_removals(ENTRY, after) == removals
 
 
@@ -156,7 +160,7 @@ def test_changes_are_listed_by_path_and_a_variable_is_one_value():
     [("a", "b", ['- check = "a"', '+ check = "b"']), (None, "", ['+ check = ""']), (0, None, ["- check = 0"])],
 )
 def test_change_is_shown_as_a_diff(old, new, lines):
-    assert Change("check", old, new).format() == lines
+    assert FieldDifference("check", old, new).format() == lines
 
 
 def test_secrets_are_found_in_fields_variables_and_the_watch():

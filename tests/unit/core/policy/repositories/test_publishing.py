@@ -4,8 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from oah.core.model.branches import Commit, ReviewComment
-from oah.core.model.repository import Checkout, GitRepository
+from oah.core.model.repositories.branches import Commit, ReviewComment
+from oah.core.model.repositories.repository import Checkout, GitRepository
 from oah.core.policy.repositories import publishing
 from oah.errors import Forbidden
 

@@ -4,8 +4,8 @@ import tomllib
 
 import pytest
 
-from oah.core.model.environment_file import FILE_NAME, MAX_FILE_BYTES, EnvironmentFile
-from oah.core.model.repository import GitRepository
+from oah.core.model.repositories.environment_file import FILE_NAME, MAX_FILE_BYTES, EnvironmentFile
+from oah.core.model.repositories.repository import GitRepository
 from oah.core.policy.repositories.repository_environment import (
     DEFAULTS,
     STORED,

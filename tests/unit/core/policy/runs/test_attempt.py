@@ -2,7 +2,7 @@
 
 import pytest
 
-from oah.core.model.turn import Continue, Fix, Prompt
+from oah.core.model.runs.turn import Continue, Fix, Prompt
 from oah.core.policy.runs.attempt import Done, Phase, Plan, Refused, first_step, next_step
 
 PROMPT, NOTICE = Prompt("Work."), Continue("Continue.")

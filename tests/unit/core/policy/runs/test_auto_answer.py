@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from oah.core.dialogue.protocol.permissions import PermissionOption, PermissionPrompt
 from oah.core.dialogue.tool_calls import ToolCall
 from oah.core.dialogue.tool_question import add_commands
-from oah.core.model.question import Choice, DialogKind, Question, question_from_dict
+from oah.core.model.runs.question import Choice, DialogKind, Question, question_from_dict
 from oah.core.policy.runs.answer_schema import parse_answer_rules
 from oah.core.policy.runs.auto_answer import (
     ASK_ALWAYS,

@@ -7,12 +7,12 @@ from datetime import UTC, datetime
 
 import pytest
 
-from oah.core.model.home import Worktree
+from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
-from oah.core.model.lane import Lane
-from oah.core.model.message import WakeMode
-from oah.core.model.run import OnBusy, RunClass
-from oah.core.model.session import Session, SessionState
+from oah.core.model.messaging.message import WakeMode
+from oah.core.model.runs.run import OnBusy, RunClass
+from oah.core.model.sessions.session import Session, SessionState
+from oah.core.model.storage.home import Worktree
 from oah.core.policy.runs import children
 from oah.core.policy.runs.children import ChildAllowlist, ChildBounds, ParentCounts
 from oah.errors import Conflict, Forbidden, LimitReached

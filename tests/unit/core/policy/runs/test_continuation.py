@@ -7,9 +7,9 @@ import pytest
 
 from oah.core.dialogue.marker import find_input_error
 from oah.core.dialogue.protocol.rules import parse_protocol_rules
-from oah.core.model.checkpoint import OpenTurn, TurnPosition
-from oah.core.model.home import FileWarning, FileWarningCode
-from oah.core.model.run import COMMAND_METADATA_KEY, StartReason, Step
+from oah.core.model.runs.run import COMMAND_METADATA_KEY, StartReason, Step
+from oah.core.model.storage.checkpoint import OpenTurn, TurnPosition
+from oah.core.model.storage.home import FileWarning, FileWarningCode
 from oah.core.policy.runs.continuation import (
     CONTINUED_TURN,
     add_repeat_notice,
@@ -23,7 +23,7 @@ from oah.core.policy.runs.continuation import (
 )
 from oah.core.policy.runs.sleep import Answer
 from oah.errors import InvalidRequest
-from tests.support.worker_doubles import started
+from tests.support.mocks.worker_doubles import started
 
 RUN = started("ses_1", "a").run
 KEY = turn_key(RUN)

@@ -9,16 +9,16 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from oah.core.model.retry import (
+from oah.core.model.runs.retry import (
     MAX_RETRIES,
     MAX_RETRY_DELAY,
     NO_RETRY_OVERRIDES,
     NON_RETRYABLE_CODES,
     RetryOptions,
 )
-from oah.core.model.retry_schema import parse_retry_options
-from oah.core.model.run import RunStatus
-from oah.core.model.timeout import TimeoutReason
+from oah.core.model.runs.retry_schema import parse_retry_options
+from oah.core.model.runs.run import RunStatus
+from oah.core.model.runs.timeout import TimeoutReason
 from oah.core.policy.runs.retry import (
     ERROR_CODE_LABELS,
     OPT_IN_RETRY_CODES,

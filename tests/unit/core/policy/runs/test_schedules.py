@@ -9,8 +9,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from oah.adapters.cron.times import CronSimTimes
-from oah.core.model.run import RunStatus
-from oah.core.model.schedule import Overlap
+from oah.core.model.runs.run import RunStatus
+from oah.core.model.runs.schedule import Overlap
 from oah.core.policy.runs.schedules import FiringPlan, Rules, View, plan_firing
 from oah.errors import InvalidRequest
 

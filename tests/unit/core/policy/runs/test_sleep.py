@@ -5,9 +5,9 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from oah.core.dialogue.protocol.permissions import PermissionOption, PermissionPrompt
-from oah.core.model.checkpoint import Approval, Continuation
-from oah.core.model.drain import AtDeadline
-from oah.core.model.run import Step
+from oah.core.model.fleet.drain import AtDeadline
+from oah.core.model.runs.run import Step
+from oah.core.model.storage.checkpoint import Approval, Continuation
 from oah.core.policy.runs.continuation import write_notice
 from oah.core.policy.runs.sleep import Answer, View, find_answer, is_due
 

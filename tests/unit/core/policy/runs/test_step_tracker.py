@@ -4,10 +4,10 @@ from datetime import timedelta
 
 import pytest
 
-from oah.core.model.step import StepKind, StepOutcome, StepReport
-from oah.core.model.timeout import TimeoutReason
+from oah.core.model.runs.step import StepKind, StepOutcome, StepReport
+from oah.core.model.runs.timeout import TimeoutReason
 from oah.core.policy.runs.step_tracker import MAX_TRACKED_STEPS, StepTracker, select_step_timeout
-from tests.support.run_values import run_value
+from tests.support.samples.run_values import run_value
 
 TOOL, MODEL, DONE = StepKind.TOOL, StepKind.MODEL, StepOutcome.COMPLETED
 TEN = timedelta(seconds=10)

@@ -6,8 +6,8 @@ from datetime import timedelta
 
 import pytest
 
-from oah.core.model.home import HomeMode, SessionHome
-from oah.core.model.worker import WorkerUse
+from oah.core.model.fleet.worker import WorkerUse
+from oah.core.model.storage.home import HomeMode, SessionHome
 from oah.core.policy.scaling.pod_life import (
     RELEASE_DELAY,
     START_PATIENCE,

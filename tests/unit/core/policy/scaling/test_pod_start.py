@@ -4,7 +4,7 @@ from datetime import timedelta
 
 import pytest
 
-from oah.core.model.pods import NewWorkers, PodStart, StartStage
+from oah.core.model.scaling.pods import NewWorkers, PodStart, StartStage
 from oah.core.policy.scaling.pod_start import read_detail, summarize_starts, write_detail
 
 CREATING = PodStart("a", StartStage.STARTING, "ContainerCreating")

@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
+from oah.core.model.fleet.worker import WorkerReport, WorkerState, WorkerUse
 from oah.core.model.ids import WorkerId
-from oah.core.model.scaling import PendingRemoval
-from oah.core.model.worker import WorkerReport, WorkerState, WorkerUse
+from oah.core.model.scaling.scale_down import PendingRemoval
 from oah.core.policy.scaling.scale_down import Member, Rules, can_remove, count_kept, list_spent, rank_for_removal
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)

@@ -5,8 +5,8 @@ from datetime import timedelta
 
 import pytest
 
-from oah.core.model.run import ReadyClass
-from oah.core.model.worker import WorkerUse
+from oah.core.model.fleet.worker import WorkerUse
+from oah.core.model.runs.run import ReadyClass
 from oah.core.policy.scaling import sizing
 from oah.core.policy.scaling.single_use import adapt_scaling, prefer_begun_work
 

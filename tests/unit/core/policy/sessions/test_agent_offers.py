@@ -3,7 +3,7 @@
 import pytest
 
 from oah.adapters.agents.profiles import load_profiles
-from oah.bootstrap.agent_needs import collect_agent_needs
+from oah.bootstrap.sessions.agent_needs import collect_agent_needs
 from oah.core.policy.sessions.agent_offers import list_offers
 
 

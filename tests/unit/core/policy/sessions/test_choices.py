@@ -4,14 +4,14 @@ from dataclasses import replace
 
 import pytest
 
-from oah.core.model.user_configuration import OwnPermissions
+from oah.core.model.sessions.user_configuration import OwnPermissions
 from oah.core.policy.runs.auto_answer import Action, Rule, Rules
 from oah.core.policy.sessions.agent_choice import choose_agent, list_awaited
 from oah.core.policy.sessions.agent_options import child_permissions, requested_options, require_support
 from oah.core.policy.sessions.exec_pools import RANDOM_BYTES, is_exec_pool, name_exec_pool
 from oah.core.policy.sessions.own_permissions import find_obstacle, is_users_run
 from oah.errors import Forbidden, InvalidRequest
-from tests.support.worker_doubles import started
+from tests.support.mocks.worker_doubles import started
 
 STARTED = started("ses_1", "a")
 SESSION = replace(STARTED.session, options={"permissions": "ask"})

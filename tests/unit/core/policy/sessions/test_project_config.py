@@ -5,14 +5,14 @@ import json
 import pytest
 
 from oah.core.dialogue.trusted_config import MAX_INSTRUCTIONS_BYTES, BranchReader, add_permissions
-from oah.core.model.lane import Lane
-from oah.core.model.project_config import ProjectFile
-from oah.core.model.session import Session, SessionState
-from oah.core.model.settings_layout import SettingsLayout
-from oah.core.model.watch import REPOSITORY_LABEL
+from oah.core.model.dispatch.lane import Lane
+from oah.core.model.sessions.project_config import ProjectFile
+from oah.core.model.sessions.session import Session, SessionState
+from oah.core.model.sessions.settings_layout import SettingsLayout
+from oah.core.model.watches.watch import REPOSITORY_LABEL
 from oah.core.policy.sessions.project_config import add_watch_default, choose_source, inherit_source, require_source
 from oah.errors import Forbidden, InvalidRequest
-from tests.support.watch_views import NOW
+from tests.support.samples.watch_views import NOW
 
 CLAUDE = SettingsLayout(format="permission_lists", directory=".claude", variable="V", key="K", endpoint="E")
 CODEX = SettingsLayout(format="prefix_rules", directory=".codex", variable="V", key="K", endpoint="E")

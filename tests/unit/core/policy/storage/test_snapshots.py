@@ -4,7 +4,7 @@ from datetime import timedelta
 
 import pytest
 
-from oah.core.model.artifact import pack_name, snapshot_name
+from oah.core.model.storage.artifact import pack_name, snapshot_name
 from oah.core.policy.fleet.pressure import Usage
 from oah.core.policy.storage import snapshots
 

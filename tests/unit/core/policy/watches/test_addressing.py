@@ -5,13 +5,13 @@ from dataclasses import replace
 
 import pytest
 
-from oah.core.model.forge import ItemKind, ItemRef
-from oah.core.model.watch import Seen, Thread
+from oah.core.model.watches.forge import ItemKind, ItemRef
+from oah.core.model.watches.watch import Seen, Thread
 from oah.core.policy.watches.deliveries import Delivery, list_named_items, needs_survey, parse_delivery
 from oah.core.policy.watches.passages import Passage
 from oah.core.policy.watches.references import list_references, split_address
 from oah.core.policy.watches.requests import read_answer, read_command
-from tests.support.watch_views import ISSUE, PULL, comment
+from tests.support.samples.watch_views import ISSUE, PULL, comment
 
 
 @pytest.mark.parametrize(

@@ -4,11 +4,11 @@ from dataclasses import replace
 
 import pytest
 
-from oah.core.model.usage import UNKNOWN_USAGE
-from oah.core.model.watch import AutomaticReview, Note, PastReviews, Review, ReviewTrigger
+from oah.core.model.providers.usage import UNKNOWN_USAGE
+from oah.core.model.watches.watch import AutomaticReview, Note, PastReviews, Review, ReviewTrigger
 from oah.core.policy.watches import automatic_reviews
 from oah.core.policy.watches.automatic_reviews import REST
-from tests.support.watch_views import BOT, BUSY, EVE, LIVE, NOW, PULL, SECOND, SINCE, commands, view
+from tests.support.samples.watch_views import BOT, BUSY, EVE, LIVE, NOW, PULL, SECOND, SINCE, commands, view
 
 OPENED, PUSHED = ReviewTrigger("opened", SINCE), ReviewTrigger("pushed", SINCE)
 LATER = SINCE + SECOND

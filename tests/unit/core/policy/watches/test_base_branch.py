@@ -4,9 +4,9 @@ from dataclasses import replace
 
 import pytest
 
-from oah.core.model.watch import REBASED
+from oah.core.model.watches.watch import REBASED
 from oah.core.policy.watches import base_branch, texts
-from tests.support.watch_views import BUSY, IDLE, commands, issue, own, record, view
+from tests.support.samples.watch_views import BUSY, IDLE, commands, issue, own, record, view
 
 ON_MAIN = replace(IDLE, base="main")
 PUBLISHED = replace(ON_MAIN, pull_request_url="https://a.test/pulls/2")

@@ -4,9 +4,9 @@ from datetime import timedelta
 
 import pytest
 
-from oah.core.model.forge import Quota
+from oah.core.model.watches.forge import Quota
 from oah.core.policy.watches.budget import Priority, compute_quiet_interval, compute_survey_interval, find_shortage
-from tests.support.watch_views import NOW
+from tests.support.samples.watch_views import NOW
 
 
 @pytest.mark.parametrize(

@@ -5,11 +5,11 @@ from datetime import timedelta
 
 import pytest
 
-from oah.core.model.forge import Revision
-from oah.core.model.question import question_from_dict
-from oah.core.model.run import RunStatus
-from oah.core.model.usage import Usage
-from oah.core.model.watch import Note, OpenQuestion, Proposal, RunResult, SessionFacts
+from oah.core.model.providers.usage import Usage
+from oah.core.model.runs.question import question_from_dict
+from oah.core.model.runs.run import RunStatus
+from oah.core.model.watches.forge import Revision
+from oah.core.model.watches.watch import Note, OpenQuestion, Proposal, RunResult, SessionFacts
 from oah.core.policy.watches import decision as policy
 from oah.core.policy.watches import reading
 from oah.core.policy.watches.decision import decide
@@ -17,7 +17,7 @@ from oah.core.policy.watches.prompts import describe_failure
 from oah.core.policy.watches.requests import mark, read_command
 from oah.core.policy.watches.texts import write_status
 from oah.core.policy.watches.view import CloseSession, Edit, Post, Submit
-from tests.support.watch_views import (
+from tests.support.samples.watch_views import (
     ANN,
     BOT,
     BUSY,

@@ -4,12 +4,12 @@ from dataclasses import replace
 
 import pytest
 
-from oah.core.model.review import ReviewDraft
-from oah.core.model.watch import Note
+from oah.core.model.watches.review import ReviewDraft
+from oah.core.model.watches.watch import Note
 from oah.core.policy.watches.decision import REFUSAL_PATIENCE, decide, gives_up, note_refusal
 from oah.core.policy.watches.requests import mark, read_own_key
 from oah.core.policy.watches.view import STATUS_KEY, Post, RequestReview, digest, respond
-from tests.support.watch_views import BUSY, NOW, SECOND, comment, own, record, settle, view
+from tests.support.samples.watch_views import BUSY, NOW, SECOND, comment, own, record, settle, view
 
 FIRST, NEXT = Note("first", "One", ReviewDraft("h1", "One", "", ()), "d1"), Note("next", "Two")
 OUTBOX = {"outbox": (FIRST, NEXT)}

@@ -5,9 +5,9 @@ from datetime import timedelta
 
 import pytest
 
-from oah.core.model.forge import Labelling, Revision
-from oah.core.model.run import RunStatus
-from oah.core.model.watch import (
+from oah.core.model.runs.run import RunStatus
+from oah.core.model.watches.forge import Labelling, Revision
+from oah.core.model.watches.watch import (
     CLOSED,
     MERGED,
     REBASED,
@@ -24,7 +24,7 @@ from oah.core.model.watch import (
 from oah.core.policy.watches import texts
 from oah.core.policy.watches.decision import decide, find_proposal, forget, list_failures, refuse
 from oah.core.policy.watches.view import CloseSession, Record, Submit
-from tests.support.watch_views import (
+from tests.support.samples.watch_views import (
     ANN,
     BUSY,
     EVE,

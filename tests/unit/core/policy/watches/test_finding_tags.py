@@ -2,7 +2,7 @@
 
 import pytest
 
-from oah.core.model.review import Finding
+from oah.core.model.watches.review import Finding
 from oah.core.policy.watches.finding_tags import read_review, split_findings
 
 

@@ -2,10 +2,10 @@
 
 import pytest
 
-from oah.core.model.review import FileDiff, Finding, ReviewDraft
+from oah.core.model.watches.review import FileDiff, Finding, ReviewDraft
 from oah.core.policy.watches import findings
 from oah.core.policy.watches.requests import mark
-from tests.support.watch_views import PULL, comment, view
+from tests.support.samples.watch_views import PULL, comment, view
 
 HUNKS = "@@ -2,3 +2,4 @@ def f():\n one\n-two\n+total = price * 2\n+}\n four\n@@ -20 +21 @@\n-a\n+b\n\\ No newline\n"
 DIFFS = (

@@ -4,10 +4,10 @@ from dataclasses import replace
 
 import pytest
 
-from oah.core.model.run import RunStatus
-from oah.core.model.watch import Note, RunResult, Thread
+from oah.core.model.runs.run import RunStatus
+from oah.core.model.watches.watch import Note, RunResult, Thread
 from oah.core.policy.watches import line_replies, texts
-from tests.support.watch_views import PULL, comment, labelled, view
+from tests.support.samples.watch_views import PULL, comment, labelled, view
 
 THREAD = Thread(ref=PULL, run_id="r", discussions={"1": "d1", "2": "d2"})
 

@@ -4,8 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from oah.core.model.forge import Attachment, Revision
-from oah.core.model.watch import Description
+from oah.core.model.watches.forge import Attachment, Revision
+from oah.core.model.watches.watch import Description
 from oah.core.parsing.markdown.incoming import MAX_CHARACTERS
 from oah.core.policy.watches.passages import (
     Passage,
@@ -17,7 +17,7 @@ from oah.core.policy.watches.passages import (
     withhold,
 )
 from oah.core.policy.watches.requests import mark
-from tests.support.watch_views import ANN, BOT, EVE, ISSUE, NOW, PULL, SECOND, SINCE, comment, view
+from tests.support.samples.watch_views import ANN, BOT, EVE, ISSUE, NOW, PULL, SECOND, SINCE, comment, view
 
 FILES = (Attachment("https://a.test/1", "one.png"), Attachment("https://a.test/2", "two.log"))
 LITERAL = frozenset({"script"})

@@ -4,12 +4,12 @@ from dataclasses import replace
 
 import pytest
 
-from oah.core.model.forge import Attachment, Labelling
-from oah.core.model.watch import Description
+from oah.core.model.watches.forge import Attachment, Labelling
+from oah.core.model.watches.watch import Description
 from oah.core.policy.watches import line_replies, prompts
 from oah.core.policy.watches.passages import Passage
 from oah.core.policy.watches.view import Submit, digest
-from tests.support.watch_views import ANN, ISSUE, NOW, PULL, RED, commands, labelled, view
+from tests.support.samples.watch_views import ANN, ISSUE, NOW, PULL, RED, commands, labelled, view
 
 OTHER = replace(ISSUE, number=7)
 FILE = Attachment("https://a.test/1", "shot")

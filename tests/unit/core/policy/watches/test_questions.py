@@ -5,11 +5,11 @@ from dataclasses import replace
 
 import pytest
 
-from oah.core.model.question import Choice, DialogKind, Question
-from oah.core.model.watch import OpenQuestion, Order, SessionFacts
+from oah.core.model.runs.question import Choice, DialogKind, Question
+from oah.core.model.watches.watch import OpenQuestion, Order, SessionFacts
 from oah.core.policy.watches import questions
 from oah.core.policy.watches.requests import mark
-from tests.support.watch_views import NOW, SECOND, comment, view
+from tests.support.samples.watch_views import NOW, SECOND, comment, view
 
 
 def build(kind, *labels, **fields):

@@ -5,12 +5,12 @@ from datetime import timedelta
 
 import pytest
 
-from oah.core.model.forge import PullSummary
-from oah.core.model.usage import Usage
-from oah.core.model.watch import Order, Seen, SessionMark, Thread, Unfinished
+from oah.core.model.providers.usage import Usage
+from oah.core.model.watches.forge import PullSummary
+from oah.core.model.watches.watch import Order, Seen, SessionMark, Thread, Unfinished
 from oah.core.policy.watches import reading
 from oah.core.policy.watches.decision import CONFLICT_DELAY
-from tests.support.watch_views import BUSY, ISSUE, NOW, RED, SECOND, issue, own
+from tests.support.samples.watch_views import BUSY, ISSUE, NOW, RED, SECOND, issue, own
 
 LATER = NOW + timedelta(hours=1)
 SUMMARY = PullSummary("h1", "passed", conflicts=False)

@@ -4,10 +4,10 @@ from dataclasses import replace
 
 import pytest
 
-from oah.core.model.forge import Labelling, Person, Revision
+from oah.core.model.watches.forge import Labelling, Person, Revision
 from oah.core.policy.watches import requests
 from oah.core.policy.watches.requests import Request, mark
-from tests.support.watch_views import ANN, EVE, NOW, PULL, SECOND, SINCE, comment, labelled, own, view
+from tests.support.samples.watch_views import ANN, EVE, NOW, PULL, SECOND, SINCE, comment, labelled, own, view
 
 BOB = Person(4, "Bob")
 WRITERS = frozenset({ANN, BOB})

@@ -4,11 +4,11 @@ from dataclasses import replace
 
 import pytest
 
-from oah.core.model.run import RunStatus
-from oah.core.model.watch import Note, Review, RunResult, SessionFacts, Thread, Unfinished
+from oah.core.model.runs.run import RunStatus
+from oah.core.model.watches.watch import Note, Review, RunResult, SessionFacts, Thread, Unfinished
 from oah.core.policy.watches import reviews, texts
 from oah.core.policy.watches.view import CloseSession, Submit
-from tests.support.watch_views import IDLE, PULL, commands, record, view
+from tests.support.samples.watch_views import IDLE, PULL, commands, record, view
 
 REVIEW = {"review": Review("v", "h1")}
 

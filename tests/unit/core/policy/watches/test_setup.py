@@ -4,14 +4,14 @@ import hmac
 
 import pytest
 
-from oah.core.model.lane import Lane
-from oah.core.model.provider_rules import ProviderKind, ProviderRules
-from oah.core.model.session import Session, SessionState
+from oah.core.model.dispatch.lane import Lane
+from oah.core.model.providers.provider_rules import ProviderKind, ProviderRules
+from oah.core.model.sessions.session import Session, SessionState
 from oah.core.options import AUTOMATIC_REVIEW
 from oah.core.policy.access.admission import Rules
 from oah.core.policy.watches.setup import describe_withheld, is_signed, list_risks, require_model, restrict_to_review
 from oah.errors import InvalidRequest
-from tests.support.watch_views import NOW
+from tests.support.samples.watch_views import NOW
 
 CLOUD = ProviderKind(name="cloud", selector="USE_CLOUD", credentials=("CLOUD_KEY",))
 RULES = Rules(

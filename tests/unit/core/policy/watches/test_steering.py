@@ -5,10 +5,10 @@ from datetime import timedelta
 
 import pytest
 
-from oah.core.model.watch import Order, SessionFacts, Thread, Unfinished
+from oah.core.model.watches.watch import Order, SessionFacts, Thread, Unfinished
 from oah.core.policy.watches import steering, texts
 from oah.core.policy.watches.view import Execute
-from tests.support.watch_views import NOW, PULL, SECOND, commands, view
+from tests.support.samples.watch_views import NOW, PULL, SECOND, commands, view
 
 LIVE = {"session_id": "s"}
 

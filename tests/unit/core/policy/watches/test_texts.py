@@ -5,12 +5,12 @@ from dataclasses import replace
 
 import pytest
 
-from oah.core.model.question import question_from_dict
-from oah.core.model.run import RunStatus
-from oah.core.model.usage import Usage
-from oah.core.model.watch import MERGED, REOPENED, OpenQuestion, Review, RunResult, Thread, Unfinished
+from oah.core.model.providers.usage import Usage
+from oah.core.model.runs.question import question_from_dict
+from oah.core.model.runs.run import RunStatus
+from oah.core.model.watches.watch import MERGED, REOPENED, OpenQuestion, Review, RunResult, Thread, Unfinished
 from oah.core.policy.watches.texts import digest_status, drop_numbers, write_reply, write_status
-from tests.support.watch_views import BUSY, IDLE, ISSUE, LIVE, NOW, PULL, issue, own, view
+from tests.support.samples.watch_views import BUSY, IDLE, ISSUE, LIVE, NOW, PULL, issue, own, view
 
 URL = "https://a.test/pulls/2"
 COMMIT = "0123456789abcdef"

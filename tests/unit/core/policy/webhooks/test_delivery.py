@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from oah.core.model.event import EventType
+from oah.core.model.runs.event import EventType
 from oah.core.policy.webhooks.delivery import (
     DEFAULT_EVENTS,
     WEBHOOK_EVENTS,

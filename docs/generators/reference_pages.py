@@ -1,0 +1,118 @@
+"""Tables of docs/reference/ that come from the code: metrics, routes and agents.
+
+``python -m docs.generators.reference_pages`` writes them; a test compares. (Commands: ``commands_page``.)
+"""
+
+import inspect
+import re
+from collections.abc import Callable
+from pathlib import Path
+
+from docs.generators.error_codes import error_codes
+from docs.generators.profile_page import profile_keys, signal_events
+from docs.generators.settings_page import settings
+from oah.adapters.agents.profiles import load_profiles
+from oah.adapters.prometheus.metrics import METRICS
+from oah.api.all_routes import ROUTERS
+from oah.api.openapi.document import build_openapi
+from oah.client import Client
+from oah.core.model.runs.event import EventType
+from tests.support.source import ROOT
+
+REFERENCE = ROOT / "docs" / "reference"
+
+
+def _table(head: str, rows: list[list[str]]) -> str:
+    columns = head.split(" | ")
+    lines = [f"| {head} |", "|" + "---|" * len(columns)]
+    return (
+        "\n".join([*lines, *("| " + " | ".join(cell.replace("|", "/") for cell in row) + " |" for row in rows)]) + "\n"
+    )
+
+
+def metrics() -> str:
+    """Render the metrics table."""
+    rows = []
+    for metric in METRICS:
+        labels = [
+            f"*{label}*" if values is None else f"{label}: {', '.join(sorted(values))}"
+            for label, values in metric.labels.items()
+        ]
+        rows.append([f"`{metric.name}`", str(metric.kind), "; ".join(labels) or "-", metric.help])
+    return _table("metric | type | labels | meaning", rows)
+
+
+def routes() -> str:
+    """Every route of the OpenAPI document."""
+    rows = [
+        [f"`{method.upper()} {path}`", operation.get("x-oah-scope", "-"), operation["summary"]]
+        for path, methods in build_openapi(ROUTERS, "0")["paths"].items()
+        for method, operation in methods.items()
+    ]
+    return _table("Route | Scope | Purpose", rows)
+
+
+def sdk() -> str:
+    """Render the names of the client's methods, by subject."""
+    rows = []
+    for owner in Client.__mro__:
+        names = [name for name, each in vars(owner).items() if inspect.isfunction(each) and not name.startswith("_")]
+        if names:
+            rows.append([_describe_subject(owner), ", ".join(f"`{name}`" for name in names)])
+    return _table("Subject | Methods", rows)
+
+
+def _describe_subject(owner: type) -> str:
+    if owner is Client:
+        return "Runs, the connection and server health"
+    subject = re.match(r"Client methods for (.+?)\.", owner.__doc__)[1]
+    return subject[0].upper() + subject[1:]
+
+
+def agents() -> str:
+    """Every profile that ships."""
+    rows = []
+    for name, profile in sorted(load_profiles().items()):
+        version = profile.tables.get("version", {})
+        known = ", ".join(each.rstrip(".") for each in version.get("known", ())) or "-"
+        program = profile.argv[0] if profile.argv and not profile.argv[0].startswith("{") else "-"
+        rows.append([f"`{name}`", str(profile.kind), f"`{program}`" if program != "-" else "-", known])
+    return _table("agent | kind | program | tested versions", rows)
+
+
+def events() -> str:
+    """Render the event types with their docstrings."""
+    meanings = dict(re.findall(r'= "([\w.]+)"\n +"""(.*?)"""', inspect.getsource(EventType), re.DOTALL))
+    return _table("Event type | Meaning", [[f"`{kind}`", " ".join(meanings[kind].split())] for kind in EventType])
+
+
+TABLES: dict[str, tuple[Path, Callable[[], str]]] = {
+    "settings": (REFERENCE / "settings.md", settings),
+    "metrics": (REFERENCE / "metrics.md", metrics),
+    "errors": (REFERENCE / "errors.md", lambda: _table("Code | HTTP | Meaning", error_codes())),
+    "events": (REFERENCE / "events.md", events),
+    "sdk": (REFERENCE / "sdk.md", sdk),
+    "routes": (REFERENCE / "http.md", routes),
+    "agents": (REFERENCE / "agents.md", agents),
+    "profile-keys": (REFERENCE / "profiles.md", profile_keys),
+    "signal-events": (REFERENCE / "profiles.md", signal_events),
+}
+
+
+def fresh(name: str) -> str:
+    """Return the page with the named table regenerated. Raise ValueError if its markers are missing."""
+    page, table = TABLES[name]
+    text, found = re.subn(
+        rf"(<!-- {name} -->\n).*?(<!-- end -->\n)",
+        lambda match: match[1] + table() + match[2],
+        page.read_text(),
+        flags=re.DOTALL,
+    )
+    if found != 1:
+        raise ValueError(f"{page} has no table {name}")
+    return text
+
+
+if __name__ == "__main__":
+    for each in TABLES:
+        TABLES[each][0].write_text(fresh(each))

@@ -1,0 +1,1 @@
+"""Assemble sign-in and the key for stored secrets."""

@@ -1,0 +1,1 @@
+"""Assemble a worker's private endpoint and its checks."""

@@ -1,0 +1,1 @@
+"""Configure the sandbox and the other protections against agents."""

@@ -1,0 +1,1 @@
+"""Assemble background jobs, retention and the limits on storage."""

@@ -1,0 +1,1 @@
+"""Assemble mailboxes and the connection to the event bus."""

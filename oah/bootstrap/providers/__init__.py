@@ -1,0 +1,1 @@
+"""Assemble a worker's provider proxy and its price list."""

@@ -1,0 +1,1 @@
+"""Assemble the autoscalers and their targets."""

@@ -1,0 +1,1 @@
+"""Find, check and configure the agent programs of sessions."""

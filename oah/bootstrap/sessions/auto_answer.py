@@ -1,0 +1,74 @@
+"""Build auto-answer rules from profiles and workspaces."""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from oah.adapters.agents.terminal.matching import compile_re2
+from oah.core.dialogue.config.profile import Profile
+from oah.core.model.ids import WorkspaceId
+from oah.core.policy.runs.answer_schema import parse_answer_rules
+from oah.core.policy.runs.auto_answer import Action, Rule
+from oah.errors import InvalidRequest, OahError
+from oah.ports.clock import Clock
+from oah.ports.store.protocol import AccessStore
+
+log = logging.getLogger("oah.bootstrap.auto_answer")  # Log filters may use this released name.
+
+CACHE_TTL_SECONDS = 5.0
+"""Seconds to cache workspace auto-answer rules."""
+
+
+def compile_workspace_rules(tables: Sequence[Mapping[str, Any]]) -> tuple[Rule, ...]:
+    """Compile a workspace's auto-answer rules. Raises InvalidRequest `invalid_answers`."""
+    try:
+        return parse_answer_rules(tables, compile_re2, source="workspace")
+    except InvalidRequest as error:
+        raise InvalidRequest(error.message, code="invalid_answers", hint=error.hint) from None
+
+
+def compile_profile_rules(profile: Profile) -> tuple[Rule, ...]:
+    """Compile a profile's auto-answer rules. Raises InvalidRequest."""
+    return parse_answer_rules(profile.answers, compile_re2, source=profile.name)
+
+
+class WorkspaceRuleCache:
+    """Cache of all workspaces' auto-answer rules.
+
+    Slot threads wait for at most one SQL read per `CACHE_TTL_SECONDS`. If a reload fails, only the stale deny rules
+    are kept, and questions that the others would have answered go to a person.
+    """
+
+    def __init__(self, store: AccessStore, clock: Clock) -> None:
+        self._store = store
+        self._clock = clock
+        self._lock = threading.Lock()
+        self._read_at: float | None = None
+        self._rules: dict[WorkspaceId, tuple[Rule, ...]] = {}
+
+    def __call__(self, workspace_id: WorkspaceId) -> tuple[Rule, ...]:
+        """Return a workspace's rules, reloading the cache if it has expired."""
+        with self._lock:
+            now = self._clock.monotonic()
+            if self._read_at is None or now - self._read_at > CACHE_TTL_SECONDS:
+                self._rules, self._read_at = self._read(), now
+            return self._rules.get(workspace_id, ())
+
+    def _read(self) -> dict[WorkspaceId, tuple[Rule, ...]]:
+        found: dict[WorkspaceId, tuple[Rule, ...]] = {}
+        try:
+            workspaces = self._store.list_workspaces()
+        except OahError as error:
+            log.warning("cannot load workspace answer rules: %s", error.message)
+            return {
+                key: tuple(rule for rule in rules if rule.action is Action.DENY) for key, rules in self._rules.items()
+            }
+        for workspace in workspaces:
+            try:
+                found[workspace.id] = compile_workspace_rules(workspace.answers or ())
+            except InvalidRequest as error:
+                log.warning("ignoring the answer rules of workspace %s: %s", workspace.id, error.message)
+        return found

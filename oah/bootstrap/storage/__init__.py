@@ -1,0 +1,1 @@
+"""Assemble the directories and files of sessions."""

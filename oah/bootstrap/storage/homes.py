@@ -1,0 +1,94 @@
+"""Configure session home and working directories, and their cleanup."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from datetime import timedelta
+from pathlib import Path
+
+from oah.adapters.git.worktree import GitWorktrees
+from oah.adapters.homes.cleanup import DirectoryCleanup
+from oah.adapters.homes.config import HomeDirectories
+from oah.adapters.system.host_stats import read_disk_usage
+from oah.bootstrap.isolation.sandbox import build_sandbox
+from oah.bootstrap.resources import ProcessResources
+from oah.bootstrap.sessions.agent_path import agent_path
+from oah.controller.config import build_retention_rules
+from oah.core.model.storage.home import HomeRules
+from oah.core.policy.maintenance.retention import get_home_retention
+from oah.core.policy.storage.snapshots import needs_disk_space
+from oah.ports.homes import Homes
+from oah.ports.spare_directories import SpareDirectories
+from oah.services.maintenance.home_cleanup import HomeCleanup
+from oah.settings import Settings
+from oah.worker.capacity.disk_eviction import DiskEviction
+
+
+def build_home_directories(settings: Settings, granted: Callable[[], Sequence[Path]] = tuple) -> HomeDirectories:
+    """Build this host's directory configuration. `granted` returns further repositories for worktrees."""
+    section = settings.worker
+    sandbox = build_sandbox(settings, granted)
+    return HomeDirectories(
+        own=settings.data_dir / "homes",
+        work=settings.work_dir or settings.data_dir / "work",
+        shared=settings.homes_dir,
+        limit=settings.limits.home_bytes,
+        work_limit=settings.limits.work_bytes,
+        work_exclude=settings.work_exclude,
+        history=timedelta(days=settings.retention.snapshots_days) or None,
+        hold=settings.on_missing_files == "hold",
+        uid=section.agent_uid,
+        gid=section.agent_gid,
+        sandbox=sandbox,
+        worktrees=GitWorktrees(
+            allowed=section.repository_directories,
+            granted=granted,
+            path=agent_path(settings),
+            timeout=timedelta(seconds=section.git_seconds),
+            uid=section.agent_uid,
+            gid=section.agent_gid,
+            sandbox=sandbox,
+        ),
+    )
+
+
+def build_disk_eviction(
+    resources: ProcessResources, homes: Homes, spares: SpareDirectories, rules: Callable[[str], HomeRules | None]
+) -> DiskEviction:
+    """Build the eviction of directories from this host's disks."""
+    settings = resources.settings
+    disks, pressure = {settings.data_dir, settings.work_dir or settings.data_dir}, settings.worker.pressure.disk
+    return DiskEviction(
+        store=resources.store,
+        homes=homes,
+        rules=rules,
+        needs_space=lambda: any(needs_disk_space(read_disk_usage(each), pressure=pressure) for each in disks),
+        spares=spares,
+        clock=resources.clock,
+        telemetry=resources.telemetry,
+    )
+
+
+def build_local_home_cleanup(resources: ProcessResources) -> Callable[[], int]:
+    """Build a worker's cleanup. It includes shared directories when the leader may lack the agent user's rights."""
+    directories = build_home_directories(resources.settings)
+    local = _build_cleanup(resources, DirectoryCleanup(directories.own, directories.work, directories.worktrees))
+    shared = None if directories.uid is None else build_shared_home_cleanup(resources)
+    return local if shared is None else lambda: local() + shared()
+
+
+def build_shared_home_cleanup(resources: ProcessResources) -> HomeCleanup | None:
+    """Build the cleanup service for shared directories, or return None if none are configured."""
+    if resources.settings.homes_dir is None:
+        return None  # without probing the sandbox
+    directories = build_home_directories(resources.settings)
+    if directories.shared is None or directories.shared_work is None:
+        return None
+    return _build_cleanup(
+        resources, DirectoryCleanup(directories.shared, directories.shared_work, directories.worktrees)
+    )
+
+
+def _build_cleanup(resources: ProcessResources, cleaner: DirectoryCleanup) -> HomeCleanup:
+    retention = get_home_retention(build_retention_rules(resources.settings))
+    return HomeCleanup(resources.store.retention, cleaner, resources.telemetry, retention)

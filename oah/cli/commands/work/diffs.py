@@ -1,0 +1,279 @@
+"""Show, apply, discard and publish the changes of runs and sessions."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from oah.cli.connection import Connection, pass_connection
+from oah.cli.errors import Exit, print_error, print_run_warnings, print_warning
+from oah.cli.needs import Need, needs
+from oah.cli.output import emit_json, format_cell, json_option
+from oah.cli.task_choice import can_ask, choose_session, name_session, show_id
+from oah.cli.waiting import report_waiting
+from oah.core.parsing.patch import FilePatch, split_patch
+from oah.errors import Conflict, InvalidRequest, NotFound, OahError
+
+if TYPE_CHECKING:
+    from oah.core import documents
+    from oah.core.documents.results import RunReport
+
+DISCARDED = "oah.discarded"
+"""Metadata key for the last run before a session's worktree was deleted. A later run restores the worktree."""
+_RECENT_RUNS = 50
+_MAX_FILE_LINES = 120
+_MAX_PREVIEW_LINES = 200
+_MAX_FILE_BYTES = 20_000
+
+_stat_option = click.option("--stat", is_flag=True, help="List the changed files with their line counts.")
+
+
+@click.command()
+@click.argument("run_id", metavar="[RUN]", required=False)
+@_stat_option
+@pass_connection
+def diff(connection: Connection, /, run_id: str | None, *, stat: bool) -> None:
+    """Print a run's changes as a patch.
+
+    RUN defaults to the last run in this directory or on its private server.
+
+    Apply it at the top of a repository with: oah run diff RUN | git apply
+    """
+    run_id = _find_last_run(connection) if run_id is None else run_id
+    patch = connection.client.diff(run_id)
+    summary = connection.client.run(run_id)["diff"]
+    assert summary is not None  # Otherwise, the run has no patch either.
+    if stat:
+        list_files(split_patch(patch), err=True)  # Scripts read the total from standard output.
+    if stat or not patch or summary["warning"] or summary["since_attempt"] > 1:
+        click.echo(describe_diff(summary), err=not stat)
+    if not stat:
+        click.echo(patch, nl=False)
+
+
+@click.command("diff")
+@click.argument("session_id", metavar="[SESSION]", required=False)
+@_stat_option
+@pass_connection
+def session_diff(connection: Connection, /, session_id: str | None, *, stat: bool) -> None:
+    """Print a session's whole change since its base commit.
+
+    Without SESSION, it is the one with a worktree of this checkout. A terminal offers a choice among several.
+    """
+    patch = _fetch_change(connection, _choose_session(connection, session_id))
+    if stat:
+        list_files(split_patch(patch), err=False)
+    else:
+        click.echo(patch, nl=False)
+
+
+@click.command()
+@click.argument("session_id", metavar="[SESSION]", required=False)
+@pass_connection
+def apply(connection: Connection, /, session_id: str | None) -> None:
+    """Merge a session's change into the current checkout.
+
+    Your own edits and renames are kept, and nothing is staged or committed. Exits with 1 if files have conflict
+    markers. Afterwards, `oah session discard` removes a session's worktree. Without SESSION, it is the one with a
+    worktree of this checkout. A terminal offers a choice among several.
+    """
+    from oah.cli.local_checkout import apply_patch
+    from oah.cli.local_worktree import LocalWorktree
+    from oah.core.model.changes.task import APPLIED
+
+    session = connection.client.session(_choose_session(connection, session_id))
+    session_id = session["id"]
+    patch = _fetch_change(connection, session_id)
+    conflicts = apply_patch(patch, Path.cwd(), session_id)
+    if not (session.get("active_run_id") or session["queued_count"]):
+        with suppress(OahError):  # Only the list of sessions depends on it, and a key may be read-only.
+            metadata = {**session["metadata"], APPLIED: _get_last_run_id(session)}
+            connection.client.update_session(session_id, metadata=metadata)
+    files = split_patch(patch)
+    list_files(files, err=False)
+    worktree = LocalWorktree(session_id, Path.cwd(), None)
+    if commits := worktree.list_own_commits():
+        click.echo(
+            f"applied the changes without the agent's {_count_commits(commits)}; "
+            f"to keep its messages, undo the changes and run: git merge {worktree.branch}",
+            err=True,
+        )
+    if conflicts:
+        note = " (a binary file keeps your version)" if any(each.binary for each in files) else ""
+        print_error(format_cell(f"resolve the conflicts in {', '.join(conflicts)}{note}"))
+        click.get_current_context().exit(Exit.FAILED)
+
+
+@click.command()
+@click.argument("session_id", metavar="[SESSION]", required=False)
+@click.option("--force", is_flag=True, help="Also discard changes that were not applied.")
+@pass_connection
+def discard(connection: Connection, /, session_id: str | None, *, force: bool) -> None:
+    """Close a session, and delete its worktree and branch.
+
+    Run this on the machine that has the repository. Changes that are neither applied to it nor on another branch are
+    refused without --force. Ignored files are deleted. Without --force, SESSION can be left out as for `oah session
+    apply`.
+    """
+    from oah.cli.local_worktree import LocalWorktree
+
+    if force and session_id is None:
+        raise click.UsageError("--force needs a SESSION")
+    client = connection.client
+    session = client.session(_choose_session(connection, session_id))
+    name = f"session {name_session(session)}"
+    if not session["worktree"]:
+        raise Conflict(f"{name} has no worktree", hint="close it with `oah session close`")
+    if session["active_run_id"] or session["queued_count"]:
+        raise Conflict(f"{name} has unfinished runs", code="session_busy", hint="wait for them, or cancel them")
+    directory = Path(session["directory"]) if session["directory"] else None
+    worktree = LocalWorktree(session["id"], Path(session["worktree"]["repo"]), directory)
+    if not worktree.exists():
+        raise NotFound(f"{name} has no worktree or branch in {worktree.repository} on this machine")
+    if not force and (unapplied := worktree.list_unapplied()):
+        listed = ", ".join(unapplied[:10]) + f" and {len(unapplied) - 10} more" * (len(unapplied) > 10)
+        raise Conflict(
+            format_cell(f"{name} has changes that were not applied: {listed}"),
+            hint=format_cell(f"{worktree.explain_saving(unapplied)}, or pass --force to lose the changes"),
+        )
+    client.close_session(session["id"])
+    commits = worktree.list_own_commits()
+    worktree.remove()
+    client.update_session(session["id"], metadata={**session["metadata"], DISCARDED: _get_last_run_id(session)})
+    click.echo(f"deleted the worktree and the branch {worktree.branch}")
+    if commits:
+        restore = f"git branch {worktree.branch} {commits[0][:12]}"
+        click.echo(f"the branch had {_count_commits(commits)} of its own; to restore it, run: {restore}", err=True)
+
+
+def _count_commits(commits: list[str]) -> str:
+    return f"{len(commits)} commit{'s' * (len(commits) != 1)}"
+
+
+def _find_last_run(connection: Connection) -> str:
+    client = connection.client
+    here = str(Path.cwd())
+    runs = client.runs(cwd=None if connection.is_private else here, limit=_RECENT_RUNS)
+    run = next((each for each in runs if not each["parent_run_id"]), None)
+    # A server of 0.3.0 or earlier ignores the filter.
+    if run is None or not (connection.is_private or client.session(run["session_id"])["cwd"] == here):
+        raise NotFound(f"no run has worked in {here}", hint="name one from `oah run list`")
+    click.echo(f"using run {show_id(run['id'])}", err=True)
+    return run["id"]
+
+
+def _choose_session(connection: Connection, session_id: str | None) -> str:
+    """Return the named session, or else one with a worktree of this checkout. Raises OahError."""
+    from oah.cli.local_worktree import list_worktree_sessions
+
+    if session_id is not None:
+        return session_id
+    found: list[documents.Session] = []
+    for candidate in list_worktree_sessions(Path.cwd()):
+        with suppress(NotFound):  # It belongs to another server, or to the original of a copied project.
+            found.append(connection.client.session(candidate))
+    if not found:
+        hint = "name one from `oah session list`; `oah run diff` shows the changes made in the checkout itself"
+        raise InvalidRequest("no session has a worktree of this checkout", hint=hint)
+    if len(found) > 1 and can_ask():
+        return choose_session(connection.client, found, f"{click.get_current_context().info_name} which?")["id"]
+    if len(found) > 1:
+        hint = f"name one: {', '.join(map(name_session, found))}"
+        raise InvalidRequest("several sessions have a worktree of this checkout", hint=hint)
+    click.echo(f"using session {name_session(found[0])}", err=True)
+    return found[0]["id"]
+
+
+def is_discarded(session: documents.Session) -> bool:
+    """Return whether a session's worktree was deleted, and the session has not been used since."""
+    return session["state"] != "open" and session["metadata"].get(DISCARDED) == _get_last_run_id(session)
+
+
+def _get_last_run_id(session: documents.Session) -> str:
+    last_run = session.get("last_run")  # A server of 0.3.0 or earlier does not send it.
+    return last_run["id"] if last_run else ""
+
+
+@click.command()
+@click.argument("session_id", metavar="SESSION")
+@click.option("--pr", "pull_request", is_flag=True, help="Also open or update the session's pull request.")
+@click.option("--title", help="Subject of the commit and title of the pull request.")
+@click.option("--body", help="Description of the pull request.")
+@click.option("--draft/--ready", default=None, help="Mark the pull request as a draft, or as ready for review.")
+@json_option
+@needs(Need.SESSION_WORKER)
+@pass_connection
+def publish(connection: Connection, /, session_id: str, *, as_json: bool, **options: Any) -> None:
+    """Commit a session's changes and push its branch."""
+    client = connection.client
+    run_id = client.publish(session_id, **options)["id"]
+    with report_waiting(client, run_id, queued_only=True):
+        run = client.wait(run_id)
+    if as_json:
+        emit_json(run)
+    else:
+        print_run_warnings(run)
+        print_repository_results(run, err=False)
+    if run["status"] != "completed":
+        reason = f": {run['error']['code']}: {run['error']['message']}" if run["error"] else ""
+        print_error(f"run {run_id} {run['status']}{reason}")
+        click.get_current_context().exit(Exit.FAILED)
+
+
+def print_preview(patch: str) -> None:
+    """Show the small text changes and then list every file, on standard error."""
+    files, room = split_patch(patch.encode()), _MAX_PREVIEW_LINES
+    for file in files:
+        lines = file.text[file.text.find(b"\n@@ ") + 1 :].decode().splitlines()
+        small = len(lines) <= min(room, _MAX_FILE_LINES) and len(file.text) <= _MAX_FILE_BYTES
+        if small and file.insertions + file.deletions:
+            room -= len(lines)
+            click.secho(format_cell(file.path), bold=True, err=True)
+            for line in lines:
+                printable = "".join(each if each.isprintable() or each == "\t" else "\ufffd" for each in line)
+                click.secho(printable, fg={"+": "green", "-": "red", "@": "cyan"}.get(line[:1]), err=True)
+    list_files(files, err=True)
+
+
+def print_repository_results(run: RunReport, *, err: bool) -> None:
+    """Print whether the check passed and where the change was published."""
+    if check := run.get("check"):
+        click.echo(f"check: {check['status'].replace('_', ' ')}", err=err)
+    if publication := run.get("publication"):
+        commit, link = publication["commit"], publication["pull_request_url"]
+        click.echo(f"pushed {commit[:12]} to {publication['branch']}" if commit else "no change to publish", err=err)
+        if link:
+            click.echo(format_cell(f"pull request: {link}"), err=err)
+
+
+def _fetch_change(connection: Connection, session_id: str) -> bytes:
+    patch = connection.client.session_diff(session_id)
+    runs = connection.client.runs(session=session_id, limit=20)
+    if any(run["ended_at"] is None for run in runs):
+        print_warning("the session has unfinished runs, whose changes are not included")
+    latest = next((run["session_diff"] for run in runs if run["session_diff"]), None)
+    if latest and (latest["warning"] or not patch):
+        click.echo(describe_diff(latest), err=True)
+    return patch
+
+
+def list_files(files: list[FilePatch], *, err: bool) -> None:
+    """Print each file with its kind of change and its line counts."""
+    for file in files:
+        counts = "binary" if file.binary else f"+{file.insertions} -{file.deletions}"
+        name = f"{file.old_path} -> {file.path}" if file.old_path else file.path
+        click.echo(f"{file.change:<9}{counts:<13} {format_cell(name)}", err=err)
+
+
+def describe_diff(summary: documents.DiffSummary) -> str:
+    """Describe a diff's size and anything that it leaves out."""
+    if summary["error"]:
+        return format_cell(f"no diff: {summary['error']}")
+    count = summary["files"]
+    text = f"{count} file{'s' * (count != 1)} changed, +{summary['insertions']} -{summary['deletions']}"
+    if summary["since_attempt"] > 1:
+        text += f", since attempt {summary['since_attempt']}"
+    return format_cell(f"{text}; some files are left out: {summary['warning']}" if summary["warning"] else text)

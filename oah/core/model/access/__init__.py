@@ -1,0 +1,1 @@
+"""Workspaces, API keys, people and actors."""

@@ -1,0 +1,1 @@
+"""Named changes and the tasks in their tables."""

@@ -1,0 +1,149 @@
+"""A task is a session's work as its user sees it: one row in the table of a change or of a list of sessions."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import datetime
+from enum import StrEnum
+
+from oah.core.model.changes.change import Member
+from oah.core.model.ids import RunId
+from oah.core.model.providers.usage import UNKNOWN_USAGE, Usage
+from oah.core.model.runs.report import DiffSummary
+from oah.core.model.runs.run import RunStatus
+from oah.core.model.sessions.session import Session
+
+APPLIED = "oah.applied"
+"""Session metadata key for the last run before `oah session apply`."""
+
+
+class TaskState(StrEnum):
+    """The one word that says where a task stands."""
+
+    NEEDS_ANSWER = "needs_answer"
+    FAILED = "failed"
+    READY = "ready"
+    """It has a diff that is neither published nor applied."""
+    WORKING = "working"
+    QUEUED = "queued"
+    STOPPED = "stopped"
+    PUSHED = "pushed"
+    OPEN = "open"
+    MERGED = "merged"
+    REJECTED = "rejected"
+    APPLIED = "applied"
+    NO_CHANGE = "no_change"
+    DONE = "done"
+    """Its last run has completed, and OAH keeps no diff of the session."""
+    IDLE = "idle"
+    CLOSED = "closed"
+
+    @property
+    def is_unfinished(self) -> bool:
+        """Whether a run is queued or active."""
+        return self in (TaskState.NEEDS_ANSWER, TaskState.WORKING, TaskState.QUEUED)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RunBrief:
+    """The parts of a run that a task shows. `diff` is the session's whole change at its end."""
+
+    id: RunId
+    status: RunStatus
+    created_at: datetime
+    actor: str | None = None
+    error_code: str | None = None
+    error_message: str | None = None
+    diff: DiffSummary | None = None
+    warnings: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Work:
+    """A session and the runs that determine its state.
+
+    Attributes:
+        last: The newest run.
+        captured: The newest run that has captured the session's diff.
+        published: The newest run that has completed a publication.
+        question: The text for which the active run awaits an answer.
+    """
+
+    session: Session
+    first_prompt: str | None = None
+    active: RunBrief | None = None
+    last: RunBrief | None = None
+    captured: RunBrief | None = None
+    published: RunBrief | None = None
+    question: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class CheckCounts:
+    """The CI results of a pull request's head commit."""
+
+    passed: int = 0
+    failed: int = 0
+    pending: int = 0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PullRequestRecord:
+    """A pull request's last known state. Without a watch, it changes only when an action asks the forge."""
+
+    url: str
+    state: str = "open"
+    checks: CheckCounts | None = None
+    is_watched: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Task:
+    """A row of the table.
+
+    Attributes:
+        work: None if the session was never created, or if retention has deleted it.
+        repair: The session in which the watch's agent continues a script's work.
+        run: The active run, or else the newest one.
+        captured: The work that has the newest diff.
+        note: An error, or another fact that the state does not convey.
+    """
+
+    state: TaskState
+    member: Member | None = None
+    work: Work | None = None
+    repair: Work | None = None
+    pull_request: PullRequestRecord | None = None
+    run: RunBrief | None = None
+    captured: Work | None = None
+    question: str | None = None
+    has_unpublished_work: bool = False
+    usage: Usage = UNKNOWN_USAGE
+    note: str | None = None
+
+    @property
+    def works(self) -> list[Work]:
+        """The sessions that still exist."""
+        return [each for each in (self.work, self.repair) if each is not None]
+
+    @property
+    def diff(self) -> DiffSummary | None:
+        """The whole change, as the last run has left it."""
+        return self.captured.captured.diff if self.captured and self.captured.captured else None
+
+    @property
+    def has_open_pull_request(self) -> bool:
+        """Whether the pull request was open at the last read."""
+        return self.pull_request is not None and self.pull_request.state == "open"
+
+    @property
+    def has_failed_checks(self) -> bool:
+        """Whether CI has failed on the open pull request."""
+        checks = self.pull_request.checks if self.pull_request and self.has_open_pull_request else None
+        return checks is not None and checks.failed > 0
+
+    @property
+    def needs_user(self) -> bool:
+        """Whether nothing more happens until a person acts."""
+        is_waiting = self.state in (TaskState.NEEDS_ANSWER, TaskState.FAILED, TaskState.READY)
+        return is_waiting or (self.state is TaskState.OPEN and self.has_failed_checks)

@@ -1,0 +1,1 @@
+"""Lanes, groups of sessions and broker epochs."""

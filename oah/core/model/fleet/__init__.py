@@ -1,0 +1,1 @@
+"""Workers, their resources, and the drains, cordons and rollouts that act on them."""

@@ -1,0 +1,187 @@
+"""Worker status as stored in the registry."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+from datetime import datetime
+from enum import StrEnum
+
+from oah.core.model.dispatch.lane import Lane
+from oah.core.model.fleet.capacity import Room
+from oah.core.model.fleet.cordon import Cordon
+from oah.core.model.fleet.protection import Protection
+from oah.core.model.fleet.resources import SessionLoad
+from oah.core.model.ids import WorkerId
+
+
+class WorkerState(StrEnum):
+    """The state of a worker. After starting, it alternates between idle and busy until it stops."""
+
+    STARTING = "starting"
+    IDLE = "idle"
+    BUSY = "busy"
+    STOPPING = "stopping"
+
+
+class WorkerUse(StrEnum):
+    """The stage of a single-use worker, which serves one session and is then replaced."""
+
+    FRESH = "fresh"
+    SERVING = "serving"
+    DELEGATING = "delegating"
+    """Its run has unfinished child runs, which need other workers."""
+    UNSAVED = "unsaved"
+    """Its session is idle, but it has the only current copy of the files."""
+    SPENT = "spent"
+    """It accepts nothing any more, and can be deleted."""
+
+    @property
+    def has_session(self) -> bool:
+        """Whether a session still needs the worker."""
+        return self not in (WorkerUse.FRESH, WorkerUse.SPENT)
+
+
+class WorkerCheck(StrEnum):
+    """Checks that a worker must pass: it can start a process, store files and blobs, and read secrets."""
+
+    SPAWN = "spawn"
+    FILES = "files"
+    BLOBS = "blobs"
+    SECRETS = "secrets"
+
+
+def describe_pressure(names: Iterable[str]) -> str:
+    """Describe the entries of `WorkerReport.pressure`."""
+    checks = set(map(str, WorkerCheck))
+    return ", ".join(f"{name} check failed" if name in checks else f"{name} too high" for name in sorted(set(names)))
+
+
+@dataclass(frozen=True, slots=True)
+class WorkerReport:
+    """The status that a worker publishes with each heartbeat."""
+
+    id: WorkerId
+    name: str
+    host: str
+    pid: int
+    pool: str
+    profiles: tuple[str, ...]
+    state: WorkerState
+    slots: int
+    busy: int
+    parked: int
+    cordoned: bool
+    draining: bool
+    version: str
+    started_at: datetime
+    address: str | None = None
+    """``host:port`` of the worker's private endpoint."""
+    token: str | None = field(default=None, repr=False)
+    """Token for terminal access on the private endpoint. API processes must not expose it to clients."""
+    cpu_percent: float = 0.0
+    rss_bytes: int = 0
+    sessions: Mapping[str, str] = field(default_factory=dict)
+    """Executing run IDs by session ID, bounded by the slot count."""
+    withdrawn: Mapping[str, str] = field(default_factory=dict)
+    """Disabled profiles and their reasons, such as a missing program or an unsupported version."""
+    waits: Mapping[str, Mapping[int, int]] = field(default_factory=dict)
+    """Queue wait histograms by class, for runs started in the last five minutes.
+
+    See `core/policy/monitoring/quantiles.py`.
+    """
+    waits_now: Mapping[str, Mapping[int, int]] = field(default_factory=dict)
+    """Queue wait histograms for the last minute."""
+    embedded: bool = False
+    """Whether the worker runs inside another process, which does not exit after a drain."""
+    last_seen_at: datetime | None = None
+    slots_max: int = 0
+    """Maximum number of slots. `slots` is the number currently open."""
+    weight: int = 0
+    """Slots in use, counting each run by its profile's weight."""
+    weights: Mapping[str, int] = field(default_factory=dict)
+    """Slot weights of profiles that use more than one slot."""
+    pressure: tuple[str, ...] = ()
+    """Resources under pressure (`memory`, `load`, `disk`) and each failed `WorkerCheck`. Any entry blocks new runs."""
+    memory_ratio: float = 0.0
+    """Fraction of the host's or cgroup's memory in use."""
+    load_ratio: float = 0.0
+    """Runnable processes per available core."""
+    disk_ratio: float = 0.0
+    cordon: Cordon | None = None
+    """The persistent operator cordon, if any.
+
+    Other cordons, set by a drain, the autoscaler, a rollout or the worker itself, end when the worker restarts.
+    """
+    session_loads: Mapping[str, SessionLoad] = field(default_factory=dict)
+    """The memory and processes of each session, warm ones included."""
+    storage_id: str | None = None
+    """Identifies the disk with the worker's session directories. None if the worker cannot serve files."""
+    waiting: int = 0
+    """Runs that wait for an answer or for their children. `parked` includes them."""
+    limits: Mapping[str, Room] = field(default_factory=dict)
+    """The room of each profile that cannot fill the idle slots."""
+    expected_memory: Mapping[str, int] = field(default_factory=dict)
+    """The bytes that the worker expects a new agent to need, by profile. New workers start from these estimates."""
+    key_ids: tuple[str, ...] = ()
+    """The IDs of the keys with which the worker can decrypt stored secrets."""
+    reserved: int = 0
+    """Idle slots that only subagents and resuming runs may use."""
+    suspects: int = 0
+    """Suspect runs on the worker. While it has one, it accepts no other."""
+    protection: Protection | None = None
+    """None for releases before 0.5.0."""
+    use: WorkerUse | None = None
+    """None for a shared worker."""
+    pools: tuple[str, ...] | None = None
+    """All the pools of a session worker, whose `pool` is only the first. None for any other worker."""
+
+    @property
+    def served_pools(self) -> tuple[str, ...]:
+        """The pools from which the worker claims."""
+        return (self.pool,) if self.pools is None else self.pools
+
+    @property
+    def capacity(self) -> int:
+        """Maximum slots, regardless of how many are open. Older workers report only a fixed `slots` count."""
+        return max(self.slots_max, self.slots)
+
+    @property
+    def used_slots(self) -> int:
+        """Slots in use."""
+        return max(self.weight, self.busy)
+
+    @property
+    def accepts_runs(self) -> bool:
+        """Whether the worker accepts new runs when it has a free slot."""
+        return not (self.cordoned or self.draining or self.pressure) and self.state is not WorkerState.STOPPING
+
+    @property
+    def free_slots(self) -> int:
+        """Slots that new runs of at least one profile could fill, including those not yet opened."""
+        return max(map(self.free_slots_for, self.profiles), default=self._idle_slots)
+
+    @property
+    def holds_runs(self) -> bool:
+        """Whether a run is executing or waiting on the worker."""
+        return bool(self.busy or self.waiting)
+
+    def free_slots_for(self, profile: str) -> int:
+        """Return the slots that new runs of a profile could fill."""
+        room = self.limits.get(profile)
+        return self._idle_slots if room is None else min(self._idle_slots, room.runs * self.weights.get(profile, 1))
+
+    def free_capacity_for(self, profile: str, *, subagent: bool = True) -> int:
+        """Return how many more runs of a profile the worker can accept now. Only subagents may use reserved slots."""
+        unreserved = max(self._idle_slots - (0 if subagent else self.reserved), 0)
+        return min(self.free_slots_for(profile), unreserved) // self.weights.get(profile, 1)
+
+    @property
+    def _idle_slots(self) -> int:
+        is_open = self.accepts_runs and self.use in (None, WorkerUse.FRESH)
+        return max(self.capacity - self.used_slots, 0) if is_open else 0
+
+    @property
+    def lanes(self) -> tuple[Lane, ...]:
+        """The lanes that the worker serves."""
+        return tuple(Lane(pool, profile) for pool in self.served_pools for profile in self.profiles)

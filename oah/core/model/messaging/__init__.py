@@ -1,0 +1,1 @@
+"""Mailboxes, messages and event bus envelopes."""

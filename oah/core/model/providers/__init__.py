@@ -1,0 +1,1 @@
+"""Model providers, with their usage, prices, limits and errors."""

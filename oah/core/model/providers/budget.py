@@ -1,0 +1,57 @@
+"""Limits on the tokens and cost that a workspace may use per calendar period."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from enum import StrEnum
+
+from oah.core.model.providers.usage import Usage
+
+
+class BudgetPeriod(StrEnum):
+    """A calendar period in UTC. Weeks start on Monday."""
+
+    DAY = "day"
+    WEEK = "week"
+    MONTH = "month"
+
+    def bounds(self, at: datetime) -> tuple[datetime, datetime]:
+        """Return the start and the exclusive end of the period that contains `at`."""
+        day = at.astimezone(UTC).replace(hour=0, minute=0, second=0, microsecond=0)
+        if self is BudgetPeriod.DAY:
+            return day, day + timedelta(days=1)
+        if self is BudgetPeriod.WEEK:
+            monday = day - timedelta(days=day.weekday())
+            return monday, monday + timedelta(weeks=1)
+        first = day.replace(day=1)
+        return first, (first + timedelta(days=31)).replace(day=1)
+
+
+@dataclass(frozen=True, slots=True)
+class Budget:
+    """A workspace's limits per period. `max_tokens` applies to the sum of input and output tokens."""
+
+    period: BudgetPeriod
+    max_tokens: int | None = None
+    max_cost_usd: float | None = None
+    stop_active_runs: bool = False
+
+    def is_exhausted_by(self, used: Usage) -> bool:
+        """Return whether either limit has been reached. Unknown usage does not count."""
+        pairs = ((used.total_tokens, self.max_tokens), (used.cost_usd, self.max_cost_usd))
+        return any(limit is not None and (value or 0) >= limit for value, limit in pairs)
+
+
+@dataclass(frozen=True, slots=True)
+class BudgetStatus:
+    """A budget and the usage in its current period."""
+
+    budget: Budget
+    used: Usage
+    resets_at: datetime
+
+    @property
+    def exhausted(self) -> bool:
+        """Whether the budget is used up, so that new runs wait until `resets_at`."""
+        return self.budget.is_exhausted_by(self.used)

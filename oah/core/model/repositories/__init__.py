@@ -1,0 +1,1 @@
+"""Git repositories, their branches and their environments."""

@@ -1,0 +1,1 @@
+"""Runs, with their attempts, events, questions and results."""

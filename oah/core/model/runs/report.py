@@ -1,0 +1,111 @@
+"""What a run produced besides its reply: usage, a summary of its file changes and the source of its result."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import asdict, dataclass, replace
+from typing import Any
+
+from oah.core.model.providers.usage import UNKNOWN_USAGE, Usage
+from oah.core.model.repositories.repository import CheckReport, Publication, from_stored
+from oah.core.model.storage.home import FileWarning, warnings_from_list
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DiffSummary:
+    """The changes that a run made in a git repository.
+
+    Attributes:
+        blob: Blob key of the patch, or None if nothing changed or the capture failed.
+        digest: SHA-256 of the patch. It identifies the change after the blob has been deleted.
+        since_attempt: The first attempt whose changes are included.
+        error: Why there is no patch. The counts are None in this case.
+        warning: Git's message about files that it could not read, which the patch omits.
+    """
+
+    blob: str | None = None
+    digest: str | None = None
+    files: int | None = None
+    insertions: int | None = None
+    deletions: int | None = None
+    since_attempt: int = 1
+    error: str | None = None
+    warning: str | None = None
+    contains_secret: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RunReport:
+    """The report of one attempt, or of all attempts of a run.
+
+    Attributes:
+        source: A `ResultSource` value.
+        diff: None if the working directory is not in a git repository.
+        session_diff: The whole change since the base commit of a repository or worktree.
+        snapshot: Blob key of the files that the run left, or `EMPTY_SNAPSHOT`. None if they were not all saved.
+    """
+
+    usage: Usage = UNKNOWN_USAGE
+    source: str | None = None
+    model: str | None = None
+    program_version: str | None = None
+    diff: DiffSummary | None = None
+    session_diff: DiffSummary | None = None
+    check: CheckReport | None = None
+    publication: Publication | None = None
+    warnings: tuple[str, ...] = ()
+    snapshot: str | None = None
+    cpu_seconds: float | None = None
+    peak_memory_bytes: int | None = None
+    file_warnings: tuple[FileWarning, ...] = ()
+
+    def __bool__(self) -> bool:
+        """Return whether there is anything to store."""
+        return self is not EMPTY_REPORT and self != EMPTY_REPORT
+
+    def followed_by(self, later: RunReport) -> RunReport:
+        """Merge in a later attempt. Usage adds up, because failed attempts are billed too."""
+        if self.cpu_seconds is not None:
+            peak = max(self.peak_memory_bytes or 0, later.peak_memory_bytes or 0)
+            later = replace(later, cpu_seconds=self.cpu_seconds + (later.cpu_seconds or 0), peak_memory_bytes=peak)
+        later = replace(later, session_diff=later.session_diff or self.session_diff)
+        warnings = tuple(dict.fromkeys(self.file_warnings + later.file_warnings))
+        return replace(later, file_warnings=warnings, usage=self.usage + later.usage, diff=later.diff or self.diff)
+
+    def to_dict(self) -> dict[str, Any]:
+        """Serialize for storage."""
+        return asdict(self)
+
+
+EMPTY_REPORT = RunReport()
+
+
+def usage_from_dict(document: Mapping[str, Any] | None) -> Usage:
+    """Deserialize stored usage, ignoring fields from later releases."""
+    return Usage(**{name: document.get(name) for name in Usage.__slots__}) if document else UNKNOWN_USAGE
+
+
+def report_from_dict(document: Mapping[str, Any] | None) -> RunReport:
+    """Deserialize the output of `RunReport.to_dict`, ignoring fields from later releases."""
+    if not document:
+        return EMPTY_REPORT
+    check, publication = document.get("check"), document.get("publication")
+    return RunReport(
+        usage=usage_from_dict(document.get("usage")),
+        source=document.get("source"),
+        model=document.get("model"),
+        program_version=document.get("program_version"),
+        warnings=tuple(document.get("warnings") or ()),
+        cpu_seconds=document.get("cpu_seconds"),
+        peak_memory_bytes=document.get("peak_memory_bytes"),
+        snapshot=document.get("snapshot"),
+        file_warnings=warnings_from_list(document.get("file_warnings")),
+        diff=_diff_from_dict(document.get("diff")),
+        session_diff=_diff_from_dict(document.get("session_diff")),
+        check=from_stored(CheckReport, check) if check else None,
+        publication=from_stored(Publication, publication) if publication else None,
+    )
+
+
+def _diff_from_dict(diff: Mapping[str, Any] | None) -> DiffSummary | None:
+    return DiffSummary(**{name: diff[name] for name in DiffSummary.__slots__ if name in diff}) if diff else None

@@ -1,0 +1,1 @@
+"""The pods of a pool and the state of its scale-down."""

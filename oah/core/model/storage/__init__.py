@@ -1,0 +1,1 @@
+"""The files of sessions and their stored copies."""

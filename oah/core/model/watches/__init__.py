@@ -1,0 +1,1 @@
+"""Watched repositories, with their issues, pull requests and reviews."""

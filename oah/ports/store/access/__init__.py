@@ -1,0 +1,1 @@
+"""Store interfaces for sign-ins, secrets and the audit log."""

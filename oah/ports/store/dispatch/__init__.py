@@ -1,0 +1,1 @@
+"""Store interfaces for pausing dispatch and for recovering lost sessions."""

@@ -1,0 +1,1 @@
+"""Store interfaces for commanding, restarting and scaling workers."""

@@ -1,0 +1,1 @@
+"""Store interfaces for background jobs, requeues and retention."""

@@ -1,0 +1,117 @@
+"""Store interface for manually requeuing finished runs by ID or filter."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from datetime import datetime
+from enum import StrEnum
+from typing import Protocol
+
+from oah.core.model.ids import RunId, SessionId, WorkspaceId
+from oah.core.model.runs.run import RecoveryState, Run, RunStatus
+from oah.ports.store.maintenance.jobs import JobFence
+from oah.ports.store.types import AcceptedRun
+
+
+class RequeueOutcome(StrEnum):
+    """Outcome of requeuing one run."""
+
+    REQUEUED = "requeued"
+    INVALID_STATUS = "invalid_status"
+    NOT_FOUND = "not_found"
+    SESSION_CLOSED = "session_closed"
+    WAITING = "waiting"
+    """The job has not processed this item yet."""
+
+
+@dataclass(frozen=True, slots=True)
+class RequeueResult:
+    """Result of requeuing one run. `accepted` is set on success; otherwise `run` is the unchanged run, if found."""
+
+    run_id: RunId
+    outcome: RequeueOutcome
+    accepted: AcceptedRun | None = None
+    run: Run | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RequeueFilter:
+    """Filter for finished runs. `since` and `until` apply to the end time; a `workspace_id` of None matches all."""
+
+    workspace_id: WorkspaceId | None = None
+    session_id: SessionId | None = None
+    agent: str | None = None
+    status: tuple[RunStatus, ...] = (RunStatus.FAILED, RunStatus.TIMED_OUT)
+    error_code: str | None = None
+    recovery_state: RecoveryState | None = None
+    created_after: datetime | None = None
+    since: datetime | None = None
+    until: datetime | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class RequeueCount:
+    """The number of runs that a requeue would affect, with a sample."""
+
+    total: int
+    sample: Sequence[Run]
+
+
+class RequeueStore(Protocol):
+    """Requeues finished runs, writing a step, an event and an audit entry for each."""
+
+    def requeue(
+        self,
+        run_id: RunId,
+        workspace_id: WorkspaceId | None,
+        *,
+        by: str,
+        reason: str | None = None,
+        continues: bool = False,
+    ) -> AcceptedRun:
+        """Make a finished run eligible at a new queue position and reset its counters.
+
+        Raises Conflict `run_requeue_invalid_status` or `session_closed`.
+        """
+        ...
+
+    def requeue_runs(
+        self,
+        run_ids: Sequence[RunId],
+        workspace_id: WorkspaceId | None,
+        *,
+        by: str,
+        reason: str | None = None,
+        dry_run: bool = False,
+    ) -> list[RequeueResult]:
+        """Requeue runs in one transaction, preserving their order within each session. Results follow input order."""
+        ...
+
+    def count_requeue(self, where: RequeueFilter, *, sample: int = 20) -> RequeueCount: ...
+    def stage_requeue_by_filter(self, fence: JobFence, where: RequeueFilter, *, last: str, limit: int = 5_000) -> None:
+        """Add the next page of matching runs to the job's items, ordered by session ID and queue position.
+
+        Only runs that ended before the job was created match. Advances the job's cursor, setting it to `last` after the
+        final page.
+        """
+        ...
+
+    def stage_requeue_by_ids(
+        self, fence: JobFence, run_ids: Sequence[RunId], workspace_id: WorkspaceId | None, *, last: str
+    ) -> None:
+        """Add all the given runs to the job's items, with unknown IDs at the end."""
+        ...
+
+    def requeue_items(
+        self, fence: JobFence, workspace_id: WorkspaceId | None, *, by: str, reason: str | None, limit: int = 100
+    ) -> list[AcceptedRun] | None:
+        """Requeue the job's next items and record their outcomes in one transaction.
+
+        Returns None when no items remain. Raises LeaseError `job_lost`.
+        """
+        ...
+
+    def count_job_outcomes(self, job_id: str) -> Mapping[str, int]:
+        """Count a job's items by outcome."""
+        ...

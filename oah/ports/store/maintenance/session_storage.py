@@ -1,0 +1,66 @@
+"""Store interface for finding the sessions that take up storage, and for closing idle ones."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from datetime import timedelta
+from typing import Protocol
+
+from oah.core.model.ids import WorkspaceId
+from oah.core.model.sessions.session import Session
+from oah.core.policy.maintenance.idle_sessions import IdleSession, Verdict
+from oah.core.policy.storage.ownership import Deployment
+
+
+class SessionStorageStore(Protocol):
+    """Methods raise Unavailable. No connection is held while a caller consumes an iterator."""
+
+    def read_deployment(self) -> Deployment:
+        """Return the identity of the database."""
+        ...
+
+    def record_restore(self) -> None:
+        """Record that the database has just been restored from a backup."""
+        ...
+
+    def read_newest_sessions(self, limit: int) -> Iterator[Session]:
+        """Yield the `limit` sessions that were created last."""
+        ...
+
+    def read_sessions(self, session_ids: Sequence[str]) -> Iterator[Session]:
+        """Yield those of the sessions that exist."""
+        ...
+
+    def read_usable_sessions(self, closed_within: timedelta | None) -> Iterator[Session]:
+        """Yield the sessions with a home that are open, or were closed within that time. None sets no limit."""
+        ...
+
+    def find_without_files(self, session_ids: Sequence[str], age: timedelta) -> Iterator[str]:
+        """Yield the sessions that do not exist, or were closed more than `age` ago and have never recorded a save."""
+        ...
+
+    def find_unknown_sessions(self, session_ids: Sequence[str]) -> Iterator[str]:
+        """Yield the sessions that do not exist."""
+        ...
+
+    def find_unknown_runs(self, run_ids: Sequence[str]) -> Iterator[str]:
+        """Yield the runs that do not exist."""
+        ...
+
+    def find_idle(
+        self, age: timedelta, workspace_id: WorkspaceId | None, *, with_kept: bool = True
+    ) -> Iterator[IdleSession]:
+        """Yield the open sessions that are older than `age`, and had no run or reopening during that time.
+
+        All those with a remembered verdict take one query. Without `with_kept`, the ones among them that hold work,
+        are paused or are automated are left out.
+        """
+        ...
+
+    def remember(self, idle: IdleSession, verdict: Verdict) -> None:
+        """Record a verdict, which `find_idle` returns until the session changes."""
+        ...
+
+    def close_unchanged(self, idle: IdleSession) -> bool:
+        """Close a session unless it has changed since it was found. Return whether it was closed."""
+        ...

@@ -1,0 +1,1 @@
+"""Store interfaces for mailboxes, agent messages and the event bus."""

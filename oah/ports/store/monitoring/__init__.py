@@ -1,0 +1,1 @@
+"""Store interfaces for statistics, wait reasons and finished runs."""

@@ -1,0 +1,1 @@
+"""Store interfaces for scheduling, following and cancelling runs."""

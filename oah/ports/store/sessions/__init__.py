@@ -1,0 +1,1 @@
+"""Store interfaces for child sessions and short IDs."""

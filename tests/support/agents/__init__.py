@@ -1,0 +1,1 @@
+"""Scripted agent programs, and the installation of real ones."""

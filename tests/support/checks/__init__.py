@@ -1,0 +1,1 @@
+"""Read and check the state, the responses and the files that OAH produces."""

@@ -1,0 +1,1 @@
+"""Set up and drive parts of OAH, from one component to a fleet."""

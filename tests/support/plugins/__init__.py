@@ -1,0 +1,1 @@
+"""Pytest plugins that select, order and start the tests."""

@@ -1,0 +1,83 @@
+"""Mark tests by the make target that runs them.
+
+A test is a `system` test if it needs root, a system package, the npm registry, a heavy server or a fleet of processes.
+The system tests that `release_group.py` selects run in `make test-release`.
+
+Of the other tests, the `slow` ones run in `make test-slow` and the rest in `make test`. A test is slow if it is in a
+slow folder or marked `expensive`, unless it is a `journey`. Outside the contracts, a PostgreSQL variant is always slow.
+The unit and contract tests that need no server are `quick`, and also run in `make check`.
+"""
+
+import os
+
+import pytest
+
+from tests.support.plugins import release_group
+
+SYSTEM_FOLDERS = ("system", "chaos", "process/fleet")
+SYSTEM_FIXTURES = {"redis7", "redis7_server", "certificate"}
+AGENT_FOLDERS = ("system/agents", "process/agents")
+SLOW_FOLDERS = ("architecture", "golden", "model")
+QUICK_FOLDERS = ("unit", "contract")
+POSTGRES = {"postgres_server", "postgres", "postgresql", "postgresql+valkey", "servers"}
+"""The fixture that starts PostgreSQL, and the parameters for which other fixtures request it."""
+REDIS = {"valkey_server", "valkey", "redis"}
+"""The same for a real Redis server."""
+
+
+def _fixture_parameters(item):
+    """Return the strings with which the test's fixtures are parametrized, without the test's own arguments."""
+    parameters = dict(item.callspec.params) if hasattr(item, "callspec") else {}
+    for marker in item.iter_markers("parametrize"):
+        if not marker.kwargs.get("indirect"):
+            names = marker.args[0]
+            for name in names.split(",") if isinstance(names, str) else names:
+                parameters.pop(name.strip(), None)
+    return [value for value in parameters.values() if isinstance(value, str)]
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_configure(config):
+    """Register the profile of `make check` only on request, because importing Hypothesis slows every other run."""
+    config.addinivalue_line("markers", "release: a matrix or a long system test; runs in make test-release")
+    if config.getoption("--hypothesis-profile", default=None) == "quick":
+        from tests.support.examples import register_quick_profile
+
+        register_quick_profile()
+
+
+def pytest_itemcollected(item):
+    def is_in(folders):
+        return any(item.path.is_relative_to(item.config.rootpath / "tests" / name) for name in folders)
+
+    variants = set(_fixture_parameters(item))
+    needs = {*item.fixturenames, *variants}
+    if needs & POSTGRES:
+        item.add_marker(pytest.mark.postgres)
+    if is_in(SYSTEM_FOLDERS) or SYSTEM_FIXTURES.intersection(item.fixturenames):
+        item.add_marker(pytest.mark.system)
+    if item.get_closest_marker("system"):
+        if is_in(AGENT_FOLDERS):
+            item.add_marker(pytest.mark.agents)
+        if release_group.includes(item.nodeid):
+            item.add_marker(pytest.mark.release)
+    elif is_in(QUICK_FOLDERS) and not needs & (POSTGRES | REDIS):
+        item.add_marker(pytest.mark.quick)
+    is_expensive = is_in(SLOW_FOLDERS) or item.get_closest_marker("expensive")
+    is_repeat = variants & POSTGRES and not is_in(QUICK_FOLDERS)
+    if is_repeat or (is_expensive and not item.get_closest_marker("journey")):
+        item.add_marker(pytest.mark.slow)
+
+
+def pytest_report_header(config):
+    """Say which tests this run leaves out, or which real agent programs it drives."""
+    selection = config.option.markexpr
+    if selection == "not system and not slow":
+        return "Expensive variants run in `make test-slow`, and tests that need root or a fleet in `make test-system`."
+    if selection == "not system":
+        return "Tests that need root, system packages, a fleet or real agents run in `make test-system`."
+    if selection.startswith(("system", "release")) or os.environ.get("OAH_TEST_AGENTS"):
+        from tests.support.agents.real_agents import summary_line
+
+        return summary_line()
+    return None

@@ -1,7 +1,0 @@
-"""The recorded screens of real programs."""
-
-from __future__ import annotations
-
-from pathlib import Path
-
-SCREENS = Path(__file__).parents[1] / "golden" / "screens"

@@ -1,0 +1,1 @@
+"""Install and start real servers, and the proxies that disturb their connections."""
