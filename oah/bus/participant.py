@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
@@ -78,6 +79,7 @@ class Participant(ABC):
         self._operations = BusOperations(self._database, owner=owner)
         self._running: ExitStack | None = None
         self._loops: tuple[WorkLoop, ReadLoop] | None = None
+        self._process = os.getpid()
 
     @property
     def address(self) -> str:
@@ -104,11 +106,13 @@ class Participant(ABC):
 
     def check(self) -> None:
         """Raise the error that stopped a background thread, if any. Outages are retried and stop no thread."""
+        self._forget_inherited_threads()
         for loop in self._loops or ():
             if loop.failure is not None:
                 raise loop.failure
 
     def __enter__(self) -> Self:
+        self._forget_inherited_threads()
         if self._running is not None:
             raise Conflict(f"this {self._role} is already running")
         self._database.require_durable()
@@ -131,6 +135,7 @@ class Participant(ABC):
         return self
 
     def __exit__(self, *_: object) -> None:
+        self._forget_inherited_threads()
         running, self._running = self._running, None
         if running is not None:
             running.close()
@@ -163,7 +168,15 @@ class Participant(ABC):
             while dispatcher.step() == PROGRESSED and self._clock.monotonic() < deadline:
                 pass
 
+    def _forget_inherited_threads(self) -> None:
+        """Start as stopped in a forked child, which has no threads and must not use its parent's transport."""
+        if self._process != os.getpid():
+            self._running = None
+            self._loops = None
+            self._process = os.getpid()
+
     def _wake(self) -> None:
+        self._forget_inherited_threads()
         if self._loops is not None:
             self._loops[0].wake()
 

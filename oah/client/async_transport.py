@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
+import os
+from collections.abc import AsyncGenerator, Iterator
 from contextlib import contextmanager
+from ssl import SSLContext
 from typing import TYPE_CHECKING, Any
 
 import httpx
 
-from oah.client.bridge import await_
+from oah.client.bridge import await_, run_bridged
+from oah.client.connections import Connect, ConnectionPool, Pools, SharedTransport
 from oah.client.transport import Transport, WebSocket
 
 if TYPE_CHECKING:
@@ -19,14 +22,16 @@ if TYPE_CHECKING:
 class AsyncTransport(Transport):
     """A transport whose methods must run under `run_bridged`."""
 
-    def _open(self, transport: Any, *, direct: bool, verify: bool) -> httpx.Client:
-        # Every concurrent `wait` holds a connection, so the pool has no upper limit.
-        limits = httpx.Limits(max_connections=None, max_keepalive_connections=20)
-        if transport is None and direct:
-            transport = httpx.AsyncHTTPTransport(verify=verify, limits=limits)
-        return httpx.Client(
-            transport=_BridgedHttp(httpx.AsyncClient(transport=transport, verify=verify, limits=limits))
-        )
+    @staticmethod
+    def _connect(custom: Any, verify: SSLContext, *, use_proxies: bool) -> httpx.Client:
+        bridged = _BridgedHttp(httpx.AsyncClient(transport=custom, verify=verify, trust_env=use_proxies))
+        return httpx.Client(transport=bridged if custom is None else SharedTransport(bridged))
+
+    def _build_pools(self, connect: Connect) -> Pools:
+        return _LoopPools(connect)
+
+    def _close_custom(self) -> None:
+        await_(self._custom.aclose())
 
     def sleep(self, seconds: float) -> None:
         """Wait without blocking the event loop."""
@@ -42,6 +47,39 @@ class AsyncTransport(Transport):
             yield _BridgedWebSocket(connection)
         finally:
             await_(connection.close())
+
+
+class _LoopPools:
+    """One pool for each event loop of each process."""
+
+    def __init__(self, connect: Connect) -> None:
+        self._connect = connect
+        self._pools: dict[tuple[int, asyncio.AbstractEventLoop], tuple[ConnectionPool, AsyncGenerator[None, None]]] = {}
+
+    def current(self) -> ConnectionPool:
+        owner = (os.getpid(), asyncio.get_running_loop())
+        if owner not in self._pools:
+            self._forget_closed_loops()
+            pool = ConnectionPool(self._connect)
+            closer = _close_with_loop(pool)
+            self._pools[owner] = (pool, closer)
+            await_(anext(closer))
+        return self._pools[owner][0]
+
+    def _forget_closed_loops(self) -> None:
+        for process, loop in self._pools.copy():
+            if loop.is_closed():
+                self._pools.pop((process, loop), None)
+
+
+async def _close_with_loop(pool: ConnectionPool) -> AsyncGenerator[None, None]:
+    """Close a pool when its loop shuts down. asyncio has no hook for that, but it closes unfinished generators."""
+    process = os.getpid()
+    try:
+        yield
+    finally:
+        if os.getpid() == process:
+            await run_bridged(pool.close)
 
 
 class _BridgedHttp(httpx.BaseTransport):

@@ -102,7 +102,9 @@ class Client(
     BusCalls,
     PoolCalls,
 ):
-    """A thread-safe client for one OAH API. Use it as a context manager to close its connections.
+    """A client for one OAH API, which threads and forked processes can share.
+
+    Use it as a context manager to close its connections.
 
     Args:
         url: Base URL of the API. Defaults to `OAH_API_URL`, then to that of `oah login`, then to
@@ -135,7 +137,7 @@ class Client(
         self.close()
 
     def close(self) -> None:
-        """Close the connections."""
+        """Close the connections of the calling process. `AsyncClient` closes those of the calling event loop."""
         self._api.close()
 
     # Runs

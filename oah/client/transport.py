@@ -14,11 +14,14 @@ import warnings
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from pathlib import Path
+from ssl import SSLContext
 from typing import Any, Protocol
 
 import httpx
 
+from oah.client.connections import Connect, Pools, ProcessPools, SharedTransport
 from oah.client.encoding import encode_body, encode_query
 from oah.client.endpoint import is_loopback, resolve_endpoint
 from oah.core.parsing.masking import mask_text, mask_url
@@ -121,7 +124,7 @@ class WebSocket(Protocol):
 
 
 class Transport:
-    """A connection pool for one API. `timeout` is in seconds and `retries` is the maximum per request."""
+    """The connections to one API. `timeout` is in seconds and `retries` is the maximum per request."""
 
     def __init__(
         self,
@@ -135,23 +138,29 @@ class Transport:
         self.url, self.key = resolve_endpoint(url, key)
         self._retries = retries
         self._timeout = timeout
+        self._custom: Any = transport
+        self._headers = {"accept": "application/json", "user-agent": "oah-client"}
+        if self.key:
+            self._headers["authorization"] = f"Bearer {self.key}"
+        # Plain HTTP skips the slow loading of CA certificates.
+        verify = httpx.create_ssl_context(verify=transport is None and not self.url.startswith("http:"))
+        connect = partial(self._connect, transport, verify, use_proxies=not is_loopback(self.url))
         try:
-            # Plain HTTP skips the slow loading of CA certificates.
-            self._http = self._open(transport, direct=is_loopback(self.url), verify=not self.url.startswith("http:"))
+            connect()  # This reads the proxy variables, and opens no socket.
         except (ValueError, httpx.InvalidURL):
             raise InvalidRequest(
                 "HTTP_PROXY, HTTPS_PROXY, ALL_PROXY or NO_PROXY is invalid",
                 hint="a proxy URL starts with http://, https:// or socks5://",
             ) from None
-        self._http.base_url = self.url
-        self._http.headers.update({"accept": "application/json", "user-agent": "oah-client"})
-        if self.key:
-            self._http.headers["authorization"] = f"Bearer {self.key}"
+        self._pools = self._build_pools(connect)
 
-    def _open(self, transport: Any, *, direct: bool, verify: bool) -> httpx.Client:
-        if transport is None and direct:
-            transport = httpx.HTTPTransport(verify=verify)  # With an explicit transport, httpx ignores proxy variables.
-        return httpx.Client(transport=transport, verify=verify)
+    @staticmethod
+    def _connect(custom: Any, verify: SSLContext, *, use_proxies: bool) -> httpx.Client:
+        transport = None if custom is None else SharedTransport(custom)
+        return httpx.Client(transport=transport, verify=verify, trust_env=use_proxies)
+
+    def _build_pools(self, connect: Connect) -> Pools:
+        return ProcessPools(connect, self._custom)
 
     def sleep(self, seconds: float) -> None:
         """Wait. Client methods must use this, so that they do not block an `AsyncClient`'s event loop."""
@@ -165,8 +174,13 @@ class Transport:
         return connection
 
     def close(self) -> None:
-        """Close the connections."""
-        self._http.close()
+        """Close the connections of this process or event loop."""
+        self._pools.current().close()
+        if self._custom is not None:
+            self._close_custom()
+
+    def _close_custom(self) -> None:
+        self._custom.close()
 
     def call(
         self,
@@ -183,14 +197,19 @@ class Transport:
 
         Set `once` if the request is not idempotent. `patience` adds seconds to the timeout, for long polls.
         """
-        request = self._build_request(method, path, body, params or {}, headers or {}, self._timeout + patience)
+        url = self._build_url(path, params or {})
+        content, headers = _encode_request(body, headers or {})
+        headers = {**self._headers, **headers}
         tries = 0
         while True:
             tries += 1
             failure: OahError
             wait: float | None = None
             try:
-                response = self._http.send(request)
+                with self._pools.current().borrow() as http:
+                    response = http.request(
+                        method, url, content=content, headers=headers, timeout=self._timeout + patience
+                    )
             except httpx.TransportError as error:
                 failure = self.connection_error(error)
                 if once and not isinstance(error, NEVER_SENT):
@@ -215,22 +234,11 @@ class Transport:
             failure.hint = failure.hint or f"the API URL should probably be {mask_url(base)}, without /{last}"
         return failure
 
-    def _build_request(
-        self, method: str, path: str, body: Any, params: Mapping[str, Any], headers: Mapping[str, str], timeout: float
-    ) -> httpx.Request:
-        for name, value in headers.items():
-            if not (value.isascii() and value.isprintable()) or value != value.strip():
-                raise InvalidRequest(f"{name} must consist of visible ASCII characters")
-        content = None
-        if isinstance(body, bytes):
-            content, headers = body, {**headers, "content-type": "application/octet-stream"}
-        elif body is not None:
-            content, headers = encode_body(body), {**headers, "content-type": "application/json"}
+    def _build_url(self, path: str, params: Mapping[str, Any]) -> httpx.URL:
         try:
             # Given a relative URL and parameters, httpx would parse the URL three times.
             query = str(httpx.QueryParams(encode_query(params))) if params else ""
-            url = f"{self.url}{path}?{query}" if query else self.url + path
-            return self._http.build_request(method, url, content=content, headers=headers, timeout=timeout)
+            return httpx.URL(f"{self.url}{path}?{query}" if query else self.url + path)
         except (httpx.InvalidURL, UnicodeError) as error:
             raise InvalidRequest(f"an ID or filter cannot be sent in a URL: {error}") from None
 
@@ -247,14 +255,16 @@ class Transport:
 
         Failures raise an `OahError` and are not retried, because only the caller knows where to resume.
         """
-        headers = {"accept": "text/event-stream", "cache-control": "no-store"}
+        headers = {**self._headers, "accept": "text/event-stream", "cache-control": "no-store"}
         if last_event_id is not None:
             headers["last-event-id"] = str(last_event_id)
         timeout = httpx.Timeout(self._timeout, read=read_timeout)
+        url = self._build_url(path, params)
         try:
-            with self._http.stream(
-                "GET", path, params=encode_query(params), headers=headers, timeout=timeout
-            ) as response:
+            with (
+                self._pools.current().borrow() as http,
+                http.stream("GET", url, headers=headers, timeout=timeout) as response,
+            ):
                 if not response.is_success:
                     response.read()
                     raise error_from_response(response)
@@ -274,6 +284,18 @@ class Transport:
             code="api_unreachable",
             hint=hint,
         )
+
+
+def _encode_request(body: Any, headers: Mapping[str, str]) -> tuple[bytes | None, Mapping[str, str]]:
+    """Return a request's content and headers."""
+    for name, value in headers.items():
+        if not (value.isascii() and value.isprintable()) or value != value.strip():
+            raise InvalidRequest(f"{name} must consist of visible ASCII characters")
+    if body is None:
+        return None, headers
+    if isinstance(body, bytes):
+        return body, {**headers, "content-type": "application/octet-stream"}
+    return encode_body(body), {**headers, "content-type": "application/json"}
 
 
 def split_lines(chunks: Iterable[bytes]) -> Iterator[str]:

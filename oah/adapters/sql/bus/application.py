@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import logging
+import os
+import weakref
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeAlias
 
@@ -28,6 +31,7 @@ ApplicationTransaction: TypeAlias = "Connection | Session"
 
 metadata = MetaData()
 _TABLES = define_bus_tables(metadata, "oah_bus")
+_GUARDED_ENGINES: weakref.WeakSet[Engine] = weakref.WeakSet()
 
 
 class ApplicationDatabase(BusDatabase):
@@ -46,6 +50,9 @@ class ApplicationDatabase(BusDatabase):
             self._own_engine = engine = _open_synchronous(engine)
         self._engine = engine.execution_options(isolation_level="READ COMMITTED") if self.is_postgres else engine
         self._identity: str | None = None
+        if self.is_postgres and engine not in _GUARDED_ENGINES:
+            _GUARDED_ENGINES.add(engine)
+            os.register_at_fork(after_in_child=partial(_drop_inherited_connections, weakref.ref(engine)))
 
     @classmethod
     def from_url(cls, url: str) -> ApplicationDatabase:
@@ -136,6 +143,12 @@ def create_scratch_engine(path: Path, identity: str) -> Engine:
         metadata.create_all(connection)
         connection.execute(_TABLES.identity.insert().values(id=1, value=identity))
     return engine
+
+
+def _drop_inherited_connections(reference: weakref.ref[Engine]) -> None:
+    """Give a forked child an empty pool. On its parent's sockets, it could read another process's rows."""
+    if (engine := reference()) is not None:
+        engine.dispose(close=False)
 
 
 def _open_synchronous(engine: Engine) -> Engine:
