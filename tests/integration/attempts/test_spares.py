@@ -45,10 +45,10 @@ class Shop:
         self.site.client.set_repository("shop", **self.site.repository(setup=setup, setup_inputs=["lock"], **fields))
 
     def start_worker(self, disk=None, **ports):
-        return self.site.start_worker(disk, **{"keeps_spares": True, "changes": Scripted(begin=[None])} | ports)
+        return self.site.start_worker(disk, **{"keeps_spares": True, "diffs": Scripted(begin=[None])} | ports)
 
     def start_pod(self):
-        return self.site.start_worker(settings={"worker": {"single_use": True}}, changes=Scripted(begin=[None]))
+        return self.site.start_worker(settings={"worker": {"single_use": True}}, diffs=Scripted(begin=[None]))
 
     def replace_worker(self, **ports):
         self.site.worker.drain()

@@ -144,7 +144,7 @@ def context(store: Any, broker: Any, *, clock: ManualClock | None = None, **rest
         "data_dir": Path("/nowhere"),
         "homes": None,
         "directories": None,
-        "changes": Scripted(begin=[None]),
+        "diffs": Scripted(begin=[None]),
         "profile": lambda name: ProfileRules(),
         "single_dispatch_loop": False,
         "machine": Usage,
