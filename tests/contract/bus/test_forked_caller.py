@@ -6,8 +6,8 @@ from types import SimpleNamespace
 import pytest
 
 from oah.bus import Caller, metadata
-from tests.support.bus import open_engine, send
 from tests.support.forks import call_in_child
+from tests.support.harnesses.bus import open_engine, send
 
 
 @pytest.mark.parametrize("store_url", ["postgresql"], indirect=True)
