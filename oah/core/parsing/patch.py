@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import difflib
 import re
 from dataclasses import dataclass
 from typing import Literal
@@ -92,3 +93,9 @@ def _unquote(name: bytes) -> str:
     if name.startswith(b'"'):
         name = name[1:-1].decode("unicode_escape").encode("latin-1")
     return name.decode("utf-8", "replace")
+
+
+def compare_texts(old: str, new: str, path: str = "") -> list[str]:
+    """Return the lines of a unified diff. Only a line feed ends a line, so no other character is lost."""
+    before, after = (text.removesuffix("\n").split("\n") if text else [] for text in (old, new))
+    return list(difflib.unified_diff(before, after, path, path, lineterm=""))

@@ -1,4 +1,4 @@
-"""Decode text files as editors and shells on any platform save them, and remove control characters from text."""
+"""Decode text files as editors and shells on any platform save them, and remove or reveal control characters."""
 
 from __future__ import annotations
 
@@ -16,6 +16,7 @@ _BYTE_ORDER_MARKS = (
 )
 _LINE_BREAK = re.compile(r"\r\n|[\r\v\f\x85\u2028\u2029]")
 _UNDECODED_BYTE = re.compile(r"[\ud800-\udfff]")
+_UNUSUAL = re.compile(r"[^\t\n -~]")
 _CONTROL = re.compile(
     r"[\x00-\x08\x0b-\x1f\x7f-\x9f"  # A terminal interprets these.
     r"\u202a-\u202e\u2066-\u2069"  # These reorder the text that follows.
@@ -31,6 +32,11 @@ def remove_controls(text: str) -> str:
     text = _LINE_BREAK.sub("\n", text)
     text = _UNDECODED_BYTE.sub("\ufffd", text)
     return _CONTROL.sub("", text)
+
+
+def reveal_controls(text: str) -> str:
+    """Write each character that a reader would not see as an escape sequence, apart from line feeds and tabs."""
+    return _UNUSUAL.sub(lambda found: found[0] if found[0].isprintable() else ascii(found[0])[1:-1], text)
 
 
 def decode_text(data: bytes, *, source: str) -> str:

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 from oah.core.model.repositories.branches import Branches
 from oah.core.model.repositories.repository import GitRepository, Hold
+from oah.core.parsing.text import reveal_controls
 from oah.core.policy.repositories import sensitive_files as policy
 from oah.core.policy.repositories.publishing import name_files
 from oah.errors import AgentError
@@ -53,7 +54,7 @@ class SensitiveChanges:
         data, is_complete = remote.format_patch(
             head, paths, base=base, replaces=branches.remote, limit=limit + _MASK_MARGIN_BYTES
         )
-        patch = policy.reveal(tools.hide(data.decode(errors="replace")))
+        patch = reveal_controls(tools.hide(data.decode(errors="replace")))
         hold = Hold(
             commit=head,
             files=name_files([tools.hide(each) for each in paths]),

@@ -4,7 +4,7 @@ import test from "node:test";
 
 // In a browser, the library assigns this global itself.
 globalThis.Diff = createRequire(import.meta.url)("../../../oah/api/console/static/vendor/diff/diff.min.js");
-const { addContext, buildRows, editHunks, matchesFile, pairRows } =
+const { addContext, buildRows, editHunks, matchesFile, pairRows, patchHunks } =
   await import("../../../oah/api/console/static/lib/diff-rows.js");
 
 const plain = (text) => text.split("\n").map((text) => [{ text }]);
@@ -57,4 +57,13 @@ test("opened context shows each line once, with its numbers", () => {
 test("a file that changed after the diff does not match it", () => {
   assert.ok(matchesFile(HUNKS, FILE));
   assert.ok(!matchesFile(HUNKS, ["inserted", ...FILE]));
+});
+
+test("rows show control and bidirectional characters", () => {
+  const [hunk] = patchHunks("--- a/x\n+++ b/x\n@@ -1 +1,2 @@\n same\r\n+a\u202eb\x1b[2K\rc\u{e0041}\té\n");
+  const shown = buildRows(hunk, plain);
+  assert.deepEqual(
+    shown.map(({ tokens }) => tokens[0].text),
+    ["same", "a\\u202eb\\x1b[2K\\rc\\U000e0041\té"],
+  );
 });

@@ -6,10 +6,10 @@ from oah.cli.commands.work.run_steps import format_question
 from oah.core.model.runs.question import Choice, DialogKind, Question
 
 
-def test_permission_shows_its_edit_without_control_characters():
+def test_permission_shows_its_edit_with_visible_control_characters():
     edit = {"path": "calc.py", "old": "def add():\n  a - b", "new": "def add():\n  a + b\x1b[2K"}
     lines = format_question({"number": 1, "kind": "permission", "text": "Edit?\ncalc.py", "edits": [edit]})
-    assert lines[1:6] == ["calc.py", "@@", " def add():", "-  a - b", "+  a + b [2K"]
+    assert lines[1:6] == ["calc.py", "@@", " def add():", "-  a - b", r"+  a + b\x1b[2K"]
 
 
 @pytest.mark.parametrize(

@@ -12,6 +12,7 @@ from oah.cli.connection import Connection, pass_connection
 from oah.cli.errors import Exit, print_error, print_run_warnings, print_warning
 from oah.cli.needs import Need, needs
 from oah.cli.output import emit_json, format_cell, json_option
+from oah.cli.patch_output import format_patch, print_patch
 from oah.cli.task_choice import can_ask, choose_session, name_session, show_id
 from oah.cli.waiting import report_waiting
 from oah.core.parsing.patch import FilePatch, split_patch
@@ -51,7 +52,7 @@ def diff(connection: Connection, /, run_id: str | None, *, stat: bool) -> None:
     if stat or not patch or summary["warning"] or summary["since_attempt"] > 1:
         click.echo(describe_diff(summary), err=not stat)
     if not stat:
-        click.echo(patch, nl=False)
+        print_patch(patch)
 
 
 @click.command("diff")
@@ -67,7 +68,7 @@ def session_diff(connection: Connection, /, session_id: str | None, *, stat: boo
     if stat:
         list_files(split_patch(patch), err=False)
     else:
-        click.echo(patch, nl=False)
+        print_patch(patch)
 
 
 @click.command()
@@ -227,14 +228,13 @@ def print_preview(patch: str) -> None:
     """Show the small text changes and then list every file, on standard error."""
     files, room = split_patch(patch.encode()), _MAX_PREVIEW_LINES
     for file in files:
-        lines = file.text[file.text.find(b"\n@@ ") + 1 :].decode().splitlines()
+        lines = format_patch(file.text[file.text.find(b"\n@@ ") + 1 :])
         small = len(lines) <= min(room, _MAX_FILE_LINES) and len(file.text) <= _MAX_FILE_BYTES
         if small and file.insertions + file.deletions:
             room -= len(lines)
             click.secho(format_cell(file.path), bold=True, err=True)
             for line in lines:
-                printable = "".join(each if each.isprintable() or each == "\t" else "\ufffd" for each in line)
-                click.secho(printable, fg={"+": "green", "-": "red", "@": "cyan"}.get(line[:1]), err=True)
+                click.secho(line, fg={"+": "green", "-": "red", "@": "cyan"}.get(line[:1]), err=True)
     list_files(files, err=True)
 
 

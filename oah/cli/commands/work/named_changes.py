@@ -18,6 +18,7 @@ from oah.cli.errors import Exit, print_error, print_warning
 from oah.cli.near_misses import AdvisingGroup
 from oah.cli.needs import Need, needs
 from oah.cli.output import emit_json, field, format_age, format_cell, json_option, print_list
+from oah.cli.patch_output import print_patch
 from oah.cli.spec_options import Spec, run_options, session_options
 from oah.cli.task_table import describe_counts, format_cost, name_some, print_change
 from oah.cli.waiting import progress_bar
@@ -181,7 +182,7 @@ def diff(
             print_error(f"{repository}: {error.message}", hint=error.hint)
     for patch, names in patches.items():
         click.secho(f"# {', '.join(names)}", bold=True)
-        list_files(split_patch(patch), err=False) if stat else click.echo(patch, nl=False)
+        list_files(split_patch(patch), err=False) if stat else print_patch(patch)
     _warn_about_diffs([tasks[each] for each in selected], is_empty=not patches)
     click.get_current_context().exit(code)
 

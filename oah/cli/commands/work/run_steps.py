@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import difflib
 import sys
 from collections.abc import Callable, Mapping
 from functools import partial
@@ -14,7 +13,9 @@ from oah.cli.arguments import DURATION, read_text
 from oah.cli.confirmation import discard_typed_input
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.output import emit_json, field, format_cell, id_cell, json_option, print_list
+from oah.cli.patch_output import format_patch_line
 from oah.cli.task_choice import can_ask, choose_session, name_session
+from oah.core.parsing.patch import compare_texts
 from oah.errors import Conflict, NotFound, OahError
 
 if TYPE_CHECKING:
@@ -162,8 +163,7 @@ def format_question(question: documents.Question) -> list[str]:
 
 def _format_edit(old: str, new: str) -> list[str]:
     """Return the changed lines. They get no numbers, because an agent may send only a part of the file."""
-    changes = list(difflib.unified_diff(old.splitlines(), new.splitlines(), lineterm=""))[2:]
-    return ["@@" if line.startswith("@@") else format_cell(line) for line in changes]
+    return ["@@" if line.startswith("@@") else format_patch_line(line) for line in compare_texts(old, new)[2:]]
 
 
 @click.command("wait-children")

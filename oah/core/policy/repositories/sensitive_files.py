@@ -8,6 +8,7 @@ from fnmatch import fnmatchcase
 from oah.core.model.repositories.environment_file import FILE_NAME
 from oah.core.model.repositories.repository import Hold
 from oah.core.model.watches.review import RULES_FILE
+from oah.core.parsing.git_glob import matches_glob
 from oah.core.policy.repositories.publishing import name_files
 
 _CI = (
@@ -29,24 +30,23 @@ MAX_PATCH_CHARACTERS = 15_000
 def select_sensitive(paths: Iterable[str], added: Sequence[str]) -> list[str]:
     """Return the paths that match a built-in or an `added` pattern.
 
-    A pattern matches a file or a directory at any depth, unless it starts with `/`. Case is ignored.
+    A pattern matches a file or a directory at any depth, unless it starts with `/` or `./`. Case is ignored. It matches
+    every path that git would, and its `*` also matches a slash.
     """
     globs = [f"{each.rstrip('/')}/*" if each[:1] == "/" else f"*/{each.rstrip('/')}/*" for each in (*_BUILT_IN, *added)]
+    pathspecs = [each if each.startswith(("/", "./")) else f"**/{each}" for each in added]
     return sorted(
         path
         for path in set(paths)
-        if path in _PARENTS or any(fnmatchcase(f"/{path}/".casefold(), each.casefold()) for each in globs)
+        if path in _PARENTS
+        or any(fnmatchcase(f"/{path}/".casefold(), each.casefold()) for each in globs)
+        or any(matches_glob(path, each) for each in pathspecs)
     )
 
 
 def must_wait(commit: str, sensitive: Sequence[str], *, needs_release: bool, released: str | None) -> bool:
     """Return whether a push needs a writer's command. A run with such a command may push only that commit."""
     return needs_release and commit != released and bool(sensitive or released)
-
-
-def reveal(patch: str) -> str:
-    """Write the characters that a reader would not see as escape sequences."""
-    return "".join(each if each.isprintable() or each in "\n\t" else ascii(each)[1:-1] for each in patch)
 
 
 def describe_hold(hold: Hold) -> str:

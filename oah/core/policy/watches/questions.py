@@ -5,7 +5,6 @@ An answer counts only if its author can have seen exactly what it approves.
 
 from __future__ import annotations
 
-import difflib
 import re
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
@@ -14,6 +13,8 @@ from oah.core.model.runs.question import DialogKind, Question
 from oah.core.model.watches.forge import Comment, Item
 from oah.core.model.watches.watch import Note, OpenQuestion, Order
 from oah.core.parsing.forge_text import defuse, fence, printable
+from oah.core.parsing.patch import compare_texts
+from oah.core.parsing.text import reveal_controls
 from oah.core.policy.watches import requests
 from oah.core.policy.watches.view import Action, Record, View, respond
 
@@ -108,8 +109,7 @@ def _describe(question: Question) -> str:
 
 
 def _describe_edit(edit: Mapping[str, str]) -> Iterator[str]:
-    path = edit["path"]
-    return difflib.unified_diff(edit["old"].splitlines(), edit["new"].splitlines(), path, path, lineterm="")
+    return map(reveal_controls, compare_texts(edit["old"], edit["new"], edit["path"]))
 
 
 def _fits(question: Question) -> bool:

@@ -2,7 +2,7 @@
 import { get, getText } from "../lib/api.js";
 import { can } from "../lib/auth.js";
 import { useDraft } from "../lib/drafts.js";
-import { count, number } from "../lib/format.js";
+import { count, number, revealControls } from "../lib/format.js";
 import { submitOnControlEnter, useResource } from "../lib/hooks.js";
 import { html, useLayoutEffect, useMemo, useRef, useState } from "../lib/preact.js";
 import { Card, Download, Empty, Loaded, Notice } from "./basics.js";
@@ -61,7 +61,7 @@ function File({ file, selected, ...props }) {
   const note = file.binary ? "Download the patch to get this binary file." : unchanged;
   return html`<details class="diff" ref=${element} open=${open} onToggle=${(event) => setOpen(event.target.open)}>
     <summary>
-      <${Counts} ...${file} />${file.old_path && `${file.old_path} → `}${file.path}
+      <${Counts} ...${file} />${file.old_path && `${revealControls(file.old_path)} → `}${revealControls(file.path)}
       ${label && html`<small class="after">${label}</small>`}
     </summary>
     ${open && (file.insertions + file.deletions ? html`<${FileContent} file=${file} ...${props} />` : html`<p class="padded muted">${note}</p>`)}
@@ -71,7 +71,7 @@ function File({ file, selected, ...props }) {
 function Folder({ name, files, ...props }) {
   const [open, setOpen] = useState(props.expanded);
   return html`<details open=${open} onToggle=${(event) => setOpen(event.target.open)}>
-    <summary>${name}<small class="counts">${count(files.length, "file")}</small></summary>
+    <summary>${revealControls(name)}<small class="counts">${count(files.length, "file")}</small></summary>
     ${open && html`<${Tree} files=${files} ...${props} />`}
   </details>`;
 }
@@ -81,7 +81,7 @@ function Tree({ files, prefix = "", ...props }) {
   const entry = ([name, group]) =>
     name.endsWith("/")
       ? html`<${Folder} name=${name} files=${group} prefix=${prefix + name} ...${props} />`
-      : html`<button onClick=${() => props.onSelect({ file: group[0] })}>${name}<${Counts} ...${group[0]} /></button>`;
+      : html`<button onClick=${() => props.onSelect({ file: group[0] })}>${revealControls(name)}<${Counts} ...${group[0]} /></button>`;
   return html`<ul>${[...groups].map((group) => html`<li>${entry(group)}</li>`)}</ul>`;
 }
 

@@ -1,6 +1,6 @@
 // The highlighted lines of one file's diff.
 import { addContext, buildRows, editHunks, matchesFile, pairRows, patchHunks } from "../lib/diff-rows.js";
-import { count, number, shortenPath } from "../lib/format.js";
+import { count, number, revealControls, shortenPath } from "../lib/format.js";
 import { renderTokens, tokenizeLines } from "../lib/highlight.js";
 import { useAction } from "../lib/hooks.js";
 import { html, useMemo, useState } from "../lib/preact.js";
@@ -79,6 +79,6 @@ export function Hunks({ path, patch, edit, split, loadFile, onLine, below }) {
 /** Show an agent's change to one file, given as `{path, old, new}`. An approval shows the `whole` path. */
 export const Edit = ({ edit, whole }) =>
   html`<details class="diff edit card" open>
-    <summary title=${edit.path}>${whole ? edit.path : shortenPath(edit.path)}</summary>
+    <summary title=${edit.path}>${revealControls(whole ? edit.path : shortenPath(edit.path))}</summary>
     <${Hunks} path=${edit.path} edit=${edit} />
   </details>`;

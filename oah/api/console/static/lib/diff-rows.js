@@ -1,5 +1,6 @@
 // Turn the hunks of a diff into rows. This module does not use the DOM.
 import "../vendor/diff/diff.min.js";
+import { revealControls } from "./format.js";
 
 /** @typedef {{oldStart: number, newStart: number, newLines: number, lines: string[], hidden?: number}} Hunk */
 /** @typedef {{text: string, name?: string, changed?: boolean}} Token */
@@ -49,15 +50,17 @@ export function addContext(hunks, file = [], opened = []) {
 }
 
 /**
- * Number a hunk's lines and mark their changed words. `tokenize` splits source code into the tokens of each line.
+ * Number a hunk's lines, reveal their invisible characters and mark their changed words.
+ * `tokenize` splits source code into the tokens of each line.
  * @param {Hunk} hunk
  * @param {(text: string) => Token[][]} tokenize
  * @returns {Row[]}
  */
 export function buildRows(hunk, tokenize) {
   let { oldStart: before, newStart: after } = hunk;
-  const [old, now] = ["- ", "+ "].map((signs) => tokenize(side(hunk, signs).join("\n")).values());
-  const rows = hunk.lines.map((text) => ({
+  const lines = hunk.lines.map((line) => revealControls(line[0] === " " ? line.replace(/\r$/, "") : line));
+  const [old, now] = ["- ", "+ "].map((signs) => tokenize(side({ lines }, signs).join("\n")).values());
+  const rows = lines.map((text) => ({
     text,
     tokens: [{ text: text.slice(1) }],
     ...("- ".includes(text[0]) && { before: before++, tokens: old.next().value }),

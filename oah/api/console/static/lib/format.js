@@ -96,3 +96,12 @@ export function relativeTime(timestamp) {
   const [amount] = duration(Math.abs(seconds)).split(" ");
   return seconds > 0 ? `${amount} ago` : `in ${amount}`;
 }
+
+/** Write control, bidirectional and other invisible characters as escape sequences, as the command line does. */
+export const revealControls = (text) =>
+  text.replace(/(?![\t\n ])[\p{Cc}\p{Cf}\p{Z}]/gu, (character) => {
+    const code = character.codePointAt(0).toString(16);
+    if (character === "\r") return "\\r";
+    if (code.length <= 2) return `\\x${code.padStart(2, "0")}`;
+    return code.length <= 4 ? `\\u${code.padStart(4, "0")}` : `\\U${code.padStart(8, "0")}`;
+  });

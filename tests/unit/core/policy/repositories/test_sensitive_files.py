@@ -2,7 +2,9 @@
 
 import pytest
 
-from oah.core.policy.repositories.sensitive_files import must_wait, reveal, select_sensitive
+from oah.core.parsing.text import reveal_controls
+from oah.core.policy.repositories.sensitive_files import must_wait, select_sensitive
+from tests.support.samples.git_repos import create_repository, git
 
 
 @pytest.mark.parametrize(
@@ -23,6 +25,11 @@ from oah.core.policy.repositories.sensitive_files import must_wait, reveal, sele
         ("app/deploy/a/b", ["deploy/"], True),
         ("app/Makefile", ["/Makefile"], False),
         ("Makefile", ["/Makefile"], True),
+        ("deploy/eu/run.sh", ["deploy/*.sh"], True),
+        ("app/deploy/run.sh", ["deploy/**/*.sh"], True),
+        ("app/deploy/run.sh", ["./deploy/run.sh"], False),
+        ("main.tfvars", ["**/*.tf"], False),
+        ("deploy", ["deploy/**"], False),
     ],
 )
 def test_pattern_matches_a_file_or_directory_at_any_depth(path, added, expected):
@@ -49,4 +56,14 @@ def test_only_the_released_commit_passes_a_hold(sensitive, needs_release, releas
     [("+\tcafé\n", "+\tcafé\n"), ("a\rb", r"a\rb"), ("\x1b[2K", r"\x1b[2K"), ("a\u202eb", r"a\u202eb")],
 )
 def test_held_patch_shows_its_invisible_characters(patch, shown):
-    assert reveal(patch) == shown
+    assert reveal_controls(patch) == shown
+
+
+def test_pattern_matches_every_path_that_git_matches(tmp_path):
+    paths = ["main.tf", "eu/main.tf", "deploy/run.sh", "deploy/a/b/Run2.sh", "pages/[id].js", "a*b"]
+    repository = create_repository(tmp_path / "repository", dict.fromkeys(paths, b""))
+    patterns = ["**/*.tf", "deploy/**/*.sh", "./deploy/run.sh", "**/a/**/b/**", "deploy//run.sh", "./", "[^x]ain.tf"]
+    patterns += ["**/[[:upper:]]un[[:digit:]].sh", "pages/[id].js", r"pages/\[id\].*", r"a\*b", "eu/../main.tf"]
+    for pattern in patterns:
+        expected = set(git(repository, "ls-files", f":(glob){pattern}").split())
+        assert set() < expected <= set(select_sensitive(paths, [pattern])), pattern
