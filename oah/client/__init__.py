@@ -7,6 +7,7 @@ Start with `Client` or `AsyncClient`. Methods return dicts whose types are in `d
 from typing import TYPE_CHECKING
 
 from oah.client.client import Client, Event, SubmitItem
+from oah.client.keyed_session import KeyedSession
 from oah.client.own_run import OwnRun
 from oah.client.transport import ApiWarning
 from oah.client.webhooks import verify_webhook
@@ -25,4 +26,14 @@ else:
         return AsyncClient
 
 
-__all__ = ["ApiWarning", "AsyncClient", "Client", "Event", "OwnRun", "SubmitItem", "documents", "verify_webhook"]
+__all__ = [
+    "ApiWarning",
+    "AsyncClient",
+    "Client",
+    "Event",
+    "KeyedSession",
+    "OwnRun",
+    "SubmitItem",
+    "documents",
+    "verify_webhook",
+]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import uuid
 from datetime import timedelta
+from uuid import UUID
 
 from oah.client.base import ClientBase, omit_none, quote_id, to_seconds
 from oah.client.encoding import Ref
@@ -23,7 +24,7 @@ class AgentMessageCalls(ClientBase):
         ttl: timedelta | float | None = None,
         delay: timedelta | float | None = None,
         callback: Ref | None = None,
-        idempotency_key: str | None = None,
+        idempotency_key: str | UUID | None = None,
     ) -> documents.SentAgentMessage:
         """Send a message to a session's agent.
 

@@ -4,6 +4,7 @@ from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Any, Literal, TypedDict
+from uuid import UUID
 
 from oah.client.encoding import Ref
 from oah.core.options import RunOptions, SessionOptions
@@ -32,8 +33,8 @@ class RunFilters(TypedDict, total=False):
     until: datetime | timedelta | str | None
 
 
-class ExecuteOptions(SessionOptions, RunOptions, total=False):
-    """The arguments of `Client.create_session` and `Client.submit` that `Client.execute` accepts."""
+class SessionArguments(SessionOptions, total=False):
+    """The arguments of `Client.create_session` that `KeyedSession` and `Client.execute` pass on."""
 
     pool: str | None
     workspace: Ref | None
@@ -42,8 +43,13 @@ class ExecuteOptions(SessionOptions, RunOptions, total=False):
     worktree: Mapping[str, str | Path] | None
     env: Mapping[str, str | Path | Mapping[str, str]] | None
     labels: Mapping[str, str] | None
-    session_metadata: Mapping[str, Any] | None
     wake: str | None
+
+
+class ExecuteOptions(SessionArguments, RunOptions, total=False):
+    """The arguments of `Client.create_session` and `Client.submit` that `Client.execute` accepts."""
+
+    session_metadata: Mapping[str, Any] | None
     run_class: str | None
     delay: _Duration
     run_at: datetime | None
@@ -60,4 +66,4 @@ class ExecuteOptions(SessionOptions, RunOptions, total=False):
     parent_run_id: Ref | None
     command: bool
     metadata: Mapping[str, Any] | None
-    idempotency_key: str | None
+    idempotency_key: str | UUID | None

@@ -18,6 +18,7 @@ from inspect import signature
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Unpack
+from uuid import UUID
 
 import httpx
 
@@ -31,6 +32,7 @@ from oah.client.dead_letters import DeadLetterCalls
 from oah.client.encoding import Ref, id_of, with_ids
 from oah.client.endpoint import read_text
 from oah.client.jobs import JobCalls
+from oah.client.keyed_session import KeyedSession
 from oah.client.mailboxes import MailboxCalls
 from oah.client.pauses import PauseCalls
 from oah.client.pools import PoolCalls
@@ -144,7 +146,7 @@ class Client(
 
     def submit(
         self,
-        session_id: Ref,
+        session_id: Ref | KeyedSession,
         input: str | Path,  # noqa: A002 - the name of the field in the interface
         *,
         run_class: str | None = None,
@@ -164,7 +166,7 @@ class Client(
         parent_run_id: Ref | None = None,
         command: bool = False,
         metadata: Mapping[str, Any] | None = None,
-        idempotency_key: str | None = None,
+        idempotency_key: str | UUID | None = None,
         **options: Unpack[RunOptions],
     ) -> documents.SubmitReceipt:
         """Submit a run to a session.
@@ -172,7 +174,7 @@ class Client(
         The run is committed when this method returns. Durations are given as seconds or a timedelta.
 
         Args:
-            session_id: ID of the session.
+            session_id: ID of the session, or a `KeyedSession` to find or create it by your own key.
             input: Text to send to the agent, or the `Path` of a file that contains it.
             run_class: `interactive` (default), `subagent` (default for child runs) or `background`.
             delay: Time to wait before the run becomes eligible.
@@ -229,7 +231,12 @@ class Client(
             **options,
         )
         headers = {"idempotency-key": idempotency_key or new_idempotency_key()}
-        response = self._api.call("POST", f"/v1/sessions/{quote_id(session_id)}/runs", body=body, headers=headers)
+        if isinstance(session_id, KeyedSession):
+            path = "/v1/runs"
+            body["session"] = session_id.fields
+        else:
+            path = f"/v1/sessions/{quote_id(session_id)}/runs"
+        response = self._api.call("POST", path, body=body, headers=headers)
         receipt: documents.SubmitReceipt = response.json()
         receipt["replayed"] = response.headers.get("idempotent-replayed") == "true"
         return receipt
@@ -240,7 +247,7 @@ class Client(
         prompt: str | Path,
         *,
         agent: str | None = None,
-        session: Ref | None = None,
+        session: Ref | KeyedSession | None = None,
         timeout: timedelta | float | None = None,
         check: bool = False,
         **options: Unpack[ExecuteOptions],
@@ -252,7 +259,7 @@ class Client(
         Args:
             prompt: Text to send to the agent, or the `Path` of a file that contains it.
             agent: Agent profile for a new session, which is closed afterwards.
-            session: Existing session to use instead. It stays open.
+            session: Existing session or `KeyedSession` to use instead. It stays open.
             timeout: Maximum total wait, as seconds or a timedelta. Defaults to no limit.
             check: Raise an error unless the run completes successfully.
             **options: Options of `submit`, and for a new session also those of `create_session`. Pass the
@@ -392,7 +399,9 @@ class Client(
             return follow_events(self._api, f"/v1/sessions/{quote_id(id)}/events", after=after, deadline=deadline)
         return follow_events(self._api, _run_events_path(id), after=after, deadline=deadline, ends=RUN_END_EVENTS)
 
-    def steer(self, session_id: Ref, text: str, *, idempotency_key: str | None = None) -> documents.SubmitReceipt:
+    def steer(
+        self, session_id: Ref | KeyedSession, text: str, *, idempotency_key: str | UUID | None = None
+    ) -> documents.SubmitReceipt:
         """Send text to a session's active run, or submit it as a new run if none is active.
 
         Args:
@@ -571,7 +580,7 @@ class Client(
 
 _RUN_ARGUMENTS = signature(Client.submit).parameters.keys() - {"options"} | RunOptions.__optional_keys__
 _SESSION_ARGUMENTS = signature(Client.create_session).parameters.keys() - {"options"} | SessionOptions.__optional_keys__
-SESSION_ONLY_ARGUMENTS = _SESSION_ARGUMENTS - _RUN_ARGUMENTS
+SESSION_ONLY_ARGUMENTS = _SESSION_ARGUMENTS - _RUN_ARGUMENTS - {"key"}
 
 
 def pop_session_arguments(arguments: dict[str, Any]) -> dict[str, Any]:

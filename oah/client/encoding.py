@@ -7,6 +7,7 @@ import os
 from collections.abc import Mapping
 from datetime import date, datetime, timedelta
 from typing import Any
+from uuid import UUID
 
 from oah.errors import InvalidRequest
 
@@ -55,6 +56,8 @@ def _encode_value(value: object) -> object:
     match value:
         case os.PathLike():
             return os.path.abspath(value)  # The worker has a different current directory.
+        case UUID():
+            return str(value)
         case date():
             return (value.astimezone() if isinstance(value, datetime) else value).isoformat()
         case timedelta():

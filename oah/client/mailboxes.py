@@ -13,6 +13,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Any, cast
+from uuid import UUID
 
 from oah.client.base import ClientBase, format_timestamp, omit_none, quote_id, to_seconds
 from oah.client.encoding import Ref
@@ -145,7 +146,7 @@ class MailboxCalls(ClientBase):
         delay: timedelta | float | None = None,
         key: str | None = None,
         tags: Sequence[str] | None = None,
-        idempotency_key: str | None = None,
+        idempotency_key: str | UUID | None = None,
         workspace: Ref | None = None,
     ) -> documents.SendReceipt:
         """Send a message to a mailbox.

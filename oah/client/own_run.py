@@ -9,6 +9,7 @@ from contextlib import contextmanager, suppress
 from datetime import timedelta
 from types import TracebackType
 from typing import Any
+from uuid import UUID
 
 from oah.client.client import Client, pop_session_arguments
 from oah.client.encoding import Ref
@@ -121,7 +122,7 @@ class OwnRun:
         self.client.begin_wait(self.run_id, reason, timeout=timeout)
 
     def submit(
-        self, text: str, *, session_id: Ref | None = None, idempotency_key: str | None = None, **more: Any
+        self, text: str, *, session_id: Ref | None = None, idempotency_key: str | UUID | None = None, **more: Any
     ) -> documents.SubmitReceipt:
         """Submit a child run.
 

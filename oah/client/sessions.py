@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Any, Unpack
+from uuid import UUID
 
 from oah.client.base import ClientBase, omit_none, quote_id, reject_unknown
 from oah.client.encoding import Ref
@@ -32,7 +33,8 @@ class SessionCalls(ClientBase):
         labels: Mapping[str, str] | None = None,
         metadata: Mapping[str, Any] | None = None,
         wake: str | None = None,
-        idempotency_key: str | None = None,
+        idempotency_key: str | UUID | None = None,
+        key: str | UUID | None = None,
         **options: Unpack[SessionOptions],
     ) -> documents.Session:
         """Create a session.
@@ -51,6 +53,7 @@ class SessionCalls(ClientBase):
             metadata: JSON data to store with the session.
             wake: `eager` to start the agent when a message arrives, or `lazy` (default).
             idempotency_key: Key that makes repeated requests return the first session.
+            key: Your name for the session. If an open session has it, that session is returned unchanged.
             **options: Further session fields, named as in the HTTP API.
 
         Returns:
@@ -61,16 +64,17 @@ class SessionCalls(ClientBase):
         """
         reject_unknown(options, SessionOptions.__optional_keys__)
         body = omit_none(agent=agent, pool=pool, workspace=workspace, title=title, cwd=cwd, worktree=worktree, env=env)
-        body |= omit_none(labels=labels, metadata=metadata, wake=wake, **options)
+        body |= omit_none(labels=labels, metadata=metadata, wake=wake, key=key, **options)
         headers = None if idempotency_key is None else {"idempotency-key": idempotency_key}
-        return self._fetch(documents.Session, "POST", "/v1/sessions", body=body, headers=headers, once=headers is None)
+        once = headers is None and key is None
+        return self._fetch(documents.Session, "POST", "/v1/sessions", body=body, headers=headers, once=once)
 
     def fork_session(
         self,
         session_id: Ref,
         *,
         run_id: Ref | None = None,
-        idempotency_key: str | None = None,
+        idempotency_key: str | UUID | None = None,
         snapshot: str | None = None,
     ) -> documents.Session:
         """Create a session with a copy of another session's settings, conversation and files.
@@ -106,6 +110,7 @@ class SessionCalls(ClientBase):
         until: datetime | timedelta | str | None = None,
         q: str | None = None,
         actor: str | None = None,
+        key: str | UUID | None = None,
         file_warnings: bool = False,
         tasks: bool = False,
         limit: int | None = None,
@@ -121,6 +126,7 @@ class SessionCalls(ClientBase):
             until: Only include sessions created before this time.
             q: Only include sessions with this text in a prompt, the title or an ID.
             actor: Only include sessions that this actor created, such as `person:EMAIL`, `key:ID` or `me`.
+            key: Only include the latest session with this key.
             file_warnings: Only include sessions with warnings about their files.
             tasks: Give each session a `task` with its state, open question, diff and pull request.
             limit: Maximum number of results. Defaults to all.
@@ -130,8 +136,10 @@ class SessionCalls(ClientBase):
         """
         filters = omit_none(workspace=workspace, state=state, agent=agent, label=label, since=since, until=until)
         filters |= omit_none(q=q, actor=actor, file_warnings="true" if file_warnings else None)
-        filters |= omit_none(tasks="true" if tasks else None)
-        return self._list("/v1/sessions", filters, limit=limit)
+        filters |= omit_none(key=key, tasks="true" if tasks else None)
+        found: list[documents.ListedSession] = self._list("/v1/sessions", filters, limit=limit)
+        # A server before 0.8.0 ignores this filter.
+        return found if key is None else [each for each in found if each.get("key") == str(key)]
 
     def session(self, session_id: Ref) -> documents.Session:
         """Get a session.
@@ -190,7 +198,8 @@ class SessionCalls(ClientBase):
             The updated session.
 
         Raises:
-            Conflict: `session_expired` if the retention period of the session's home has passed.
+            Conflict: `session_expired` if the retention period of the session's home has passed, or
+                `session_key_taken` if another open session has its key.
         """
         return self._fetch(documents.Session, "POST", f"/v1/sessions/{quote_id(session_id)}/reopen")
 

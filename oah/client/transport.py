@@ -18,6 +18,7 @@ from functools import partial
 from pathlib import Path
 from ssl import SSLContext
 from typing import Any, Protocol
+from uuid import UUID
 
 import httpx
 
@@ -189,7 +190,7 @@ class Transport:
         *,
         body: Any = None,
         params: Mapping[str, Any] | None = None,
-        headers: Mapping[str, str] | None = None,
+        headers: Mapping[str, str | UUID] | None = None,
         once: bool = False,
         patience: float = 0.0,
     ) -> httpx.Response:
@@ -198,8 +199,8 @@ class Transport:
         Set `once` if the request is not idempotent. `patience` adds seconds to the timeout, for long polls.
         """
         url = self._build_url(path, params or {})
-        content, headers = _encode_request(body, headers or {})
-        headers = {**self._headers, **headers}
+        content, own_headers = _encode_request(body, headers or {})
+        all_headers = {**self._headers, **own_headers}
         tries = 0
         while True:
             tries += 1
@@ -208,7 +209,7 @@ class Transport:
             try:
                 with self._pools.current().borrow() as http:
                     response = http.request(
-                        method, url, content=content, headers=headers, timeout=self._timeout + patience
+                        method, url, content=content, headers=all_headers, timeout=self._timeout + patience
                     )
             except httpx.TransportError as error:
                 failure = self.connection_error(error)
@@ -286,8 +287,9 @@ class Transport:
         )
 
 
-def _encode_request(body: Any, headers: Mapping[str, str]) -> tuple[bytes | None, Mapping[str, str]]:
+def _encode_request(body: Any, given: Mapping[str, str | UUID]) -> tuple[bytes | None, Mapping[str, str]]:
     """Return a request's content and headers."""
+    headers = {name: str(value) for name, value in given.items()}
     for name, value in headers.items():
         if not (value.isascii() and value.isprintable()) or value != value.strip():
             raise InvalidRequest(f"{name} must consist of visible ASCII characters")

@@ -9,11 +9,12 @@ from fastapi import APIRouter, Header, Query
 from starlette.responses import Response
 
 from oah.api.auth import Caller, needs_scope, needs_scope_or_parent, require_scope
+from oah.api.dependencies.keyed_sessions import build_keyed_sessions, warn_of_unapplied_fields
 from oah.api.dependencies.list_filters import ListFilterDep
 from oah.api.dependencies.run_scope import get_run_lineage, get_visible_session
 from oah.api.middleware.warnings import warn_if_unknown
 from oah.api.openapi.responses import returns, returns_page
-from oah.api.schemas.requests import Cursor, Filter, ForkBody, Limit, PathId, SessionBody, SessionChanges
+from oah.api.schemas.requests import Cursor, Filter, ForkBody, Limit, PathId, SessionBody, SessionChanges, SessionKey
 from oah.api.schemas.responses import json_response, offset_page, page_response, run_document, session_document
 from oah.api.schemas.tasks import task_document
 from oah.api.state import ApiState, ApiStateDep
@@ -21,7 +22,7 @@ from oah.core import documents
 from oah.core.model.access.workspace import Scope
 from oah.core.model.ids import RunId, SessionId
 from oah.core.model.sessions.session import Session, SessionState
-from oah.ports.store.types import SessionOverview
+from oah.ports.store.types import KeyOutcome, SessionOverview
 from oah.services.access import workspaces
 from oah.services.changes.table import read_sessions
 from oah.services.monitoring import wait_reasons
@@ -34,13 +35,25 @@ router = APIRouter(prefix="/v1/sessions", tags=["sessions"])
 IdempotencyKey = Annotated[str | None, Header(alias="Idempotency-Key")]
 
 
-@router.post("", **returns(documents.Session, 201), **needs_scope_or_parent(Scope.RUN))
+@router.post(
+    "",
+    **returns(documents.Session, 201, other_statuses={200: "The open session that has this `key`."}),
+    **needs_scope_or_parent(Scope.RUN),
+)
 def create_session(body: SessionBody, api_state: ApiStateDep, caller: Caller, key: IdempotencyKey = None) -> Response:
     """Create a session. Its pool and agent determine its lane.
 
     Repeating an `Idempotency-Key` returns the first session, or 409 if the body differs. With a run key, the session is
-    for that run's children.
+    for that run's children. If an open session has the body's `key`, it is returned unchanged.
     """
+    if body.key is not None:
+        keyed = build_keyed_sessions(api_state, caller, body, body.key)
+        session, outcome = keyed.open(key, body.model_dump(exclude_defaults=True))
+        response = _created_response(api_state, session, replayed=outcome is KeyOutcome.REPLAYED)
+        if outcome is KeyOutcome.FOUND:
+            response.status_code = 200
+            warn_of_unapplied_fields(response, body, session)
+        return response
     context, agents = api_state.context, api_state.known_agents
     if caller.fence is not None:
         run_lineage = get_run_lineage(api_state, caller.fence)
@@ -111,6 +124,7 @@ def list_sessions(
     cursor: Cursor = None,
     limit: Limit = 100,
     *,
+    key: Annotated[SessionKey | None, Query(description="Only the latest session with this key.")] = None,
     file_warnings: Annotated[bool, Query(description="Only sessions with warnings about their files.")] = False,
     tasks: Annotated[bool, Query(description="Add each session's state, question, diff and pull request.")] = False,
 ) -> Response:
@@ -120,7 +134,7 @@ def list_sessions(
         caller.workspace_id if workspace is None else workspaces.resolve(store.access, workspace, caller.workspace_id)
     )
     found = store.sessions.list_sessions(
-        workspace_id, state=state, file_warnings=file_warnings, matching=matching, cursor=cursor, limit=limit
+        workspace_id, state=state, key=key, file_warnings=file_warnings, matching=matching, cursor=cursor, limit=limit
     )
     rows = read_sessions(store.tasks, [each.id for each in found.items]) if tasks else {}
     items = (

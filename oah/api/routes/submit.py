@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Annotated, Any, cast
 
 from fastapi import APIRouter, Header, Request
@@ -9,9 +10,10 @@ from starlette.responses import Response
 
 from oah.api import problems
 from oah.api.auth import Caller, Principal, needs_scope, needs_scope_or_parent
+from oah.api.dependencies.keyed_sessions import build_keyed_sessions, warn_of_unapplied_fields
 from oah.api.dependencies.run_scope import get_run_lineage
 from oah.api.openapi.responses import returns
-from oah.api.schemas.requests import BatchBody, BatchItem, PathId, RunBody, validate_id
+from oah.api.schemas.requests import BatchBody, BatchItem, KeyedRunBody, PathId, RunBody, validate_id
 from oah.api.schemas.requests import session_id as parse_session_id
 from oah.api.schemas.responses import Document, json_response, receipt_document
 from oah.api.state import ApiState, ApiStateDep, get_state_and_caller
@@ -19,6 +21,7 @@ from oah.core import documents
 from oah.core.model.access.workspace import Scope
 from oah.core.model.ids import SessionId
 from oah.core.model.runs.run import OnBusy
+from oah.core.model.sessions.session import Session
 from oah.core.specs.repository import PublishBody, PublishSpec
 from oah.core.specs.run import RunSpec
 from oah.errors import InvalidRequest, PayloadTooLarge, RequestError
@@ -39,7 +42,40 @@ def submit_run(session_id: PathId, body: RunBody, request: Request, key: Idempot
     a child of that run and must use a session that the run created.
     """
     state, caller = get_state_and_caller(request)
-    new_run = _prepare(state, caller, body, SessionId(session_id), key)
+    return _submit_or_steer(state, _prepare(state, caller, body, SessionId(session_id), key))
+
+
+@router.post("/runs", **returns(documents.SubmitReceipt, 202), **needs_scope(Scope.RUN))
+def submit_keyed_run(body: KeyedRunBody, state: ApiStateDep, caller: Caller, key: IdempotencyKey = None) -> Response:
+    """Submit a run to the open session that has a key, and create that session if there is none.
+
+    Concurrent requests with one key get the same session.
+    """
+    context = state.context
+
+    def prepare_run(session: Session) -> NewRun:
+        check_agent_options(body, context.rules, lambda: session)
+        return prepare(
+            context.store.runs,
+            context.clock,
+            context.ids,
+            body,
+            session_id=session.id,
+            idempotency_key=key,
+            workspace_id=session.workspace_id,
+            rules=context.rules,
+            by=caller.actor,
+        )
+
+    if body.parent_run_id:
+        validate_id(body.parent_run_id)
+    keyed = build_keyed_sessions(state, caller, body.session, body.session.key)
+    session, response = keyed.submit(key, prepare_run, partial(_submit_or_steer, state))
+    warn_of_unapplied_fields(response, body.session, session)
+    return response
+
+
+def _submit_or_steer(state: ApiState, new_run: NewRun) -> Response:
     if new_run.on_busy is OnBusy.STEER:
         with state.reserve_steer():
             accepted, delivery = state.submitter.steer(new_run)

@@ -58,10 +58,20 @@ Filter = Annotated[str | None, Query(), AfterValidator(_validate_filter)]
 Limit = Annotated[int, Query(ge=1, le=500)]
 
 
+SessionKey = Annotated[str, Field(min_length=1, max_length=255, pattern=r"^[^\x00-\x1f]*$")]
+
+
 class SessionBody(SessionSpec):
     """A session to create. With a run key, `agent` and `pool` default to those of the run's session."""
 
     workspace: str | None = Field(default=None, description="Workspace name or ID. Defaults to the key's workspace.")
+    key: SessionKey | None = Field(default=None, description="Your name for the session while it is open.")
+
+
+class KeyedSessionBody(SessionBody):
+    """The open session that has `key`. The other fields apply only if it must be created."""
+
+    key: SessionKey = Field(description="Your name for the session while it is open.")
 
 
 def _check_snapshot_name(name: str) -> str:
@@ -99,6 +109,12 @@ class SessionChanges(Body):
 
 class RunBody(RunSpec):
     """A run to submit."""
+
+
+class KeyedRunBody(RunBody):
+    """A run to submit to the session that a key names."""
+
+    session: KeyedSessionBody = Field(description="The session's key, and its fields in case it is new.")
 
 
 class BatchItem(RunBody):

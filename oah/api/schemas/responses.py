@@ -119,6 +119,7 @@ def session_document(
         "pool": session.lane.pool,
         "lane": str(session.lane),
         "state": session.state.value,
+        "key": session.key,
         "title": session.title,
         "labels": dict(session.labels),
         "metadata": dict(session.metadata),

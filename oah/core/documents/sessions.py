@@ -58,6 +58,7 @@ class Session(SessionOptions):
     """A conversation with one agent. Its runs execute one at a time."""
 
     id: Annotated[str, "ID of the session."]
+    key: NotRequired[Annotated[str | None, "The caller's name for the session. Absent before release 0.8.0."]]
     workspace_id: Annotated[str, "ID of the workspace."]
     agent: Annotated[str, "Agent profile."]
     pool: Annotated[str, "Name of the worker pool."]

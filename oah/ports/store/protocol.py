@@ -73,7 +73,9 @@ from oah.ports.store.types import (
     CancelReply,
     CancelResult,
     DeferredRun,
+    Idempotency,
     InterruptedRun,
+    KeyOutcome,
     ListFilter,
     MarkReply,
     NewRun,
@@ -348,6 +350,19 @@ class SessionStore(Protocol):
         """Create a session, or return the one created with this key. Raises `Conflict` if the hashes differ."""
         ...
 
+    def find_keyed_session(self, workspace_id: WorkspaceId, key: str, *, idempotency_key: str | None) -> Session | None:
+        """Return the session of the submit that has used `idempotency_key`, or else the key's open session."""
+        ...
+
+    def open_keyed_session(
+        self, workspace_id: WorkspaceId, key: str, new: Session | None, once: Idempotency | None
+    ) -> tuple[Session, KeyOutcome] | None:
+        """Return the key's open session, or else store `new` under the key. Without either, return None.
+
+        A repeated request gets its first session, even if that has closed. Raises `Conflict` if the hashes differ.
+        """
+        ...
+
     def get_session_workspaces(self, session_ids: Collection[SessionId]) -> dict[SessionId, WorkspaceId]:
         """Return the workspace of each session that exists."""
         ...
@@ -369,6 +384,7 @@ class SessionStore(Protocol):
         workspace_id: WorkspaceId | None,
         *,
         state: SessionState | None = None,
+        key: str | None = None,
         file_warnings: bool = False,
         matching: ListFilter | None = None,
         cursor: str | None = None,

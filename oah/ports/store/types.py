@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
-from enum import StrEnum
+from enum import Enum, StrEnum, auto
 from typing import Any, Generic, TypeVar
 
 from oah.core.model.dispatch.lane import Lane
@@ -309,6 +309,22 @@ class ListFilter:
     search: str | None = None
     """Text that a prompt, the session's title or an ID must contain, ignoring case."""
     actor: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Idempotency:
+    """A request's idempotency key, and the hash of its content."""
+
+    key: str
+    request_hash: str
+
+
+class KeyOutcome(Enum):
+    """How a request with a session key got its session."""
+
+    CREATED = auto()
+    FOUND = auto()
+    REPLAYED = auto()
 
 
 @dataclass(frozen=True, slots=True)

@@ -42,8 +42,12 @@ def save(store: SessionStore, session: Session, key: str | None, request: Mappin
     if not key:
         return store.create_session(session)
     admission.validate_idempotency_key(key)
-    digest = hashlib.sha256(json.dumps(request, sort_keys=True, default=str).encode()).hexdigest()
-    return store.create_session_once(session, key, digest)
+    return store.create_session_once(session, key, hash_request(request))
+
+
+def hash_request(request: Mapping[str, Any]) -> str:
+    """Hash a request for a session. Equal requests give the same hash in any process and release."""
+    return hashlib.sha256(json.dumps(request, sort_keys=True, default=str).encode()).hexdigest()
 
 
 def prepare(

@@ -31,6 +31,7 @@ pytestmark = pytest.mark.expensive
 
 BODIES = {
     ("POST", "/v1/sessions"): {"agent": "shell", "workspace": "default"},
+    ("POST", "/v1/runs"): {"input": "echo stolen", "session": {"key": "a", "agent": "shell", "workspace": "default"}},
     ("PATCH", "/v1/sessions/{session_id}"): {"title": "taken over"},
     ("POST", "/v1/sessions/{session_id}/runs"): {"input": "echo stolen"},
     ("POST", "/v1/runs/{run_id}/input"): {"input": "y"},

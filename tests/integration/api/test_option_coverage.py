@@ -65,7 +65,7 @@ class Commands:
         self.client.submit(self.invoke("session", "create", *_choose(repository), *words), "x")
 
     def run_submit(self, words, repository):
-        self.invoke("run", "submit", self.invoke("session", "create", *_choose(repository)), "x", *words)
+        self.invoke("run", "submit", "--by-key", next(NAMES), "x", *_choose(repository), *words)
 
     def run_batch(self, words, repository):
         self.invoke("run", "batch", "-", *_choose(repository), *words, text='"x"')

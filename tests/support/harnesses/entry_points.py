@@ -4,7 +4,7 @@ from dataclasses import asdict
 
 from oah.client import Client
 
-_VARYING = "id session_id created_at queued_at ended_at closed_at state status queued_count event_seq"
+_VARYING = "id key session_id created_at queued_at ended_at closed_at state status queued_count event_seq"
 _SET_BY_A_CANCEL = "error deferred stop_reason cancel_requested_at cancel_requested_by"
 
 

@@ -49,7 +49,7 @@ SESSION_COLUMNS = (
     "id", "workspace_id", "pool", "agent", "state", "created_at", "queued_count", "event_seq", "holds", "session_ref",
     "home", "cwd", "env", "title", "labels", "metadata", "closed_at", "worktree", "wake", "wake_failures", "wake_after",
     "wake_stopped", "wake_run_id", "unsettled", "parent_run_id", "usage", "has_uploads", "options", "checkout",
-    "actor",
+    "actor", "caller_key",
 )  # fmt: skip
 WORKSPACE_COLUMNS = (
     "id", "name", "created_at", "weight", "max_active_runs", "max_queued_runs", "recovery_strategy",
@@ -212,7 +212,7 @@ def session_from_row(row: Sequence[Any]) -> Session:
     (
         session_id, workspace_id, pool, agent, state, created, queued_count, event_seq, holds, session_ref, home, cwd,
         env, title, labels, metadata, closed, worktree, wake, wake_failures, wake_after, wake_stopped, wake_run,
-        unsettled, parent, usage, has_uploads, options, checkout, actor,
+        unsettled, parent, usage, has_uploads, options, checkout, actor, key,
     ) = row  # fmt: skip
     return Session(
         id=SessionId(session_id),
@@ -241,6 +241,7 @@ def session_from_row(row: Sequence[Any]) -> Session:
         usage=usage_from_dict(decode_object(usage)),
         checkout=None if checkout is None else from_stored(Checkout, decode_object(checkout)),
         has_uploads=bool(has_uploads),
+        key=key,
         actor=actor,
         options=decode_options(decode_object(decode_json(options) or {})),
         parent_run_id=None if parent is None else RunId(parent),

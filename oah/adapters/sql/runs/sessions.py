@@ -19,13 +19,14 @@ from oah.adapters.sql.runs import transitions
 from oah.adapters.sql.runs.list_filters import list_conditions
 from oah.adapters.sql.runs.listing import PageCandidates
 from oah.adapters.sql.runs.session_audit import WORKSPACE_INDEX, audit_session, was_open
+from oah.adapters.sql.runs.session_keys import assign_key, locked_key, select_latest, select_submitted
 from oah.adapters.sql.schema.runs import ACTIVE, idempotency_keys, runs, sessions, workspaces
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.sessions.session import HoldReason, Session, SessionState
 from oah.core.model.storage.path_moves import PathMoves
 from oah.errors import Conflict, InvalidRequest, NotFound
 from oah.ports.store.protocol import Page
-from oah.ports.store.types import ListFilter, SessionOverview
+from oah.ports.store.types import Idempotency, KeyOutcome, ListFilter, SessionOverview
 
 UPDATABLE_FIELDS = frozenset({"title", "labels", "metadata", "cwd", "env", "session_ref", "wake", "options"})
 
@@ -77,21 +78,40 @@ class SessionRepository(Repository):
 
     def create_session_once(self, session: Session, key: str, request_hash: str) -> Session:
         """Create a session, or return the one created with this key. Raises `Conflict` if the hashes differ."""
-        # Sessions share the table and the retention of run keys, which cannot contain a space.
-        identity = {"workspace_id": session.workspace_id, "key": f"session {key}"}
         with self._transaction() as transaction:
+            earlier = _record_request(transaction, session.workspace_id, Idempotency(key, request_hash), session.id)
+            if earlier is None:
+                insert_session(transaction.connection, session)
+            return _get_session(transaction.connection, earlier or session.id, session.workspace_id)
+
+    def find_keyed_session(self, workspace_id: WorkspaceId, key: str, *, idempotency_key: str | None) -> Session | None:
+        """Return the session of the submit that has used `idempotency_key`, or else the key's open session."""
+        with self._database.read() as connection:
+            if idempotency_key and (earlier := connection.scalar(select_submitted(workspace_id, idempotency_key))):
+                return _get_session(connection, SessionId(earlier), workspace_id)
+            is_holder = sessions.c.id.in_(select_latest(workspace_id, key)) & (sessions.c.state == "open")
+            row = connection.execute(select(*pick_columns(sessions, SESSION_COLUMNS)).where(is_holder)).first()
+            return None if row is None else session_from_row(row)
+
+    def open_keyed_session(
+        self, workspace_id: WorkspaceId, key: str, new: Session | None, once: Idempotency | None
+    ) -> tuple[Session, KeyOutcome] | None:
+        """Return the key's open session, or else store `new` under the key. Without either, return None.
+
+        A repeated request gets its first session, even if that has closed. Raises `Conflict` if the hashes differ.
+        """
+        with self._transaction() as transaction, locked_key(transaction, workspace_id, key) as holder:
             connection = transaction.connection
-            transaction.insert_or_ignore(
-                idempotency_keys, **identity, request_hash=request_hash, run_id=session.id, created_at=now()
-            )
-            first = connection.execute(select(idempotency_keys).filter_by(**identity)).one()
-            if first.request_hash != request_hash:
-                raise Conflict(
-                    "the idempotency key was already used for a different request", code="idempotency_conflict"
-                )
-            if first.run_id == session.id:
-                insert_session(connection, session)
-            return _get_session(connection, first.run_id, session.workspace_id)
+            chosen = holder or (None if new is None else new.id)
+            if once is not None and (earlier := _record_request(transaction, workspace_id, once, chosen)):
+                return _get_session(connection, earlier, workspace_id), KeyOutcome.REPLAYED
+            if holder is not None:
+                return _get_session(connection, holder, workspace_id), KeyOutcome.FOUND
+            if new is None:
+                return None
+            insert_session(connection, new)
+            assign_key(transaction, workspace_id, key, new.id)
+            return _get_session(connection, new.id, workspace_id), KeyOutcome.CREATED
 
     def get_session_workspaces(self, session_ids: Collection[SessionId]) -> dict[SessionId, WorkspaceId]:
         """Return the workspace of each session that exists."""
@@ -133,6 +153,7 @@ class SessionRepository(Repository):
         workspace_id: WorkspaceId | None,
         *,
         state: SessionState | None = None,
+        key: str | None = None,
         matching: ListFilter | None = None,
         file_warnings: bool = False,
         cursor: str | None = None,
@@ -140,6 +161,8 @@ class SessionRepository(Repository):
     ) -> Page[Session]:
         """List sessions, newest first."""
         conditions = [] if state is None else [sessions.c.state == state]
+        if key is not None:
+            conditions.append(sessions.c.id.in_(select_latest(workspace_id, key)))
         if file_warnings:
             conditions.append(cast(sessions.c.home, Text).contains('"warnings":'))
         with self._database.read() as connection:
@@ -211,7 +234,8 @@ class SessionRepository(Repository):
     ) -> Session:
         """Open a session again. Raises `Conflict` (`session_expired`) if it closed more than `within` ago."""
         with self._locked_session(session_id, workspace_id) as transaction:
-            closed_at = _get_session(transaction.connection, session_id, workspace_id).closed_at
+            session = _get_session(transaction.connection, session_id, workspace_id)
+            closed_at = session.closed_at
             current = from_us(transaction.read_queue_state(session_id).now_us)
             if closed_at is not None and within is not None and closed_at + within <= current:
                 raise Conflict(
@@ -219,6 +243,8 @@ class SessionRepository(Repository):
                     code="session_expired",
                     hint="start a new session; a session that stays open is kept",
                 )
+            if session.key is not None and session.state is not SessionState.OPEN:
+                _take_key_back(transaction, session, session.key)
             reopened = update(sessions).where(sessions.c.id == session_id).values(state="open", closed_at=None)
             transaction.connection.execute(reopened)
             if not was_open(transaction, session_id):
@@ -274,6 +300,39 @@ class SessionRepository(Repository):
             if row is None or (workspace_id is not None and row[WORKSPACE_INDEX] != workspace_id):
                 raise NotFound(f"session {session_id} not found")
             yield transaction
+
+
+def _record_request(
+    transaction: Transaction, workspace_id: WorkspaceId, once: Idempotency, session_id: SessionId | None
+) -> SessionId | None:
+    """Return the session of an earlier request with this idempotency key, or else record `session_id` for it."""
+    # Sessions share the table and the retention of run keys, which cannot contain a space.
+    identity = {"workspace_id": workspace_id, "key": f"session {once.key}"}
+    query = select(idempotency_keys).filter_by(**identity)
+    first = transaction.connection.execute(query).first()
+    if first is None:
+        if session_id is None:
+            return None
+        transaction.insert_or_ignore(
+            idempotency_keys, **identity, request_hash=once.request_hash, run_id=session_id, created_at=now()
+        )
+        first = transaction.connection.execute(query).one()
+        if first.run_id == session_id:
+            return None
+    if first.request_hash != once.request_hash:
+        raise Conflict("the idempotency key was already used for a different request", code="idempotency_conflict")
+    return SessionId(first.run_id)
+
+
+def _take_key_back(transaction: Transaction, session: Session, key: str) -> None:
+    with locked_key(transaction, session.workspace_id, key) as holder:
+        if holder is not None:
+            raise Conflict(
+                f"the key {key!r} of session {session.id} now names the open session {holder}",
+                code="session_key_taken",
+                hint="close that session first, or fork this one",
+            )
+        assign_key(transaction, session.workspace_id, key, session.id)
 
 
 def _merge_options(

@@ -131,6 +131,7 @@ sessions = Table(
     # See `Checkout` in `oah/core/model/repositories/repository.py`.
     Column("checkout", Json),
     Column("actor", Text),
+    Column("caller_key", Text),
     Index(
         "ix_sessions_actor",
         "actor",
@@ -380,6 +381,16 @@ idempotency_keys = Table(
     Column("created_at", Timestamp, nullable=False),
     PrimaryKeyConstraint("workspace_id", "key"),
     Index("ix_idempotency_keys_created_at", "created_at"),
+)
+
+# The latest session of each caller's key. `session_id` is null only within the transaction that adds the row.
+session_keys = Table(
+    "session_keys",
+    metadata,
+    Column("workspace_id", Text, primary_key=True),
+    Column("key", Text, primary_key=True),
+    Column("session_id", Text, ForeignKey("sessions.id", ondelete="CASCADE")),
+    Index("ix_session_keys_session_id", "session_id"),
 )
 
 dispatch_epochs = Table(

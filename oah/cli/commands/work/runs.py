@@ -50,7 +50,9 @@ from oah.cli.output import (
 from oah.cli.spec_options import (
     CLASSES,
     Spec,
+    reject_session_options,
     run_options,
+    session_options,
     to_submit_arguments,
 )
 from oah.cli.waiting import get_wait_code, report_waiting
@@ -102,6 +104,9 @@ run.add_command(attach_run)
 @click.option("--wait-timeout", type=DURATION, help="Wait at most this long, then exit with 1. The run continues.")
 @click.option("--idempotency-key", help="Key that makes a repeated submit return the original run.")
 @run_options()
+@click.option("--by-key", is_flag=True, help="Treat SESSION as your own key. The options below apply to a new session.")
+@session_options()
+@workspace_option
 @json_option
 @needs(Need.WORKERS)
 @pass_connection
@@ -114,6 +119,9 @@ def submit(
     text: str | None,
     *,
     run_spec: Spec,
+    session_spec: Spec,
+    by_key: bool,
+    workspace: str | None,
     file: str | None,
     wait_timeout: float | None,
     wait: bool,
@@ -125,13 +133,18 @@ def submit(
 
     Pass the input as TEXT, with --file, or - to read standard input. While waiting, the run ID and the reason for any
     delay go to standard error.
+
+    With --by-key, the run goes to the open session that has the key SESSION, which is created if there is none.
     """
+    from oah.client import KeyedSession
+
     if follow and as_json:
         raise click.UsageError("--follow and --json cannot be used together; use --wait --json")
+    if not by_key:
+        reject_session_options("--workspace", cause="a session ID; use --by-key")
     client = connection.client
-    accepted = client.submit(
-        session_id, read_input(text, file), **to_submit_arguments(run_spec), **omit_unset(**options)
-    )
+    session = KeyedSession(session_id, workspace=workspace, **session_spec) if by_key else session_id
+    accepted = client.submit(session, read_input(text, file), **to_submit_arguments(run_spec), **omit_unset(**options))
     if not (wait or follow or wait_timeout is not None):
         if as_json:
             emit_json(accepted)

@@ -67,6 +67,7 @@ for command in (send, messages, wake, files, upload, download, discard_uploads, 
 
 @session.command()
 @session_options()
+@click.option("--session-key", "key", help="Your name for the session. If an open session has it, print that one.")
 @click.option("--idempotency-key", help="Key that makes a repeated request return the original session.")
 @workspace_option
 @json_option
@@ -103,6 +104,7 @@ def fork(connection: Connection, /, session_id: str, *, as_json: bool, **options
 @session.command("list")
 @search_option
 @click.option("--state", type=click.Choice(["open", "closing", "closed"]), help="Filter by state.")
+@click.option("--session-key", "key", help="Show only the latest session with this key.")
 @selection_options
 @workspace_option
 @limit_option

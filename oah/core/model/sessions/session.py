@@ -104,6 +104,8 @@ class Session:
     """The state of the repository's checkout, once a worker has made it."""
     actor: str | None = None
     """The creator. Releases before 0.5.0 recorded none."""
+    key: str | None = None
+    """The caller's name for the session. Only `SessionStore.open_keyed_session` stores it."""
 
     @property
     def repository(self) -> GitRepository | None:

@@ -1,0 +1,45 @@
+"""Connect a request that has a session key to its sessions."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from starlette.responses import Response
+
+from oah.api.auth import Principal
+from oah.api.middleware.warnings import HEADER
+from oah.api.schemas.requests import SessionBody
+from oah.api.state import ApiState
+from oah.core.model.sessions.session import Session
+from oah.core.policy.sessions.keys import list_unapplied_fields
+from oah.errors import Forbidden
+from oah.services.access import workspaces
+from oah.services.runs import sessions
+from oah.services.runs.keyed_sessions import KeyedSessions
+
+
+def build_keyed_sessions(state: ApiState, caller: Principal, body: SessionBody, key: str) -> KeyedSessions:
+    """Build the service for a key in the caller's workspace. Raises `Forbidden` for a run key."""
+    if caller.fence is not None:
+        raise Forbidden("a run key cannot use a session key", hint="find a child's session with an idempotency key")
+    context = state.context
+    workspace_id = workspaces.resolve(context.store.access, body.workspace, caller.workspace_id)
+    prepare = partial(
+        sessions.prepare,
+        context.store,
+        context.clock,
+        context.ids,
+        body,
+        workspace_id=workspace_id,
+        agents=state.known_agents,
+        rules=context.rules,
+        by=caller.actor,
+    )
+    return KeyedSessions(store=context.store.sessions, workspace_id=workspace_id, key=key, prepare=prepare)
+
+
+def warn_of_unapplied_fields(response: Response, body: SessionBody, session: Session) -> None:
+    """Add a warning if the key's session has other settings than the request."""
+    if names := list_unapplied_fields(body, session):
+        text = f"the key's open session keeps its own {', '.join(names)}; update or close that session to change this"
+        response.raw_headers.append((HEADER, text.encode()))

@@ -1,0 +1,37 @@
+"""Refer to a session by the caller's own key."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Unpack
+from uuid import UUID
+
+from oah.client.arguments import SessionArguments
+from oah.client.base import omit_none, reject_unknown
+from oah.client.encoding import with_ids
+
+
+class KeyedSession:
+    """The open session that has a key. Pass it to `submit`, `steer` or `execute`, which create it if there is none.
+
+    Args:
+        key: Your name for the conversation, such as `ticket-7`. It has up to 255 characters.
+        agent: Name of the agent profile.
+        metadata: JSON data to store with the session.
+        **options: Further arguments of `Client.create_session`. Like `agent`, they apply only to a new session.
+    """
+
+    def __init__(
+        self,
+        key: str | UUID,
+        agent: str | None = None,
+        *,
+        metadata: Mapping[str, Any] | None = None,
+        **options: Unpack[SessionArguments],
+    ) -> None:
+        reject_unknown(options, SessionArguments.__optional_keys__)
+        self.key = key
+        self.fields = with_ids(omit_none(key=key, agent=agent, metadata=metadata, **options))
+
+    def __repr__(self) -> str:
+        return f"KeyedSession({self.key!r})"

@@ -1,0 +1,150 @@
+"""A caller's key names one open session in its workspace."""
+
+from concurrent.futures import ThreadPoolExecutor
+from uuid import uuid4
+
+import pytest
+from click.testing import CliRunner
+from sqlalchemy import delete
+
+from oah.adapters.sql.schema.runs import idempotency_keys, sessions
+from oah.cli.main import oah
+from oah.client import ApiWarning, Client, KeyedSession
+from oah.core.model.access.workspace import DEFAULT_WORKSPACE
+from oah.errors import Conflict, Forbidden, InvalidRequest
+from oah.services.access.run_keys import run_key
+from oah.services.runs import submit
+from tests.support.harnesses.bus import open_engine
+
+pytestmark = pytest.mark.filterwarnings("error::oah.client.ApiWarning")
+
+
+@pytest.fixture
+def client(shared_api):
+    with shared_api.client("runner") as opened:
+        yield opened
+
+
+@pytest.fixture
+def ticket():
+    return KeyedSession(f"tickets/é {uuid4()}", "shell")
+
+
+def execute_sql(api, statement):
+    with open_engine(api.store_url) as engine, engine.begin() as connection:
+        if engine.dialect.name == "sqlite":
+            connection.exec_driver_sql("PRAGMA foreign_keys=ON")
+        connection.execute(statement)
+
+
+def test_concurrent_requests_share_one_session_until_it_closes(client, ticket):
+    seen = set()
+    for _ in range(2):
+        with ThreadPoolExecutor(8) as pool:
+            runs = list(pool.map(lambda text: client.submit(ticket, text), "abcdefgh"))
+        [session] = client.sessions(key=ticket.key)
+        assert {run["session_id"] for run in runs} == {session["id"]}
+        assert (session["key"], session["queued_count"]) == (ticket.key, 8)
+        seen.add(session["id"])
+        client.close_session(session)
+    assert len(seen) == 2
+
+
+def test_key_outlives_idempotency_keys_and_belongs_to_one_workspace(shared_api, client, ticket):
+    first = client.create_session("shell", key=ticket.key, title="Open", idempotency_key=uuid4())
+    execute_sql(shared_api, delete(idempotency_keys))
+    assert client.create_session(key=ticket.key, title="Renamed") == first
+    foreign = shared_api.client("foreigner")
+    assert foreign.sessions(key=ticket.key) == []
+    assert foreign.submit(ticket, "x")["session_id"] != first["id"]
+    assert len(shared_api.client().sessions(key=ticket.key)) == 2
+    assert client.fork_session(first)["key"] is None
+
+
+def test_status_says_whether_the_session_is_new(shared_api, ticket):
+    with shared_api.http() as http:
+        assert [http.post("/v1/sessions", json=ticket.fields).status_code for _ in range(2)] == [201, 200]
+
+
+def test_idempotency_key_returns_the_first_result_after_the_session_has_closed(client, ticket):
+    once = uuid4()
+    run = client.submit(ticket, "x", idempotency_key=once)
+    session = client.create_session("shell", key=ticket.key, idempotency_key=once)
+    client.close_session(session, cancel=True)
+    again = client.submit(ticket, "x", idempotency_key=once)
+    assert (again["id"], again["replayed"]) == (run["id"], True)
+    assert client.create_session("shell", key=ticket.key, idempotency_key=once)["id"] == session["id"]
+    for target, text in ((ticket, "y"), (KeyedSession("other", "shell"), "x")):
+        with pytest.raises(Conflict) as caught:
+            client.submit(target, text, idempotency_key=once)
+        assert caught.value.code == "idempotency_conflict"
+        assert client.sessions(key=target.key, state="open") == []
+
+
+def test_run_goes_to_a_new_session_if_the_old_one_closes_during_the_request(shared_api, client, ticket, monkeypatch):
+    old = client.create_session("shell", key=ticket.key)
+    fingerprint = submit.fingerprint
+
+    def close_before_the_commit(*arguments):
+        shared_api.store.sessions.close_session(old["id"], DEFAULT_WORKSPACE)
+        return fingerprint(*arguments)
+
+    monkeypatch.setattr(submit, "fingerprint", close_before_the_commit)
+    assert client.submit(ticket, "x")["session_id"] != old["id"]
+
+
+def test_reopened_session_takes_its_key_back_only_if_that_is_free(client, ticket):
+    first = client.close_session(client.create_session("shell", key=ticket.key))
+    second = client.create_session("shell", key=ticket.key)
+    with pytest.raises(Conflict, match=second["id"]) as caught:
+        client.reopen_session(first)
+    assert caught.value.code == "session_key_taken"
+    client.close_session(second)
+    client.reopen_session(first)
+    assert client.submit(ticket, "x")["session_id"] == first["id"]
+
+
+def test_deleting_a_session_frees_its_key(shared_api, client, ticket):
+    first = client.create_session("shell", key=ticket.key)
+    execute_sql(shared_api, delete(sessions).filter_by(id=first["id"]))
+    assert client.submit(ticket, "x")["session_id"] != first["id"]
+
+
+def test_settings_that_the_open_session_lacks_give_a_warning(client, ticket):
+    options = {"env": {"A": "1"}, "repository": "https://git.example.test/shop.git", "allowed_hosts": ["a.test"]}
+    for _ in range(2):
+        client.submit(KeyedSession(ticket.key, "shell", **options), "x")
+    with pytest.warns(ApiWarning, match="keeps its own agent, env, permissions, repository;"):
+        client.submit(KeyedSession(ticket.key, "exec", env={"A": "2"}, permissions="ask", repository="blog"), "x")
+
+
+def test_invalid_run_creates_no_session(client, ticket):
+    with pytest.raises(InvalidRequest):
+        client.submit(ticket, " ")
+    assert client.sessions(key=ticket.key) == []
+
+
+@pytest.mark.parametrize("key", ["", "a\0", "a\nb", "\ud800", "x" * 256, 7, None])
+def test_invalid_key_is_refused(client, key):
+    with pytest.raises(InvalidRequest, match="key"):
+        client.submit(KeyedSession(key, "shell"), "x")
+
+
+def test_run_key_cannot_reach_a_keyed_session(shared_api, client, ticket):
+    started = shared_api.start(client.submit(ticket, "x")["session_id"])
+    with Client(shared_api.url, run_key(shared_api.fence(started))) as inside:
+        with pytest.raises(Forbidden):
+            inside.create_session(key=ticket.key)
+        with pytest.raises(Forbidden):
+            inside.submit(ticket, "x")
+
+
+def test_commands_find_or_create_the_session(shared_api, client, ticket):
+    def invoke(*words):
+        env = {"OAH_API_KEY": shared_api.secrets["runner"], "OAH_API_URL": shared_api.url}
+        return CliRunner().invoke(oah, words, env=env, catch_exceptions=False)
+
+    run = client.run(invoke("run", "submit", "--by-key", ticket.key, "x", "--agent", "shell").stdout.strip())
+    assert invoke("session", "create", "--session-key", ticket.key).stdout.strip() == run["session_id"]
+    assert run["session_id"] in invoke("session", "list", "--session-key", ticket.key).stdout
+    assert "--agent cannot be combined" in invoke("run", "submit", run["session_id"], "x", "--agent", "exec").stderr
