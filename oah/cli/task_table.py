@@ -15,13 +15,14 @@ from oah.cli.output import Column, format_cell, print_table, short_id
 if TYPE_CHECKING:
     from oah.core import documents
 
-_MIN_TEXT_WIDTH = 20
+_MIN_TEXT_WIDTH = 5
+_WIDE_TERMINAL = 100
 _MAX_TEXT_WIDTH = 60
 _MAX_NAMED = 5
 
 
 def print_tasks(tasks: Sequence[documents.Task], *, by_repository: bool, is_menu: bool = False) -> None:
-    """Print one row for each task. The list of sessions leaves out the columns that are empty in every row.
+    """Print one row for each task. A list of sessions or a narrow terminal has no columns that are entirely empty.
 
     A menu has numbered rows, and goes to standard error.
     """
@@ -36,7 +37,7 @@ def print_tasks(tasks: Sequence[documents.Task], *, by_repository: bool, is_menu
         ("COST", lambda task: format_cost(task["usage"]["cost_usd"])),
         ("NOTE", lambda task: task["question"] or task["note"]),
     ]
-    if not by_repository:
+    if not by_repository or (sys.stdout.isatty() and shutil.get_terminal_size().columns < _WIDE_TERMINAL):
         required = ("SESSION", "TITLE", "STATE")
         columns = [each for each in columns if each[0] in required or any(map(each[1], tasks))]
     if is_menu:
@@ -81,7 +82,7 @@ def print_next_steps(tasks: Sequence[documents.Task]) -> None:
 
 
 def print_change(change: documents.Change) -> None:
-    """Print a change's table, its totals, and the whole text of its errors."""
+    """Print a change's table, its totals, and the whole text of its errors. A terminal gets that of all notes."""
     print_tasks(change["items"], by_repository=True)
     totals, count = change["totals"], change["repositories"]
     parts = [f"{count} {'repository' if count == 1 else 'repositories'}: {describe_counts(totals['states'])}"]
@@ -91,7 +92,7 @@ def print_change(change: documents.Change) -> None:
     click.echo("\n" + "; ".join(parts))
     errors: dict[str, list[str]] = defaultdict(list)
     for task in change["items"]:
-        if task["state"] == "failed" and task["note"]:
+        if task["note"] and (task["state"] == "failed" or sys.stdout.isatty()):
             errors[task["note"]].append(task["repository"] or "")
     for note, names in errors.items():
         click.echo(format_cell(f"{name_some(names)}: {note}"))

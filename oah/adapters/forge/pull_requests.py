@@ -116,7 +116,9 @@ class HttpForge:
         try:
             if found["state"] not in ("closed", "merged"):
                 base = found.get("target_branch") or found.get("base", {}).get("ref")
-                return PullRequestState(status="open", base=str(base or ""))
+                is_known = not (api.kind == "gitea" and found.get("draft"))  # There, a draft is never mergeable.
+                has_conflict = bool(found.get("has_conflicts")) or (is_known and found.get("mergeable") is False)
+                return PullRequestState(status="open", base=str(base or ""), has_conflict=has_conflict)
             if api.kind == "gitlab":
                 return PullRequestState(status=found["state"], head=found["sha"], base=found["target_branch"])
             head = found["head"]["sha"]

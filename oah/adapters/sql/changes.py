@@ -70,13 +70,14 @@ class ChangeRepository(Repository):
     def submit(self, member: Member, run: NewRun, session: Session | None, limits: SubmitLimits) -> AcceptedRun | None:
         """Save a member, a run and any new session atomically."""
         state = {name: getattr(member, name) for name in _STATE_FIELDS}
-        values: dict[str, Any] = {"version": member.version + 1, "state": state, "is_stopped": False, "refusal": None}
+        values: dict[str, Any] = {"version": member.version + 1, "state": state, "refusal": None}
         if session is not None:
             values |= {
                 "session_id": session.id,
                 "repair_session_id": None,
                 "pull_request_url": member.pull_request_url,
                 "is_withdrawn": False,
+                "is_stopped": member.is_stopped,
                 "earlier_usage": asdict(member.earlier_usage),
             }
         change = update(change_members).filter_by(**asdict(member.key), version=member.version).values(values)

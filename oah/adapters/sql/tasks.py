@@ -6,25 +6,29 @@ from collections.abc import Collection, Mapping
 from dataclasses import asdict
 from typing import Any
 
-from sqlalchemy import ColumnElement, Connection, Row, and_, func, null, select, text, update
+from sqlalchemy import ColumnElement, Connection, Row, Select, and_, case, func, null, select, text, update
 
 from oah.adapters.sql.columns import in_values
 from oah.adapters.sql.db.decoding import decode_readable, row_decoder
-from oah.adapters.sql.db.rows import SESSION_COLUMNS, session_from_row, to_datetime
+from oah.adapters.sql.db.rows import SESSION_COLUMNS, decode_description, session_from_row, to_datetime
 from oah.adapters.sql.db.transaction import Repository, pick_columns
 from oah.adapters.sql.pull_requests import record_state
 from oah.adapters.sql.schema.results import pull_requests
 from oah.adapters.sql.schema.runs import ACTIVE, run_steps, runs, sessions
 from oah.adapters.sql.schema.watches import watches
+from oah.core.model.changes.change import UNAPPROVED
 from oah.core.model.changes.task import CheckCounts, PullRequestRecord, RunBrief, Work
 from oah.core.model.ids import RunId, SessionId
 from oah.core.model.runs.report import report_from_dict
 from oah.core.model.runs.run import RunStatus
 from oah.core.model.runs.step import StepKind
+from oah.core.model.sessions.session import SessionState
 from oah.core.model.watches.watch import read_pull_request_number
 from oah.ports.store.changes import PullRequestKey
 
 _RUN_COLUMNS = ("id", "status", "created_at", "actor", "error_code", "error_message", "report")
+_CONFLICT = {"conflict": True}
+_OUTPUT_END_CHARACTERS = 200
 
 
 class TaskRepository(Repository):
@@ -72,13 +76,42 @@ class TaskRepository(Repository):
         record_state(self._database, _identify(key), state)
 
     def record_checks(self, key: PullRequestKey, checks: CheckCounts | None) -> None:
-        """Record a pull request's checks. They rarely change, so a read precedes the write."""
-        row, value = _identify(key), checks and asdict(checks)
+        """Record a pull request's checks."""
+        self._write_checks(key, None if checks is None else asdict(checks))
+
+    def record_conflict(self, key: PullRequestKey, *, has_conflict: bool) -> None:
+        """Record an unwatched pull request's conflict in place of its checks, which only a watch reads."""
+        self._write_checks(key, _CONFLICT if has_conflict else None)
+
+    def _write_checks(self, key: PullRequestKey, value: Mapping[str, int] | None) -> None:
+        """The value rarely changes, so a read precedes the write."""
+        row = _identify(key)
         with self._database.read() as connection:
             stored = connection.execute(select(pull_requests.c.checks).filter_by(**row)).first()
         if stored is not None and stored.checks != value:
             with self._database.write() as connection:
                 connection.execute(update(pull_requests).filter_by(**row).values(checks=value or null()))
+
+
+def list_describing_runs(connection: Connection, run_ids: Collection[str]) -> set[str]:
+    """Return those of the runs that describe an open session with a repository or a worktree. Retention keeps them."""
+    owners = set(connection.scalars(select(runs.c.session_id).where(runs.c.id.in_(run_ids))))
+    columns = pick_columns(sessions, ("id", "state", "options", "worktree"))
+    tasks = [
+        row.id
+        for row in connection.execute(select(*columns).where(sessions.c.id.in_(owners)))
+        if row.state == SessionState.OPEN and (row.worktree or "repository" in decode_description(row.options))
+    ]
+    if not tasks:
+        return set()
+    title = _select_first(runs.c.id).where(sessions.c.title.is_(None)).scalar_subquery().label("title")
+    query = select(sessions.c.id, title, *_select_runs()).where(sessions.c.id.in_(tasks))
+    kept = {each for row in connection.execute(query) for each in (row.title, row.last, row.captured, row.published)}
+    return kept.intersection(run_ids)
+
+
+def _select_first(column: ColumnElement[Any]) -> Select[Any]:
+    return select(column).where(runs.c.session_id == sessions.c.id).order_by(runs.c.created_at, runs.c.id).limit(1)
 
 
 def _select_runs() -> list[ColumnElement[Any]]:
@@ -91,11 +124,10 @@ def _select_runs() -> list[ColumnElement[Any]]:
         runs.c.report[path].as_string().is_not(None)
         for path in (("session_diff", "since_attempt"), ("publication", "branch"))
     )
-    first = select(func.substr(runs.c.input, 1, 200)).where(own).order_by(runs.c.created_at, runs.c.id).limit(1)
     queries = {
-        "first_prompt": first,
+        "first_prompt": _select_first(func.substr(runs.c.input, 1, 200)),
         "active": select(runs.c.id).where(own, text(ACTIVE)),
-        "last": newest,
+        "last": newest.where(runs.c.error_code.is_distinct_from(UNAPPROVED)),
         "captured": last_ended.where(has_diff),
         "published": last_ended.where(has_publication, runs.c.status == RunStatus.COMPLETED.value),
     }
@@ -103,7 +135,10 @@ def _select_runs() -> list[ColumnElement[Any]]:
 
 
 def _read_briefs(connection: Connection, run_ids: Collection[RunId]) -> dict[RunId, RunBrief]:
-    query = select(*pick_columns(runs, _RUN_COLUMNS)).where(in_values(connection, runs.c.id, run_ids))
+    start = func.length(runs.c.result) - _OUTPUT_END_CHARACTERS
+    has_end = and_(runs.c.error_code == "exit_nonzero", runs.c.result_blob.is_(None))
+    output_end = case((has_end, func.substr(runs.c.result, case((start > 1, start), else_=1)))).label("output_end")
+    query = select(*pick_columns(runs, _RUN_COLUMNS), output_end).where(in_values(connection, runs.c.id, run_ids))
     return {each.id: each for each in decode_readable(_brief_from_row, connection.execute(query))}
 
 
@@ -133,6 +168,7 @@ def _brief_from_row(row: Row[Any]) -> RunBrief:
         actor=row.actor,
         error_code=row.error_code,
         error_message=row.error_message,
+        last_output_line=(row.output_end or "").strip().rpartition("\n")[2] or None,
         diff=report.session_diff,
         warnings=report.warnings,
     )
@@ -147,6 +183,7 @@ def _record_from_row(url: str, row: Any) -> PullRequestRecord:
     if row is None:
         return PullRequestRecord(url=url)
     is_watched = row.id is not None
-    has_checks = is_watched and isinstance(row.checks, dict)
+    has_checks = is_watched and isinstance(row.checks, dict) and row.checks != _CONFLICT
     checks = CheckCounts(*(row.checks.get(name, 0) for name in CheckCounts.__slots__)) if has_checks else None
-    return PullRequestRecord(url=url, state=row.state, checks=checks, is_watched=is_watched)
+    has_conflict = not is_watched and row.checks == _CONFLICT
+    return PullRequestRecord(url=url, state=row.state, checks=checks, is_watched=is_watched, has_conflict=has_conflict)

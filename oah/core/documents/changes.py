@@ -20,6 +20,7 @@ TaskState = Literal[
     "no_change",
     "done",
     "idle",
+    "unknown",
     "closed",
 ]
 ChangeOutcome = Literal[

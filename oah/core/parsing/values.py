@@ -112,8 +112,8 @@ def unquote(text: str) -> str:
 
 
 def split_patterns(text: str) -> list[str]:
-    """Split a list of patterns that commas separate."""
-    return [each.strip() for each in text.split(",") if each.strip()]
+    """Split a list of patterns that commas, spaces or line breaks separate. No repository's name contains these."""
+    return text.removeprefix("\ufeff").replace(",", " ").split()
 
 
 def parse_name(text: str) -> str:

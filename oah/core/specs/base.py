@@ -40,8 +40,11 @@ class Body(BoundedModel):
             raise InvalidRequest(summarize_faults(cls, faults, *location)) from None
 
     def dump_given(self) -> dict[str, Any]:
-        """Return the fields that were set, as JSON data."""
-        return self.model_dump(mode="json", by_alias=True, exclude_unset=True)
+        """Return the fields that were set, as JSON data. Raises `InvalidRequest`."""
+        try:
+            return self.model_dump(mode="json", by_alias=True, exclude_unset=True)
+        except ValueError as error:  # Pydantic reads deeper documents than it can write.
+            raise InvalidRequest("a field of the request is nested too deeply, or has invalid text") from error
 
     def dump_fields(self, names: frozenset[str]) -> Any:
         """Return those of the named fields that differ from their defaults, as JSON data."""

@@ -44,7 +44,7 @@ class ChangeStore(Protocol):
         """List a change's members by repository, or `only` those of some repositories."""
 
     def submit(self, member: Member, run: NewRun, session: Session | None, limits: SubmitLimits) -> AcceptedRun | None:
-        """Save a member, a run and any new session atomically, and allow repairs again.
+        """Save a member, a run and any new session atomically.
 
         Returns None and changes nothing if the member's version is outdated. A refused run raises `RequestError`.
         """
@@ -82,6 +82,9 @@ class TaskStore(Protocol):
 
     def record_state(self, key: PullRequestKey, state: str) -> None:
         """Record that a pull request is open, merged or closed, if a session has opened it."""
+
+    def record_conflict(self, key: PullRequestKey, *, has_conflict: bool) -> None:
+        """Record whether a pull request that no watch follows conflicts with its base."""
 
     def record_checks(self, key: PullRequestKey, checks: CheckCounts | None) -> None:
         """Record the checks of a pull request that a session has opened. None means that they are not known."""

@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from itertools import takewhile
 from typing import Any
 
-from oah.core.model.changes.change import Member, MemberKey, Report, Result
+from oah.core.model.changes.change import Member, MemberKey, Report, Result, RunOrigin
 from oah.core.model.changes.task import Task
 from oah.core.model.ids import WorkspaceId
 from oah.core.model.runs.run import Run, RunStatus
@@ -71,8 +71,9 @@ class ChangeActions:
                 return _report(member, Result.REQUEUED, "repairs are allowed again")
             run = self.store.runs.get_run(plan.run_id, self.workspace_id)
             report = replace(_report(member, Result.REQUEUED, plan.detail), run_id=run.id)
-            if "publish" in run.options and plans.has_finished_turn(task):  # A script must not be applied twice.
+            if "publish" in run.options and plans.has_finished_turn(task):
                 report = replace(report, detail=f"{plan.detail}; only publishes")
+                self._allow_repairs(member, watch)
                 return self._submit_publication(task, member, run.options["publish"], report, watch)
             self._requeue_runs(run)
             self._allow_repairs(member, watch)
@@ -185,7 +186,8 @@ class ChangeActions:
         self, task: Task, member: Member, publish: Mapping[str, Any], report: Report, watch: Watch | None
     ) -> Report:
         assert task.work is not None  # Only an open session has a plan to publish.
-        run = self.submitter.prepare_publication(member, task.work.session, publish, by=self.by)
+        origin = RunOrigin.NAME if member.key.repository in (self.patterns or ()) else RunOrigin.PATTERN
+        run = self.submitter.prepare_publication(member, task.work.session, publish, by=self.by, origin=origin)
         report = replace(report, run_id=None, ceiling=find_ceiling(member, task.work.session, run.options, watch))
         if self.dry_run:
             return report

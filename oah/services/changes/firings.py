@@ -54,9 +54,12 @@ class ChangeFirings:
             self.store.tasks, self.store.changes.list_members(request.workspace_id, request.name, names)
         )
         rejected = [each.member.key.repository for each in tasks if each.member and each.state is TaskState.REJECTED]
-        detail = f"change {request.name} in {len(names) - len(rejected)} of {len(names)} repositories"
-        if rejected:
-            detail += f"; rejected in {', '.join(rejected)}"
+        closed = sorted(self.starter.list_dropped(request, ()) & set(names))
+        detail = f"change {request.name} in {len(names) - len(rejected) - len(closed)} of {len(names)} repositories"
+        for state, skipped in (("rejected", rejected), ("closed", closed)):
+            if skipped:
+                detail += f"; {state} in {', '.join(skipped)}"
+        names = [each for each in names if each not in closed]
         return DueChange(fire_at, PendingFiring(schedule.id, request, tuple(names)), detail[:MAX_DETAIL_LENGTH])
 
     def advance(self, schedule_id: str | None = None) -> bool:

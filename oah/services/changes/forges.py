@@ -48,7 +48,7 @@ class MemberForges:
             return False
         forge = self.open(task.member.key)
         forge.reserve("read")
-        return forge.read_state(known.url) != known.state
+        return forge.refresh(known.url) != known.state
 
     def try_refresh(self, task: Task) -> bool:
         """Refresh a task if this process can reach its forge. Otherwise the worker notices an ended pull request."""

@@ -6,19 +6,20 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
-from oah.core.model.changes.change import Member, MemberKey, Report, Result, StartRequest
+from oah.core.model.changes.change import Member, MemberKey, Report, Result, RunOrigin, StartRequest
 from oah.core.model.changes.task import Task
 from oah.core.model.sessions.session import Session
 from oah.core.model.watches.watch import Watch
 from oah.core.policy.access import admission
 from oah.core.policy.changes import plans, requests
+from oah.core.policy.changes.tasks import SCHEDULE_WAITS
 from oah.core.specs.change import ChangeRun, ChangeSession
 from oah.errors import InvalidRequest, RequestError
 from oah.ports.store.protocol import NewRun, Store
 from oah.services.changes.batches import Batches, explain, find_wait
 from oah.services.changes.forges import MemberForges
 from oah.services.changes.submitter import ChangeSubmitter, find_ceiling
-from oah.services.changes.table import read_member
+from oah.services.changes.table import read_member, read_members
 
 _MAX_REMEMBERED_PROMPTS = 100
 _RESULTS = {plans.Start: Result.STARTED, plans.Amend: Result.AMENDED, plans.Publish: Result.PUBLISHING}
@@ -51,7 +52,17 @@ class ChangeStarter:
         self.validate(request, names)
         if not dry_run:
             self.store.changes.put_change(requests.keep_for_later(request))
-        return self.apply(request, names, dry_run=dry_run)
+        dropped = self.list_dropped(request, patterns or ()) & set(names)
+        reports = self.apply(request, [each for each in names if each not in dropped], dry_run=dry_run)
+        reports += [Report(each, Result.SKIPPED, f"closed; --repo {each} starts it again") for each in dropped]
+        return sorted(reports, key=lambda each: each.repository)
+
+    def list_dropped(self, request: StartRequest, named: Sequence[str]) -> set[str]:
+        """Return the closed repositories that a request leaves alone."""
+        members = self.store.changes.list_members(request.workspace_id, request.name)
+        if not any(each.is_stopped for each in members):
+            return set()
+        return plans.list_dropped(read_members(self.store.tasks, members), named=named)
 
     def select(self, request: StartRequest, patterns: Sequence[str], *, strict: bool = True) -> list[str]:
         """Return the stored repositories that match. Raises `InvalidRequest` (`unknown_repository`)."""
@@ -106,6 +117,8 @@ class ChangeStarter:
         session = self.submitter.prepare_session(request, member)
         plan = plans.plan_start(task, request, agent=session.lane.profile)
         if isinstance(plan, plans.Leave):
+            if plan.detail == SCHEDULE_WAITS:
+                self.store.changes.record_refusal(key, SCHEDULE_WAITS)
             return Report(key.repository, plan.result, plan.detail, member.session_id)
         if isinstance(plan, plans.Start) and plan.continues:
             member = plans.renew_member(task, key, request, definition, continues=True)
@@ -126,8 +139,10 @@ class ChangeStarter:
         member = replace(member, limits=requests.read_limits(request.run))
         if isinstance(plan, plans.Publish):
             return member, self.submitter.prepare_publication(member, session, request.run["publish"], by=request.by)
-        prompts = tuple(dict.fromkeys((*member.prompts, requests.digest_prompt(request))))[-_MAX_REMEMBERED_PROMPTS:]
-        run = self.submitter.prepare_run(session, request.run, by=request.by, is_scheduled=request.overlap is not None)
+        latest = requests.digest_prompt(request)
+        prompts = (*(each for each in member.prompts if each != latest), latest)[-_MAX_REMEMBERED_PROMPTS:]
+        origin = RunOrigin.PATTERN if request.overlap is None else RunOrigin.SCHEDULE
+        run = self.submitter.prepare_run(session, request.run, by=request.by, origin=origin)
         return replace(member, prompts=prompts, round=request.round), run
 
     def _commit(

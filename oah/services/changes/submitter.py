@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from typing import Any
 
-from oah.core.model.changes.change import Ceiling, ChangeMark, Member, StartRequest, add_mark, read_mark
+from oah.core.model.changes.change import Ceiling, ChangeMark, Member, RunOrigin, StartRequest, add_mark
 from oah.core.model.changes.task import Task
 from oah.core.model.ids import EpochId, RunId
 from oah.core.model.sessions.session import Session
@@ -15,6 +15,7 @@ from oah.core.model.watches.watch import Watch
 from oah.core.options import RunOptions
 from oah.core.policy.access import admission
 from oah.core.policy.changes import requests
+from oah.core.policy.changes.tasks import is_script
 from oah.core.policy.repositories.publishing import subject
 from oah.core.policy.watches.setup import list_script_agents
 from oah.core.specs.run import RunSpec
@@ -57,17 +58,19 @@ class ChangeSubmitter:
             rules=self.rules,
             by=request.by,
         )
-        is_script = session.lane.profile in list_script_agents(self.rules)
+        runs_scripts = session.lane.profile in list_script_agents(self.rules)
         # The title is the fallback for the commit's subject and the pull request's title, which a command must not be.
-        title = session.title or (request.name if is_script else subject(request.run["input"]))
+        title = session.title or (request.name if runs_scripts else subject(request.run["input"]))
         mark = ChangeMark(
-            name=request.name, is_script=is_script, continues=continues, pull_request_url=member.pull_request_url
+            name=request.name, is_script=runs_scripts, continues=continues, pull_request_url=member.pull_request_url
         )
         return add_mark(replace(session, title=title), mark)
 
-    def prepare_run(self, session: Session, run: Mapping[str, Any], *, by: str, is_scheduled: bool = False) -> NewRun:
+    def prepare_run(
+        self, session: Session, run: Mapping[str, Any], *, by: str, origin: RunOrigin = RunOrigin.PATTERN
+    ) -> NewRun:
         """Build an unsaved run with a change's defaults."""
-        fields = requests.build_run_fields(run, is_script=is_script(session), is_scheduled=is_scheduled)
+        fields = requests.build_run_fields(run, is_script=is_script(session), origin=origin)
         spec = RunSpec.parse(fields, "run")
         submit.check_agent_options(spec, self.rules, lambda: session)
         return submit.prepare(
@@ -81,10 +84,18 @@ class ChangeSubmitter:
             by=by,
         )
 
-    def prepare_publication(self, member: Member, session: Session, publish: Mapping[str, Any], *, by: str) -> NewRun:
+    def prepare_publication(
+        self,
+        member: Member,
+        session: Session,
+        publish: Mapping[str, Any],
+        *,
+        by: str,
+        origin: RunOrigin = RunOrigin.PATTERN,
+    ) -> NewRun:
         """Build a run that only publishes, within the member's limits."""
         run = {**member.limits, "input": PUBLISH_INPUT, "publish": {**publish, "skip_agent": True}}
-        return self.prepare_run(session, run, by=by)
+        return self.prepare_run(session, run, by=by, origin=origin)
 
     def commit(self, member: Member, run: NewRun, new_session: Session | None = None) -> RunId | None:
         """Store and enqueue a run. Return None if another request has changed the member first."""
@@ -111,12 +122,6 @@ class ChangeSubmitter:
             sessions.close(
                 self.store, self.broker, self.epoch(), session.id, session.workspace_id, cancelling=True, by=by
             )
-
-
-def is_script(session: Session) -> bool:
-    """Return whether a change's session executes its input."""
-    mark = read_mark(session)
-    return mark is not None and mark.is_script
 
 
 def find_ceiling(member: Member, session: Session, run: RunOptions, watch: Watch | None) -> Ceiling:

@@ -9,7 +9,7 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Any, Protocol, TypeVar
 
-from oah.core.model.repositories.repository import Checkout
+from oah.core.model.repositories.repository import Approval, Checkout
 from oah.errors import AgentError
 from oah.ports.repositories import RetryLater, SetupTools
 
@@ -70,6 +70,11 @@ class CheckoutRecord:
     def update(self, **changes: Any) -> None:
         """Change some fields."""
         self.store(replace(self.state, **changes))
+
+    def approve(self, approval: Approval) -> None:
+        """Save an approval around a turn. If the attempt ends before its check, the files count as unchecked."""
+        self.state = replace(self.state, approval=approval)
+        self._tools.save(replace(self.state, check="not_run", checked_tree=None))
 
     def warn(self, text: str) -> None:
         """Add a warning to the run, and keep it for an attempt that resumes after the turn."""

@@ -2,22 +2,30 @@
 
 The API decides from the last known state of a pull request. Only the worker sees the branch and the forge just before
 it pushes, so the rules that protect other people's work are enforced here.
+
+A publication covers all files of a session. The guard therefore records whether all of them are approved, and refuses
+a repair or a schedule's run while some are only a preview.
 """
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from oah.core.model.changes.change import CHANGE_METADATA_KEY, ChangeMark, MemberKey
 from oah.core.model.repositories.branches import Branches
-from oah.core.model.repositories.repository import Checkout, GitRepository
+from oah.core.model.repositories.repository import Approval, Checkout, FinishedTurn, GitRepository
 from oah.core.model.runs.run import Run
 from oah.core.model.watches.watch import WATCH_METADATA_KEY
 from oah.core.policy.changes.pacing import RequestKind
+from oah.core.policy.changes.tasks import SCHEDULE_WAITS, has_preview
+from oah.core.policy.repositories.change_texts import Overruling
 from oah.core.policy.repositories.publishing import pushed_commits
 from oah.errors import AgentError
 from oah.ports.repositories import Clone, Forge, Remote
 from oah.ports.store.changes import ChangeStore, TaskStore
 from oah.services.repositories.attempt import AttemptTools, CheckoutRecord, read_token, retry
 from oah.services.repositories.member_forge import MemberForge
+from oah.services.repositories.script_passes import ScriptPasses
 
 _MAX_PAUSE_SECONDS = 20
 """A run that would wait longer for its turn gives up its slot, and resumes in another attempt."""
@@ -45,9 +53,12 @@ class ChangeGuard:
         tools: AttemptTools,
         changes: ChangeStore,
         tasks: TaskStore,
+        script: ScriptPasses | None,
     ) -> None:
         self.mark = mark
         self._key = key
+        self._run = run
+        self._script = script
         self._repository = repository
         self._branch = repository.branch_of(run.session_id)
         self._forge = forge
@@ -60,8 +71,69 @@ class ChangeGuard:
         self._is_automatic = self._is_own_run or WATCH_METADATA_KEY in run.metadata
         self._is_scheduled = isinstance(record, dict) and record.get("scheduled") is True
         self._only_publishes = run.options.get("publish", {}).get("skip_agent", False)
+        self._is_named = isinstance(record, dict) and record.get("named") is True
+        self._publishes = "publish" in run.options
+        self._is_unattended = self._is_scheduled or WATCH_METADATA_KEY in run.metadata
         self._has_pulled = False  # A turn that continues after an interruption keeps its files.
         self._state: str | None = None
+
+    @property
+    def overrules(self) -> Overruling:
+        """When the run's title and description replace a person's edits. Only a request for this repository does."""
+        if not self._is_own_run:
+            return "always"
+        return "if_new" if self._is_named else "never"
+
+    def admit(self, clone: Clone, record: CheckoutRecord) -> None:
+        """Refuse a run that would publish a preview without a person's request, or half of a script's work."""
+        run, approval = self._run, record.state.approval
+        if self._script is not None and clone.exists():
+            if approval is None:  # A worker of release 0.7.0 may have added work since the last record.
+                self._script.forget()
+            if self._only_publishes:
+                self._script.require_whole()
+        if approval is not None and approval.scope == "all":
+            return
+        work = self._tasks.read_work([run.session_id]).get(run.session_id) if record.state.base_commit else None
+        if not has_preview(work):
+            record.state = replace(record.state, approval=Approval(run_id=run.id, scope="all"))
+        elif self._is_unattended and self._publishes and has_preview(work, for_schedule=self._is_scheduled):
+            if self._is_scheduled:
+                self._changes.record_refusal(self._key, SCHEDULE_WAITS)
+            raise AgentError(
+                f"the run did not start, because the change '{self._key.change}' has an unpublished preview here",
+                code="publish_unapproved",
+                hint="read it with `oah change diff`, then publish or undo it",
+            )
+
+    def restore_start(self, record: CheckoutRecord) -> tuple[FinishedTurn, str] | None:
+        """Give a script its starting files. Return a finished turn instead if it must not run again."""
+        if self._script is None or self._only_publishes or self._script.prepare(record):
+            return None
+        return FinishedTurn(run_id=self._run.id, attempt=self._run.attempt, exit_code=0), ""
+
+    def begin_turn(self, record: CheckoutRecord) -> None:
+        """Record that the files are about to change. A person's request to publish covers only a complete turn."""
+        if self._only_publishes:
+            return
+        approval = Approval(run_id=self._run.id)
+        if self._is_unattended and self._publishes:
+            approval = replace(approval, scope="schedule" if self._is_scheduled else "all")
+        record.approve(approval)
+        if self._script is not None:
+            self._script.begin(record)
+
+    def end_turn(self, record: CheckoutRecord) -> None:
+        """Record that the turn is complete."""
+        if self._script is not None and not self._only_publishes:
+            self._script.advance("ended")
+        if self._publishes:
+            record.approve(Approval(run_id=self._run.id, scope="all"))
+
+    def pass_check(self) -> None:
+        """Record that the turn's files have passed the repository's check, if it has one."""
+        if self._script is not None and not self._only_publishes:
+            self._script.advance("checked")
 
     def prepare_turn(self, clone: Clone, record: CheckoutRecord) -> None:
         """End a run whose pull request has ended. Otherwise merge the base, so that it works on current files."""
@@ -137,10 +209,12 @@ class ChangeGuard:
         )
 
     def _refuse_branch(self) -> AgentError:
+        is_base = self._branch == self._remote.base_branch()
         return AgentError(
             f"the branch `{self._branch}` exists, and the change '{self._key.change}' did not create it",
             code="branch_refused",
-            hint="start the change again with another --branch, or delete that branch and requeue",
+            hint="start the change again with another --branch"
+            + ("" if is_base else ", or delete that branch and requeue"),
         )
 
     def _open(self) -> MemberForge:

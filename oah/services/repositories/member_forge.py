@@ -39,6 +39,13 @@ class MemberForge:
         self.record_state(url, state)
         return state
 
+    def refresh(self, url: str) -> str:
+        """Act as `read_state` for a pull request that no watch follows, and also record whether it conflicts."""
+        found = self.forge.read(self.repository.web_address, self.token, url)
+        self.record_state(url, found.status)
+        self.tasks.record_conflict((self.key.workspace_id, self.key.repository, url), has_conflict=found.has_conflict)
+        return found.status
+
     def find_open(self, branch: str, *, containing: str) -> str | None:
         """Return the URL of a branch's open pull request, if its description has this text."""
         return self.forge.find_open(self.repository.web_address, self.token, branch, containing=containing)

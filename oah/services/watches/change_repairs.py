@@ -6,6 +6,7 @@ from oah.core.model.changes.change import ChangeMark, MemberKey, RepairRules, ad
 from oah.core.model.providers.usage import sum_usage
 from oah.core.model.runs.run import RunStatus
 from oah.core.model.sessions.session import Session
+from oah.core.policy.changes.tasks import has_preview
 from oah.ports.store.protocol import Store
 from oah.ports.store.types import SessionOverview
 
@@ -21,11 +22,15 @@ def read_rules(store: Store, session: Session, overview: SessionOverview) -> Rep
         is_cancelled = not (store.runs.get_run(overview.last_run_id, None).cancel_requested_by or "").startswith(
             "watch:"
         )
+    works = store.tasks.read_work({session.id, members[0].session_id or session.id})
+    previews = {each for each, work in works.items() if has_preview(work)}
+    shares_files = session.id in previews and not mark.is_script
     return RepairRules(
         key=members[0].key,
         limits=members[0].limits,
         is_script=mark.is_script,
         is_halted=members[0].is_stopped or is_cancelled,
+        preview="same_session" if shares_files else "other_session" if previews else None,
     )
 
 

@@ -32,6 +32,7 @@ from oah.services.repositories.continuation import resolve_pull_request
 from oah.services.repositories.definitions import read_repository, read_stored_definitions
 from oah.services.repositories.descriptions import PublishRequest
 from oah.services.repositories.review_rules import read_review_rules
+from oah.services.repositories.script_passes import ScriptPasses
 from oah.services.repositories.sensitive_changes import SensitiveChanges
 from oah.services.repositories.workflow import RepositoryWorkflow
 from oah.worker.capacity.spare_keeper import SpareKeeper
@@ -135,7 +136,7 @@ class Repositories:
             sensitive=SensitiveChanges(
                 profile.agent_files, needs_release=NEEDS_RELEASE in session.options, released=read_released_commit(run)
             ),
-            change=_guard_change(session, repository, remote, tools),
+            change=_guard_change(session, repository, clone, remote, tools),
         )
         project = AttemptProject(
             definitions, mirrors=mirrors, shell=shell, tools=tools, profile=profile, telemetry=self.telemetry
@@ -157,22 +158,24 @@ class Repositories:
 
 
 def _guard_change(
-    session: Session, repository: GitRepository, remote: Remote, tools: RepositoryTools
+    session: Session, repository: GitRepository, clone: Clone, remote: Remote, tools: RepositoryTools
 ) -> ChangeGuard | None:
     key, mark = identify_member(session), read_mark(session)
     if key is None or mark is None:
         return None
     control = tools.control
+    run = control.assignment.started.run
     return ChangeGuard(
         key,
         mark,
-        control.assignment.started.run,
+        run,
         repository,
         forge=tools.adapters.forge,
         remote=remote,
         tools=tools,
         changes=control.store.changes,
         tasks=control.store.tasks,
+        script=ScriptPasses(run, clone, agent=session.lane.profile) if mark.is_script else None,
     )
 
 
@@ -216,6 +219,11 @@ class AttemptRepository:
         return self._run.options.get("publish", {}).get("skip_agent", False)
 
     @property
+    def runs_script(self) -> bool:
+        """Whether the input is a change's script. Each attempt of one gets a new process, and starts from its top."""
+        return self.workflow.change is not None and self.workflow.change.mark.is_script
+
+    @property
     def _is_retry(self) -> bool:
         """Whether a writer on the forge has asked to finish and publish the work of earlier runs."""
         request = self._run.metadata.get(WATCH_METADATA_KEY)
@@ -225,6 +233,8 @@ class AttemptRepository:
 
     def check_out(self, timer: PhaseTimer) -> TurnResult | None:
         """Clone or update the repository. Return the result of the turn if an earlier attempt has finished it."""
+        if self.workflow.change is not None:
+            self.workflow.change.admit(self._clone, self.workflow.record)
         if self._start is not None:
             self._start.run(timer)
             return None
@@ -233,7 +243,7 @@ class AttemptRepository:
             requeues=self._requeues,
             # Writing an upload again would undo the finished turn's edits of that file.
             may_resume=not self._lacks_uploads(),
-            mid_turn=self._is_mid_turn(),
+            mid_turn=not self.runs_script and self._is_mid_turn(),
             complete_files=self._complete_files,
         )
         if finished is None:
@@ -254,6 +264,11 @@ class AttemptRepository:
         """Run the setup if it is needed. A first start has already done that."""
         if self._start is None:
             self.workflow.set_up(None, lost_directories=self._lacks_directories)
+
+    def begin_turn(self) -> None:
+        """Let a change record the files that precede the turn, which include the run's uploads."""
+        if self.workflow.change is not None:
+            self.workflow.change.begin_turn(self.workflow.record)
 
     def plan_launch(self) -> ProjectLaunch:
         """Return the instructions and variables for the agent's next start."""
@@ -308,6 +323,8 @@ class AttemptRepository:
         workflow = self.workflow
         self._clone.end_turn()
         with self._keeping_reply():
+            if workflow.change is not None:
+                workflow.change.end_turn(workflow.record)
             if not self._is_retry and workflow.finish_answer():
                 return Done.ANSWER
             if self.publishes or workflow.check is not None:
@@ -318,6 +335,8 @@ class AttemptRepository:
                 passed = workflow.run_check(repeat_failure=must_pass)
             except AgentError as error:
                 return self._ask_to_fix(error)
+            if passed and workflow.change is not None:
+                workflow.change.pass_check()
             if passed or self.only_publishes:
                 prompt = workflow.ask_to_repair_file(agent_can_fix=self._can_fix)
                 return Done.CHECK if prompt is None else Refused(prompt)
@@ -394,8 +413,7 @@ class AttemptRepository:
         automatic: PublishOptions = {"pull_request": self._session.options.get("auto_publish") == "pull_request"}
         options = self._run.options.get("publish", automatic)
         hide = self._tools.access.mask.text
-        change = self.workflow.change
-        is_input_a_title = not (self.only_publishes or (change is not None and change.mark.is_script))
+        is_input_a_title = not (self.only_publishes or self.runs_script)
         return PublishRequest(
             pull_request=options.get("pull_request", False),
             title=options.get("title"),

@@ -197,7 +197,7 @@ class Site(ExitStack):
     def __init__(self, root, database_url, files=None):
         super().__init__()
         self.root = root
-        self._database_url = database_url
+        self.database_url = database_url
         self.agent = Script(Agent)
         self.commands = Script(Command)
         self.forge = self.server = Server(root, files or {"app": b"1\n2\n3\n4\n5\n6\n7\n8\n9\n"})
@@ -225,7 +225,7 @@ class Site(ExitStack):
         }
         return Settings(
             data_dir=self.root / disk,
-            database_url=self._database_url,
+            database_url=self.database_url,
             blobs_dir=self.root / "blobs",
             homes_mode="archived",
             stale_run_recovery_strategy="requeue_running",

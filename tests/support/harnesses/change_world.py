@@ -3,6 +3,8 @@
 Each agent runs its input as a shell script. A repair that the watch asks for runs `repair` instead.
 """
 
+import sqlite3
+from contextlib import closing
 from dataclasses import replace
 
 from click.testing import CliRunner
@@ -12,7 +14,10 @@ from oah.bootstrap.schedules import build_scheduler
 from oah.bootstrap.watches import build_watch_poller
 from oah.cli.main import oah
 from oah.core.model.access.workspace import DEFAULT_WORKSPACE
+from oah.core.policy.maintenance.retention import RetentionKind, Rules
+from oah.services.maintenance.retention import RetentionPruner
 from tests.support import eventually
+from tests.support.agents.scripted_agent import failure
 from tests.support.harnesses.attempts import AGENT
 from tests.support.mocks.git_server import Server
 from tests.support.mocks.mock_forge import MockForge, in_process
@@ -87,16 +92,19 @@ class ChangeWorld:
         if "This is pull request" in turn.text:
             turn.call_tool(self.repair)
         elif "commit-message" not in turn.text:
-            turn.call_tool(turn.text)
+            done = turn.program.shell(turn.text, turn.env)
+            if done.returncode:
+                return failure("exit_nonzero", error_message=f"exit status {done.returncode}", output=done.stdout)
+        return None
 
-    def add(self, name, version="old", *, watch=None, **fields):
+    def add(self, name, version="old", *, watch=None, workspace=None, **fields):
         """Store a repository. `watch` has the fields of its watch."""
         root = self.site.root / "hosted" / name
         hosted = self.hosted[name] = Hosted(root, self.forge.create(name), {"version": f"{version}\n".encode()})
         fields |= {"url": f"ssh://127.0.0.1{hosted.path}", "web_url": hosted.mock.url, "api_secret": "TOKEN"}
-        self.store.repositories.put_repository(DEFAULT_WORKSPACE, name, fields, by="test")
+        self.store.repositories.put_repository(workspace or DEFAULT_WORKSPACE, name, fields, by="test")
         if watch is not None:
-            self.client.watch_repository(name, **{"session": {"agent": AGENT}, **watch})
+            self.client.watch_repository(name, workspace=workspace, **{"session": {"agent": AGENT}, **watch})
         return hosted
 
     def start(self, script=SCRIPT, repositories="*", *, pr=False, session=None, run=None, **options):
@@ -125,6 +133,26 @@ class ChangeWorld:
         self.forge.clock.seconds += 60
         self._poller()
         assert [each.error for each in self.store.watches.list_watches(None) if each.error] == []
+
+    def lose_worker(self, *, keeps_disk):
+        """Replace the worker while it holds a turn."""
+        site, lost = self.site, self.site.worker
+        site.agent.await_hold()
+        lost.lose_leases()
+        lost.close()
+        site.start_worker(lost.disk.name if keeps_disk else None)
+
+    def prune(self):
+        """Make every run a year older, apply the default retention, and return the number of deleted runs."""
+        for table, column in (("runs", "ended_at"), ("run_events", "at"), ("dead_letters", "last_at")):
+            self.execute(f"UPDATE {table} SET {column} = {column} - {365 * 86_400 * 10**6}")
+        resources = self.site.resources
+        ports = (self.store.retention, resources.blobs, None, resources.telemetry)
+        return RetentionPruner(*ports, Rules(), windows=None, clock=resources.clock)()[RetentionKind.RUNS]
+
+    def execute(self, statement):
+        with closing(sqlite3.connect(self.site.database_url.removeprefix("sqlite:///"), 60)) as connection, connection:
+            connection.execute(statement)
 
     def oah(self, *words, code=0, answer=""):
         result = CliRunner().invoke(oah, words, env=self.site.command_env, input=answer)

@@ -343,6 +343,8 @@ class Api:
 
     def change(self, number):
         item, fields = self.repo.items[number], self.body.keys()
+        item.title = self.body.get("title", item.title)
+        item.body = self.body.get("body", self.body.get("description", item.body))
         if fields & {"labels", "add_labels"}:
             self.repo.label(item, by="oah")
         if fields & {"assignees", "assignee_ids"}:

@@ -96,3 +96,27 @@ extract_own_changes() (
     { printf 'tree %s\nparent %s\n' "$tree" "$merged"; g cat-file commit "$1" | sed -n '/^author /,$p'; } |
     g hash-object -t commit -w --stdin
 )
+
+# Record the files as a commit whose parents are the head and the index, as `git stash` does. List the ignored paths.
+mark_script_start() {
+  files=$(stage_privately && g write-tree) || exit
+  index=$(g write-tree 2>/dev/null) || index=$files
+  index=$(g commit-tree --no-gpg-sign -m 'The index before a script' -p HEAD "$index") &&
+    start=$(g commit-tree --no-gpg-sign -m 'The files before a script' -p HEAD -p "$index" "$files") &&
+    g update-ref refs/oah/script-start "$start" && g ls-files -oiz --exclude-standard --directory
+}
+
+# Return to that commit's state on branch $1, whatever a killed script has left unfinished. List the ignored paths.
+# Only the files that differ are written, so the setup's edits stay. Untracked files are deleted last, under the restored
+# ignore rules. That takes two passes if the script has added rules in a new file.
+rewind_script() {
+  start=$(g rev-parse --verify refs/oah/script-start) || exit
+  rm -rf .git/index.lock .git/HEAD.lock ".git/refs/heads/$1.lock" .git/rebase-merge .git/rebase-apply .git/sequencer
+  g update-ref "refs/heads/$1" "$start^1" && g symbolic-ref HEAD "refs/heads/$1" && g reset -q || exit
+  g read-tree --reset "$start" && now=$(stage_privately && g write-tree) || exit
+  g diff-tree -r -z --name-only --diff-filter=a "$start" "$now" | g checkout-index -q -f -u -z --stdin || exit
+  g submodule -q update --no-fetch --checkout --recursive >&2
+  g clean -ffdq && g clean -ffdq && g read-tree --reset "$start^2" || exit
+  [ "$(stage_privately && g write-tree)" = "$(g rev-parse "$start^{tree}")" ] || { echo 'some files still differ' >&2; exit 1; }
+  g ls-files -oiz --exclude-standard --directory
+}

@@ -38,6 +38,7 @@ from oah.adapters.sql.schema.runs import (
     worker_commands,
     workers,
 )
+from oah.adapters.sql.tasks import list_describing_runs
 from oah.core.model.ids import RunId, SessionId
 from oah.core.model.sessions.session import HoldReason, SessionState
 from oah.core.options import AUTOMATIC_REVIEW
@@ -265,7 +266,8 @@ class RetentionRepository(Repository):
             free = select(runs.c.id, runs.c.result_blob).where(
                 runs.c.id.in_([row.id for row in window]), _is_unreferenced(with_events=with_events)
             )
-            deletable = connection.execute(free).all()
+            kept = list_describing_runs(connection, [row.id for row in window])
+            deletable = [row for row in connection.execute(free) if row.id not in kept]
             recorded = select(run_attempts.c.recording_blob).where(
                 run_attempts.c.run_id.in_([row.id for row in deletable]), run_attempts.c.recording_blob.is_not(None)
             )

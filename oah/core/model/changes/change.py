@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field, replace
 from datetime import datetime
 from enum import StrEnum
-from typing import Any, cast
+from typing import Any, Literal, cast
 
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.providers.usage import UNKNOWN_USAGE, Usage
@@ -20,7 +20,9 @@ from oah.core.options import CHANGE, SessionOptions
 
 LABEL = "change"
 CHANGE_METADATA_KEY = "oah.change"
-"""Marks a run that a change has submitted. Its value says whether a schedule has asked for it."""
+"""Marks a run that a change has submitted. Its value says whether it is `scheduled`, or its repository `named`."""
+UNAPPROVED = "publish_unapproved"
+"""The error of a run that was refused before it could touch the files. It does not count as its task's last run."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -54,7 +56,7 @@ class Member:
         branch: The session's branch. `branch_number` counts the branches that the change has used here.
         is_withdrawn: Whether the change itself has asked to close the pull request.
         is_stopped: Whether automatic repairs are off.
-        prompts: Digests of the prompts that the branch has received. `round` is that of the last request.
+        prompts: Digests of the prompts that the branch has received, latest last. `round` is that of the last request.
         options: A digest of the options with which the session was created.
         limits: The run fields that later runs and repairs inherit.
         refusal: Why the last start was not accepted.
@@ -119,12 +121,18 @@ def identify_member(session: Session) -> MemberKey | None:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RepairRules:
-    """What a watch must respect when it continues a change's pull request. `is_halted` allows only commands."""
+    """What a watch must respect when it continues a change's pull request.
+
+    Attributes:
+        is_halted: Whether only commands may start runs.
+        preview: Where the change has work that nobody has asked to publish, relative to the session of the next run.
+    """
 
     key: MemberKey
     limits: Mapping[str, Any]
     is_script: bool
     is_halted: bool
+    preview: Literal["same_session", "other_session"] | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -153,6 +161,14 @@ class PendingFiring:
     schedule_id: str
     request: StartRequest
     repositories: tuple[str, ...]
+
+
+class RunOrigin(StrEnum):
+    """How the request for a run has selected its repository."""
+
+    SCHEDULE = "schedule"
+    PATTERN = "pattern"
+    NAME = "name"
 
 
 class Result(StrEnum):

@@ -36,6 +36,8 @@ class TaskState(StrEnum):
     DONE = "done"
     """Its last run has completed, and OAH keeps no diff of the session."""
     IDLE = "idle"
+    UNKNOWN = "unknown"
+    """It has files, but retention has deleted the runs that describe them, as that of release 0.7.0 did."""
     CLOSED = "closed"
 
     @property
@@ -54,6 +56,7 @@ class RunBrief:
     actor: str | None = None
     error_code: str | None = None
     error_message: str | None = None
+    last_output_line: str | None = None
     diff: DiffSummary | None = None
     warnings: tuple[str, ...] = ()
 
@@ -95,6 +98,7 @@ class PullRequestRecord:
     state: str = "open"
     checks: CheckCounts | None = None
     is_watched: bool = False
+    has_conflict: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -146,4 +150,6 @@ class Task:
     def needs_user(self) -> bool:
         """Whether nothing more happens until a person acts."""
         is_waiting = self.state in (TaskState.NEEDS_ANSWER, TaskState.FAILED, TaskState.READY)
-        return is_waiting or (self.state is TaskState.OPEN and self.has_failed_checks)
+        is_blocked = self.has_failed_checks or (self.pull_request is not None and self.pull_request.has_conflict)
+        is_unknown = self.state is TaskState.UNKNOWN and self.member is not None
+        return is_waiting or is_unknown or (self.state is TaskState.OPEN and is_blocked)

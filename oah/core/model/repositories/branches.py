@@ -43,6 +43,7 @@ class PullRequestState:
     status: Literal["open", "merged", "closed"]
     head: str | None = None
     base: str = ""
+    has_conflict: bool = field(default=False, compare=False)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

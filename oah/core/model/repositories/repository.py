@@ -144,6 +144,17 @@ class Hold:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Approval:
+    """The automatic work that may publish all files of a change's session, as of a run.
+
+    Only the schedule continues its own unfinished turn.
+    """
+
+    run_id: str
+    scope: Literal["all", "schedule", "none"] = "none"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Checkout:
     """The facts about a session's checkout that must survive the loss of its files, out of the agent's reach.
 
@@ -162,6 +173,7 @@ class Checkout:
         unpublished_tree: The files of the latest publication, if it failed through no fault of theirs.
         environment: The environment file that a run has read last.
         hold: The work that the latest publication has held back.
+        approval: None outside a change, and if release 0.7.0 has saved the checkout last.
     """
 
     base_commit: str
@@ -181,6 +193,7 @@ class Checkout:
     unpublished_tree: str | None = None
     environment: FileCopy | None = None
     hold: Hold | None = None
+    approval: Approval | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -202,7 +215,7 @@ class Publication:
 
 
 _Stored = TypeVar(
-    "_Stored", GitRepository, ChangeTexts, Checkout, CheckReport, FileCopy, FinishedTurn, Hold, Publication
+    "_Stored", Approval, GitRepository, ChangeTexts, Checkout, CheckReport, FileCopy, FinishedTurn, Hold, Publication
 )
 
 
@@ -217,6 +230,8 @@ def from_stored(kind: type[_Stored], document: Mapping[str, Any]) -> _Stored:
         known["environment"] = from_stored(FileCopy, known["environment"])
     if known.get("hold"):
         known["hold"] = from_stored(Hold, known["hold"])
+    if known.get("approval"):
+        known["approval"] = from_stored(Approval, known["approval"])
     return kind(**known)
 
 

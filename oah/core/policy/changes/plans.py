@@ -5,7 +5,7 @@ Each decision depends only on the task's current state, so a request that is rep
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -15,8 +15,8 @@ from oah.core.model.ids import RunId
 from oah.core.model.providers.usage import UNKNOWN_USAGE
 from oah.core.model.runs.run import RunStatus
 from oah.core.model.runs.schedule import Overlap
-from oah.core.policy.changes.requests import digest_options, digest_prompt, name_branch
-from oah.core.policy.changes.tasks import has_unpublished_work, is_open
+from oah.core.policy.changes.requests import digest_options, digest_prompt, name_branch, read_limits
+from oah.core.policy.changes.tasks import SCHEDULE_WAITS, has_preview, has_unpublished_work, is_open, is_script
 
 _TEXTS = ("title", "body", "draft")
 _LATE = ("check_", "hook_", "publish_", "pull_request_", "repository_")
@@ -67,6 +67,14 @@ class Resume:
     """Allow automatic repairs again."""
 
 
+def list_dropped(tasks: Sequence[Task], *, named: Collection[str]) -> set[str]:
+    """Return the repositories that were closed while the rest of the change goes on. A start must name them."""
+    if not any(is_open(each.work) or each.has_open_pull_request for each in tasks):
+        return set()
+    closed = (each.member for each in tasks if each.state is TaskState.CLOSED)
+    return {each.key.repository for each in closed if each is not None and each.is_stopped} - set(named)
+
+
 def plan_start(task: Task | None, request: StartRequest, *, agent: str) -> Start | Amend | Publish | Leave:
     """Decide how a repository gets a prompt. `agent` is the one that a new session would have."""
     if task is None or task.member is None or task.member.session_id is None or task.state is TaskState.CLOSED:
@@ -75,12 +83,12 @@ def plan_start(task: Task | None, request: StartRequest, *, agent: str) -> Start
         return Leave(Result.UNCHANGED, describe(task))
     if task.state in (TaskState.MERGED, TaskState.REJECTED):
         return _plan_after_ending(task, request)
-    is_repeated = request.round is None and digest_prompt(request) in task.member.prompts
+    is_repeated = request.round is None and digest_prompt(request) in task.member.prompts[-1:]
     if task.work is None or not is_open(task.work):
         return Leave(Result.UNCHANGED, describe(task)) if is_repeated else Start(continues=True)
     if _starts_afresh(task, task.member, request):
         return Start()
-    if is_repeated:
+    if is_repeated and not _changes_exceeded_limits(task, task.member, request):
         return _plan_repetition(task, request)
     return _plan_amendment(task, task.work, request, agent=agent)
 
@@ -100,6 +108,12 @@ def _starts_afresh(task: Task, member: Member, request: StartRequest) -> bool:
     return task.state is TaskState.NO_CHANGE or (task.state is TaskState.FAILED and (is_empty or is_only_prompt))
 
 
+def _changes_exceeded_limits(task: Task, member: Member, request: StartRequest) -> bool:
+    run = task.run
+    has_exceeded = run is not None and (run.status is RunStatus.TIMED_OUT or run.error_code == "usage_limit")
+    return has_exceeded and task.state is TaskState.FAILED and read_limits(request.run) != member.limits
+
+
 def _plan_repetition(task: Task, request: StartRequest) -> Publish | Leave:
     publish = request.run.get("publish")
     if publish is not None and isinstance(plan := plan_publish(task, publish), Publish):
@@ -113,10 +127,10 @@ def _plan_amendment(task: Task, work: Work, request: StartRequest, *, agent: str
     if is_busy and request.overlap is Overlap.SKIP:
         return Leave(Result.SKIPPED, "the previous run has not ended")
     if (current := work.session.lane.profile) != agent:
-        if is_busy or task.has_unpublished_work:
+        if is_busy or task.has_unpublished_work or task.state is TaskState.UNKNOWN:
             return Leave(Result.REFUSED, f"the agent '{current}' has unpublished work here; publish or close it first")
         return Start(continues=has_pushed(task), detail=f"replaces the agent '{current}'")
-    if (refusal := _refuse_after_script(task, work, request)) is not None:
+    if (refusal := _protect_preview(task, work, request) or _refuse_after_script(task, work, request)) is not None:
         return refusal
     is_outdated = task.member is not None and task.member.options != digest_options(request)
     notes = [f"follows a run that has {describe(task)}"] * (task.state in (TaskState.FAILED, TaskState.STOPPED))
@@ -124,17 +138,34 @@ def _plan_amendment(task: Task, work: Work, request: StartRequest, *, agent: str
     return Amend(cancels=is_busy and request.overlap is Overlap.CANCEL_PREVIOUS, detail="; ".join(notes))
 
 
+def _protect_preview(task: Task, work: Work, request: StartRequest) -> Leave | None:
+    """Submit no run that would publish unseen files. `ChangeGuard` decides for one that has to queue."""
+    if request.run.get("publish") is None or task.state.is_unfinished:
+        return None
+    if request.overlap is not None and has_preview(work, for_schedule=True):
+        return Leave(Result.SKIPPED, SCHEDULE_WAITS)
+    if task.state is TaskState.UNKNOWN and has_preview(work):
+        return Leave(Result.REFUSED, "its files are unknown; start without --pr or --push, and read the diff")
+    return None
+
+
 def _refuse_after_script(task: Task, work: Work, request: StartRequest) -> Leave | None:
-    """Refuse a script that could publish the half-finished work of an earlier one. An agent knows its earlier turn."""
-    mark = read_mark(work.session)
-    if mark is None or not mark.is_script or request.round is not None:
+    """Refuse a script if it is not known which files it would start from."""
+    if not is_script(work.session) or request.round is not None:
         return None
     if work.active or work.session.queued_count:
         return Leave(Result.REFUSED, "its last script has not ended; wait for that, and start again")
-    last = work.last
+    return _refuse_unrecorded_script(task, work)
+
+
+def _refuse_unrecorded_script(task: Task, work: Work) -> Leave | None:
+    """Release 0.7.0 did not record a script's starting files, so its half-finished work cannot be undone."""
+    last, checkout = work.last, work.session.checkout
+    if not is_script(work.session) or (checkout is not None and checkout.approval is not None):
+        return None
     is_cut_short = last and last.status is not RunStatus.COMPLETED and not (last.error_code or "").startswith(_LATE)
-    if is_cut_short and task.state in (TaskState.FAILED, TaskState.STOPPED) and task.has_unpublished_work:
-        remedy = "requeue it, close it to start over, or pass --again to build on them"
+    if is_cut_short and last and last.diff and task.has_unpublished_work and not has_finished_turn(task):
+        remedy = "close it to start over, or start it with --again"
         return Leave(Result.REFUSED, f"its last script has {describe(task)} and left files; {remedy}")
     return None
 
@@ -147,6 +178,8 @@ def renew_member(
     member = replace(earlier, options=digest_options(request), earlier_usage=task.usage if task else UNKNOWN_USAGE)
     if continues:
         return member if task and task.has_open_pull_request else replace(member, pull_request_url=None)
+    if task is None or not is_open(task.work):  # Closing has stopped the repairs of the earlier work only.
+        member = replace(member, is_stopped=False)
     number = earlier.branch_number + (task is not None and has_pushed(task))
     branch = name_branch(request, definition, number)
     return replace(member, branch=branch, branch_number=number, pull_request_url=None, prompts=())
@@ -181,7 +214,8 @@ def plan_requeue(task: Task) -> Requeue | Resume | Leave:
     if task.member is not None and task.member.session_id is None:
         return Leave(Result.SKIPPED, "it never started; start the change again")
     if task.state in (TaskState.FAILED, TaskState.STOPPED) and task.run is not None:
-        return Requeue(task.run.id, task.run.error_code or task.run.status)
+        refusal = _refuse_unrecorded_script(task, task.work) if task.work else None
+        return refusal or Requeue(task.run.id, task.run.error_code or task.run.status)
     if task.member is not None and task.member.is_stopped and task.has_open_pull_request and is_open(task.work):
         return Resume()
     return Leave(Result.UNCHANGED, describe(task))
@@ -212,12 +246,15 @@ def needs_stop(task: Task) -> bool:
 def loses_work(task: Task) -> bool:
     """Return whether closing gives up files that the server does not have."""
     is_empty = task.diff is not None and task.diff.files == 0
-    return any(each.active for each in task.works) or (task.has_unpublished_work and not is_empty)
+    is_uncertain = task.state is TaskState.UNKNOWN or any(each.active for each in task.works)
+    return is_uncertain or (task.has_unpublished_work and not is_empty)
 
 
 def describe_loss(task: Task) -> str:
     """Name the work that closing gives up."""
     diff = task.diff
+    if task.state is TaskState.UNKNOWN:
+        return "work that may be unpublished"
     if not task.has_unpublished_work or diff is None or not diff.files:
         return "unfinished work"
     return f"unpublished work in a diff of {diff.files} file{'s' * (diff.files != 1)}"

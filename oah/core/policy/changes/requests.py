@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
+import fnmatch
 import hashlib
 import json
-from collections.abc import Collection, Mapping, Sequence
-from fnmatch import fnmatchcase
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Any
 
-from oah.core.model.changes.change import CHANGE_METADATA_KEY, Ceiling, Change, StartRequest
+from oah.core.model.changes.change import CHANGE_METADATA_KEY, Ceiling, Change, RunOrigin, StartRequest
 from oah.core.model.repositories.repository import SESSION_PLACEHOLDER
 from oah.core.model.runs.run import RunClass
 from oah.core.model.watches.watch import MAX_AUTOMATIC_TURNS
@@ -25,15 +25,35 @@ _MAX_NAMED = 20
 def select_repositories(patterns: Sequence[str], names: Collection[str], *, strict: bool = True) -> list[str]:
     """Return the names that match a pattern, in order. With `strict`, each pattern must match, to catch typos."""
     known = set(names)
-    selected: set[str] = set()
-    for pattern in patterns:
-        matches = [pattern] if pattern in known else [name for name in known if fnmatchcase(name, pattern)]
-        if strict and not matches:
+    unselected = set(known)
+    for pattern in dict.fromkeys(patterns):
+        matches = {pattern} if pattern in known else set(_filter(unselected, pattern))
+        if strict and not matches and not any(_filter(known, pattern)):
             listed = ", ".join(sorted(known)[:_MAX_NAMED]) + ", ..." * (len(known) > _MAX_NAMED)
             message = f"no repository matches '{pattern[:80]}'"
             raise InvalidRequest(message, code="unknown_repository", hint=f"known: {listed or '-'}")
-        selected.update(matches)
-    return sorted(selected)
+        unselected -= matches
+    return sorted(known - unselected)
+
+
+def _filter(names: Collection[str], pattern: str) -> Iterator[str]:
+    """Yield the matching names. Compiling a pattern is slow, so the usual kind, with only stars, is not compiled."""
+    if "?" in pattern or "[" in pattern:
+        yield from fnmatch.filter(names, pattern)
+    elif "*" in pattern:
+        first, *middle, last = pattern.split("*")
+        parts = list(filter(None, middle))
+        for name in (each for each in names if each.startswith(first) and each.endswith(last, len(first))):
+            if _contains_in_order(name[len(first) : len(name) - len(last)], parts):
+                yield name
+
+
+def _contains_in_order(text: str, parts: Sequence[str]) -> bool:
+    for part in parts:
+        _, found, text = text.partition(part)
+        if not found:
+            return False
+    return True
 
 
 def inherit(change: Change | None, session: Mapping[str, Any], run: Mapping[str, Any]) -> tuple[Any, Any]:
@@ -94,11 +114,12 @@ def tighten(limits: Mapping[str, Any], others: Mapping[str, Any]) -> dict[str, A
     return {name: min(each[name] for each in given if name in each) for name in given[0] | given[1]}
 
 
-def build_run_fields(run: Mapping[str, Any], *, is_script: bool, is_scheduled: bool) -> dict[str, Any]:
+def build_run_fields(run: Mapping[str, Any], *, is_script: bool, origin: RunOrigin) -> dict[str, Any]:
     """Add a change's defaults to run fields. A script uses no model, so its usage limits apply only to repairs."""
     retries = {} if run.keys() & UNATTENDED_RETRIES.keys() else UNATTENDED_RETRIES
     given = {name: value for name, value in run.items() if not (is_script and name in _METERED_LIMITS)}
-    metadata = {**run.get("metadata", {}), CHANGE_METADATA_KEY: {"scheduled": is_scheduled}}
+    record = {"scheduled": origin is RunOrigin.SCHEDULE} | ({"named": True} if origin is RunOrigin.NAME else {})
+    metadata = {**run.get("metadata", {}), CHANGE_METADATA_KEY: record}
     return {"class": RunClass.BACKGROUND.value, **retries, **given, "metadata": metadata}
 
 

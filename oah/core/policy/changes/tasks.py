@@ -6,13 +6,14 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
-from oah.core.model.changes.change import Member
+from oah.core.model.changes.change import Member, read_mark
 from oah.core.model.changes.task import APPLIED, CheckCounts, PullRequestRecord, RunBrief, Task, TaskState, Work
 from oah.core.model.providers.usage import sum_usage
 from oah.core.model.runs.run import RunStatus
-from oah.core.model.sessions.session import SessionState
+from oah.core.model.sessions.session import Session, SessionState
 from oah.core.model.watches.forge import Check
 
+SCHEDULE_WAITS = "the schedule waits until the preview is published"
 _MAX_NOTE_CHARACTERS = 500
 _UNSUCCESSFUL = {
     RunStatus.FAILED: TaskState.FAILED,
@@ -41,6 +42,8 @@ def describe_task(
         has_unpublished_work=any(has_unpublished_work(each, is_proposed=is_proposed) for each in open_works),
         usage=sum_usage([*(each.session.usage for each in works), *([member.earlier_usage] if member else [])]),
     )
+    if work is not None and _outranks_repair(work) and not (repair and repair.active):
+        task = replace(task, run=work.active or work.last, captured=work if work.captured else task.captured)
     task = replace(task, state=_find_activity(task) or _find_ending(task) or _find_result(task))
     return replace(task, note=_write_note(task))
 
@@ -65,10 +68,49 @@ def has_unpublished_work(work: Work, *, is_proposed: bool) -> bool:
     return digest is None or digest != captured.diff.digest
 
 
+def has_preview(work: Work | None, *, for_schedule: bool = False) -> bool:
+    """Return whether a change's session may have work that nobody has asked to publish. Automatic work then waits."""
+    checkout = work.session.checkout if work and is_open(work) else None
+    if work is None or checkout is None or not checkout.base_commit:
+        return False
+    approval, captured = checkout.approval, work.captured
+    if approval is not None and approval.scope in (("all", "schedule") if for_schedule else ("all",)):
+        return False
+    if captured is None or (approval is not None and approval.run_id != captured.id):
+        return True  # A lost worker captures nothing.
+    if approval is None and _is_repair(captured):
+        return False
+    return has_unpublished_work(work, is_proposed=checkout.pull_request_url is not None)
+
+
+def is_script(session: Session) -> bool:
+    """Return whether a change's session executes its input."""
+    mark = read_mark(session)
+    return mark is not None and mark.is_script
+
+
 def count_checks(checks: Iterable[Check]) -> CheckCounts:
     """Summarize a commit's checks."""
     states = Counter(each.state for each in checks)
     return CheckCounts(states["passed"], states["failed"], states["pending"])
+
+
+def _outranks_repair(work: Work) -> bool:
+    """Return whether the row shows a script's own run and diff, even after a repair in another session."""
+    has_failed = work.last is not None and work.last.status in _UNSUCCESSFUL
+    return is_open(work) and is_script(work.session) and (has_failed or has_preview(work))
+
+
+def _is_repair(run: RunBrief) -> bool:
+    return (run.actor or "").startswith("watch:")
+
+
+def _has_lost_its_runs(task: Task) -> bool:
+    if task.work is None or task.work.last is not None:
+        return False
+    session = task.work.session
+    has_used_worktree = session.worktree is not None and session.home is not None and not session.home.forked_from
+    return task.member is not None or has_used_worktree or bool(session.checkout and session.checkout.base_commit)
 
 
 def _choose_run(works: Sequence[Work]) -> RunBrief | None:
@@ -105,6 +147,8 @@ def _find_ending(task: Task) -> TaskState | None:
 
 
 def _find_result(task: Task) -> TaskState:
+    if _has_lost_its_runs(task):
+        return TaskState.UNKNOWN
     if task.run is not None and task.run.status in _UNSUCCESSFUL:
         return _UNSUCCESSFUL[task.run.status]
     if task.has_unpublished_work:
@@ -121,17 +165,36 @@ def _is_applied(work: Work | None) -> bool:
 
 
 def _write_note(task: Task) -> str | None:
+    note = "; ".join(filter(None, (_describe_run(task), _describe_obstacle(task))))
+    return " ".join(note.split())[:_MAX_NOTE_CHARACTERS] or None
+
+
+def _describe_run(task: Task) -> str | None:
     member, run = task.member, task.run
-    if member is not None and member.refusal is not None:
-        note: str | None = f"not started: {member.refusal}"
-    elif run is not None and run.error_code and task.state in (TaskState.FAILED, TaskState.QUEUED):
-        note = f"{run.error_code}: {run.error_message}" if run.error_message else run.error_code
-    elif task.state.is_unfinished:
-        note = "continuing its pull request" if run and (run.actor or "").startswith("watch:") else None
-    elif task.state in (TaskState.MERGED, TaskState.REJECTED):
-        note = "later work is unpublished" if task.has_unpublished_work else None
-    elif member is not None and member.is_stopped and task.has_open_pull_request:
-        note = "repairs are stopped"
-    else:
-        note = "; ".join(run.warnings) if run and run.warnings and task.state is not TaskState.CLOSED else None
-    return note and " ".join(note.split())[:_MAX_NOTE_CHARACTERS]
+    if member is not None and member.refusal not in (None, SCHEDULE_WAITS):
+        return f"not started: {member.refusal}"
+    if run is not None and run.error_code and task.state in (TaskState.FAILED, TaskState.QUEUED):
+        return ": ".join(filter(None, (run.error_code, run.error_message, run.last_output_line)))
+    if task.state.is_unfinished:
+        return "continuing its pull request" if run and _is_repair(run) else None
+    if task.state in (TaskState.MERGED, TaskState.REJECTED):
+        return "later work is unpublished" if task.has_unpublished_work else None
+    if task.state is TaskState.UNKNOWN:
+        return "retention has deleted its runs; another run shows its diff"
+    return "; ".join(run.warnings) if run and task.state is not TaskState.CLOSED else None
+
+
+def _describe_obstacle(task: Task) -> str | None:
+    """Say why no automatic work happens."""
+    member = task.member
+    if member is None or task.state.is_unfinished or task.state in (TaskState.MERGED, TaskState.REJECTED):
+        return None
+    is_waiting = any(map(has_preview, task.works))
+    notes = [SCHEDULE_WAITS] * (is_waiting and member.refusal == SCHEDULE_WAITS)
+    if task.pull_request is not None and task.has_open_pull_request:
+        notes += ["it conflicted with its base at the last refresh"] * task.pull_request.has_conflict
+        if member.is_stopped:
+            notes.append("repairs are stopped")
+        elif is_waiting and task.pull_request.is_watched:
+            notes.append("repairs wait until the preview is published")
+    return "; ".join(notes)

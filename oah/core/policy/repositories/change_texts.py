@@ -9,6 +9,7 @@ from __future__ import annotations
 import hashlib
 import re
 from dataclasses import dataclass, replace
+from typing import Literal
 
 from oah.core.model.repositories.repository import ChangeTexts
 from oah.core.parsing.forge_text import escape_quick_actions
@@ -20,6 +21,7 @@ _SECTION = re.compile(
     r"<!-- oah:start -->(?P<body>.*?)<!-- oah:end title=(?P<title_mark>\w+) body=(?P<body_mark>\w+) -->", re.DOTALL
 )
 _BY_CALLER = "caller"
+Overruling = Literal["always", "if_new", "never"]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -47,17 +49,32 @@ class ChangeSummary:
 class Text:
     """A pull request's title or description.
 
-    `by_caller` means that the API's caller supplied the text, not the agent. Such a text replaces any earlier one, and
-    only another caller's text replaces it.
+    `by_caller` means that the API's caller supplied the text, not the agent. Only another caller's text replaces it.
+    `overrules` says when it replaces a person's edit. With `if_new`, it must differ from the caller's last text.
     """
 
     value: str
     by_caller: bool = False
+    overrules: Overruling = "always"
 
     @property
     def mark(self) -> str:
         """The value that identifies this text in the description's closing HTML comment."""
-        return _BY_CALLER if self.by_caller else _digest(self.value)
+        return _BY_CALLER * self.by_caller + _digest(self.value)
+
+    def replaces(self, current: str, mark: str) -> bool:
+        """Return whether to replace the `current` text, where OAH last wrote the one with this mark."""
+        if not self.by_caller:
+            return mark == _digest(current)
+        is_unedited = mark.removeprefix(_BY_CALLER) == _digest(current)
+        return is_unedited or self.overrules == "always" or (self.overrules == "if_new" and mark != self.mark)
+
+
+def choose_text(callers: str | None, agents: str | None, overrules: Overruling) -> Text | None:
+    """Prefer the caller's text to the agent's."""
+    if callers is not None:
+        return Text(callers, by_caller=True, overrules=overrules)
+    return Text(agents) if agents else None
 
 
 def ask_for_texts(summary: ChangeSummary, *, commit: bool, pull_request: bool, check_result: str = "") -> str:
@@ -117,12 +134,16 @@ def revise(title: str, description: str, new_title: Text | None, new_body: Text 
     """Return a pull request's title and description with the new texts, except where a person has edited them."""
     found = _SECTION.search(description)
     if found is None:  # A person opened the pull request, or has replaced its description.
-        title = new_title.value if new_title and new_title.by_caller else title
-        return title, enclose(Text(title, by_caller=True), new_body) if new_body and new_body.by_caller else description
+        title_mark = _BY_CALLER
+        if new_title and new_title.replaces(title, ""):
+            title, title_mark = new_title.value, new_title.mark
+        if new_body and new_body.replaces(description, ""):
+            description = _format(title_mark, new_body.value, new_body.mark)
+        return title, description
     title_mark, body, body_mark = found["title_mark"], found["body"].strip(), found["body_mark"]
-    if new_title and (new_title.by_caller or title_mark == _digest(title)):
+    if new_title and new_title.replaces(title, title_mark):
         title, title_mark = new_title.value, new_title.mark
-    if new_body and (new_body.by_caller or body_mark == _digest(body)):
+    if new_body and new_body.replaces(body, body_mark):
         body, body_mark = new_body.value, new_body.mark
     return title, description[: found.start()] + _format(title_mark, body, body_mark) + description[found.end() :]
 

@@ -13,6 +13,15 @@ from oah.errors import Forbidden
 
 _REMEMBERED_PUSHES = 20
 _STATUS_LINE = re.compile(r"^\*\*OAH check:\*\* [^\r\n]*", re.MULTILINE)
+FAULTS_OF_THE_TURN = (
+    "check_failed",
+    "hook_failed",
+    "publish_conflict",
+    "publish_contains_proxy",
+    "publish_contains_secret",
+    "publish_incomplete",
+)
+"""After these errors, a retry repeats the turn, because resuming after it would fail in the same way."""
 MAX_ERROR_CHARACTERS = 1_500
 MAX_DESCRIPTION_CHARACTERS = 10_000
 _MAX_NAMED = 100

@@ -6,16 +6,39 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
+from oah.core.model.changes.change import UNAPPROVED
 from oah.core.model.runs.run import RunClass
 from oah.core.policy.changes.requests import tighten
 from oah.core.policy.watches.requests import Request, has_explicit
-from oah.core.policy.watches.view import Submit, View
+from oah.core.policy.watches.view import Record, Submit, View
 
 
 def is_halted(view: View, requests: Sequence[Request]) -> bool:
-    """Return whether the change was stopped, and no writer has given a command."""
+    """Return whether the change allows no run now. A writer's command works unless it would publish a preview."""
     rules = view.session.change
-    return rules is not None and rules.is_halted and not has_explicit(requests)
+    if rules is None:
+        return False
+    if has_explicit(requests):
+        return rules.preview == "same_session"
+    return rules.is_halted or rules.preview is not None
+
+
+def report_wait(view: View) -> Record | None:
+    """Give a pull request its status comment once a writer's request waits for a preview."""
+    rules = view.session.change
+    is_waiting = rules is not None and rules.preview is not None and view.thread.is_live and bool(view.requests)
+    return Record(replace(view.thread, reports=True)) if is_waiting and not view.thread.reports else None
+
+
+def postpone_refused(view: View) -> Record | None:
+    """Make the causes of a run due again if a preview was queued just before it, so that the worker refused it."""
+    thread, result = view.thread, view.session.run
+    if result is None or thread.unfinished is None or not result.error.startswith(UNAPPROVED):
+        return None
+    if not result.status.terminal or thread.unfinished.state == "stopped":
+        return None
+    handled = tuple(each for each in thread.handled if each not in thread.unfinished.causes)
+    return Record(replace(thread, run_id=None, unfinished=None, handled=handled))
 
 
 def apply_rules(view: View, action: Submit) -> Submit:

@@ -85,6 +85,7 @@ def decide(view: View) -> Action | None:
     """Return the next action, or None if the forge, the session and the thread agree."""
     steps: tuple[Callable[[View], Action | None], ...] = (
         steering.execute_order,
+        change_repairs.postpone_refused,
         _collect_result,
         automatic_reviews.withdraw,
         reviews.finish,
@@ -105,6 +106,7 @@ def decide(view: View) -> Action | None:
         automatic_reviews.retry,
         reviews.start,
         _start_run,
+        change_repairs.report_wait,
         automatic_reviews.track,
         automatic_reviews.start,
         _send_outbox,

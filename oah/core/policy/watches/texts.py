@@ -290,8 +290,8 @@ def _describe_next_step(view: View) -> str:
     if session.busy:
         then = "posts the review" if view.thread.review else "checks and pushes any change, and replies"
         return f"When the agent has finished, OAH {then}. `/oah stop` cancels the run."
-    if _is_held(session):
-        return "The work changes sensitive files. OAH's comment about them has the command that pushes them."
+    if hold := _describe_hold(session):
+        return hold
     if view.thread.automatic is not None and view.thread.session_id is None and view.thread.unfinished is None:
         return "Comment `/oah review` for another review, or `/oah` with instructions for changes."
     if view.is_stopped or session.failure:
@@ -299,6 +299,15 @@ def _describe_next_step(view: View) -> str:
     if view.thread.stalled or not _awaits_review(view):
         return "Comment `/oah` with instructions to continue."
     return "Review or merge the pull request. A review, a failed check or a conflict starts another run."
+
+
+def _describe_hold(session: SessionFacts) -> str:
+    if session.change is not None and session.change.preview is not None:
+        name = session.change.key.change
+        return f"Work here waits, because `oah change diff {name}` has a preview that nobody has published yet."
+    if _is_held(session):
+        return "The work changes sensitive files. OAH's comment about them has the command that pushes them."
+    return ""
 
 
 def _describe_base(view: View) -> str:

@@ -1,5 +1,7 @@
 """Test the states of tasks, the plans of a change's actions, and the pace of its requests."""
 
+import fnmatch
+import itertools
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
@@ -9,14 +11,15 @@ from oah.core.model.changes.change import Change, ChangeMark, Member, MemberKey,
 from oah.core.model.changes.task import APPLIED, CheckCounts, PullRequestRecord, RunBrief, Work
 from oah.core.model.dispatch.lane import Lane
 from oah.core.model.providers.usage import Usage
-from oah.core.model.repositories.repository import Checkout
+from oah.core.model.repositories.repository import Approval, Checkout
 from oah.core.model.runs.report import DiffSummary
 from oah.core.model.runs.run import RunStatus
 from oah.core.model.runs.schedule import Overlap
 from oah.core.model.sessions.session import Session, SessionState
 from oah.core.parsing.values import parse_name
 from oah.core.policy.changes import pacing, plans, requests
-from oah.core.policy.changes.tasks import describe_task
+from oah.core.policy.changes.scripts import ScriptPass, plan_attempt
+from oah.core.policy.changes.tasks import describe_task, has_preview
 from oah.core.policy.runs import retry
 from tests.support.clock import ManualClock
 from tests.support.mocks.github_limits import Limits
@@ -161,7 +164,7 @@ def test_plan_of_a_start(name, expected):
         (run(), "amend"),
     ],
 )
-def test_script_never_builds_on_half_finished_files_unless_the_caller_insists(last, expected):
+def test_script_never_builds_on_files_that_cannot_be_undone_unless_the_caller_insists(last, expected):
     agents = work(last)
     scripts = replace(agents, session=add_mark(agents.session, ChangeMark(name="bump", is_script=True)))
     task = describe_task(scripts, None, MEMBER)
@@ -285,3 +288,59 @@ def test_paced_run_is_retried_whatever_its_policy_says(failures, is_retried):
     view = retry.View(status=RunStatus.FAILED, error_code=retry.PUBLISH_PACED, failed_attempts=failures)
     rules = retry.allow_pacing(retry.Rules(max_retries=0, on=frozenset()), view)
     assert isinstance(retry.decide(view, rules, chance=0), retry.Retry) is is_retried
+
+
+@pytest.mark.parametrize(
+    ("files", "approval", "blocks_repairs", "blocks_schedule"),
+    [
+        (PUBLISHED, None, False, False),
+        (AMENDED, None, True, True),
+        (work(replace(run(2, "failed", digest="b"), actor="watch:shop"), published=run()), None, False, False),
+        (AMENDED, Approval(run_id="run2"), True, True),
+        (AMENDED, Approval(run_id="run2", scope="schedule"), True, False),
+        (AMENDED, Approval(run_id="run2", scope="all"), False, False),
+        (PUBLISHED, Approval(run_id="lost"), True, True),
+        (work(run(2), published=run()), Approval(run_id="run2"), False, False),
+    ],
+)
+def test_automatic_work_waits_only_for_unapproved_files(files, approval, blocks_repairs, blocks_schedule):
+    checkout = replace(files.session.checkout, approval=approval)
+    files = replace(files, session=replace(files.session, checkout=checkout))
+    assert (has_preview(files), has_preview(files, for_schedule=True)) == (blocks_repairs, blocks_schedule)
+
+
+@pytest.mark.parametrize(
+    ("progress", "published", "expected"),
+    [
+        # The same run, the same script in another run, and another script.
+        ("running", None, "rewind rewind rewind"),
+        ("ended", None, "rewind rewind build"),
+        ("checked", None, "rewind build build"),
+        ("ended", "commit", "skip build build"),
+    ],
+)
+def test_starting_files_of_a_script(progress, published, expected):
+    last = ScriptPass(run_id="1", script="a", progress=progress)
+    passes = [ScriptPass(run_id=run, script=text, published_commit=published) for run, text in ("1a", "2a", "2b")]
+    assert [plan_attempt(last, each) for each in passes] == expected.split()
+
+
+@pytest.mark.parametrize(
+    ("code", "limit", "expected"), [("usage_limit", 5, "amend"), ("usage_limit", 1, "unchanged"), ("x", 5, "unchanged")]
+)
+def test_same_prompt_continues_with_a_new_limit_after_exceeding_the_old_one(code, limit, expected):
+    member = replace(MEMBER, limits={"max_cost_usd": 1})
+    task = describe_task(work(replace(run(1, "failed"), error_code=code)), None, member)
+    request = replace(REQUEST, run={"input": "first", "max_cost_usd": limit})
+    assert summarize(plans.plan_start(task, request, agent="shell")) == expected
+
+
+def test_patterns_with_stars_match_as_in_a_shell_without_being_compiled(monkeypatch):
+    def spell(letters):
+        return ["".join(each) for size in range(1, 6) for each in itertools.product(letters, repeat=size)]
+
+    names = sorted(spell("ab"))
+    expected = {each: fnmatch.filter(names, each) for each in spell("ab*")}
+    monkeypatch.delattr(fnmatch, "filter")
+    assert {each: requests.select_repositories([each], names) for each in expected} == expected
+    assert requests.select_repositories(list(expected), names) == names

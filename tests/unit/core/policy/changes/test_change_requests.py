@@ -2,7 +2,7 @@
 
 import pytest
 
-from oah.core.model.changes.change import CHANGE_METADATA_KEY, Ceiling, Change, StartRequest
+from oah.core.model.changes.change import CHANGE_METADATA_KEY, Ceiling, Change, RunOrigin, StartRequest
 from oah.core.policy.changes.requests import (
     build_run_fields,
     find_ceiling,
@@ -78,7 +78,7 @@ def test_branch_is_named_after_the_change(requested, stored, number, expected):
     ],
 )
 def test_run_gets_the_defaults_for_unattended_work(run, is_script, expected):
-    fields = build_run_fields({**run, "metadata": {"ticket": 7}}, is_script=is_script, is_scheduled=True)
+    fields = build_run_fields({**run, "metadata": {"ticket": 7}}, is_script=is_script, origin=RunOrigin.SCHEDULE)
     assert fields == {**expected, "metadata": {"ticket": 7, CHANGE_METADATA_KEY: {"scheduled": True}}}
 
 

@@ -1,0 +1,86 @@
+"""Record where each pass of a change's script began, and return there before the next attempt.
+
+The record is stored in the clone, so it matches the files in every snapshot and after the loss of a worker.
+"""
+
+from __future__ import annotations
+
+import json
+from dataclasses import asdict, replace
+
+from oah.core.model.changes.change import UNAPPROVED
+from oah.core.model.runs.run import Run
+from oah.core.policy.changes.scripts import Progress, ScriptPass, plan_attempt
+from oah.errors import AgentError
+from oah.ports.repositories import Clone
+from oah.services.repositories.attempt import CheckoutRecord, digest_text
+
+_START_OVER = "close this repository with `oah change close --repo`, and start it again"
+
+
+class ScriptPasses:
+    """The script of one attempt. Methods raise AgentError."""
+
+    def __init__(self, run: Run, clone: Clone, *, agent: str) -> None:
+        self._run = run
+        self._clone = clone
+        self._agent = agent
+
+    def prepare(self, record: CheckoutRecord) -> bool:
+        """Undo a pass that this one replaces. Return False if this run's result is already published."""
+        last = self._read()
+        plan = plan_attempt(last, self._describe(record))
+        if plan == "skip":
+            record.warn("the script did not run again, because its result is already published")
+        elif plan == "rewind" and last is not None:
+            self._write(replace(last, progress="running"))  # An interrupted rewind leaves half of the pass.
+            try:
+                self._clone.rewind_script(last.ignored)
+            except AgentError as error:
+                message = f"cannot undo the edits of run {last.run_id}: {error.message}"
+                raise AgentError(message, code=error.code, hint=_START_OVER) from error
+            self.forget()
+            if last.run_id != self._run.id:
+                record.warn(f"the edits of the unsuccessful run {last.run_id} were discarded")
+        return plan != "skip"
+
+    def forget(self) -> None:
+        """Drop the record, so that the next pass builds on the current files."""
+        self._clone.write_script_note("")
+
+    def require_whole(self) -> None:
+        """Refuse to publish the files of a script that was cut short."""
+        if (last := self._read()) is not None and last.progress == "running":
+            message = f"nothing was published, because the script of run {last.run_id} did not complete"
+            raise AgentError(message, code=UNAPPROVED, hint="requeue that run, or start a corrected script")
+
+    def begin(self, record: CheckoutRecord) -> None:
+        """Remember the files that precede the script."""
+        self.forget()  # The earlier note must never describe the new starting point.
+        ignored = self._clone.mark_script_start()
+        self._write(replace(self._describe(record), ignored=tuple(ignored)))
+        if self._agent == "shell" and self._run.input.startswith("#!"):
+            record.warn("the agent `shell` ignores the script's #! line; use --agent exec")
+
+    def advance(self, progress: Progress) -> None:
+        """Record that this run's script has ended successfully, or has passed the check."""
+        if (last := self._read()) is not None and last.run_id == self._run.id:
+            self._write(replace(last, progress=progress))
+
+    def _describe(self, record: CheckoutRecord) -> ScriptPass:
+        script = digest_text(self._run.input)
+        return ScriptPass(run_id=self._run.id, script=script, published_commit=record.state.published_commit)
+
+    def _read(self) -> ScriptPass | None:
+        if not (note := self._clone.read_script_note()):
+            return None
+        try:
+            fields = json.loads(note)
+            last = ScriptPass(**{name: fields[name] for name in ScriptPass.__slots__})
+            return replace(last, ignored=tuple(map(str, last.ignored)))
+        except (ValueError, LookupError, TypeError):  # A script can write the note.
+            message = "the clone's record of the last script is damaged"
+            raise AgentError(message, code="repository_failed", hint=_START_OVER) from None
+
+    def _write(self, script: ScriptPass) -> None:
+        self._clone.write_script_note(json.dumps(asdict(script)))
