@@ -112,7 +112,9 @@ class StepCalls(ClientBase):
         """
         return self._fetch(documents.RunState, "POST", f"/v1/runs/{quote_id(run_id)}/resume")
 
-    def send_input(self, run_id: Ref, text: str, *, question: int | None = None) -> documents.InputReceipt:
+    def send_input(
+        self, run_id: Ref, text: str, *, question: int | None = None, reason: str | None = None
+    ) -> documents.InputReceipt:
         """Send input to a waiting run.
 
         An answer to the run's `question` is `accepted`, and the run resumes when a slot is free. Input for a wait that
@@ -122,6 +124,7 @@ class StepCalls(ClientBase):
             run_id: ID of the run.
             text: A choice's key or label, or free text where that is allowed.
             question: Number of the question, to avoid answering a different one.
+            reason: With the answer `no` to a permission request, a text that tells the agent why.
 
         Returns:
             The run's `status`, the `delivery` result and the `question` number.
@@ -131,7 +134,7 @@ class StepCalls(ClientBase):
             Conflict: `run_not_waiting`, `question_over` or `already_answered`.
             Unavailable: `worker_silent` if the worker did not respond. No input was sent.
         """
-        body = {"input": text} if question is None else {"input": text, "question": question}
+        body = {"input": text, **omit_none(question=question, reason=reason or None)}
         return self._fetch(documents.InputReceipt, "POST", f"/v1/runs/{quote_id(run_id)}/input", body=body, once=True)
 
     def steps(self, run_id: Ref) -> list[documents.Step]:

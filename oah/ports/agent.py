@@ -175,6 +175,8 @@ class TurnRequest:
         secrets: Variables whose secrets have changed since the agent started.
         one_line: Replace line breaks with spaces for programs that read one line at a time.
         goes_on: More input follows in this attempt, so keep the recording open while the agent is warm.
+        may_follow_up: The reply may need a follow-up turn, so keep the recording open likewise.
+        take_refusal_reason: Returns the reason that came with the answer. A driver calls it only if it passes that on.
         delivered: Called once in the slot thread after verified or unverified delivery. Must not block.
         turn: Identifies the run's own input in `ResumeInfo.open_turn`. Empty for other input.
         continues: `input` is a notice that continues `ResumeInfo.open_turn`.
@@ -198,6 +200,8 @@ class TurnRequest:
     secrets: Mapping[str, str] = field(default_factory=dict, repr=False)
     one_line: bool = False
     goes_on: bool = False
+    may_follow_up: bool = False
+    take_refusal_reason: Callable[[], str | None] = lambda: None
     delivered: Callable[[InjectionOutcome], None] = lambda outcome: None
     turn: str = ""
     continues: bool = False

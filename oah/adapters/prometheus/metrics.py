@@ -382,6 +382,11 @@ _WORKERS = (
         agent=of("warm", "resumed", "fresh", "repaired"),
     ),
     counter(
+        "oah_follow_up_turns_total",
+        "Further turns that pass on a refusal's reason, or ask again for valid structured output",
+        cause=frozenset({"refusal", "output_schema"}),
+    ),
+    counter(
         "oah_agent_protocol_warnings_total",
         "An agent program's warnings, its unknown requests, and reports or answers that were lost",
         profile=None,

@@ -151,7 +151,7 @@ def send_input(run_id: PathId, body: InputBody, state: ApiStateDep, caller: Call
         reserve_wait=state.reserve_steer,
         sleep=threading.Event().wait,
     )
-    sent = service.send(body.input, question=body.question)
+    sent = service.send(body.input, question=body.question, reason=body.reason)
     return json_response({**_status_document(sent.run), "delivery": sent.delivery, "question": sent.question}, 202)
 
 

@@ -177,6 +177,9 @@ class InputBody(Body):
 
     input: str = Field(description="Text to send to the agent.")
     question: int | None = Field(default=None, ge=1, le=2**31 - 1, description="Number of the question to answer.")
+    reason: str | None = Field(
+        default=None, min_length=1, max_length=10_000, description="With a refusal, a text that tells the agent why."
+    )
 
 
 class WorkspaceBody(Body):

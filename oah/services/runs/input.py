@@ -11,7 +11,7 @@ from oah.core.model.runs.run import Run
 from oah.errors import Conflict
 from oah.ports.clock import Ids
 from oah.services.runs import steer
-from oah.services.runs.questions import QuestionService
+from oah.services.runs.questions import ONLY_REFUSALS, QuestionService
 from oah.services.runs.steps import INPUT_POLL_INTERVAL, StepService
 
 
@@ -35,7 +35,7 @@ class InputService:
     """Reserves capacity to block until the worker responds, or raises `Unavailable`."""
     sleep: Callable[[float], object]
 
-    def send(self, text: str, *, question: int | None = None) -> InputReceipt:
+    def send(self, text: str, *, question: int | None = None, reason: str | None = None) -> InputReceipt:
         """Answer the pending question, or type the text if the run declared the wait itself.
 
         Raises:
@@ -43,10 +43,12 @@ class InputService:
         """
         pending = self.questions.question()
         if pending is not None:
-            run = self.questions.answer(pending, text, number=question)
+            run = self.questions.answer(pending, text, number=question, reason=reason)
             return InputReceipt(run, "accepted", question or pending.number)
         if question is not None:
             raise Conflict(f"question {question} is not pending", code="question_over")
+        if reason is not None:
+            raise Conflict(f"the run has no open question, and {ONLY_REFUSALS}", code="run_not_waiting")
         with self.reserve_wait():
             run, delivery = self.steps.send_input(
                 text,

@@ -83,6 +83,7 @@ class RunResumer:
             self._slots.reclaim(assignment)
         else:
             suspended.answer = resumed.answer or None  # empty if answered at the terminal
+            suspended.refusal_reason = resumed.reason
             self._context.telemetry.count("oah_questions_total", kind=suspended.question.kind.value, outcome="answered")
             self._slots.assign(assignment)
         if resumed.event_number:

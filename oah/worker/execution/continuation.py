@@ -13,6 +13,7 @@ from oah.core.model.runs.run import Step
 from oah.core.model.runs.turn import Continue, Prompt
 from oah.core.model.storage.checkpoint import OpenTurn
 from oah.core.policy.runs import continuation as policy
+from oah.core.policy.runs.follow_ups import explain_refusals, list_refusal_reasons
 from oah.core.policy.runs.sleep import find_answer
 from oah.errors import OahError, Unavailable
 from oah.ports.store.protocol import RunStore
@@ -66,6 +67,8 @@ class Continuations:
             cwd_is_older=home.cwd_is_older,
             approved=None if answer is None else answer.approved,
         )
+        if reasons := list_refusal_reasons(steps, run.attempt - 1):
+            notice += f"\n{explain_refusals(reasons)}"
         try:
             self.conversations.record_continuation(assignment.fence, continuation)
         except OahError as error:

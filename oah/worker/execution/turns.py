@@ -10,7 +10,7 @@ from typing import assert_never
 
 from oah.core.model.messaging.delivery import InjectionOutcome
 from oah.core.model.messaging.message import AgentMessage
-from oah.core.model.runs.turn import Continue, Describe, Fix, Message, Prompt, Turn
+from oah.core.model.runs.turn import Continue, Describe, Fix, FollowUp, Message, Prompt, Turn
 from oah.core.model.sessions.session import Session
 from oah.core.model.storage.checkpoint import TurnProgress
 from oah.core.options import AUTOMATIC_REVIEW, RunOptions
@@ -53,10 +53,11 @@ class TurnRunner:
         instructions: str,
         rotated_secrets: Mapping[str, str],
         more_may_follow: bool,
+        refusal_reasons: list[str],
         delivered: Callable[[AgentMessage, InjectionOutcome], None],
         progressed: Callable[[TurnProgress], None],
     ) -> TurnRequest:
-        """Build a turn's request, with the time that the run has left."""
+        """Build a turn's request, with the time that the run has left. A driver may take the last refusal reason."""
         run = control.assignment.started.run
         options = include_local_files(run.options, run.session_id, self.records)
         request = partial(
@@ -72,6 +73,8 @@ class TurnRunner:
             instructions=instructions,
             secrets=rotated_secrets,
             goes_on=more_may_follow,
+            may_follow_up=bool(refusal_reasons) or "output_schema" in options,
+            take_refusal_reason=lambda: refusal_reasons.pop() if refusal_reasons else None,
             progressed=progressed,
         )
         match turn:
@@ -83,6 +86,10 @@ class TurnRunner:
                 one_line = b"\n" not in message.payload.rstrip(b"\n")
                 return request(one_line=one_line, goes_on=True, delivered=partial(delivered, message))
             case Fix():
+                return request(follows_up=True, options=options)
+            case FollowUp():
+                options = options.copy()
+                options.pop("attachments", None)
                 return request(follows_up=True, options=options)
             case Describe():
                 return request(follows_up=True, timeout=turn.timeout)
@@ -129,6 +136,18 @@ def join_replies(earlier: TurnResult, latest: TurnResult, options: RunOptions) -
     if not earlier.output or "output_schema" in options or latest.output_blob:
         return latest
     return replace(latest, output=f"{earlier.output}\n\n{latest.output}")
+
+
+def get_schema_error(result: TurnResult) -> str | None:
+    """Return why a reply does not satisfy the output schema, if that is the turn's only fault."""
+    return result.error_message if result.error_code == "output_invalid" else None
+
+
+def end_follow_up(turn: FollowUp, earlier: TurnResult, latest: TurnResult, options: RunOptions) -> TurnResult:
+    """Return the result after a follow-up. A failed correction keeps the earlier reply, which describes the work."""
+    if turn.cause == "output_schema" and latest.status is not TurnStatus.COMPLETED:
+        return replace(latest, output=earlier.output, output_blob=earlier.output_blob)
+    return join_replies(earlier, latest, options)
 
 
 def end_description(work: TurnResult, described: TurnResult) -> tuple[TurnResult, str | None]:

@@ -46,7 +46,7 @@ Stop = Drain | Sleep | LeaseLost
 
 @dataclass(slots=True, eq=False, kw_only=True)
 class SuspendedTurn:
-    """A turn that waits for an answer. The attempt hands it to the worker, which fills in the last three fields."""
+    """A turn that waits for an answer. The attempt hands it to the worker, which fills in the last four fields."""
 
     agent: Agent
     question: Question
@@ -63,6 +63,7 @@ class SuspendedTurn:
     answer: str | None = None
     """The answer to type. None if it was given at the terminal or the turn is being ended."""
     answered_at_terminal: bool = False
+    refusal_reason: str | None = None
 
     def is_untouched(self) -> bool:
         """Return whether the agent has received no answer at its terminal."""

@@ -453,7 +453,9 @@ def verify_output_schema(stack, agent):
     run = session.complete(stack.model.plan('I counted them.\n```json\n{"tally": 3}\n```'), output_schema=schema)
     assert json.loads(run["output"]) == session.client.result(run["id"])["structured_output"] == {"tally": 3}
     assert stack.model.requests_containing(json.dumps(schema))
-    run = failure(session, stack.model.plan('{"tally": "three"}'), output_schema=schema)
+    run = session.complete(stack.model.plan('Here: {"tally": 4}', '{"tally": 4}'), output_schema=schema)
+    assert json.loads(run["output"]) == {"tally": 4}
+    run = failure(session, stack.model.plan(*['{"tally": "three"}'] * 3), output_schema=schema)
     assert (run["error"]["code"], run["output"]) == ("output_invalid", '{"tally": "three"}')
 
 
@@ -596,3 +598,17 @@ def test_direct_agent_without_its_transcript_starts_a_new_conversation(stack, ag
     transcript.unlink()
     [warning] = session.complete("again")["warnings"]
     assert "refused to resume" in warning
+
+
+@pytest.mark.parametrize("agent", ["claude-code-direct", "codex-direct"])
+def test_model_gets_the_reason_of_a_refusal(stack, agent):
+    session = stack.new_session(agent, options={"permissions": "ask"})
+    reason = unique()
+    run_id = session.submit(
+        stack.model.plan(session.program.call_shell("touch refused", escalate=True), "Understood.", "Understood.")
+    )
+    eventually(lambda: session.client.run(run_id)["question"], within=SECONDS, every=0.3, description="a question")
+    session.client.send_input(run_id, "no", reason=reason)
+    run = session.client.wait(run_id, timeout=SECONDS)
+    assert (run["status"], run["warnings"], (session.repository / "refused").exists()) == ("completed", [], False)
+    assert reason in sent(stack)

@@ -164,7 +164,7 @@ class ClaudeClient(DirectClient):
         elif name == "can_use_tool":
             tool = claude.parse_tool_request(request, self._site)
             params = {"toolCall": tool.call}
-            self._ask(key, params, tool.options, lambda answer: respond({"response": tool.respond(answer)}))
+            self._ask(key, params, tool.options, lambda answer: respond({"response": claude.answer_tool(tool, answer)}))
         elif name == "elicitation" and request.get("mode", "form") == "form":
             form = {"message": get_text(request, "message"), "requestedSchema": get_object(request, "requested_schema")}
             self._ask(key, form, None, lambda answer: respond({"response": answer or {"action": "cancel"}}))

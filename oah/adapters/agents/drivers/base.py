@@ -274,7 +274,7 @@ class PtyAgent:
 
     def create_monitor(self, process: PtyProcess, request: TurnRequest, control: TurnControl) -> TurnMonitor:
         """Create the monitor for a turn that starts now."""
-        self._attempt_continues = request.goes_on
+        self._attempt_continues = request.goes_on or request.may_follow_up
         profile = self.profile
         return TurnMonitor(
             self.context.host,

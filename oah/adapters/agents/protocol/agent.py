@@ -329,7 +329,8 @@ class ProtocolAgent(CodingAgent):
         if self._turn is None:
             return super().resume(request, answer, control)
         if answer is not None:
-            self._turn.answer(answer)
+            takes_reason = self._rules.protocol == "stream-json"  # The other protocols have no field for it.
+            self._turn.answer(answer, reason=request.take_refusal_reason() if takes_reason else None)
         return self._drive(self._turn, self.create_monitor(self.started_process, request, control), control)
 
     def identify_only_call(self) -> str | None:

@@ -7,6 +7,7 @@ A worker that is about to release the run sets `data.withdrawn`.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from typing import Any
 
 from sqlalchemy import select, update
@@ -75,12 +76,14 @@ class QuestionRepository(StepRepository):
         step = self.get_open_waits([caller.run_id]).get(caller.run_id)
         return step if step is not None and "question" in step.data else None
 
-    def answer_question(self, caller: RunCaller, number: int, answer: str) -> WorkerId | None:
+    def answer_question(
+        self, caller: RunCaller, number: int, answer: str, *, reason: str | None = None
+    ) -> WorkerId | None:
         """Store an answer and return the run's worker.
 
         This clears the question's deadline, so it cannot time out while the run waits to resume.
         """
-        require_storable(answer=answer)
+        require_storable(answer=answer, reason=reason)
         with self._fenced_run(caller, active=False) as (transaction, run):
             step = find_open_question(transaction, run)
             if run.status is not RunStatus.WAITING_TOOL or step is None:
@@ -98,6 +101,7 @@ class QuestionRepository(StepRepository):
                     hint="if the run starts again, answer its new question",
                 )
             answer_data = {"text": answer, "by": caller.by, "at": transaction.now_iso()}
+            answer_data |= {} if reason is None else {"reason": reason}
             update_step(
                 transaction, run.id, number, {"data": {**step.data, "answer": answer_data}, "deadline_at": None}
             )
@@ -136,13 +140,14 @@ class QuestionRepository(StepRepository):
         answer_data = None if step is None else _find_answer(transaction, run, step)
         if step is None or answer_data is None:
             return None
+        resumed = ResumedAnswer(answer_data["text"], answer_data["by"], reason=answer_data.get("reason"))
         if step.ended_at is not None:
-            return ResumedAnswer(answer_data["text"], answer_data["by"]) if run.status is RunStatus.RUNNING else None
+            return resumed if run.status is RunStatus.RUNNING else None
         _end_waits(transaction, run)
         record_activity(transaction, run)
         set_parked(transaction, fence, parked=False)
         data = {"by": answer_data["by"], "question": number, **_build_choice_data(step, answer_data["text"])}
-        return ResumedAnswer(answer_data["text"], answer_data["by"], transitions.resume(transaction, run, data))
+        return replace(resumed, event_number=transitions.resume(transaction, run, data))
 
     def record_sleep(
         self, fence: RunFence, number: int, call: str, *, has_hooks: bool = False, checkpoint: str = ""

@@ -113,6 +113,13 @@ def list_questions(request: Json) -> list[ModelQuestion]:
     ]
 
 
+def answer_tool(tool: ToolRequest, answer: Json) -> Json:
+    """Return the response to a tool request. A refusal with a reason lets the turn go on, even for a plan."""
+    if reason := get_text(answer, "reason"):
+        return {"behavior": "deny", "message": f"The user refused this tool call, and said: {reason}"}
+    return tool.respond(answer)
+
+
 def answer_questions(request: Json, answer: Json) -> Json:
     """Return the response to those questions, given that to their form."""
     if answer.get("action") != "accept":

@@ -125,6 +125,11 @@ class Question:
         match = _REFUSAL.fullmatch(answer.strip())
         return match[1] if match and self.kind is DialogKind.PERMISSION and not self.accepts(answer) else None
 
+    def is_refusal(self, answer: str) -> bool:
+        """Return whether an answer selects the plain refusal of a permission request."""
+        choice = self.match_choice(answer)
+        return self.kind is DialogKind.PERMISSION and choice is not None and choice == self.plain_choice(approve=False)
+
     def accepts(self, answer: str) -> bool:
         """Return whether the answer is valid for this question."""
         return self.match_choice(answer) is not None or (self.free and bool(answer.strip()))

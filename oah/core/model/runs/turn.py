@@ -7,6 +7,7 @@ the run's output, and only these two turns can sleep. The reply to a `Message` i
 from __future__ import annotations
 
 from datetime import timedelta
+from typing import Literal
 
 from oah.core.model.messaging.message import AgentMessage
 from oah.core.model.record import record
@@ -47,6 +48,14 @@ class Fix:
 
 
 @record
+class FollowUp:
+    """The reason of a refusal, or a request to correct the reply. It gets the output schema, but no attachments."""
+
+    text: str
+    cause: Literal["refusal", "output_schema"]
+
+
+@record
 class Describe:
     """A request for the commit message and the pull request's texts.
 
@@ -57,4 +66,4 @@ class Describe:
     timeout: timedelta
 
 
-Turn = Prompt | Continue | Message | Fix | Describe
+Turn = Prompt | Continue | Message | Fix | FollowUp | Describe

@@ -51,6 +51,8 @@ class ResumedAnswer:
     answer: str
     by: str
     event_number: int = 0
+    reason: str | None = None
+    """The text for the agent that came with a refusal."""
 
 
 class QuestionStore(Protocol):
@@ -64,7 +66,9 @@ class QuestionStore(Protocol):
         """Return the run's open question step, if any. Raises NotFound."""
         ...
 
-    def answer_question(self, caller: RunCaller, number: int, answer: str) -> WorkerId | None:
+    def answer_question(
+        self, caller: RunCaller, number: int, answer: str, *, reason: str | None = None
+    ) -> WorkerId | None:
         """Record the answer and return the run's owner, which resumes the run when it has a free slot.
 
         Raises NotFound, or Conflict `run_not_waiting`, `question_over` or `already_answered`.
