@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Build a release's wheel and chart into dist/. The chart names the images below IMAGES, such as images.example.com/team.
+# Build a release's wheels and chart into dist/. The chart names the images below IMAGES, such as images.example.com/team.
 # Usage: deploy/release.sh TAG IMAGES. It needs pip and Helm.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
@@ -19,4 +19,4 @@ cp -r deploy/helm/oah/. "$chart"
 sed -i -e "s|^  repository: oah\$|  repository: $images/oah|" \
   -e "s|^  image: {} #.*|  image: {repository: $images/oah-agents} # overrides parts of \`image\`|" "$chart/values.yaml"
 helm package "$chart" --destination "$out"
-"${PYTHON:-python3}" -m pip wheel --quiet --no-deps --wheel-dir "$out" .
+"${PYTHON:-python3}" -m pip wheel --quiet --no-deps --wheel-dir "$out" . ./deploy/client
