@@ -3,20 +3,18 @@
 ``python -m docs.generators.reference_pages`` writes them; a test compares. (Commands: ``commands_page``.)
 """
 
-import inspect
 import re
 from collections.abc import Callable
 from pathlib import Path
 
 from docs.generators.error_codes import error_codes
 from docs.generators.profile_page import profile_keys, signal_events
+from docs.generators.sdk_page import events, sdk
 from docs.generators.settings_page import settings
 from oah.adapters.agents.profiles import load_profiles
 from oah.adapters.prometheus.metrics import METRICS
 from oah.api.all_routes import ROUTERS
 from oah.api.openapi.document import build_openapi
-from oah.client import Client
-from oah.core.model.runs.event import EventType
 from tests.support.source import ROOT
 
 REFERENCE = ROOT / "docs" / "reference"
@@ -52,23 +50,6 @@ def routes() -> str:
     return _table("Route | Scope | Purpose", rows)
 
 
-def sdk() -> str:
-    """Render the names of the client's methods, by subject."""
-    rows = []
-    for owner in Client.__mro__:
-        names = [name for name, each in vars(owner).items() if inspect.isfunction(each) and not name.startswith("_")]
-        if names:
-            rows.append([_describe_subject(owner), ", ".join(f"`{name}`" for name in names)])
-    return _table("Subject | Methods", rows)
-
-
-def _describe_subject(owner: type) -> str:
-    if owner is Client:
-        return "Runs, the connection and server health"
-    subject = re.match(r"Client methods for (.+?)\.", owner.__doc__)[1]
-    return subject[0].upper() + subject[1:]
-
-
 def agents() -> str:
     """Every profile that ships."""
     rows = []
@@ -78,12 +59,6 @@ def agents() -> str:
         program = profile.argv[0] if profile.argv and not profile.argv[0].startswith("{") else "-"
         rows.append([f"`{name}`", str(profile.kind), f"`{program}`" if program != "-" else "-", known])
     return _table("agent | kind | program | tested versions", rows)
-
-
-def events() -> str:
-    """Render the event types with their docstrings."""
-    meanings = dict(re.findall(r'= "([\w.]+)"\n +"""(.*?)"""', inspect.getsource(EventType), re.DOTALL))
-    return _table("Event type | Meaning", [[f"`{kind}`", " ".join(meanings[kind].split())] for kind in EventType])
 
 
 TABLES: dict[str, tuple[Path, Callable[[], str]]] = {

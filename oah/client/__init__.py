@@ -6,12 +6,14 @@ Start with `Client` or `AsyncClient`. Methods return dicts whose types are in `d
 
 from typing import TYPE_CHECKING
 
+from oah.client.callbacks import Refusal
 from oah.client.client import Client, Event, SubmitItem
 from oah.client.keyed_session import KeyedSession
 from oah.client.own_run import OwnRun
 from oah.client.transport import ApiWarning
 from oah.client.webhooks import verify_webhook
 from oah.core import documents
+from oah.core.documents import events
 
 if TYPE_CHECKING:
     from oah.client.async_client import AsyncClient
@@ -33,7 +35,9 @@ __all__ = [
     "Event",
     "KeyedSession",
     "OwnRun",
+    "Refusal",
     "SubmitItem",
     "documents",
+    "events",
     "verify_webhook",
 ]

@@ -72,6 +72,7 @@ class AsyncClient:
     runs = awaitable(Client.runs)
     wait = awaitable(Client.wait)
     stream = iterable(Client.stream)
+    events = iterable(Client.events)
     steer = awaitable(Client.steer)
     fork_session = awaitable(Client.fork_session)
     dismiss = awaitable(Client.dismiss)

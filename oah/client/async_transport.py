@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 import os
 from collections.abc import AsyncGenerator, Iterator
 from contextlib import contextmanager
@@ -36,6 +37,10 @@ class AsyncTransport(Transport):
     def sleep(self, seconds: float) -> None:
         """Wait without blocking the event loop."""
         await_(asyncio.sleep(seconds))
+
+    def resolve(self, result: object) -> object:
+        """Return a callback's result, and await it if necessary."""
+        return await_(result) if inspect.isawaitable(result) else result
 
     @contextmanager
     def open_websocket(self, url: str, **options: Any) -> Iterator[WebSocket]:

@@ -9,11 +9,13 @@ Any request can raise an error from `oah.errors`: a `RequestError` for a problem
 
 from __future__ import annotations
 
+import json
 import os
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, suppress
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
+from contextlib import ExitStack, closing, contextmanager, nullcontext, suppress
 from datetime import datetime, timedelta
+from functools import partial
 from inspect import signature
 from pathlib import Path
 from types import TracebackType
@@ -27,6 +29,7 @@ from oah.client.agent_messages import AgentMessageCalls
 from oah.client.arguments import ExecuteOptions, OnBusy, RunFilters
 from oah.client.base import format_timestamp, omit_none, quote_id, reject_unknown, to_seconds
 from oah.client.bus import BusCalls
+from oah.client.callbacks import Callbacks, OnQuestion, OnRestart, OnText
 from oah.client.changes import ChangeCalls
 from oah.client.dead_letters import DeadLetterCalls
 from oah.client.encoding import Ref, id_of, with_ids
@@ -40,13 +43,14 @@ from oah.client.repositories import RepositoryCalls
 from oah.client.results import ResultCalls
 from oah.client.schedules import ScheduleCalls
 from oah.client.sessions import SessionCalls
-from oah.client.sse import RUN_END_EVENTS, Event, follow_events
+from oah.client.sse import RUN_END_EVENTS, TIMEOUT_MESSAGE, Event, SseFrame, decode_event, follow_frames
 from oah.client.steps import StepCalls
 from oah.client.terminal import TerminalCalls
 from oah.client.transport import Json, Transport
 from oah.client.webhooks import WebhookCalls
 from oah.client.workers import WorkerCalls
 from oah.core import documents
+from oah.core.documents.events import AnyEvent
 from oah.core.options import RunOptions, SessionOptions
 from oah.errors import InvalidRequest, NotFound, OahError, RunFailed
 
@@ -250,11 +254,15 @@ class Client(
         session: Ref | KeyedSession | None = None,
         timeout: timedelta | float | None = None,
         check: bool = False,
+        on_text: OnText | None = None,
+        on_question: OnQuestion | None = None,
+        on_restart: OnRestart | None = None,
         **options: Unpack[ExecuteOptions],
     ) -> documents.RunResult:
         """Run a prompt, wait for it and return its result with the full output.
 
-        If the wait times out or is interrupted, the run is cancelled. Use `submit` for work that outlives the caller.
+        If the wait times out or is interrupted, or if a callback raises an exception, the run is cancelled. A call
+        that repeats another's `idempotency_key` never cancels it. Use `submit` for work that outlives the caller.
 
         Args:
             prompt: Text to send to the agent, or the `Path` of a file that contains it.
@@ -262,6 +270,10 @@ class Client(
             session: Existing session or `KeyedSession` to use instead. It stays open.
             timeout: Maximum total wait, as seconds or a timedelta. Defaults to no limit.
             check: Raise an error unless the run completes successfully.
+            on_text: Called with each piece of live output. With `AsyncClient`, each callback may be async.
+            on_question: Called with each `documents.Question`. It returns an answer such as `"yes"`, a `Refusal`, or
+                None to leave the question open. Without it, the run waits for an answer from elsewhere.
+            on_restart: Called without arguments when the run starts again, and may repeat its text so far.
             **options: Options of `submit`, and for a new session also those of `create_session`. Pass the
                 session's metadata as `session_metadata`.
 
@@ -276,27 +288,60 @@ class Client(
         if agent is not None and session is not None:
             raise InvalidRequest("pass either agent or session, not both")
         arguments: dict[str, Any] = dict(options)
+        key = options.get("idempotency_key")
         with ExitStack() as cleanup:
+            owns_run = not key
             if session is None:
-                settings = pop_session_arguments(arguments)
-                session = self.create_session(agent, idempotency_key=options.get("idempotency_key"), **settings)
-                cleanup.callback(_try_cleanup, self.close_session, session, cancel=True)
+                session = created = self.create_session(agent, idempotency_key=key, **pop_session_arguments(arguments))
+                cleanup.callback(lambda: _try_cleanup(self.close_session, created, cancel=owns_run))
             run = self.submit(session, prompt, **arguments)
-            try:
-                self.wait(run, timeout=timeout)
-            except BaseException:
-                _try_cleanup(self.cancel, run)
-                raise
-            result = self.result(run)
-            if not result["output_complete"]:
-                with suppress(NotFound):  # The excerpt is all that was stored.
-                    output = self.output(run)
-                    result["output"], result["output_complete"] = output, output != result["output"]
+            owns_run = owns_run or not run["replayed"]
+            with self._cancel_on_error(run) if owns_run else nullcontext():
+                if on_text or on_question or on_restart:
+                    callbacks = Callbacks(
+                        on_text=on_text,
+                        on_restart=on_restart,
+                        on_question=on_question,
+                        resolve=self._api.resolve,
+                        read_run=partial(self.run, run),
+                        send_input=partial(self.send_input, run),
+                    )
+                    self._follow_with(callbacks, run, timeout)
+                else:
+                    self.wait(run, timeout=timeout)
+            result = self._read_whole_result(run)
         if check and result["status"] != "completed":
             error = result["error"] or {"code": result["status"], "message": result["status"]}
             failure = RunFailed(f"run {result['id']} did not complete: {error['message']}", code=error["code"])
             failure.run_id, failure.output = result["id"], result["output"]
             raise failure
+        return result
+
+    @contextmanager
+    def _cancel_on_error(self, run: documents.SubmitReceipt) -> Iterator[None]:
+        try:
+            yield
+        except BaseException as error:
+            with suppress(OahError):
+                if (
+                    self.cancel(run)["result"] != "too_late"
+                    and isinstance(error, TimeoutError)
+                    and error.args == (TIMEOUT_MESSAGE,)
+                ):
+                    error.args = (f"run {run['id']} did not finish in time, so it was cancelled",)
+            raise
+
+    def _follow_with(self, callbacks: Callbacks, run: Ref, timeout: timedelta | float | None) -> None:
+        with closing(self._follow(run, None, _compute_deadline(timeout))) as frames:
+            for frame in frames:
+                callbacks.handle(json.loads(frame.data))
+
+    def _read_whole_result(self, run: Ref) -> documents.RunResult:
+        result = self.result(run)
+        if not result["output_complete"]:
+            with suppress(NotFound):  # The excerpt is all that was stored.
+                output = self.output(run)
+                result["output"], result["output_complete"] = output, output != result["output"]
         return result
 
     def submit_many(self, items: Sequence[SubmitItem]) -> list[documents.BatchEntry]:
@@ -357,16 +402,14 @@ class Client(
         Raises:
             TimeoutError: If the timeout expires. The run continues.
         """
-        deadline = None if timeout is None else time.monotonic() + (to_seconds(timeout) or 0.0)
+        deadline = _compute_deadline(timeout)
         poll = _LONG_POLL_SECONDS if deadline is None else min(_LONG_POLL_SECONDS, max(deadline - time.monotonic(), 0))
         path = f"/v1/runs/{quote_id(run_id)}"
         run = self._fetch(documents.RunDetail, "GET", path, params={"wait_seconds": poll}, patience=poll)
         last = None
         while run["status"] not in TERMINAL:
-            for event in follow_events(
-                self._api, _run_events_path(run), after=last, deadline=deadline, ends=RUN_END_EVENTS
-            ):
-                last = event.number
+            for frame in self._follow(run, last, deadline):
+                last = decode_event(frame).number
             run = self.run(run)
         return run
 
@@ -377,7 +420,7 @@ class Client(
         after: int | None = None,
         timeout: timedelta | float | None = None,
     ) -> Iterator[Event]:
-        """Stream the events of a run or session.
+        """Stream the events of a run or session as objects. `events` gives typed dictionaries instead.
 
         The stream reconnects automatically, without gaps or duplicates. A `reset` event means that earlier events were
         deleted.
@@ -394,10 +437,39 @@ class Client(
             NotFound: If the run or session does not exist.
             TimeoutError: If the timeout expires.
         """
-        deadline = None if timeout is None else time.monotonic() + (to_seconds(timeout) or 0.0)
-        if id_of(id).startswith("ses"):
-            return follow_events(self._api, f"/v1/sessions/{quote_id(id)}/events", after=after, deadline=deadline)
-        return follow_events(self._api, _run_events_path(id), after=after, deadline=deadline, ends=RUN_END_EVENTS)
+        return (decode_event(frame) for frame in self._follow(id, after, _compute_deadline(timeout)))
+
+    def events(
+        self,
+        id: Ref,  # noqa: A002 - a run's or a session's
+        *,
+        after: int | None = None,
+        timeout: timedelta | float | None = None,
+    ) -> Iterator[AnyEvent]:
+        """Stream the events of a run or session as typed dictionaries.
+
+        After a comparison of `event["type"]`, a type checker knows the fields of `event["data"]`. The stream
+        reconnects automatically, without gaps or duplicates.
+
+        Args:
+            id: ID of the run or session.
+            after: Event number to resume after.
+            timeout: Maximum duration of the stream, as seconds or a timedelta.
+
+        Returns:
+            An iterator of events. It ends after a run's terminal event, and never for a session.
+
+        Raises:
+            NotFound: If the run or session does not exist.
+            TimeoutError: If the timeout expires.
+        """
+        return (json.loads(frame.data) for frame in self._follow(id, after, _compute_deadline(timeout)))
+
+    def _follow(self, subject: Ref, after: int | None, deadline: float | None) -> Generator[SseFrame]:
+        is_session = id_of(subject).startswith("ses")
+        path = f"/v1/{'sessions' if is_session else 'runs'}/{quote_id(subject)}/events"
+        ends = frozenset() if is_session else RUN_END_EVENTS
+        return follow_frames(self._api, path, after=None if after is None else str(after), deadline=deadline, ends=ends)
 
     def steer(
         self, session_id: Ref | KeyedSession, text: str, *, idempotency_key: str | UUID | None = None
@@ -603,8 +675,8 @@ def new_idempotency_key() -> str:
     return os.urandom(16).hex()
 
 
-def _run_events_path(run_id: Ref) -> str:
-    return f"/v1/runs/{quote_id(run_id)}/events"
+def _compute_deadline(timeout: timedelta | float | None) -> float | None:
+    return None if timeout is None else time.monotonic() + (to_seconds(timeout) or 0.0)
 
 
 def _encode_submit_item(item: SubmitItem) -> Json:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Generator, Iterator, Mapping
 from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import Any
@@ -22,6 +22,7 @@ STABLE_SECONDS = 5.0
 
 RUN_END_EVENTS = frozenset({"run.completed", "run.failed", "run.cancelled", "run.timed_out"})
 RESET = "reset"
+TIMEOUT_MESSAGE = "timed out while waiting for events; nothing was cancelled"
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,18 +39,6 @@ class Event:
     run_id: str | None = None
     attempt: int = 0
     at: str | None = None
-
-
-def follow_events(
-    api: Transport, path: str, *, after: int | None, deadline: float | None, ends: frozenset[str] = frozenset()
-) -> Iterator[Event]:
-    """Stream the events after `after`, reconnecting as needed.
-
-    The stream ends when the server returns 204 or closes after an event type in `ends`. `deadline` is a
-    `time.monotonic` value. Raises `TimeoutError`, `NotFound`, or `Unavailable` after repeated connection failures.
-    """
-    frames = follow_frames(api, path, after=None if after is None else str(after), deadline=deadline, ends=ends)
-    return (_decode_event(frame) for frame in frames)
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,8 +58,12 @@ def follow_frames(
     deadline: float | None,
     ends: frozenset[str],
     params: Mapping[str, Any] | None = None,
-) -> Iterator[SseFrame]:
-    """Yield raw frames after a position, reconnecting as described in `follow_events`."""
+) -> Generator[SseFrame]:
+    """Yield the frames after a position, reconnecting as needed.
+
+    The stream ends when the server returns 204 or closes after an event type in `ends`. `deadline` is a
+    `time.monotonic` value. Raises `TimeoutError`, `NotFound`, or `Unavailable` after repeated connection failures.
+    """
     last, name = after, ""
     empty_connections = 0
     while True:
@@ -115,7 +108,7 @@ def _clamp_to_deadline(seconds: float, deadline: float | None) -> float:
 
 def _check_deadline(deadline: float | None) -> None:
     if deadline is not None and time.monotonic() >= deadline:
-        raise TimeoutError("timed out while waiting for events; nothing was cancelled")
+        raise TimeoutError(TIMEOUT_MESSAGE)
 
 
 def _read(
@@ -149,7 +142,8 @@ def _parse(lines: Iterator[str], deadline: float | None) -> Iterator[SseFrame]:
             data.append(value)
 
 
-def _decode_event(frame: SseFrame) -> Event:
+def decode_event(frame: SseFrame) -> Event:
+    """Convert a frame to an object."""
     document = json.loads(frame.data)
     return Event(
         number=document.get("number", int(frame.id) if frame.id.isdigit() else 0),

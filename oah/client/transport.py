@@ -167,6 +167,13 @@ class Transport:
         """Wait. Client methods must use this, so that they do not block an `AsyncClient`'s event loop."""
         time.sleep(seconds)
 
+    def resolve(self, result: object) -> object:
+        """Return a callback's result. Only an `AsyncClient` can wait for a coroutine."""
+        if inspect.iscoroutine(result):
+            result.close()
+            raise TypeError("an async callback needs an AsyncClient")
+        return result
+
     def open_websocket(self, url: str, **options: Any) -> AbstractContextManager[WebSocket]:
         """Connect to a WebSocket."""
         from websockets.sync.client import connect  # Slow to import, and most commands never attach.

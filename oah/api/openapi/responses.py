@@ -11,7 +11,7 @@ from typing import Annotated, Any
 
 from starlette.responses import Response
 
-from oah.api.openapi.schemas import Schema, schema_of
+from oah.api.openapi.schemas import EVENT_SCHEMA, Schema, schema_of
 
 JSON = "application/json"
 
@@ -52,6 +52,11 @@ def returns_media(
     return _declare(
         {media_type: _media_schema(media_type) for media_type in media_types}, 200, description, other_statuses
     )
+
+
+def returns_events(*, other_statuses: Mapping[int, str] | None = None) -> dict[str, Any]:
+    """Declare a stream of session events. Generators take the schema as that of each event's data."""
+    return _declare({"text/event-stream": EVENT_SCHEMA}, 200, "Events whose data is an `AnyEvent`.", other_statuses)
 
 
 def _media_schema(media_type: str) -> Schema:

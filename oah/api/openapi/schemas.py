@@ -10,10 +10,12 @@ from types import NoneType, UnionType
 from typing import Annotated, Any, Literal, NotRequired, Union, get_args, get_origin, get_type_hints, is_typeddict
 
 from oah.core import documents
+from oah.core.documents.events import AnyEvent
 
 Schema = dict[str, Any]
 
 REFERENCE = "#/components/schemas/{model}"
+EVENT_SCHEMA: Schema = {"$ref": REFERENCE.format(model="AnyEvent")}
 
 _SCALARS: dict[object, Schema] = {
     str: {"type": "string"},
@@ -47,7 +49,23 @@ def schema_of(annotation: Any) -> Schema:
 
 def document_schemas() -> dict[str, Schema]:
     """Return the schema of every exported document type, by name."""
-    return {name: _object_schema(document) for name, document in inspect.getmembers(documents, is_typeddict)}
+    schemas = {name: _object_schema(document) for name, document in inspect.getmembers(documents, is_typeddict)}
+    return schemas | _event_schemas()
+
+
+def _event_schemas() -> dict[str, Schema]:
+    schemas: dict[str, Schema] = {}
+    by_type: dict[str, str] = {}
+    for event in get_args(AnyEvent):
+        fields = get_type_hints(event)
+        schemas |= {each.__name__: _object_schema(each) for each in (event, fields["data"])}
+        by_type |= dict.fromkeys(get_args(fields["type"]), schema_of(event)["$ref"])
+    union = {
+        "description": "An event, whose `type` determines its `data`. Later releases may add types.",
+        "oneOf": [schema_of(event) for event in get_args(AnyEvent)],
+        "discriminator": {"propertyName": "type", "mapping": by_type},
+    }
+    return {**schemas, "AnyEvent": union}
 
 
 def _object_schema(document: type) -> Schema:

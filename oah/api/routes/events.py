@@ -17,7 +17,7 @@ from starlette.types import Scope as Circumstances
 from oah.api.auth import KEY_CHECK_SECONDS, Caller, Principal, needs_scope, needs_scope_or_parent
 from oah.api.dependencies.mailbox_access import build_access_check
 from oah.api.dependencies.run_scope import resolve_run_workspace
-from oah.api.openapi.responses import returns_media
+from oah.api.openapi.responses import returns_events
 from oah.api.schemas.requests import PathId
 from oah.api.state import ApiState, ApiStateDep
 from oah.core.model.access.workspace import Scope
@@ -39,7 +39,7 @@ NO_CONTENT = 204
 
 @router.get(
     "/sessions/{session_id}/events",
-    **returns_media("text/event-stream", description="Events whose data is a `SessionEvent`."),
+    **returns_events(),
     **needs_scope(Scope.READ),
 )
 async def stream_session_events(
@@ -58,11 +58,7 @@ async def stream_session_events(
 
 @router.get(
     "/runs/{run_id}/events",
-    **returns_media(
-        "text/event-stream",
-        description="Events whose data is a `SessionEvent`.",
-        other_statuses={204: "The client already has the last event."},
-    ),
+    **returns_events(other_statuses={204: "The client already has the last event."}),
     **needs_scope_or_parent(Scope.READ),
 )
 async def stream_run_events(

@@ -335,7 +335,7 @@ def _get_step_state(step: Step, run: Run | None) -> Literal["started", "finished
 
 def event_document(event: Event) -> documents.SessionEvent:
     """Serialize an event. `number` is its sequence number within the session."""
-    return {
+    document: documents.SessionEvent = {
         "session_id": event.session_id,
         "number": event.number,
         "run_id": event.run_id,
@@ -344,6 +344,9 @@ def event_document(event: Event) -> documents.SessionEvent:
         "data": dict(event.data),
         "at": format_timestamp(event.at),
     }
+    if event.restarts_run:
+        document["restarts"] = True
+    return document
 
 
 def worker_document(worker: WorkerReport, *, sessions: bool) -> documents.Worker:

@@ -10,7 +10,7 @@ import asyncio
 from collections import Counter, deque
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Sequence
 from contextlib import contextmanager
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 
 from starlette.concurrency import run_in_threadpool
 
@@ -210,7 +210,7 @@ class _Stream:
         lost = await run_in_threadpool(stream.find_reset_position, self._store.events, self._target, after=self._after)
         if lost is not None:
             self._last = lost
-            yield _encode_frame("reset", lost, {"type": "reset", "number": lost})
+            yield self._render(Event(self._target.session_id, lost, None, 0, "reset", {}, datetime.now(UTC)))
 
     async def _catch_up(self) -> AsyncIterator[bytes]:
         """Yield missed events from SQL until the stream has caught up with the tailer."""

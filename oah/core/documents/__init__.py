@@ -113,6 +113,7 @@ from oah.core.documents.results import (
     WorkspaceUsage,
 )
 from oah.core.documents.runs import (
+    AskedQuestion,
     Attempt,
     BatchEntry,
     BatchResult,
@@ -167,6 +168,7 @@ __all__ = [
     "AgentOffer",
     "ApiKey",
     "Attachment",
+    "AskedQuestion",
     "Attempt",
     "AuditRecord",
     "BatchEntry",

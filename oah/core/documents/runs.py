@@ -29,8 +29,8 @@ class Choice(TypedDict):
     words: Annotated[str, "Label that the agent shows."]
 
 
-class Question(TypedDict):
-    """A question that the agent is waiting on."""
+class AskedQuestion(TypedDict):
+    """A question as the agent has asked it."""
 
     number: Annotated[int, "Step number of the question."]
     name: Annotated[str, "Name of the dialog in the agent's profile."]
@@ -41,8 +41,13 @@ class Question(TypedDict):
     edits: NotRequired[Annotated[list[dict[str, str]], "The `path`, `old` and `new` text of each change, if known."]]
     multiple: NotRequired[Annotated[bool, "Present if several choices may be given, separated by commas."]]
     incomplete: NotRequired[Annotated[bool, "Present if `text` may lack part of the request."]]
-    asked_at: Annotated[Timestamp, "When the agent asked."]
     deadline: Annotated[Timestamp | None, "When the wait times out."]
+
+
+class Question(AskedQuestion):
+    """A question that the agent is waiting on."""
+
+    asked_at: Annotated[Timestamp, "When the agent asked."]
     answered: Annotated[bool, "Whether an answer is waiting to be delivered."]
 
 
@@ -256,13 +261,19 @@ class InputReceipt(RunState):
     question: Annotated[int | None, "Number of the answered question."]
 
 
-class SessionEvent(TypedDict):
-    """The JSON in the `data` line of a server-sent event."""
+class EventHeader(TypedDict):
+    """The fields that all events have."""
 
     session_id: Annotated[str, "ID of the session."]
     number: Annotated[int, "Sequence number within the session."]
     run_id: Annotated[str | None, "Run that the event concerns."]
     attempt: Annotated[int | None, "Attempt that the event concerns."]
+    at: Annotated[Timestamp, "Time of the event."]
+    restarts: NotRequired[Annotated[bool, "Present if the run will start again, and may repeat its text so far."]]
+
+
+class SessionEvent(EventHeader):
+    """The JSON in the `data` line of a server-sent event. `AnyEvent` also describes `data` for each type."""
+
     type: Annotated[str, "Event type, such as `run.output`."]
     data: Annotated[dict[str, Any], "Details, which depend on the type."]
-    at: Annotated[Timestamp, "Time of the event."]

@@ -20,3 +20,10 @@ def console_examples(page: str) -> list[Example]:
             command, _, output = entry.partition("\n")
             examples.append(Example(command, output.strip()))
     return examples
+
+
+def write_tutorial_files(directory) -> None:
+    """Save the files of the application tutorial."""
+    page = (ROOT / "docs/tutorials/ticket-assistant.md").read_text()
+    for name, text in re.findall(r"Save this as `(.+?)`.*?```\w+\n(.*?)```", page, re.DOTALL):
+        (directory / name).write_text(text)

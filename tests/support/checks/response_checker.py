@@ -14,7 +14,7 @@ from oah.api.openapi.responses import JSON
 from oah.api.openapi.schemas import document_schemas, schema_of
 from oah.core import documents
 
-OPEN_DOCUMENTS = {"WaitReason"}
+OPEN_DOCUMENTS = {"AnyEvent", "WaitReason"}
 """Documents whose fields vary. In all others, an undeclared field is a mismatch."""
 
 

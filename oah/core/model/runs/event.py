@@ -29,11 +29,7 @@ class EventType(StrEnum):
     RUN_RECOVERED = "run.recovered"
     """The run lost its worker and was queued again."""
     RUN_RELEASED = "run.released"
-    """The worker returned the run to the queue, for example during a drain.
-
-    `question` is the number of a question that was still open. `undelivered_answer_by` names the author of an answer
-    that the agent did not receive.
-    """
+    """The worker returned the run to the queue, for example during a drain."""
     RUN_COMPLETED = "run.completed"
     """The run succeeded."""
     RUN_FAILED = "run.failed"
@@ -123,3 +119,10 @@ class Event:
     type: str
     data: Mapping[str, Any]
     at: datetime
+
+    @property
+    def restarts_run(self) -> bool:
+        """Whether a started run returns to the queue and may repeat text. A woken run continues at its question."""
+        if self.type == EventType.RUN_RELEASED:
+            return self.data.get("reason") != "woken"
+        return self.type == EventType.RUN_QUEUED and self.attempt > 0
