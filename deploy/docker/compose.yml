@@ -1,11 +1,15 @@
 # Try a split deployment on one machine with `docker compose -f deploy/docker/compose.yml up --build`. The passwords are
 # for local use only. All processes share the volume `data`.
 x-oah: &oah
-  build: {context: ../.., dockerfile: deploy/docker/Dockerfile}
   image: oah:0.8.0
+  # Only `api` builds this image, because parallel builds of one tag can fail.
+  pull_policy: never
   environment: &env
     OAH_DATABASE_URL: postgresql://oah:oah@postgres/oah
     OAH_REDIS_URL: redis://redis:6379/0
+    # Taken from the shell, if they are set there.
+    OAH_SECRETS_KEY:
+    OAH_WORKER__REPOSITORIES:
     # Set for every process, so that each leaves the shared data directory traversable for agents.
     OAH_WORKER__AGENT_UID: "10002"
     OAH_WORKER__AGENT_GID: "10002"
@@ -26,6 +30,7 @@ services:
     healthcheck: {test: [CMD, redis-cli, ping], interval: 2s, retries: 30}
   api:
     <<: *oah
+    build: {context: ../.., dockerfile: deploy/docker/Dockerfile}
     command: [oah-api, --api-only, --host, 0.0.0.0]
     ports: ["127.0.0.1:8787:8787"]
     # Root, because the shared data directory holds the root worker's private files.

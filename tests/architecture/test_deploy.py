@@ -2,6 +2,7 @@
 
 import re
 
+import yaml
 from pydantic import BaseModel
 
 from docs.generators import release_version
@@ -70,6 +71,18 @@ def test_systemd_units_use_mixed_kill_mode_and_allow_drain() -> None:
         assert "\nKillMode=mixed\n" in text, name(unit)
         if "oah-worker" in unit.name:
             assert int(re.findall(r"^TimeoutStopSec=(\d+)$", text, flags=re.M)[0]) > DRAIN + 10
+
+
+def test_settings_for_environment_files_have_no_trailing_comments() -> None:
+    for path in (ROOT / "docs/how-to/deploy.md", *files(".service", under=DEPLOY / "systemd")):
+        assert not re.findall(r"^\w+=.* #.*", path.read_text(), flags=re.M), name(path)
+
+
+def test_compose_builds_each_image_once_and_passes_optional_settings() -> None:
+    services = yaml.safe_load((DEPLOY / "docker" / "compose.yml").read_text())["services"].values()
+    own = [service for service in services if service["image"].startswith("oah")]
+    assert sorted(each["image"] for each in own if "build" in each) == sorted({each["image"] for each in own})
+    assert all({"OAH_SECRETS_KEY", "OAH_WORKER__REPOSITORIES"} <= each["environment"].keys() for each in own)
 
 
 def test_containers_leave_time_to_drain() -> None:
