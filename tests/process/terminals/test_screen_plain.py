@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import json
+import re
 import time
 from collections.abc import Iterator
 
 import pytest
 
 from oah.core.model.messaging.delivery import InjectionOutcome
-from oah.ports.agent import TurnStatus
+from oah.ports.agent import TurnRequest, TurnStatus
 from tests.support import eventually
 from tests.support.agents.real_agents import node
-from tests.support.harnesses.terminals import Bench, bench
+from tests.support.harnesses.terminals import Bench, HeldTurn, bench
+from tests.support.source import ROOT
 
 DONE = TurnStatus.COMPLETED
 
@@ -59,6 +62,9 @@ def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Bench]:
             _PROFILE.replace("{name}", name).replace("{argv}", argv).replace("{start}", start).replace("{echo}", echo)
         )
         (profiles / f"{name}.toml").write_text(text)
+    example = re.findall(r"```toml\n(.*?)```", (ROOT / "docs/how-to/add-an-agent.md").read_text(), re.DOTALL)[-1]
+    program = 'while printf "> "; read a; do printf "Continue? [y/n] "; read b; echo "got $b"; done'
+    (profiles / "tool.toml").write_text(example.replace('["tool"]', json.dumps(["sh", "-c", program])))
     with bench(directory, profiles=profiles) as made:
         yield made
 
@@ -101,6 +107,13 @@ def test_silence_does_not_end_interpreter_turn(harness: Bench) -> None:
     result = harness.turn(harness.open("bash"), "sleep 2.5; echo over")
     assert result.output.strip() == "over"
     assert time.monotonic() - begun > 2.5
+
+
+def test_guides_profile_answers_a_program_that_reads_lines(harness: Bench) -> None:
+    agent = harness.open("tool")
+    assert harness.turn(agent, "deploy").question.name == "confirm"
+    result = agent.resume(TurnRequest(run_id="run_1", attempt=1, input="deploy"), "yes", HeldTurn())
+    assert (result.status, result.output.strip().endswith("got y")) == (DONE, True)
 
 
 def test_cat_confirms_every_line(harness: Bench) -> None:

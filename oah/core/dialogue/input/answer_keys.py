@@ -37,11 +37,14 @@ def build_answer_keys(
     keys: Mapping[str, Mapping[str, str]],
     rules: InjectionRules,
     menu: Menu | None = None,
+    *,
+    reads_lines: bool = False,
 ) -> AnswerKeys | None:
     """Return the keystrokes for an answer, or None if the question does not accept it.
 
     `keys` maps a dialog name and a choice's key or `LABEL PREFIX*` to the input to type instead of the key. Free text
-    is sanitized, joined into one line and submitted, unless it consists of key names such as `<enter>`.
+    is sanitized, joined into one line and submitted, unless it consists of key names such as `<enter>`. A program
+    that `reads_lines` would never see a choice's key without Enter.
     """
     choice = question.match_choice(answer)
     line = " ".join(sanitize_input(answer).split())
@@ -53,7 +56,7 @@ def build_answer_keys(
         by_label = (
             text for name, text in overrides.items() if name.endswith("*") and choice.words.startswith(name[:-1])
         )
-        return AnswerKeys(key=overrides.get(choice.key, next(by_label, choice.key)).encode())
+        return AnswerKeys(key=overrides.get(choice.key, next(by_label, choice.key + "\r" * reads_lines)).encode())
     names = line.lower().replace("><", "> <").split()
     if question.free and 0 < len(names) <= _MAX_NAMED_KEYS and all(name in _NAMED_KEYS for name in names):
         return AnswerKeys(moves=tuple(_NAMED_KEYS[name] for name in names))
