@@ -116,3 +116,13 @@ def test_every_page_is_linked() -> None:
     pages = [one for one in files(".md", under=ROOT / "docs") if one.name != "README.md"]
     lost = [name(one) for one in pages if one not in linked and one.parent not in linked]
     assert not lost
+
+
+def test_oah_adds_no_key_to_a_callers_metadata() -> None:
+    """The keys of earlier releases must stay. A new record belongs in a column, a table or an internal option."""
+    constants = (
+        each for path in python() for each in re.finditer(r'^\w+ = "(oah\.\w+)"(\n""".*)?', path.read_text(), re.M)
+    )
+    keys = {each[1] for each in constants if re.search("metadata.key", each[0], re.I)}
+    released = "applied change command discarded exported_endpoints prefers_settings settings_directory watch"
+    assert keys == {f"oah.{each}" for each in released.split()}
