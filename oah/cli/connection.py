@@ -142,6 +142,8 @@ class Connection:
         self.start_private_server: Callable[[Connection], Client | None] | None = None
         self.is_private = False
         self._resume: Callable[[str], None] | None = None
+        self.is_served: Callable[[documents.Session], bool] = lambda _: True
+        """Returns whether a session's runs go on without a further command."""
         self._url = url
         self._open_client = open_client or _open_client
 
@@ -150,11 +152,14 @@ class Connection:
         if url is not None:
             self._url = url
 
-    def use_private_server(self, url: str, resume: Callable[[str], None]) -> None:
+    def use_private_server(
+        self, url: str, resume: Callable[[str], None], is_served: Callable[[documents.Session], bool]
+    ) -> None:
         """Record that `client` belongs to a private server, on which `resume` gives a session a worker."""
         self.is_private = True
         self.url = url
         self._resume = resume
+        self.is_served = is_served
 
     def resume_session(self, session_id: str) -> None:
         """Let a session's runs continue on a private server. Any other server has workers of its own."""

@@ -10,11 +10,12 @@ from typing import TYPE_CHECKING
 import click
 
 from oah.cli.confirmation import discard_typed_input
+from oah.cli.connection import Connection
+from oah.cli.interrupted_tasks import list_tasks
 from oah.cli.output import format_cell, short_id
 from oah.cli.task_table import print_tasks
 
 if TYPE_CHECKING:
-    from oah.client import Client
     from oah.core import documents
 
 _MAX_TITLE_WIDTH = 50
@@ -39,10 +40,10 @@ def name_session(session: documents.Session) -> str:
     return f"{short_id(session['id'])} ({format_cell(title, width=_MAX_TITLE_WIDTH)})"
 
 
-def choose_session(client: Client, candidates: Sequence[documents.Session], question: str) -> documents.Session:
+def choose_session(connection: Connection, candidates: Sequence[documents.Session], question: str) -> documents.Session:
     """Show the candidates on standard error, oldest first, and ask for one by its number or its short ID."""
     ordered = sorted(candidates, key=lambda each: each["id"])
-    tasks = {each["id"]: each.get("task") for each in client.sessions(tasks=True, limit=_RECENT_SESSIONS)}
+    tasks = {each["id"]: each.get("task") for each in list_tasks(connection, limit=_RECENT_SESSIONS)}
     rows = [task for each in ordered if (task := tasks.get(each["id"]))]
     if len(rows) == len(ordered):
         print_tasks(rows, by_repository=False, is_menu=True)

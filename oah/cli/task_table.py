@@ -75,6 +75,8 @@ def print_next_steps(tasks: Sequence[documents.Task]) -> None:
         steps.append(f"`oah session diff` and `oah session {verb}` take a diff")
     if failed := next((each["run_id"] for each in waiting if each["state"] == "failed"), None):
         steps.append(f"`oah requeue {short_id(failed)}` repeats a failed run")
+    if stopped := next((each["session_id"] for each in waiting if each["state"] == "stopped"), None):
+        steps.append(f"`oah exec --follow --session {short_id(stopped)}` resumes an interrupted task")
     if waiting:
         click.echo(f"\n{len(waiting)} {'needs' if len(waiting) == 1 else 'need'} you", err=True)
     for step in steps:

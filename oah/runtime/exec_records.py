@@ -56,14 +56,14 @@ class ExecRecords:
         """Return the link that `add_file` creates."""
         return self._directory / f"{session_id}.{digest}"
 
-    def mark_attended(self, session_id: str) -> None:
-        """Record that a person has started a session in a terminal. Raises OSError."""
+    def mark_typed(self, run_id: str) -> None:
+        """Record that a person has typed a run's command in a terminal. Raises OSError."""
         self._directory.mkdir(mode=0o700, exist_ok=True)
-        write_atomic(self._directory / f"{session_id}.attended", "")
+        (self._directory / f"{run_id}.typed").touch()
 
-    def is_attended(self, session_id: str) -> bool:
-        """Return whether a person has started a session in a terminal."""
-        return os.path.exists(self._directory / f"{session_id}.attended")
+    def is_typed(self, run_id: str) -> bool:
+        """Return whether a person has typed a run's command in a terminal."""
+        return os.path.exists(self._directory / f"{run_id}.typed")
 
     def exist(self) -> bool:
         """Return whether any session was recorded."""

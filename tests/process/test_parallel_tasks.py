@@ -1,4 +1,4 @@
-"""Five parallel tasks on a laptop go from their start to the checkout without an ID being typed."""
+"""Five parallel tasks on a laptop go from their start to the checkout without a long ID being typed."""
 
 import json
 import re
@@ -11,6 +11,7 @@ import pytest
 
 from tests.support import eventually
 from tests.support.agents import acp_agent
+from tests.support.harnesses.laptop import find_servers
 from tests.support.harnesses.laptop import laptop as open_laptop
 from tests.support.samples.git_repos import git
 
@@ -95,8 +96,37 @@ def test_five_tasks_are_answered_reviewed_applied_and_discarded_without_an_id(la
     refused = subprocess.run(command, cwd=laptop.repository, env=laptop.env, input="1", capture_output=True, text=True)
     assert (refused.returncode, len(LONG_ID.findall(refused.stderr))) == (2, 5)
 
-    for number in range(5):
-        shown += type_command(laptop, "session", "apply", answers=[choose(f"Task {number}")] * (number < 4))
-        shown += type_command(laptop, "session", "discard", answers=[choose(f"Task {number}")] * (number < 4))
+    shown += type_command(laptop, "session", "apply", answers=[choose("Task 0")])
+    assert "Task 0" not in type_command(laptop, "session", "apply", answers=[choose("Task 1")])
+    others = [re.search(rf"(\w{{8}}) +Task {number}", shown)[1] for number in (2, 3, 4)]
+    shown += type_command(laptop, "session", "apply", *others)
+    shown += type_command(laptop, "session", "discard", *others)
+    shown += type_command(laptop, "session", "discard", answers=[choose("Task 0")])
+    shown += type_command(laptop, "session", "discard")
     assert [(laptop.repository / f"file{number}").read_text() for number in range(5)] == [f"{n}\n" for n in range(5)]
     assert (list_states(laptop), LONG_ID.search(shown)) == (["applied"] * 5, None)
+
+
+@pytest.mark.system
+def test_tasks_that_a_crash_interrupted_need_the_user(laptop):
+    ask = json.dumps([["ask", "make deploy"]])
+    work = json.dumps([["shell", "[ -e begun ] || { touch begun; sleep 600; }"], ["say", "Done."]])
+    for number, script in enumerate((ask, ask, work)):
+        laptop.type("--agent", "coder", "--detach", "--title", f"Task {number}", script)
+    # A program with a terminal continues a person's conversation, so its run gets no `requeue_all`.
+    laptop.type("--agent", "coder", "--title", "Task 3", "hello")
+    type_command(laptop, "exec", "-c", "--detach", ask)
+    eventually((laptop.repository / "begun").exists, within=200)
+    before = ["needs answer", "needs answer", "working", "needs answer"]
+    eventually(lambda: list_states(laptop) == before, within=200, every=0.5)
+    [server] = find_servers(laptop)
+    server.kill()
+
+    after = ["needs answer", "needs answer", "stopped", "failed"]
+    eventually(lambda: list_states(laptop) == after, within=200, every=0.5)
+    assert "make deploy" in type_command(laptop, "run", "input", answers=[choose("Task 0"), ("answer: ", "yes")])
+    shown = type_command(laptop, "session", "list")
+    assert "3 need you" in shown
+    type_command(laptop, "run", "input", re.search(r"(\w{8}) +Task 1", shown)[1], "yes")
+    assert "Done." in type_command(laptop, *re.search(r"`oah (exec --follow .*?)`", shown)[1].split())
+    eventually(lambda: list_states(laptop) == ["done"] * 3 + ["failed"], within=200, every=0.5)

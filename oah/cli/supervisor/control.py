@@ -141,6 +141,7 @@ class SupervisorLink:
         repositories: The directories in which the shared workers may create worktrees.
         stays: Whether the server outlasts its commands.
         sessions: The sessions that it is serving for their commands.
+        pools: The pools that it is serving, or None if it runs the work of all sessions.
     """
 
     def __init__(self, channel: Channel, greeting: Mapping[str, Any]) -> None:
@@ -151,6 +152,7 @@ class SupervisorLink:
         self.repositories = [Path(each) for each in greeting.get("repositories", ()) if os.path.isabs(each)]
         self.stays = bool(greeting.get("stays", True))
         self.sessions = frozenset(greeting.get("sessions", ()))
+        self.pools: list[str] | None = greeting.get("pools")
 
     @classmethod
     def connect(cls, data_dir: Path) -> SupervisorLink | None:

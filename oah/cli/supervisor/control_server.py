@@ -63,7 +63,12 @@ class ControlServer:
         message: dict[str, Any] = {}
         try:
             with suppress(OSError, ValueError):
-                channel.send(**self._describe(), stays=supervisor.stays, sessions=supervisor.list_sessions())
+                channel.send(
+                    **self._describe(),
+                    stays=supervisor.stays,
+                    sessions=supervisor.list_sessions(),
+                    pools=supervisor.list_pools(),
+                )
                 while (message := channel.receive()) and "done" not in message:
                     channel.send(**self._answer(message, visit))
                     if "stop" in message:

@@ -123,6 +123,11 @@ class Supervisor:
         with self._lock:
             return sorted(name for name, each in self._sessions.items() if each.has_caller)
 
+    def list_pools(self) -> list[str] | None:
+        """Return the pools that have a worker, or None if every pool with work gets one."""
+        with self._lock:
+            return None if supervision.serves_all(self._lifetime) else sorted(self._duty.pools)
+
     # --- requests of commands ---
 
     def admit(self) -> Visit | None:

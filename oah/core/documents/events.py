@@ -105,7 +105,7 @@ class RunAnsweredData(TypedDict):
 
     by: Annotated[str, "Always `policy`."]
     rule: Annotated[str, "Name of the rule."]
-    how: Annotated[str, "The rule's action."]
+    how: Annotated[str, "`allowed` or `denied`."]
     choice: Annotated[str, "Key of the chosen answer."]
     question: Annotated[dict[str, str], "The question's `name`, `kind` and `text`."]
 

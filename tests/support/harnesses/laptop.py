@@ -12,6 +12,11 @@ import psutil
 from oah.cli.supervisor.stack import free_port
 
 
+def as_shell_job(*words):
+    """Return the program and arguments that start `oah` as an interactive shell does, in a job of its own."""
+    return "/bin/bash", ["-mc", '"$@"; exit', "bash", str(Path(sys.executable).with_name("oah")), *words]
+
+
 class Laptop:
     def __init__(self, home):
         self.home, self.repository = home, home / "repo"
@@ -46,9 +51,9 @@ class Laptop:
 
     def type(self, *arguments, answers=()):
         """Run `oah exec` as the foreground job of a terminal, and return what the terminal shows."""
-        command, shown = str(Path(sys.executable).with_name("oah")), ""
+        shown = ""
         options = {"cwd": self.repository, "env": self.env, "encoding": "utf-8", "timeout": 200}
-        with pexpect.spawn(command, ["exec", *arguments], **options) as terminal:
+        with pexpect.spawn(*as_shell_job("exec", *arguments), **options) as terminal:
             for answer in answers:
                 terminal.expect_exact("answer: ")
                 shown += terminal.before

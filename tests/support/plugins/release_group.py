@@ -13,6 +13,11 @@ MOVED = (
     # The previous release keeps its stored data, its script and a rolling upgrade.
     "compatibility/test_upgrade*",
     "system/test_upgrade.py::*",
+    # The client's wheel keeps its installation. Other suites have a shared client, the tutorial and the event types.
+    "system/test_client_wheel.py::*",
+    "system/test_typescript_client.py::test_generated_stream_*",
+    # test_quick_start.py keeps a crash, and tests/integration/cli has the states of interrupted tasks.
+    "process/test_parallel_tasks.py::test_tasks_that_a_crash_*",
     # Other suites run these on Valkey. Redis 7, Sentinel and clusters keep the claim contract and their failovers.
     "contract/broker/*",
     "integration/maintenance/*[redis7*",
@@ -179,6 +184,7 @@ KEPT = (
     f"system/test_upgrade.py::test_rolling_*[{PREVIOUS}-fresh]",
     f"system/test_upgrade.py::test_script_*[{PREVIOUS}-current]",
     "contract/broker/test_claim.py::*",
+    "system/test_client_wheel.py::test_wheel_needs_*",
     "contract/test_blobs.py::test_copy_without_metadata_*[.segments/*",
     "system/agents/test_conformance.py::*[gemini-acp:*",
     "system/agents/test_conformance.py::*-direct:exact_reply]",

@@ -126,8 +126,8 @@ class ExecServer(ABC):
     def forget_owner(self, session: documents.Session) -> None:  # noqa: B027 - only the user's servers have records
         """Record that the session has another level than `own`, so that an earlier release sees that too."""
 
-    def mark_attended(self, session: documents.Session) -> None:  # noqa: B027 - only the user's servers have records
-        """Record that a person has started the session, so that its questions come back after a crash."""
+    def mark_typed(self, run_id: str) -> None:  # noqa: B027 - only the user's servers have records
+        """Record that a person has typed the run's command, so that its questions come back after a crash."""
 
     def attach(self, file: Attachment | LocalFile, session: documents.Session, service: Service) -> Attachment:
         """Return a run's attachment. The user's own worker reads a local file where it is. Raises InvalidRequest."""
@@ -256,9 +256,9 @@ class _UsersServer(ExecServer):
         if (choice := self._records.get_environment(session["id"])).owner:
             self._records.set_environment(session["id"], replace(choice, owner=""))
 
-    def mark_attended(self, session: documents.Session) -> None:
+    def mark_typed(self, run_id: str) -> None:
         """See `ExecServer`."""
-        self._records.mark_attended(session["id"])
+        self._records.mark_typed(run_id)
 
     def _create_with_keys(self, caller: CallerEnvironment, spec: Spec, defaults: Spec) -> documents.Session:
         fields = caller.session_fields(spec, defaults.get("env") or {}, shared=self.shared)

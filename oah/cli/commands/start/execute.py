@@ -17,7 +17,7 @@ import click
 from oah.cli.arguments import file_option, read_input, workspace_option
 from oah.cli.commands.start.exec_options import ATTACH_OPTION, PERMISSIONS_OPTION, ExecOptions
 from oah.cli.commands.start.exec_session import find_session, open_session
-from oah.cli.commands.start.private_server import leads_terminal
+from oah.cli.commands.start.private_server import is_shell_job, leads_terminal
 from oah.cli.commands.start.run_follower import RunFollower
 from oah.cli.commands.start.server_choice import choose_server
 from oah.cli.commands.start.standard_input import StandardInput
@@ -162,7 +162,7 @@ def _send_prompt(connection: Connection, options: ExecOptions) -> None:
         spec = options.run_spec | ({"command": True} if is_command else {})
         if "attachments" in spec:
             spec["attachments"] = [server.attach(each, session, service) for each in spec["attachments"]]
-        run = server.client.submit(session["id"], prompt, **to_submit_arguments(spec))
+        run = _submit(server, session["id"], prompt, spec, options)
         if options.detach:
             _detach(server, session, run, as_json=options.as_json)
             closing.pop_all()
@@ -177,6 +177,15 @@ def _send_prompt(connection: Connection, options: ExecOptions) -> None:
             cleanup.callback(click.echo, f"continue with: oah exec {selector} 'PROMPT'", err=True)
         _print_result(outcome.run, outcome.shown, options)
     _exit_unless_completed(outcome, partial(server.explain_key, session, service))
+
+
+def _submit(
+    server: ExecServer, session_id: str, prompt: str, spec: Spec, options: ExecOptions
+) -> documents.SubmitReceipt:
+    run = server.client.submit(session_id, prompt, **to_submit_arguments(spec))
+    if options.is_typed and is_shell_job():
+        server.mark_typed(run["id"])
+    return run
 
 
 def _detach(server: ExecServer, session: documents.Session, run: documents.SubmitReceipt, *, as_json: bool) -> None:
@@ -281,7 +290,7 @@ def _converse(
         if not options.quiet and (usage := describe_usage(run["usage"])):
             click.echo(f"until your refusal, {usage}", err=True)
         spec |= _deduct_usage(spec, run)
-        run_id = client.submit(run["session_id"], _REFUSAL + follower.refusal, **to_submit_arguments(spec))["id"]
+        run_id = _submit(server, run["session_id"], _REFUSAL + follower.refusal, spec, options)["id"]
         after = None
         if options.follow:
             server.resume(client.session(run["session_id"]))

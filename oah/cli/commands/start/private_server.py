@@ -77,7 +77,7 @@ def start_for_command(connection: Connection) -> Client | None:
         return None
     host = PrivateHost.open(context.with_resource(ExitStack()))
     client = host.start(with_worker=Need.SESSION_WORKER in need, stay=Need.WORKERS in need)
-    connection.use_private_server(host.link.url, partial(host.resume, client))
+    connection.use_private_server(host.link.url, partial(host.resume, client), host.is_served)
     session_id = context.params.get("session_id")
     if Need.WORKERS in need:
         host.serve_all(session_id)
@@ -119,6 +119,11 @@ def leads_terminal() -> bool:
     with suppress(OSError), open("/dev/tty", "rb", buffering=0) as terminal:
         return os.tcgetpgrp(terminal.fileno()) == os.getpid() and not os.environ.get("CI")
     return False
+
+
+def is_shell_job() -> bool:
+    """Return whether a shell has started this command. A program that opens a terminal for it makes it the leader."""
+    return os.getsid(0) != os.getpid()
 
 
 class PrivateHost:
@@ -193,6 +198,10 @@ class PrivateHost:
         if is_exec_pool(session["pool"]) or records.has(session["id"]):
             records.add(session["id"], session["pool"])
             self.serve(build_handover(session, self.data_dir))
+
+    def is_served(self, session: documents.Session) -> bool:
+        """Return whether the server was working for a session, or for its pool, when this command connected."""
+        return self.link.pools is None or session["pool"] in self.link.pools or session["id"] in self.link.sessions
 
     def resume(self, client: Client, session_id: str) -> None:
         """Let a session's runs go on after this command. One that is being served keeps its keys. Raises OahError."""

@@ -59,7 +59,7 @@ class RunFollower:
         """`shared` means that other commands can reach the server to answer a question.
 
         `local` means that the agent works on this machine's files. A terminal shows paths relative to the session's
-        directory in `work_dir`.
+        `cwd`, or else to its directory in `work_dir`.
         """
         self._local = local
         self._work_dir = work_dir if answers.is_terminal else None
@@ -77,7 +77,8 @@ class RunFollower:
         try:
             for event in self._client.stream(self._run_id, after=after):
                 if self._work_dir is not None and not self._root:
-                    self._root = str(self._work_dir / self._client.run(self._run_id)["session_id"])
+                    session = self._client.session(self._client.run(self._run_id)["session_id"])
+                    self._root = session["cwd"] or str(self._work_dir / session["id"])
                 if event.type == "run.waiting_tool" and not event.data.get("children"):
                     self._answer()
                 elif not self._quiet:

@@ -73,19 +73,29 @@ def session_diff(connection: Connection, /, session_id: str | None, *, stat: boo
 
 @click.command()
 @click.argument("session_id", metavar="[SESSION]", required=False)
+@click.argument("more", metavar="[SESSION]...", nargs=-1)
 @pass_connection
-def apply(connection: Connection, /, session_id: str | None) -> None:
+def apply(connection: Connection, /, session_id: str | None, more: tuple[str, ...]) -> None:
     """Merge a session's change into the current checkout.
 
     Your own edits and renames are kept, and nothing is staged or committed. Exits with 1 if files have conflict
     markers. Afterwards, `oah session discard` removes a session's worktree. Without SESSION, it is the one with a
     worktree of this checkout. A terminal offers a choice among several.
+
+    Several sessions are applied in order, up to the first conflict.
     """
+    for name in (_choose_session(connection, session_id, hides_applied=True), *more):
+        _apply(connection, name, announces=bool(more))
+
+
+def _apply(connection: Connection, name: str, *, announces: bool) -> None:
     from oah.cli.local_checkout import apply_patch
     from oah.cli.local_worktree import LocalWorktree
     from oah.core.model.changes.task import APPLIED
 
-    session = connection.client.session(_choose_session(connection, session_id))
+    session = connection.client.session(name)
+    if announces:
+        click.echo(f"applying session {name_session(session)}", err=True)
     session_id = session["id"]
     patch = _fetch_change(connection, session_id)
     conflicts = apply_patch(patch, Path.cwd(), session_id)
@@ -110,21 +120,27 @@ def apply(connection: Connection, /, session_id: str | None) -> None:
 
 @click.command()
 @click.argument("session_id", metavar="[SESSION]", required=False)
+@click.argument("more", metavar="[SESSION]...", nargs=-1)
 @click.option("--force", is_flag=True, help="Also discard changes that were not applied.")
 @pass_connection
-def discard(connection: Connection, /, session_id: str | None, *, force: bool) -> None:
+def discard(connection: Connection, /, session_id: str | None, more: tuple[str, ...], *, force: bool) -> None:
     """Close a session, and delete its worktree and branch.
 
     Run this on the machine that has the repository. Changes that are neither applied to it nor on another branch are
     refused without --force. Ignored files are deleted. Without --force, SESSION can be left out as for `oah session
     apply`.
     """
-    from oah.cli.local_worktree import LocalWorktree
-
     if force and session_id is None:
         raise click.UsageError("--force needs a SESSION")
+    for name in (_choose_session(connection, session_id), *more):
+        _discard(connection, name, force=force)
+
+
+def _discard(connection: Connection, session_id: str, *, force: bool) -> None:
+    from oah.cli.local_worktree import LocalWorktree
+
     client = connection.client
-    session = client.session(_choose_session(connection, session_id))
+    session = client.session(session_id)
     name = f"session {name_session(session)}"
     if not session["worktree"]:
         raise Conflict(f"{name} has no worktree", hint="close it with `oah session close`")
@@ -166,9 +182,10 @@ def _find_last_run(connection: Connection) -> str:
     return run["id"]
 
 
-def _choose_session(connection: Connection, session_id: str | None) -> str:
+def _choose_session(connection: Connection, session_id: str | None, *, hides_applied: bool = False) -> str:
     """Return the named session, or else one with a worktree of this checkout. Raises OahError."""
     from oah.cli.local_worktree import list_worktree_sessions
+    from oah.core.model.changes.task import APPLIED
 
     if session_id is not None:
         return session_id
@@ -180,7 +197,9 @@ def _choose_session(connection: Connection, session_id: str | None) -> str:
         hint = "name one from `oah session list`; `oah run diff` shows the changes made in the checkout itself"
         raise InvalidRequest("no session has a worktree of this checkout", hint=hint)
     if len(found) > 1 and can_ask():
-        return choose_session(connection.client, found, f"{click.get_current_context().info_name} which?")["id"]
+        if hides_applied:
+            found = [each for each in found if each["metadata"].get(APPLIED) != _get_last_run_id(each)] or found
+        return choose_session(connection, found, f"{click.get_current_context().info_name} which?")["id"]
     if len(found) > 1:
         hint = f"name one: {', '.join(map(name_session, found))}"
         raise InvalidRequest("several sessions have a worktree of this checkout", hint=hint)

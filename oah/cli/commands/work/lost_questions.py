@@ -5,19 +5,16 @@ An answer to the lost attempt would be discarded. The run therefore starts again
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 import click
 
 from oah.cli.connection import Connection
-from oah.cli.data.placement import find_private_data_dir
+from oah.cli.interrupted_tasks import find_last_wait, find_lost_wait
 from oah.cli.waiting import report_waiting
 from oah.errors import Conflict
-from oah.files import locks
 
 if TYPE_CHECKING:
-    from oah.client import Client
     from oah.core import documents
 
 _QUESTION_FIELDS = ("kind", "text", "choices", "edits")
@@ -30,7 +27,7 @@ def restore_question(connection: Connection, run_id: str, number: int | None, *,
     """
     client = connection.client
     run = client.run(run_id)
-    lost = _find_lost_wait(client, run)
+    lost = find_lost_wait(client, run)
     if lost is None or number not in (None, lost["number"]):
         return number
     click.echo("the run has lost its worker; waiting until it asks again", err=True)
@@ -38,9 +35,9 @@ def restore_question(connection: Connection, run_id: str, number: int | None, *,
     connection.resume_session(run["session_id"])
     with report_waiting(client, run["id"], queued_only=True):
         events = client.stream(run["id"], after=after)
-        if _find_last_wait(client, run, after=lost["number"]) is None:  # Another command may have resumed it.
+        if find_last_wait(client, run, after=lost["number"]) is None:  # Another command may have resumed it.
             next((each for each in events if each.type == "run.waiting_tool"), None)
-    current = _find_last_wait(client, run, after=lost["number"])
+    current = find_last_wait(client, run, after=lost["number"])
     if current is None and answers:
         message = "the run has ended without asking again, so nothing was approved or answered"
         raise Conflict(message, code="run_not_waiting", hint=f"see what it did with `oah run show {run['id']}`")
@@ -50,27 +47,6 @@ def restore_question(connection: Connection, run_id: str, number: int | None, *,
         hint = f"show it with `oah run input {run['id']}`"
         raise Conflict("the run has started again, and asks another question", code="question_over", hint=hint)
     return current["number"] if "question" in current["data"] else None
-
-
-def _find_lost_wait(client: Client, run: documents.RunDetail) -> documents.Step | None:
-    """Return the wait for input in which the run's latest attempt was lost."""
-    reason: Mapping[str, object] = run.get("wait_reason") or {}
-    is_awake = run["status"] == "waiting_tool" and not reason.get("asleep")
-    if not (run["status"] == "queued" or (is_awake and not _is_alive(run["worker_id"] or ""))):
-        return None
-    wait = _find_last_wait(client, run)
-    if wait is None or wait["attempt"] != run["attempt"] or wait["state"] == "finished" or "children" in wait["data"]:
-        return None
-    return wait if is_awake or "answer" not in wait["data"] else None
-
-
-def _find_last_wait(client: Client, run: documents.Run, *, after: int = 0) -> documents.Step | None:
-    waits = [each for each in client.steps(run["id"]) if each["kind"] == "wait" and each["number"] > after]
-    return waits[-1] if waits else None
-
-
-def _is_alive(worker_id: str) -> bool:
-    return locks.is_locked(find_private_data_dir() / "workers" / worker_id.rpartition(".")[0] / "lock")
 
 
 def _describe(wait: documents.Step) -> list[object]:

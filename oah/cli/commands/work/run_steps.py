@@ -12,6 +12,7 @@ import click
 from oah.cli.arguments import DURATION, read_text
 from oah.cli.confirmation import discard_typed_input
 from oah.cli.connection import Connection, pass_connection
+from oah.cli.interrupted_tasks import find_lost_wait
 from oah.cli.output import emit_json, field, format_cell, id_cell, json_option, print_list
 from oah.cli.patch_output import format_patch_line
 from oah.cli.task_choice import can_ask, choose_session, name_session
@@ -19,7 +20,6 @@ from oah.core.parsing.patch import compare_texts
 from oah.errors import Conflict, NotFound, OahError
 
 if TYPE_CHECKING:
-    from oah.client import Client
     from oah.core import documents
 
 _MAX_CHOICES = 50
@@ -53,12 +53,12 @@ def give_input(
         raise click.UsageError("Missing argument 'RUN'.")
     answer = choice if text is None else read_text(text)
     if run_id is None:
-        run = _choose_waiting_run(connection.client)
+        run = _choose_waiting_run(connection, answers=answer is not None)
         run_id = run["id"]
         question = question or (run["question"]["number"] if run["question"] else None)
         answer = _ask_for_answer(run) if answer is None else answer
     send = partial(_give_input, connection, input_text=answer, question=question, as_json=as_json)
-    _by_run_or_session(connection.client, run_id, send)
+    _by_run_or_session(connection, run_id, send)
 
 
 def _give_input(
@@ -81,30 +81,50 @@ def _give_input(
         click.echo(f"{id_cell('id')(response)} {response['delivery']}")
 
 
-def _by_run_or_session(client: Client, name: str, call: Callable[[str], None]) -> None:
+def _by_run_or_session(connection: Connection, name: str, call: Callable[[str], None]) -> None:
     """Call a function with a run's ID. A session, which its list shows instead, stands for its active run."""
     try:
         call(name)
         return
     except NotFound as error:
         try:
-            session = client.session(name)
+            session = connection.client.session(name)
         except OahError:
             raise error from None
-    if session["active_run_id"] is None:
+    run_id = session["active_run_id"]
+    if run_id is None:
+        run_id = next((each["id"] for each in _list_lost_questions(connection, session["id"])), None)
+    if run_id is None:
         raise Conflict(f"session {name_session(session)} has no run that waits for input", code="run_not_waiting")
-    call(session["active_run_id"])
+    call(run_id)
 
 
-def _choose_waiting_run(client: Client) -> documents.RunDetail:
+def _list_lost_questions(connection: Connection, session_id: str | None = None) -> list[documents.ListedRun]:
+    """List the runs that were waiting for input when their private server ended."""
+    if not connection.is_private:
+        return []
+    queued = connection.client.runs(status=["queued"], session=session_id)
+    return [each for each in queued if each["attempt"] and find_lost_wait(connection.client, each)]
+
+
+def _choose_waiting_run(connection: Connection, *, answers: bool) -> documents.RunDetail:
+    client = connection.client
     runs = (client.run(each["id"]) for each in client.runs(status=["waiting_tool"], limit=_MAX_CHOICES))
-    waiting = {each["session_id"]: each for each in runs if _needs_input(each)}
+    waiting = {each["session_id"]: each["id"] for each in runs if _needs_input(each)}
+    waiting |= {each["session_id"]: each["id"] for each in _list_lost_questions(connection)}
     if not waiting:
         raise Conflict("no run is waiting for input", code="run_not_waiting")
     sessions = [client.session(each) for each in waiting]
-    session = sessions[0] if len(sessions) == 1 else choose_session(client, sessions, "answer which?")
+    session = sessions[0] if len(sessions) == 1 else choose_session(connection, sessions, "answer which?")
+    if connection.is_private:
+        from oah.cli.commands.work.lost_questions import restore_question
+
+        restore_question(connection, waiting[session["id"]], None, answers=answers)
+    run = client.run(waiting[session["id"]])
+    if not _needs_input(run):
+        raise Conflict(f"session {name_session(session)} no longer waits for input", code="run_not_waiting")
     click.echo(f"session {name_session(session)} asks:", err=True)
-    return waiting[session["id"]]
+    return run
 
 
 def _needs_input(run: documents.RunDetail) -> bool:

@@ -20,6 +20,7 @@ from oah.cli.commands.work.diffs import apply, discard, publish, session_diff
 from oah.cli.commands.work.files import discard_uploads, download, files, upload
 from oah.cli.commands.work.session_messages import messages, send, wake
 from oah.cli.connection import Connection, pass_connection
+from oah.cli.interrupted_tasks import list_tasks
 from oah.cli.near_misses import AdvisingGroup
 from oah.cli.output import (
     Column,
@@ -116,7 +117,8 @@ def list_(connection: Connection, /, *, limit: int, as_json: bool, **options: An
     A terminal shows where each task stands: its state, an open question, the size of its diff and its pull request.
     """
     is_terminal = sys.stdout.isatty() and not as_json
-    found = connection.client.sessions(limit=limit + 1, tasks=is_terminal, **omit_unset(**options))
+    filters = omit_unset(limit=limit + 1, **options)
+    found = list_tasks(connection, **filters) if is_terminal else connection.client.sessions(**filters)
     tasks = [each["task"] for each in found[:limit] if "task" in each]
     if not tasks:  # A server of 0.6.0 or earlier describes none.
         print_list(found, _COLUMNS, as_json=as_json, limit=limit)

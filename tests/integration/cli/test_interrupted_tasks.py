@@ -1,0 +1,50 @@
+"""The state of tasks that their private server no longer serves, and the runs that count as typed."""
+
+import os
+from types import SimpleNamespace
+
+import pytest
+
+from oah.cli.commands.start import execute
+from oah.cli.commands.start.exec_options import ExecOptions
+from oah.cli.commands.work.run_steps import _by_run_or_session
+from oah.cli.connection import Connection
+from oah.cli.interrupted_tasks import list_tasks
+from oah.runtime.exec_records import ExecRecords
+
+pytestmark = pytest.mark.parametrize("shared_api", ["sqlite"], indirect=True)
+
+
+@pytest.mark.parametrize(
+    ("is_served", "question", "state"),
+    [(True, None, "queued"), (False, None, "stopped"), (False, "Deploy?", "needs_answer")],
+)
+def test_task_needs_the_user_unless_it_is_served(shared_api, is_served, question, state):
+    client = shared_api.client()
+    run = client.submit(client.create_session("shell"), "x")
+    started = shared_api.start(run["session_id"])
+    if question:
+        client.begin_wait(run, question)
+    shared_api.store.attempts.release([shared_api.fence(started)])
+    connection = Connection(url=shared_api.url, open_client=lambda *_: client)
+    connection.use_private_server(shared_api.url, pytest.fail, lambda _: is_served)
+    task = list_tasks(connection, limit=1)[0]["task"]
+    assert (task["state"], task["needs_user"], task["question"]) == (state, not is_served, question)
+    if question:
+        found = []
+        _by_run_or_session(connection, run["session_id"], lambda name: found.append(client.run(name)["id"]))
+        assert found == [run["id"]]
+
+
+@pytest.mark.parametrize(
+    ("in_terminal", "leads_session", "is_typed"), [(True, False, True), (True, True, False), (False, False, False)]
+)
+def test_only_a_run_from_a_persons_shell_counts_as_typed(
+    shared_api, tmp_path, monkeypatch, in_terminal, leads_session, is_typed
+):
+    monkeypatch.setattr("os.getsid", lambda _: os.getpid() if leads_session else 0)
+    client, records = shared_api.client(), ExecRecords(tmp_path)
+    server = SimpleNamespace(client=client, mark_typed=records.mark_typed)
+    session = client.create_session("shell")["id"]
+    run = execute._submit(server, session, "x", {}, ExecOptions(is_typed=in_terminal))
+    assert (records.is_typed(run["id"]), records.is_typed(client.submit(session, "y")["id"])) == (is_typed, False)
