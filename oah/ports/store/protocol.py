@@ -255,7 +255,10 @@ class RecoveryStore(Protocol):
     """Recovery operations used by the leader and by workers at startup."""
 
     def apply_recovery(self, writes: Sequence[RecoveryWrite]) -> list[RunTransitionResult]:
-        """Apply each recovery decision in its own savepoint. `applied` is False if its compare-and-set failed."""
+        """Apply recovery decisions in one transaction, which an error undoes as a whole.
+
+        `applied` is False for each decision whose compare-and-set failed.
+        """
         ...
 
     def record_shutdown(self, worker_id: WorkerId) -> None:

@@ -6,6 +6,7 @@ killing its leftover processes. An error for one run does not stop the rest of t
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
@@ -26,6 +27,8 @@ from oah.ports.store.protocol import (
 from oah.ports.telemetry import Telemetry
 from oah.services.decision_log import DecisionLog
 from oah.services.dispatch.placement import DeadLease, SessionPlacement
+
+log = logging.getLogger(__name__)
 
 _ACTIONS: dict[type[lost_runs.Decision], RecoveryAction] = {
     Requeue: RecoveryAction.REQUEUE,
@@ -151,20 +154,17 @@ class RecoverOwners:
         )
 
     def _apply(self, writes: Sequence[RecoveryWrite]) -> list[RunTransitionResult | OahError]:
+        """Apply the writes together. After an error, apply each half, so that one bad run spares the others."""
         try:
             return list(self.recovery_store.apply_recovery(writes))
         except Unavailable:
             raise
-        except OahError:
-            return [self._apply_one(write) for write in writes]
-
-    def _apply_one(self, write: RecoveryWrite) -> RunTransitionResult | OahError:
-        try:
-            return self.recovery_store.apply_recovery([write])[0]
-        except Unavailable:
-            raise
         except OahError as error:
-            return error
+            if len(writes) == 1:
+                log.error("session %s cannot be recovered: %s", writes[0].owner.session_id, error)
+                return [error]
+        middle = len(writes) // 2
+        return [*self._apply(writes[:middle]), *self._apply(writes[middle:])]
 
     def _record_result(self, write: RecoveryWrite, reply: RunTransitionResult | OahError) -> RecoveryResult:
         owner = write.owner

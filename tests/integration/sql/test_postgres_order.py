@@ -11,12 +11,10 @@ from typing import Any
 import psycopg
 import pytest
 
-from oah.adapters.sql.db.transaction import Transaction
 from oah.adapters.sql.store import open_store
-from oah.core.model.ids import RunId, SessionId, WorkspaceId
+from oah.core.model.ids import SessionId, WorkspaceId
 from oah.core.model.runs.run import Outcome, RunError, RunStatus
 from oah.core.policy.runs.children import ChildBounds
-from oah.errors import Conflict
 from oah.ports.store.protocol import AcceptedRun, RecoveryAction, RecoveryWrite, RetryPlan, Settlement
 from oah.ports.store.sessions.children import ParentAttempt
 from tests.support import eventually
@@ -98,19 +96,15 @@ def test_workspace_counters_are_locked_in_order(
     store_driver.audit()
 
 
-def test_savepoint_rollback_discards_counter_changes(
-    store_driver: StoreDriver, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_savepoint_rollback_discards_counter_changes(store_driver: StoreDriver) -> None:
     """A batch item that fails after updating counters leaves them unchanged."""
-    act, append = recover(store_driver), Transaction.append_step
-
-    def fails(transaction: Transaction, run_id: RunId, *words: Any) -> None:
-        append(transaction, run_id, *words)
-        if run_id == "of-s2":
-            raise Conflict("no")
-
-    monkeypatch.setattr(Transaction, "append_step", fails)
-    assert [each.applied for each in act()] == [True, False]
+    submit(store_driver)
+    session, workspace = PLACES[0]
+    with store_driver.store.runs._transaction([session]) as transaction:
+        savepoint = transaction.savepoint()
+        transaction.adjust_queued_count(session, workspace, 1)
+        savepoint.rollback()
+    assert not transaction.queued_deltas
     store_driver.audit()
 
 

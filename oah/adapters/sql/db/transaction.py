@@ -13,7 +13,7 @@ from datetime import UTC
 from itertools import count
 from typing import Any, NamedTuple
 
-from sqlalchemy import ColumnElement, Connection, Table, func, insert, select, update
+from sqlalchemy import ColumnElement, Connection, Table, bindparam, func, insert, select, update
 from sqlalchemy.dialects import postgresql, sqlite
 
 from oah.adapters.sql.columns import now
@@ -41,6 +41,16 @@ class NewEvent(NamedTuple):
     type: str
     run_id: RunId | None
     attempt: int
+    data: Mapping[str, Any]
+
+
+class NewStepRow(NamedTuple):
+    """A step to append to a run."""
+
+    run_id: RunId
+    attempt: int
+    kind: str
+    name: str
     data: Mapping[str, Any]
 
 
@@ -146,9 +156,14 @@ class Transaction:
 
     def append_step(self, run_id: RunId, attempt: int, kind: str, name: str, data: Mapping[str, Any]) -> None:
         """Append a step of a run whose session is locked."""
-        number = select(func.coalesce(func.max(run_steps.c.number), 0) + 1).where(run_steps.c.run_id == run_id)
-        values = {"run_id": run_id, "attempt": attempt, "kind": kind, "name": name, "data": dict(data), "at": now()}
-        self.connection.execute(insert(run_steps).values(number=number.scalar_subquery(), **values))
+        self.append_steps([NewStepRow(run_id, attempt, kind, name, data)])
+
+    def append_steps(self, steps: Sequence[NewStepRow]) -> None:
+        """Append one step to each of several runs whose sessions are locked."""
+        of_run = run_steps.c.run_id == bindparam("numbered_run")
+        number = select(func.coalesce(func.max(run_steps.c.number), 0) + 1).where(of_run).scalar_subquery()
+        rows = [{**step._asdict(), "data": dict(step.data), "numbered_run": step.run_id} for step in steps]
+        self.connection.execute(insert(run_steps).values(number=number, at=now()).inline(), rows)
 
     def upsert(self, table: Table) -> Any:
         """Return a dialect-specific INSERT that supports ON CONFLICT."""
@@ -156,10 +171,18 @@ class Transaction:
 
     def adjust_queued_count(self, session_id: SessionId, workspace_id: WorkspaceId, change: int) -> None:
         """Adjust the queued-run count of a locked session now, and that of its workspace at the commit."""
-        self.connection.execute(
-            update(sessions).where(sessions.c.id == session_id).values(queued_count=sessions.c.queued_count + change)
-        )
-        self.queued_deltas[workspace_id] += change
+        self.adjust_queued_counts({(session_id, workspace_id): change})
+
+    def adjust_queued_counts(self, changes: Mapping[tuple[SessionId, WorkspaceId], int]) -> None:
+        """Adjust the counts of several sessions, with one statement for each distinct change."""
+        by_change = defaultdict(list)
+        for (session_id, workspace_id), change in changes.items():
+            by_change[change].append(session_id)
+            self.queued_deltas[workspace_id] += change
+        for change, ids in by_change.items():
+            self.connection.execute(
+                update(sessions).where(sessions.c.id.in_(ids)).values(queued_count=sessions.c.queued_count + change)
+            )
 
     def write_counts(self) -> None:
         """Write the counter changes in workspace ID order, as all writers do to avoid deadlocks."""

@@ -1,86 +1,45 @@
-"""Apply recovery decisions by compare-and-set, and store dispatch epochs.
-
-An owner row is deleted only if its `seen_at` is unchanged, so a newer liveness mark aborts the recovery. The run is
-updated only if its status, attempt and token are unchanged. If either check fails, both changes are rolled back.
-"""
+"""Store recoveries, the starts and shutdowns of workers, and dispatch epochs."""
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Collection, Sequence
-from typing import Any
 
-from sqlalchemy import delete, exists, func, insert, literal, select, text, update
+from sqlalchemy import exists, func, insert, literal, select, text
 from sqlalchemy.exc import IntegrityError
 
 from oah.adapters.sql.columns import in_values, now
-from oah.adapters.sql.db.errors import translate_sql_error
-from oah.adapters.sql.db.rows import RUN_COLUMNS, run_from_row
-from oah.adapters.sql.db.statements import SessionQueueState
-from oah.adapters.sql.db.transaction import Repository, Transaction, build_write_result, pick_columns
-from oah.adapters.sql.dead_letter_writer import dead_letter_run
-from oah.adapters.sql.recovery.owners import ACTIVE, is_cancellation, parse_seen_at, read_count
-from oah.adapters.sql.runs import transitions
-from oah.adapters.sql.runs.steps import append_run_event
+from oah.adapters.sql.db.transaction import Repository
+from oah.adapters.sql.recovery.lost_sessions import recover_sessions
+from oah.adapters.sql.recovery.owners import read_count
 from oah.adapters.sql.schema.runs import (
     RECOVERED,
-    WORKER_LOST,
     dispatch_epochs,
-    run_attempts,
     runs,
-    session_owners,
     worker_commands,
     workers,
     workspaces,
 )
 from oah.core.model.ids import EpochId, WorkerId
-from oah.core.model.runs.event import EventType
-from oah.core.model.runs.run import RecoveryState, Run, RunError, RunStatus, StartReason
-from oah.core.policy.recovery.lost_runs import is_suspect
-from oah.errors import RequestError
+from oah.core.model.runs.run import RecoveryState
 from oah.ports.store.fleet.commands import CommandKind
-from oah.ports.store.protocol import RecoveryAction, RecoveryWrite, RunTransitionResult
+from oah.ports.store.protocol import RecoveryWrite, RunTransitionResult
 
-log = logging.getLogger(__name__)
-MAX_HISTORY_ENTRIES = 10
-"""Number of recent recoveries listed in a run's record. The counters include all recoveries."""
 _SHUTDOWN = "shutdown"
 """Kind of the row in `worker_commands` that records a shutdown signal.
 
 The row is inserted with `taken_at` set, so that no worker receives it as a command.
 """
-MISSING_SESSION_STATE = SessionQueueState(waiting=None, held=False, holds={}, now_us=0, number=0)
 
 
 class RecoveryRepository(Repository):
     """Repository for the recovery and epoch writes of the leader and of starting workers."""
 
     def apply_recovery(self, writes: Sequence[RecoveryWrite]) -> list[RunTransitionResult]:
-        """Apply each recovery in its own savepoint, so that a conflict or error does not affect the others."""
+        """Apply the recoveries in one transaction. A conflict skips its session, and an error undoes all."""
         if not writes:
             return []
         with self._transaction(write.owner.session_id for write in writes) as transaction:
-            return [self._recover_session(transaction, write) for write in writes]
-
-    def _recover_session(self, transaction: Transaction, write: RecoveryWrite) -> RunTransitionResult:
-        session_id = write.owner.session_id
-        if session_id not in transaction.sessions:
-            return build_write_result(MISSING_SESSION_STATE, applied=False)
-        savepoint = transaction.savepoint()
-        try:
-            result = _apply(transaction, write)
-        except BaseException as error:
-            savepoint.rollback()
-            if not isinstance(translate_sql_error(error), RequestError):
-                raise
-            log.error("session %s cannot be recovered: %s", session_id, error)
-            return build_write_result(transaction.read_queue_state(session_id), applied=False)
-        if result is None:
-            savepoint.rollback()
-            return build_write_result(transaction.read_queue_state(session_id), applied=False)
-        savepoint.commit()
-        status, number = result
-        return build_write_result(transaction.read_queue_state(session_id), applied=True, status=status, number=number)
+            return recover_sessions(transaction, writes)
 
     def record_shutdown(self, worker_id: WorkerId) -> None:
         """Record that a worker has begun to shut down, in the table that also holds its drain commands."""
@@ -157,119 +116,3 @@ class RecoveryRepository(Repository):
         """Record the start of a worker incarnation, ignoring duplicates."""
         with self._transaction() as transaction:
             transaction.insert_or_ignore(workers, id=worker_id, name=name, host=host, started_at=now())
-
-
-def _apply(transaction: Transaction, write: RecoveryWrite) -> tuple[RunStatus | None, int] | None:
-    """Apply a recovery and return the new status and last event number, or None if the compare-and-set failed."""
-    owner = write.owner
-    deleted = transaction.connection.execute(
-        delete(session_owners).where(
-            session_owners.c.session_id == owner.session_id,
-            session_owners.c.claim_token == owner.token,
-            session_owners.c.worker_id == owner.worker_id,
-            session_owners.c.seen_at == parse_seen_at(owner.seen_at),
-        )
-    )
-    if not deleted.rowcount:
-        return None
-    run = _find_active_run(transaction, write)
-    expected = (owner.run_id, owner.run_status, owner.attempt, owner.token) if owner.run_id else None
-    if expected != (run and (run.id, run.status, run.attempt, run.claim_token)):
-        return None
-    if run is None:
-        transitions.close_if_empty(transaction, owner.session_id)
-        return None, 0
-    cancel_requested = run.cancel_requested_at is not None and is_cancellation(run.stop_reason)
-    action = RecoveryAction.CANCEL if cancel_requested else write.action
-    if action is RecoveryAction.DROP_OWNER:
-        return None  # dropping only the owner row would orphan the active run
-    transaction.connection.execute(
-        update(run_attempts)
-        .where(run_attempts.c.run_id == run.id, run_attempts.c.attempt == run.attempt)
-        .values(ended_at=now(), outcome=WORKER_LOST)
-    )
-    return _STATUS[action], _recover_run(transaction, run, write, action)
-
-
-_STATUS = {
-    RecoveryAction.REQUEUE: RunStatus.QUEUED,
-    RecoveryAction.FAIL: RunStatus.FAILED,
-    RecoveryAction.QUARANTINE: RunStatus.FAILED,
-    RecoveryAction.CANCEL: RunStatus.CANCELLED,
-}
-_STATE = {
-    RecoveryAction.REQUEUE: RecoveryState.REQUEUED,
-    RecoveryAction.FAIL: RecoveryState.FAILED,
-    RecoveryAction.QUARANTINE: RecoveryState.QUARANTINED,
-}
-
-
-def _find_active_run(transaction: Transaction, write: RecoveryWrite) -> Run | None:
-    statement = select(*pick_columns(runs, RUN_COLUMNS)).where(
-        runs.c.session_id == write.owner.session_id, runs.c.status.in_(ACTIVE)
-    )
-    row = transaction.connection.execute(statement).first()
-    return None if row is None else run_from_row(row)
-
-
-def _build_recovery_record(run: Run, write: RecoveryWrite, action: RecoveryAction, timestamp: str) -> dict[str, Any]:
-    """Build the run's recovery record: the latest recovery, the counters and recent history."""
-    before = run.recovery or {}
-    history_entry = {
-        "attempt": run.attempt,
-        "worker": write.owner.worker_id,
-        "at": timestamp,
-        "decision": _STATE[action].value,
-        "reason": write.reason,
-    }
-    if not write.counted:
-        history_entry["counted"] = False
-    return {
-        "manual_requeue_count": 0,
-        "first_recovered_at": timestamp,
-        **before,
-        "state": _STATE[action].value,
-        "strategy": write.strategy,
-        "attempts": run.recovery_attempts + int(write.counted),
-        "uncounted_losses": read_count(before, "uncounted_losses") + int(not write.counted),
-        "suspect": write.suspect if write.counted else is_suspect(run.recovery_attempts, before),
-        "max_attempts": write.max_attempts,
-        "policy_from": dict(write.policy_from),
-        "reason": write.reason,
-        "last_recovered_by": write.by,
-        "last_recovered_at": timestamp,
-        "history": [*(before.get("history") or ()), history_entry][-MAX_HISTORY_ENTRIES:],
-    }
-
-
-def _recover_run(transaction: Transaction, run: Run, write: RecoveryWrite, action: RecoveryAction) -> int:
-    """Requeue or end the run, write any step or dead letter, and return the last event number."""
-    if action is RecoveryAction.CANCEL:
-        request = {"by": run.cancel_requested_by or write.by, "reason": run.stop_reason or write.reason}
-        return transitions.end(transaction, [transitions.RunTransition(run, request)], RunStatus.CANCELLED)[0]
-    record = _build_recovery_record(run, write, action, transaction.now_iso())
-    columns = {"recovery_attempts": record["attempts"], "recovery_state": _STATE[action], "recovery": record}
-    data = {
-        "reason": write.reason,
-        "strategy": write.strategy,
-        "attempts": record["attempts"],
-        "max_attempts": write.max_attempts,
-        "worker_id": write.owner.worker_id,
-        "by": write.by,
-    }
-    if action is RecoveryAction.REQUEUE:
-        append_run_event(transaction, run, EventType.RUN_RECOVERED, data)
-        transaction.append_step(run.id, run.attempt, "system", "run.requeued", data)
-        change = transitions.RunTransition(run, {"reason": write.reason, "position": run.position, "recovered": True})
-        columns.update(error_code=None, error_message=None, queued_at=now(), dispatched_epoch="")
-        return transitions.requeue(transaction, [change], StartReason.RECOVERED, **columns)[0]
-    message = f"its worker {write.owner.worker_id} was lost ({write.reason})"
-    if action is RecoveryAction.QUARANTINE:
-        message += f"; resume it with `oah requeue {run.id}`"
-        append_run_event(transaction, run, EventType.RUN_QUARANTINED, data)
-        dead_letter_run(transaction, run, code=WORKER_LOST, reason=write.reason, recovery=record)
-    error = write.error or RunError(WORKER_LOST, message)
-    summary = error.message if write.error else "its worker was lost"
-    change = transitions.RunTransition(run, {"error": {"code": error.code, "message": summary}, **data})
-    columns.update(error_code=error.code, error_message=error.message)
-    return transitions.end(transaction, [change], RunStatus.FAILED, **columns)[0]

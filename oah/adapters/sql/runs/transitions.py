@@ -7,7 +7,7 @@ caller locks the sessions, reads the runs under those locks and decides which ch
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -45,8 +45,7 @@ def end(transaction: Transaction, changes: Sequence[RunTransition], status: RunS
     values = {**_NO_OWNER, "deferred": False, "ended_at": now(), **columns}
     numbers = _apply(transaction, changes, status, EventType(f"run.{status}"), values)
     transaction.ended_runs += [(status, change.run.run_class) for change in changes]
-    for session_id in {change.run.session_id for change in changes}:
-        close_if_empty(transaction, session_id)
+    close_empty_sessions(transaction, {change.run.session_id for change in changes})
     return numbers
 
 
@@ -89,15 +88,18 @@ def close_session(transaction: Transaction, session_id: SessionId) -> None:
         .where(sessions.c.id == session_id, sessions.c.state == SessionState.OPEN)
         .values(state=SessionState.CLOSING)
     )
-    close_if_empty(transaction, session_id)
+    close_empty_sessions(transaction, [session_id])
 
 
-def close_if_empty(transaction: Transaction, session_id: SessionId) -> None:
-    """Move a session from `closing` to `closed` if it has no queued or active runs."""
-    is_session = sessions.c.id == session_id
-    row = transaction.connection.execute(select(sessions.c.state, sessions.c.queued_count).where(is_session)).one()
-    if row.state == "closing" and row.queued_count == 0 and not transaction.hot.active_sessions([session_id]):
-        transaction.connection.execute(update(sessions).where(is_session).values(state="closed", closed_at=now()))
+def close_empty_sessions(transaction: Transaction, session_ids: Collection[SessionId]) -> None:
+    """Move sessions from `closing` to `closed` if they have no queued or active runs."""
+    if not session_ids:
+        return
+    c = sessions.c
+    rows = transaction.connection.execute(select(c.id, c.state, c.queued_count).where(c.id.in_(session_ids)))
+    drained = [row.id for row in rows if row.state == "closing" and row.queued_count == 0]
+    if drained and (empty := set(drained).difference(transaction.hot.active_sessions(drained))):
+        transaction.connection.execute(update(sessions).where(c.id.in_(empty)).values(state="closed", closed_at=now()))
 
 
 def clear_backoff_for_run(transaction: Transaction, run: Run) -> bool:
@@ -133,9 +135,7 @@ def _apply(
     deltas: Counter[tuple[SessionId, WorkspaceId]] = Counter()
     for run in (change.run for change in changes):
         deltas[run.session_id, run.workspace_id] += (status is RunStatus.QUEUED) - (run.status is RunStatus.QUEUED)
-    for (session_id, workspace_id), delta in deltas.items():
-        if delta:
-            transaction.adjust_queued_count(session_id, workspace_id, delta)
+    transaction.adjust_queued_counts({key: delta for key, delta in deltas.items() if delta})
     return transaction.append_events(
         [NewEvent(each.run.session_id, kind, each.run.id, each.run.attempt, each.data) for each in changes]
     )

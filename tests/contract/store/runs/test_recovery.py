@@ -9,7 +9,6 @@ from datetime import timedelta
 
 import pytest
 
-from oah.adapters.sql.recovery import recover as recoveries
 from oah.adapters.sql.store import open_store
 from oah.core.model.ids import ClaimToken, EpochId, RunId, SessionId, WorkerId
 from oah.core.model.runs.run import ReadyClass, RecoveryState, RunError, RunStatus, StopReason
@@ -301,24 +300,27 @@ def test_stale_item_does_not_fail_recovery_batch(store_driver: StoreDriver) -> N
     store_driver.audit()
 
 
-def test_database_error_fails_only_one_recovery(store_driver: StoreDriver, monkeypatch: pytest.MonkeyPatch) -> None:
-    for name in ("a", "b", "c"):
-        store_driver.session(name)
-        store_driver.submit(name)
-        store_driver.start(name)
-    real = recoveries.transitions.requeue
-
-    def poisoned(transaction, changes, reason, **columns):
-        if changes[0].run.session_id == "b":
-            columns["session_id"] = "nowhere"
-        return real(transaction, changes, reason, **columns)
-
-    monkeypatch.setattr(recoveries.transitions, "requeue", poisoned)
-    writes = [
-        RecoveryWrite(o, RecoveryAction.REQUEUE, "x", 3, "y", "z") for o in store_driver.store.owners.list_owners()
-    ]
-    assert [after.applied for after in store_driver.store.recovery.apply_recovery(writes)] == [True, False, True]
-    assert store_driver.owner("b").run_status is RunStatus.RUNNING
+def test_one_batch_applies_every_action(store_driver: StoreDriver) -> None:
+    writes = []
+    for action in RecoveryAction:
+        for name in (f"{action}-open", f"{action}-closing"):
+            store_driver.session(name)
+            store_driver.submit(name, name)
+            start = store_driver.start(name)
+            if action is RecoveryAction.DROP_OWNER:
+                store_driver.settle(start, keep=True)
+            writes.append(RecoveryWrite(store_driver.owner(name), action, "x", 3, f"reason of {name}", "z"))
+        store_driver.behind.query(f"UPDATE sessions SET state = 'closing' WHERE id = '{action}-closing'")
+    statuses = {"REQUEUE": "queued", "FAIL": "failed", "QUARANTINE": "failed", "CANCEL": "cancelled"}
+    for write, result in zip(writes, store_driver.store.recovery.apply_recovery(writes), strict=True):
+        name = write.owner.session_id
+        assert (result.applied, result.status) == (True, statuses.get(write.action.name))
+        is_closed = name.endswith("closing") and write.action is not RecoveryAction.REQUEUE
+        assert (store_driver.store.sessions.get_session(name, None).state is SessionState.CLOSED) == is_closed
+        if result.status is not None:
+            last = store_driver.store.events.list_events(name, after=0, limit=100)[-1]
+            assert (last.number, last.data["reason"]) == (result.event_number, write.reason)
+    assert store_driver.store.owners.list_owners() == []
     store_driver.audit()
 
 
