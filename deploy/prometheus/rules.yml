@@ -301,6 +301,16 @@ groups:
         annotations:
           summary: "Traces cannot be exported"
           runbook_url: docs/how-to/runbooks.md#oahtraceexportfailing
+      - alert: OahDutyBehind
+        # Failures of tracing and scaling have their own alerts.
+        expr: |
+          max by (namespace, oah_deployment, loop) (oah_duty_delay_seconds) > 300
+            unless on (namespace, oah_deployment, loop) rate(oah_loop_failures_total{loop=~"traces|scale-.*"}[5m]) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The leader's thread {{ $labels.loop }} has a duty that hangs or keeps failing"
+          runbook_url: docs/how-to/runbooks.md#oahdutybehind
       - alert: OahRunsFailing
         expr: max by (namespace, oah_deployment, pool) (oah_pool_failing) > 0
         for: 2m

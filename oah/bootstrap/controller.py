@@ -5,22 +5,26 @@ from __future__ import annotations
 from collections.abc import Sequence
 from datetime import timedelta
 
-from oah.bootstrap.blobs import choose_request_map
-from oah.bootstrap.maintenance.jobs import build_job_reenqueuer, build_job_runners, create_job_queue
-from oah.bootstrap.maintenance.storage_limits import build_storage_upkeep
+from oah.bootstrap.fleet.duties import declare_fleet_duties
+from oah.bootstrap.maintenance.jobs import build_job_runners, create_job_queue, declare_job_duties
+from oah.bootstrap.maintenance.retention import declare_retention_duties
+from oah.bootstrap.maintenance.storage_limits import declare_storage_duties
+from oah.bootstrap.messaging.mailboxes import declare_message_duties
 from oah.bootstrap.resources import ProcessResources, open_resources, require_redis_server, run_process
-from oah.bootstrap.scaling.autoscalers import build_autoscalers
+from oah.bootstrap.scaling.autoscalers import declare_scaling_duties
 from oah.bootstrap.scaling.kubernetes import open_election
-from oah.bootstrap.schedules import build_scheduler
+from oah.bootstrap.schedules import declare_schedule_duties
 from oah.bootstrap.startup import build_startup_gate
-from oah.bootstrap.tracing import build_trace_exporter
-from oah.bootstrap.watches import build_watch_poller
-from oah.controller.config import build_controller_config
-from oah.controller.process import ControllerContext, ProbeConfig, create_controller
+from oah.bootstrap.tracing import declare_trace_duties
+from oah.bootstrap.watches import declare_watch_duties
+from oah.controller.config import ControllerConfig, build_controller_config
+from oah.controller.context import ControllerContext, ProbeConfig
+from oah.controller.process import create_controller
+from oah.controller.queue_duties import QueueDuties
 from oah.ports.store.maintenance.jobs import JobQueue
 from oah.runtime.component import Component
+from oah.runtime.duties import Duty
 from oah.runtime.group import ComponentGroup
-from oah.services.maintenance.home_cleanup import HomeCleanup
 from oah.settings import Settings
 
 
@@ -47,19 +51,26 @@ def build_controller(
         election=open_election(
             resources.settings, resources.clock, broker=resources.broker, mirror=resources.renewal_broker
         ),
-        enqueue_jobs=build_job_reenqueuer(resources, jobs),
-        blobs=resources.blobs,
-        map_blob_requests=choose_request_map(resources.settings),
-        storage=build_storage_upkeep(resources),
-        weigh=resources.slot_weights(),
-        clean_homes=_build_home_cleanup(resources),
-        scaling=build_autoscalers(resources, trust=rules.lease),
-        traces=build_trace_exporter(resources.settings.tracing, resources.store),
-        schedules=build_scheduler(resources),
-        watches=build_watch_poller(resources),
     )
+    queue = QueueDuties(context)
+    duties = [*queue.declare(), *declare_feature_duties(resources, rules, jobs)]
     job_runners = build_job_runners(resources, jobs, on_demand=jobs_on_demand)
-    return [*job_runners, *_build_embedded_relay(resources), *create_controller(context)]
+    return [*job_runners, *_build_embedded_relay(resources), *create_controller(context, queue, duties)]
+
+
+def declare_feature_duties(resources: ProcessResources, rules: ControllerConfig, jobs: JobQueue) -> list[Duty]:
+    """Collect the leader's duties from the features around the queue."""
+    return [
+        *declare_fleet_duties(resources, rules),
+        *declare_message_duties(resources, rules),
+        *declare_job_duties(resources, rules, jobs),
+        *declare_retention_duties(resources, rules),
+        *declare_storage_duties(resources, rules),
+        *declare_schedule_duties(resources, rules),
+        *declare_watch_duties(resources, rules),
+        *declare_scaling_duties(resources, rules),
+        *declare_trace_duties(resources, rules),
+    ]
 
 
 def _build_embedded_relay(resources: ProcessResources) -> Sequence[Component]:
@@ -87,12 +98,3 @@ def build_controller_service(resources: ProcessResources, *, jobs_on_demand: boo
     )
     startup_gate = build_startup_gate(resources, "controller-prelude", resources.store.migrate, lambda: components)
     return [probe, startup_gate]
-
-
-def _build_home_cleanup(resources: ProcessResources) -> HomeCleanup | None:
-    """Load the code for homes and sandboxes only if there are shared homes to clean."""
-    if resources.settings.homes_dir is None:
-        return None
-    from oah.bootstrap.storage.homes import build_shared_home_cleanup
-
-    return build_shared_home_cleanup(resources)

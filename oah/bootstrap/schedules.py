@@ -6,8 +6,10 @@ from datetime import timedelta
 
 from oah.adapters.cron.times import CronSimTimes
 from oah.bootstrap.resources import ProcessResources, load_admission_rules
+from oah.controller.config import ControllerConfig
 from oah.core.policy.runs import schedules
 from oah.ports.store.protocol import SubmitLimits
+from oah.runtime.duties import Duty, DutyThread
 from oah.services.changes.firings import build_firings
 from oah.services.changes.submitter import ChangeSubmitter
 from oah.services.schedules.definitions import ScheduleService
@@ -40,3 +42,17 @@ def build_scheduler(resources: ProcessResources) -> CronScheduler:
     )
     rules = schedules.Rules(timedelta(seconds=resources.settings.schedules.catch_up_seconds))
     return CronScheduler(service, resources.telemetry, rules)
+
+
+def declare_schedule_duties(resources: ProcessResources, rules: ControllerConfig) -> list[Duty]:
+    """Declare the duty that fires due schedules."""
+    fire = build_scheduler(resources)
+    thread = DutyThread("schedules", is_essential=True)
+    return [
+        Duty(
+            "fire_schedules",
+            lambda progress: timedelta(0) if fire(progress) else None,
+            every=rules.schedules_every,
+            thread=thread,
+        )
+    ]

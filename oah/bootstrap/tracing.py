@@ -4,11 +4,16 @@ from __future__ import annotations
 
 import logging
 import os
+from datetime import timedelta
 
 from oah import __version__
+from oah.bootstrap.resources import ProcessResources
+from oah.controller.config import ControllerConfig
 from oah.core.policy.monitoring.tracing import Sampler, parse_sampler
 from oah.errors import InvalidRequest
 from oah.ports.store.protocol import Store
+from oah.runtime.duties import Duty, DutyThread
+from oah.runtime.loop import Backoff
 from oah.services.monitoring.traces import TraceExporter
 from oah.settings.tracing import TracingSettings
 
@@ -46,3 +51,12 @@ def _has_standard_endpoint() -> bool:
         for name in ("ENDPOINT", "PROTOCOL")
     )
     return bool(endpoint) and protocol != "grpc" and "otlp" in (os.environ.get("OTEL_TRACES_EXPORTER") or "otlp")
+
+
+def declare_trace_duties(resources: ProcessResources, rules: ControllerConfig) -> list[Duty]:
+    """Declare the duty that exports traces, unless tracing is off."""
+    export = build_trace_exporter(resources.settings.tracing, resources.store)
+    if export is None:
+        return []
+    thread = DutyThread("traces", backoff=Backoff(first=timedelta(seconds=1), cap=timedelta(seconds=30)))
+    return [Duty("export_traces", lambda _: export(), every=rules.tick_every, thread=thread, on_gain=export.begin)]

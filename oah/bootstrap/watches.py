@@ -10,13 +10,17 @@ from oah.adapters.forge.client import ForgeClient
 from oah.adapters.forge.projects.factory import HttpProjects
 from oah.adapters.system.cipher import sign_rs256
 from oah.bootstrap.resources import ProcessResources, load_admission_rules
+from oah.controller.config import ControllerConfig
 from oah.ports.store.protocol import SubmitLimits
+from oah.runtime.duties import Duty, DutyThread, Progress
 from oah.services.monitoring.wait_reasons import read_dispatch_state
 from oah.services.watches.access import ForgeAccess
 from oah.services.watches.poller import WatchPoller
 
 if TYPE_CHECKING:
     from oah.services.watches.reconciler import ThreadReconciler
+
+_NO_WATCHES_DELAY = timedelta(seconds=10)
 
 
 def build_forge_access(resources: ProcessResources) -> ForgeAccess:
@@ -74,3 +78,13 @@ def _build_reconciler(
         now=now,
         console_url=settings.watch.console_url or settings.api_url,
     )
+
+
+def declare_watch_duties(resources: ProcessResources, rules: ControllerConfig) -> list[Duty]:
+    """Declare the duty that polls watched repositories."""
+    poller = build_watch_poller(resources)
+
+    def poll(progress: Progress) -> timedelta | None:
+        return None if poller(progress) else min(poller.interval, _NO_WATCHES_DELAY)
+
+    return [Duty("poll_watches", poll, every=rules.tick_every, thread=DutyThread("watches"), on_loss=poller.clear)]

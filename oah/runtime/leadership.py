@@ -5,7 +5,7 @@ process. It therefore does not guarantee mutual exclusion. All leader work uses 
 two leaders.
 
 Locally, leadership expires one lease duration after the start of the last successful renewal, by CLOCK_BOOTTIME. A
-leader resigns if one pass of its work outlasts the lease, so a hung leader cannot block a takeover. It also
+leader resigns if a step of essential work outlasts the lease, so a hung leader cannot block a takeover. It also
 resigns after one lease without a store, and no process campaigns while it lacks one.
 """
 
@@ -70,6 +70,11 @@ class Leadership(Loop):
         self._pass_ids = itertools.count()
         self._lock = threading.Lock()
 
+    @property
+    def holds_lease(self) -> bool:
+        """Whether this process has become the leader and has not stepped down. The lease may have expired."""
+        return self._held
+
     def is_leader(self) -> bool:
         """Return whether this process holds an unexpired leader lease."""
         return self._held and self._boottime() < self._valid_until
@@ -85,17 +90,6 @@ class Leadership(Loop):
         finally:
             with self._lock:
                 del self._pass_start_times[pass_id]
-
-    def leader_only(self, work: Callable[[], timedelta | None]) -> Callable[[], timedelta | None]:
-        """Wrap a loop function so that it runs only while this process is the leader."""
-
-        def run_if_leader() -> timedelta | None:
-            if not self.is_leader():
-                return None
-            with self.track_pass():
-                return work()
-
-        return run_if_leader
 
     def campaign(self) -> timedelta | None:
         """Acquire or renew the lease, or resign if leader work has hung or lacks a store. Raises Unavailable."""

@@ -22,7 +22,15 @@ few = st.integers(0, 7).map(lambda each: each == 0)
 
 INTERLUDES = ("mark", "renew", "settle", "submit", "recover")
 BETWEEN = ("get_leases", "apply_recovery", "get_owners", "get_queued_sessions", "recover", "restore", "ensure", "free")
-DUTIES = ("epoch", "sweep", "audit", "look_again", "reconcile", "relay", "promote")
+DUTIES = (
+    "check_epoch",
+    "recover_expired_leases",
+    "recover_stale_owners",
+    "repair_placements",
+    "scan_placements",
+    "enqueue_missed_runs",
+    "promote_due_runs",
+)
 
 
 class Protocol(RuleBasedStateMachine):
@@ -33,7 +41,7 @@ class Protocol(RuleBasedStateMachine):
     @initialize()
     def begin(self) -> None:
         self.world = self.make()
-        self.world.lead(0, "epoch")
+        self.world.lead(0, "check_epoch")
         self.world.advance(LEASE / SECOND + 0.1)
 
     # --- users ---
@@ -129,7 +137,7 @@ class Protocol(RuleBasedStateMachine):
                 getattr(world.workers[name], witness)()
             other.renew()
             other.mark()
-            world.lead(0, "epoch", "sweep", "audit")
+            world.lead(0, "check_epoch", "recover_expired_leases", "recover_stale_owners")
             other.claim()
             other.start()
             world.check()
@@ -203,7 +211,7 @@ class Protocol(RuleBasedStateMachine):
             case "submit":
                 self.world.submit(self.world.sessions[pick])
             case "recover":
-                self.world.lead(other, "sweep", "audit")
+                self.world.lead(other, "recover_expired_leases", "recover_stale_owners")
                 worker.claim()
                 worker.start()
             case "settle":
@@ -248,7 +256,7 @@ def _quiet(world: World) -> None:
     for worker in world.workers.values():
         _try(worker.renew)
         _try(worker.mark)
-    world.lead(0, "epoch", "look_again")
+    world.lead(0, "check_epoch", "repair_placements")
     world.check_places()
 
 

@@ -75,7 +75,7 @@ class Scene:
         self.world.submit(self.session)
 
     def wake(self):
-        self.world.lead(0, "wake")
+        self.world.lead(0, "wake_sleeping_runs")
 
     def kill_the_leader_while_it_wakes(self):
         self.world.leaders[0].broker.fails.add("ensure")
@@ -86,7 +86,7 @@ class Scene:
 
     def flush(self):
         self.world.flush()
-        self.world.lead(0, "epoch")
+        self.world.lead(0, "check_epoch")
 
     def pass_a_lease(self):
         self.world.advance(7)
@@ -180,7 +180,7 @@ def test_sleeping_run_times_out(make_world, code):
         world.sql.execute("UPDATE runs SET deadline_at = created_at")
     scene.sleep()
     scene.free()
-    world.lead(0, "expire", "wake")
+    world.lead(0, "time_out_runs", "wake_sleeping_runs")
     assert (scene.run.status, scene.run.error.code, world.held(scene.session)) == ("timed_out", code, False)
     assert scene.place is Placement.IDLE
 

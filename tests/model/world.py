@@ -17,11 +17,11 @@ from typing import Any
 from oah.adapters.redis import keys
 from oah.adapters.system.ids import SystemIds
 from oah.controller.config import ControllerConfig
-from oah.controller.periodic import PeriodicRunner
-from oah.controller.process import ControllerContext, LeaderServices, create_services
+from oah.controller.context import ControllerContext
+from oah.controller.queue_duties import QueueDuties
 from oah.core.model.access.workspace import DEFAULT_WORKSPACE
 from oah.core.model.dispatch.lane import Lane
-from oah.core.model.ids import ClaimToken, EpochId, RunId, SessionId, WorkerId
+from oah.core.model.ids import ClaimToken, RunId, SessionId, WorkerId
 from oah.core.model.runs.run import OrderMode, Outcome, ReadyClass, RunError, RunStatus
 from oah.core.model.sessions.session import Placement, Session, SessionState
 from oah.core.policy.dispatch import claim_order
@@ -50,6 +50,7 @@ from oah.ports.store.protocol import (
     SubmitLimits,
 )
 from oah.ports.telemetry import NullTelemetry
+from oah.runtime.duties import Duty
 from oah.services.decision_log import DecisionLog
 from oah.services.dispatch.claim import ClaimSessions
 from oah.services.dispatch.epoch import EpochTracker
@@ -375,8 +376,15 @@ class Leader:
     store: FaultyPort
     broker: FaultyPort
     epochs: EpochTracker
-    services: LeaderServices
-    rota: PeriodicRunner
+    context: ControllerContext
+    services: QueueDuties
+    duties: Mapping[str, Duty]
+
+    def run(self, name: str) -> None:
+        """Run one duty, if the controller would run it now."""
+        duty = self.duties[name]
+        if self.services.can_run(duty.thread):
+            duty.work(lambda: True)
 
 
 class _Overrides(Mapping[str, lost_runs.Override]):
@@ -454,8 +462,8 @@ class World:
             holder=holder,
             decisions=DecisionLog(self.clock),
         )
-        services = create_services(context)
-        return Leader(store, broker, epochs, services, services.create_periodic_runner(context))
+        services = QueueDuties(context)
+        return Leader(store, broker, epochs, context, services, {duty.name: duty for duty in services.declare()})
 
     def open_session(self, session: SessionId, lane: Lane = LANE) -> None:
         """Create a session."""
@@ -528,9 +536,17 @@ class World:
     def lead(self, number: int, *duties: str) -> None:
         """Run one leader pass. Duties that fail on a store outage are left for the next."""
         leader = self.leaders[number]
-        for duty in duties or ("epoch", "sweep", "audit", "look_again", "reconcile", "relay", "promote"):
+        for duty in duties or (
+            "check_epoch",
+            "recover_expired_leases",
+            "recover_stale_owners",
+            "repair_placements",
+            "scan_placements",
+            "enqueue_missed_runs",
+            "promote_due_runs",
+        ):
             try:
-                self._duty(leader, duty)
+                leader.run(duty)
             except EpochMismatch:
                 with contextlib.suppress(*GONE):
                     leader.epochs.refresh()
@@ -538,31 +554,6 @@ class World:
                 pass
         leader.store.heal()
         leader.broker.heal()
-
-    @staticmethod
-    def _duty(leader: Leader, duty: str) -> None:
-        services = leader.services
-        if duty == "epoch":
-            services.keep_epoch()
-            return
-        epoch: EpochId = leader.epochs.current()
-        match duty:
-            case "sweep":
-                services.sweep(epoch)
-            case "audit":
-                services.audit(epoch, services.should_continue)
-            case "reconcile":
-                services.reconcile.scan(epoch, services.should_continue)
-            case "look_again":
-                services.reconcile.recheck(epoch)
-            case "relay":
-                services.relay(epoch)
-            case "promote":
-                services.promote(epoch)
-            case "expire":
-                services.expire(epoch)
-            case "wake":
-                services.wake(epoch)
 
     def flush(self) -> None:
         """Flush Redis."""

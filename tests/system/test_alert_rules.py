@@ -57,7 +57,11 @@ FAULTS = {
     "OahBusRejections": {'oah_bus_received_total{state="rejected"}': "0+1"},
     "OahBusRelayFailing": {'oah_loop_failures_total{loop="bus_read"}': "0+1"},
     "OahStoreErrors": {'oah_sql_errors_total{kind="unavailable"}': "0+7"},
-    "OahTraceExportFailing": {'oah_loop_failures_total{loop="traces"}': "0+1"},
+    "OahTraceExportFailing": {
+        'oah_loop_failures_total{loop="traces"}': "0+1",
+        'oah_duty_delay_seconds{loop="traces"}': "0+60",
+    },
+    "OahDutyBehind": {'oah_duty_delay_seconds{loop="prune"}': "0+60"},
     "OahRunsFailing": {"oah_pool_failing": 1},
     "OahProviderRefuses": {'oah_recent_failed_runs{code="provider_authentication"}': 1},
     "OahProviderUnavailable": {'oah_provider_responses_total{outcome="provider_unavailable"}': "0+5"},

@@ -5,6 +5,7 @@ import re
 import traceback
 from contextlib import closing
 from datetime import UTC, datetime, timedelta
+from functools import partial
 
 import pytest
 from sqlalchemy import JSON
@@ -12,10 +13,12 @@ from sqlalchemy import JSON
 from oah.adapters.sql.schema.changes import change_members
 from oah.adapters.sql.schema.results import pull_requests
 from oah.adapters.sql.schema.runs import metadata
+from oah.bootstrap.controller import declare_feature_duties
+from oah.bootstrap.maintenance.jobs import create_job_queue
 from oah.bootstrap.resources import open_adapters
-from oah.bootstrap.schedules import build_scheduler
 from oah.controller.config import build_controller_config
-from oah.controller.process import ControllerContext, create_services
+from oah.controller.context import ControllerContext
+from oah.controller.queue_duties import QueueDuties
 from oah.core.model.changes.change import PendingFiring, StartRequest
 from oah.core.model.fleet.rollout import RolloutRules
 from oah.core.model.runs.schedule import Overlap
@@ -104,26 +107,27 @@ def populate_change(api):
 
 
 def list_leader_tasks(resources):
-    shared = ("store", "broker", "clock", "ids", "telemetry", "epochs", "holder", "decisions", "blobs")
+    shared = ("store", "broker", "clock", "ids", "telemetry", "epochs", "holder", "decisions")
     rules = build_controller_config(resources.settings, resources.recovery_overrides())
     context = ControllerContext(rules=rules, **{name: getattr(resources, name) for name in shared})
-    services, store, epoch = create_services(context), resources.store, resources.epochs.current
+    services, store = QueueDuties(context), resources.store
+    declared = [*services.declare(), *declare_feature_duties(resources, rules, create_job_queue(resources))]
+    duties = {duty.name: partial(duty.work, lambda: True) for duty in declared}
+    prune = duties.pop("prune_records")  # It runs last, so that the others find the damaged rows.
 
     def export_traces():
         histories, _ = store.run_history.list_ended(HistoryCursor(PAST), until=datetime.now(UTC), limit=99)
         return [build_spans(history, sample_ratio=1) for history in histories]
 
     return {
-        **{task.name: task.action for task in services.create_periodic_runner(context)._tasks},
-        "promote": lambda: services.promote(epoch()),
-        "relay": lambda: services.relay(epoch()),
-        "mail": services.mail,
-        "schedules": build_scheduler(resources),
-        "watches": lambda: [store.watch_threads.list_active_threads(each) for each in store.watches.list_watches(None)],
+        **duties,
+        "poll_watches": lambda: [
+            store.watch_threads.list_active_threads(each) for each in store.watches.list_watches(None)
+        ],
         "commands": lambda: store.commands.take_commands("w.1"),
         "recover": lambda: services.recover(store.owners.list_owners(), cause="worker_lost", by="test"),
         "traces": export_traces,
-        "prune": services.prune,
+        "prune": prune,
     }
 
 

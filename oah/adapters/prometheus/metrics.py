@@ -569,6 +569,12 @@ _PROCESS = (
     ),
     counter("oah_loop_passes_total", "Iterations of background loops", loop=None),
     counter("oah_loop_failures_total", "Loop iterations that failed because a dependency was unavailable", loop=None),
+    gauge(
+        "oah_duty_delay_seconds",
+        "Time for which a duty has been due without success or progress (leader)",
+        duty=None,
+        loop=None,
+    ),
     histogram("oah_loop_pass_seconds", "Duration of one loop iteration", _LATENCY_BUCKETS, loop=None),
 )
 

@@ -1,1 +1,1 @@
-"""Assemble a worker's private endpoint and its checks."""
+"""Assemble a worker's private endpoint and checks, and the leader's duties for the fleet."""

@@ -21,6 +21,7 @@ from oah.adapters.system.clock import SystemClock
 from oah.adapters.system.ids import SystemIds
 from oah.bootstrap.resources import ProcessResources, open_resources
 from oah.bootstrap.webhooks import build_webhook_handler
+from oah.controller.config import ControllerConfig
 from oah.errors import OahError
 from oah.ports.broker.protocol import BrokerOptions
 from oah.ports.store.maintenance.jobs import Job, JobQueue, NullJobQueue, TaskHandlers
@@ -28,10 +29,11 @@ from oah.ports.store.maintenance.requeue import RequeueFilter
 from oah.ports.store.protocol import Store
 from oah.runtime.child import ChildProcess
 from oah.runtime.component import Component
+from oah.runtime.duties import GAUGES, Duty, DutyThread
 from oah.runtime.gc_tuning import freeze_gc
 from oah.runtime.loop import Loop
 from oah.services.maintenance import redrive, requeue
-from oah.services.maintenance.jobs import TASK, ChunkHandlers, ReenqueueStalled, RunJob, StalledQuery
+from oah.services.maintenance.jobs import TASK, ChunkHandlers, JobMetrics, ReenqueueStalled, RunJob, StalledQuery
 from oah.services.webhooks import endpoints as webhooks
 from oah.settings import Settings
 
@@ -91,9 +93,15 @@ def create_job_queue(resources: ProcessResources) -> JobQueue:
     return _create_rq_queue(settings)
 
 
-def build_job_reenqueuer(resources: ProcessResources, queue: JobQueue) -> ReenqueueStalled:
-    """Build the leader task that re-enqueues lost jobs and deliveries."""
-    return ReenqueueStalled(queue, build_pending_queries(resources))
+def declare_job_duties(resources: ProcessResources, rules: ControllerConfig, queue: JobQueue) -> list[Duty]:
+    """Declare the duties that measure jobs, and that re-enqueue lost jobs and deliveries."""
+    reenqueue = ReenqueueStalled(queue, build_pending_queries(resources))
+    measure = JobMetrics(resources.store.jobs, resources.telemetry)
+    return [
+        # A thread of its own, because jobs may use another Redis server, which can fail independently.
+        Duty("reenqueue_jobs", lambda _: reenqueue(), every=rules.jobs_every, thread=DutyThread("tell_jobs")),
+        Duty("measure_jobs", lambda _: measure(), every=rules.measure_every, thread=GAUGES, on_loss=measure.clear),
+    ]
 
 
 def build_job_runners(resources: ProcessResources, queue: JobQueue, *, on_demand: bool) -> Sequence[Component]:

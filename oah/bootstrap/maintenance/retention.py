@@ -1,4 +1,4 @@
-"""Assemble the retention service for manual pruning without a leader."""
+"""Assemble the retention service for the leader and for manual pruning."""
 
 from __future__ import annotations
 
@@ -7,9 +7,11 @@ from contextlib import ExitStack, closing, contextmanager
 
 from oah.adapters.system.clock import SystemClock
 from oah.bootstrap.blobs import choose_request_map, open_blobs
-from oah.bootstrap.resources import open_broker, open_database
-from oah.controller.config import build_retention_rules
+from oah.bootstrap.resources import ProcessResources, open_broker, open_database
+from oah.controller.config import ControllerConfig, build_retention_rules
 from oah.ports.telemetry import NullTelemetry
+from oah.runtime.duties import UPKEEP, Duty, DutyThread
+from oah.services.maintenance.dead_letter_sweep import DeadLetterEvictor, PoisonSweep
 from oah.services.maintenance.retention import RetentionPruner
 from oah.settings import Settings
 
@@ -37,3 +39,45 @@ def open_pruner(settings: Settings) -> Iterator[RetentionPruner]:
             clock=SystemClock(),
             map_requests=choose_request_map(settings),
         )
+
+
+def declare_retention_duties(resources: ProcessResources, rules: ControllerConfig) -> list[Duty]:
+    """Declare the duties that delete expired records and directories, and that bound the dead letters."""
+    store, broker, telemetry = resources.store, resources.broker, resources.telemetry
+    prune = RetentionPruner(
+        store.retention,
+        resources.blobs,
+        broker,
+        telemetry,
+        *rules.pruning,
+        clock=resources.clock,
+        map_requests=choose_request_map(resources.settings),
+    )
+    move_poison = PoisonSweep(store.dead_letters, broker)
+    evict = DeadLetterEvictor(store.dead_letters, broker, telemetry, rules.dead_letters)
+    return [
+        Duty("prune_records", prune, every=rules.prune_every, thread=DutyThread("prune")),
+        Duty("move_poison_values", lambda _: move_poison(), every=rules.audit_every, thread=UPKEEP),
+        Duty(
+            "evict_dead_letters",
+            lambda _: evict(),
+            every=rules.measure_every,
+            thread=UPKEEP,
+            on_gain=evict.begin,
+            on_loss=evict.clear,
+        ),
+        *_declare_home_cleanup(resources, rules),
+    ]
+
+
+def _declare_home_cleanup(resources: ProcessResources, rules: ControllerConfig) -> list[Duty]:
+    """Load the code for homes and sandboxes only if there are shared homes to clean."""
+    if resources.settings.homes_dir is None:
+        return []
+    from oah.bootstrap.storage.homes import build_shared_home_cleanup
+
+    clean = build_shared_home_cleanup(resources)
+    if clean is None:
+        return []
+    # A thread of its own, because the volume may be unavailable.
+    return [Duty("delete_shared_homes", lambda _: clean(), every=rules.prune_every, thread=DutyThread("tidy"))]

@@ -15,13 +15,14 @@ from oah.adapters.system.ids import read_creation_time
 from oah.adapters.system.secrets import pop_env_secrets
 from oah.bootstrap.blobs import open_blobs
 from oah.bootstrap.resources import ProcessResources, build_secrets, open_database
-from oah.controller.config import build_retention_rules
+from oah.controller.config import ControllerConfig, build_retention_rules
 from oah.core.policy.maintenance.retention import get_home_retention
 from oah.ports.blobs import Blobs
 from oah.ports.clock import Clock
 from oah.ports.secrets import Secrets
 from oah.ports.store.protocol import Store
 from oah.ports.telemetry import NullTelemetry, Telemetry
+from oah.runtime.duties import Duty, DutyThread
 from oah.services.maintenance.idle_sessions import IdleSessionCloser
 from oah.services.maintenance.orphans import Orphans
 from oah.services.maintenance.storage import SessionStorage, StorageUpkeep
@@ -80,3 +81,19 @@ def _build(
         idle_limit=timedelta(days=settings.retention.idle_sessions_days) or None,
         home_retention=get_home_retention(build_retention_rules(settings)),
     )
+
+
+def declare_storage_duties(resources: ProcessResources, rules: ControllerConfig) -> list[Duty]:
+    """Declare the duty that prunes and measures the stored files of sessions."""
+    upkeep = build_storage_upkeep(resources)
+    thread = DutyThread("storage", wakes_on_gain=True)
+    return [
+        Duty(
+            "prune_session_files",
+            upkeep,
+            every=rules.prune_every,
+            thread=thread,
+            on_gain=upkeep.begin,
+            on_loss=upkeep.clear,
+        )
+    ]

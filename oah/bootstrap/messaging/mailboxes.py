@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 from datetime import timedelta
+from functools import partial
 
 from oah.bootstrap.resources import ProcessResources
+from oah.controller.config import ControllerConfig
 from oah.core.model.ids import EpochId
 from oah.errors import OahError
+from oah.runtime.duties import GAUGES, UPKEEP, Duty, DutyThread
 from oah.runtime.group_commit import GroupCommit
 from oah.runtime.mailbox_watcher import MailboxWatcher
+from oah.services.messaging.expiry import MailboxExpiry
 from oah.services.messaging.mailboxes import MailboxService, MailRules
-from oah.services.messaging.wake import AgentNotifier
+from oah.services.messaging.wake import AgentMessageSweep, AgentNotifier
 from oah.settings import Settings
 
 
@@ -58,3 +62,18 @@ def build_agent_notifier(resources: ProcessResources) -> AgentNotifier:
             return None
 
     return AgentNotifier(resources.store, resources.broker, epoch)
+
+
+def declare_message_duties(resources: ProcessResources, rules: ControllerConfig) -> list[Duty]:
+    """Declare the duties that expire, repair and measure mailboxes and the messages of agents."""
+    store, broker, telemetry, epoch = resources.store, resources.broker, resources.telemetry, resources.epochs.current
+    messages = AgentMessageSweep(store, broker, telemetry, resources.decisions, rules.wake, rules.overdue)
+    mail = MailboxExpiry(store.mailboxes, store.message_expiry, broker, telemetry, AgentNotifier(store, broker, epoch))
+    measure = partial(Duty, every=rules.measure_every, thread=GAUGES)
+    return [
+        Duty("repair_agent_messages", lambda _: messages(epoch()), every=rules.mail_every, thread=UPKEEP),
+        # A thread of its own, because expiring a full mailbox can take seconds.
+        Duty("expire_mail", lambda _: mail(), every=rules.mail_every, thread=DutyThread("mail")),
+        measure("measure_mailboxes", lambda _: mail.measure(), on_loss=mail.clear),
+        measure("report_overdue_messages", lambda _: messages.report_overdue(), on_loss=messages.clear),
+    ]

@@ -11,10 +11,12 @@ from oah.adapters.processes.state_file import PoolStateFile
 from oah.adapters.processes.target import ProcessTarget
 from oah.bootstrap.resources import ProcessResources
 from oah.bootstrap.scaling.kubernetes import apply_pool_overrides, build_kubernetes_target
+from oah.controller.config import ControllerConfig
 from oah.core.model.fleet.drain import AtDeadline, DrainOptions
 from oah.core.policy.scaling import scale_down, sizing
 from oah.errors import InvalidRequest
 from oah.ports.store.fleet.scaling import ScaleTarget
+from oah.runtime.duties import Duty, DutyThread
 from oah.services.monitoring.pool_load import PoolLoadReader
 from oah.services.scaling.autoscaler import Autoscaler, ScaleRules, SingleUsePool
 from oah.services.scaling.pod_keeper import PodKeeper
@@ -158,3 +160,18 @@ def build_scale_rules(settings: Settings, pool: str, own: PoolScaleSettings) -> 
             then=AtDeadline.WAIT if drain is None else setting("drain_then"),
         ),
     )
+
+
+def declare_scaling_duties(resources: ProcessResources, rules: ControllerConfig) -> list[Duty]:
+    """Declare a duty for each scaled pool. Each has its own thread, because its target may be slow."""
+    return [
+        Duty(
+            "scale_pool",
+            autoscaler,
+            every=autoscaler.every,
+            thread=DutyThread(f"scale-{autoscaler.pool}", is_essential=True),
+            on_gain=autoscaler.begin,
+            on_loss=autoscaler.clear,
+        )
+        for autoscaler in build_autoscalers(resources, trust=rules.lease)
+    ]

@@ -7,7 +7,7 @@ so a large change neither holds up other schedules nor is lost with the leader.
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import Any
@@ -62,13 +62,15 @@ class ChangeFirings:
         names = [each for each in names if each not in closed]
         return DueChange(fire_at, PendingFiring(schedule.id, request, tuple(names)), detail[:MAX_DETAIL_LENGTH])
 
-    def advance(self, schedule_id: str | None = None) -> bool:
+    def advance(self, schedule_id: str | None = None, *, should_continue: Callable[[], bool] = lambda: True) -> bool:
         """Start the next repositories of the pending firings. Return whether more can start at once.
 
         The firing of one named schedule gets the whole time of a request.
         """
         has_more = False
         for firing in self.store.changes.list_firings(schedule_id):
+            if not should_continue():
+                return False
             names = firing.repositories if schedule_id else firing.repositories[:_REPOSITORIES_PER_PASS]
             reports = self.starter.apply(firing.request, names, dry_run=False)
             done = {each.repository for each in reports if each.result is not Result.DEFERRED}

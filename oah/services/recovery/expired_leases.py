@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
 
 from oah.core.model.ids import EpochId
@@ -26,7 +27,7 @@ class ExpiredLeaseSweep:
     decisions: DecisionLog
     limit: int = 1_000
 
-    def __call__(self, epoch: EpochId) -> OwnerCheckResult:
+    def __call__(self, epoch: EpochId, should_continue: Callable[[], bool]) -> OwnerCheckResult:
         """Process one batch. Stops on `Unavailable` or `EpochMismatch`."""
         expired = self.broker.expire(epoch, limit=self.limit, lease=self.owner_checker.rules.lease)
         if not expired:
@@ -38,4 +39,4 @@ class ExpiredLeaseSweep:
         self.places.release_unowned(epoch, unowned)
         for lease in unowned:
             self.decisions.record("lease", lease.session_id, "freed", "lease expired and SQL records no owner")
-        return self.owner_checker(epoch, list(owners.values()))
+        return self.owner_checker(epoch, list(owners.values()), should_continue)

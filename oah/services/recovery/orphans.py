@@ -7,7 +7,7 @@ decided.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 
@@ -22,6 +22,9 @@ from oah.services.dispatch.placement import SessionPlacement
 from oah.services.recovery.clock_monitor import ClockMonitor
 from oah.services.recovery.recover import RecoverOwners, RecoveryResult
 
+BATCH_SIZE = 200
+"""The most sessions that one transaction recovers. Each batch reads its leases and the clocks again."""
+
 
 @dataclass(frozen=True, slots=True)
 class OwnerCheckResult:
@@ -29,6 +32,9 @@ class OwnerCheckResult:
 
     restored: int = 0
     recovered: tuple[RecoveryResult, ...] = ()
+
+    def __add__(self, other: OwnerCheckResult) -> OwnerCheckResult:
+        return OwnerCheckResult(self.restored + other.restored, self.recovered + other.recovered)
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,10 +49,18 @@ class OwnerChecker:
     decisions: DecisionLog
     holder: str
 
-    def __call__(self, epoch: EpochId, rows: Sequence[OwnerRow]) -> OwnerCheckResult:
-        """Check the given rows. May raise `Unavailable` or `EpochMismatch` before or between commits."""
-        if not rows:
-            return OwnerCheckResult()
+    def __call__(
+        self, epoch: EpochId, rows: Sequence[OwnerRow], should_continue: Callable[[], bool]
+    ) -> OwnerCheckResult:
+        """Check the rows in batches. May raise `Unavailable` or `EpochMismatch` before or between commits."""
+        total = OwnerCheckResult()
+        for start in range(0, len(rows), BATCH_SIZE):
+            if not should_continue():
+                break
+            total += self._check(epoch, rows[start : start + BATCH_SIZE])
+        return total
+
+    def _check(self, epoch: EpochId, rows: Sequence[OwnerRow]) -> OwnerCheckResult:
         open_for = self._open_for(epoch)
         leases = self.broker.get_leases(epoch, [row.session_id for row in rows])
         on_hold = self.clocks.check()

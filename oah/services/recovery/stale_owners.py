@@ -26,8 +26,7 @@ class StaleOwnerSweep:
         after: SessionId | None = None
         while should_continue():
             rows = self.store.list_owners(stale_for=self.lease, limit=self.page, after=after)
-            result = self.owner_checker(epoch, rows)
-            total = OwnerCheckResult(total.restored + result.restored, total.recovered + result.recovered)
+            total += self.owner_checker(epoch, rows, should_continue)
             if len(rows) < self.page:
                 break
             after = rows[-1].session_id

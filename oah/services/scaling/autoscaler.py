@@ -51,6 +51,9 @@ log = logging.getLogger(__name__)
 MIN_EMPTY_DURATION = timedelta(seconds=2)
 """How long a worker must stay empty before removal, so that claims in flight at the cordon can finish."""
 
+MAX_REMOVALS_PER_PASS = 50
+"""The target may need a request for each removed worker, and one step must end within the leader's lease."""
+
 DRAIN_POLL_INTERVAL = timedelta(seconds=1)
 """Interval between passes while workers are draining."""
 
@@ -76,7 +79,7 @@ class SingleUsePool:
 
     spares: int
     delete_worker: Callable[[str], None]
-    keep_pods: Callable[[PoolObservation], None]
+    keep_pods: Callable[[PoolObservation, Callable[[], bool]], None]
 
 
 class Autoscaler:
@@ -138,13 +141,13 @@ class Autoscaler:
         self._busy = False
         self._next_evaluation_at = -math.inf
 
-    def __call__(self) -> timedelta | None:
+    def __call__(self, should_continue: Callable[[], bool] = lambda: True) -> timedelta | None:
         """Run one pass and return the delay before the next, or None for the normal interval.
 
         Raises `Unavailable` if a store or the target is down. The next pass picks up any partial change.
         """
         try:
-            self._run_pass()
+            self._run_pass(should_continue)
         except Conflict as error:
             if error.code != "scaling_taken":
                 raise
@@ -158,7 +161,7 @@ class Autoscaler:
             self._recorder.failure = None
         return DRAIN_POLL_INTERVAL if self._busy else None
 
-    def _run_pass(self) -> None:
+    def _run_pass(self, should_continue: Callable[[], bool]) -> None:
         if self._reset_requested:
             self._reset()
         observation = self._observer.observe()
@@ -176,12 +179,12 @@ class Autoscaler:
         signals = replace(observation.view.signals, starting=starting, kept=self._count_kept(observation))
         rules = self._rules.scaling
         if self._single_use is not None:
-            self._single_use.keep_pods(observation)
+            self._single_use.keep_pods(observation, should_continue)
             uses = [each.use for each in observation.members]
             signals, rules = single_use.adapt_scaling(
                 signals, rules, uses, spares=self._single_use.spares, begun_ready=observation.view.begun_ready
             )
-            self._replace_spent(observation, self._single_use, maximum=rules.maximum)
+            self._replace_spent(observation, self._single_use, should_continue, maximum=rules.maximum)
         decision = scaling.decide(signals, rules, current=observation.remaining_size, history=history, now=now)
         decision_inputs = serialize_inputs(
             observation.view, signals, decision, rules, staying=observation.remaining_size
@@ -196,10 +199,14 @@ class Autoscaler:
         if self._target is not None:
             self._recorder.record_start(observation, decision_inputs)
 
-    def _replace_spent(self, observation: PoolObservation, pool: SingleUsePool, *, maximum: int) -> None:
+    def _replace_spent(
+        self, observation: PoolObservation, pool: SingleUsePool, should_continue: Callable[[], bool], *, maximum: int
+    ) -> None:
         """Delete the spent workers, except those by which the pool is about to shrink to its maximum."""
         excess = max(observation.remaining_size - maximum, 0) if observation.reliable else 0
         for name in scale_down.list_spent(observation.members, self._rules.shrinking)[excess:]:
+            if not should_continue():
+                return
             with wrap_target_errors():
                 pool.delete_worker(name)
             log.info("pool %s: deleted the spent worker %s", self._pool, name)
@@ -369,7 +376,7 @@ class Autoscaler:
         best = [
             name for name in scale_down.rank_for_removal(observation.members, self._rules.shrinking) if name in empty
         ]
-        for count in range(len(best), 0, -1):
+        for count in range(min(len(best), MAX_REMOVALS_PER_PASS), 0, -1):
             names = self._choose(observation, best, count)
             if names and set(names) <= empty:
                 return names

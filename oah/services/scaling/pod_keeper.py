@@ -7,7 +7,7 @@ continues where the last one stopped.
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
 from oah.core.model.fleet.worker import WorkerReport
@@ -40,12 +40,14 @@ class PodKeeper:
     telemetry: Telemetry
     holder: str
 
-    def __call__(self, observation: PoolObservation) -> None:
+    def __call__(self, observation: PoolObservation, should_continue: Callable[[], bool]) -> None:
         """Run one pass. Raises Unavailable if SQL is down."""
         for cause in _END_CAUSES:
             self.telemetry.count("oah_dead_pods_total", 0, pool=self.pool, cause=cause)
         reports = {each.name: each for each in sorted(observation.view.workers, key=lambda each: each.started_at)}
         for pod in observation.state.pods:
+            if not should_continue():
+                return
             try:
                 self._keep(pod, reports)
             except TargetFailed as failed:

@@ -26,7 +26,7 @@ from oah.services.schedules.definitions import ScheduleService
 log = logging.getLogger(__name__)
 
 BATCH_SIZE = 25
-"""Schedules per pass. Kept small so that a slow database does not make the leader appear hung."""
+"""Schedules per pass."""
 
 MAX_STORED_FIRINGS = 1_000
 """Firing records retained per schedule."""
@@ -71,7 +71,7 @@ class CronScheduler:
             self._fire(each, now, since)
         if not more:
             self.backlog.first = None
-        return (should_continue() and self.service.changes.advance()) or more
+        return self.service.changes.advance(should_continue=should_continue) or more
 
     def _fire(self, found: DueSchedule, now: datetime, since: datetime) -> None:
         """Fire one schedule. Lateness is measured at `since`, so a backlog does not cause missed firings."""

@@ -68,7 +68,7 @@ def test_flush_with_runs_in_all_states(make_world: MakeWorld) -> None:
     runs = _in_all_states(world)
     before = world.leaders[0].epochs.current()
     world.flush()
-    world.lead(0, "epoch", "sweep", "audit")
+    world.lead(0, "check_epoch", "recover_expired_leases", "recover_stale_owners")
     assert world.leaders[0].epochs.current() != before
     assert world.broker.read_epoch().state is EpochState.OPEN
     assert [_place(world, n) for n in range(4)] == [Placement.READY, Placement.LEASED, Placement.PARKED, Placement.HELD]
@@ -78,7 +78,7 @@ def test_flush_with_runs_in_all_states(make_world: MakeWorld) -> None:
         worker.mark()
     assert sorted(world.workers["w1"].living()) == sorted([world.sessions[1], world.sessions[2]])
     world.advance(3.1)
-    world.lead(0, "promote")
+    world.lead(0, "promote_due_runs")
     assert world.sql.rows("SELECT count(*) FROM runs WHERE deferred")[0][0] == 0, "the delayed run is due again"
     world.check()
 
@@ -135,7 +135,7 @@ def test_claims_are_blocked_until_leases_are_restored(make_world: MakeWorld) -> 
 
     world.leaders[0].broker.before["restore"] = claim
     world.leaders[0].broker.before["open"] = claim
-    world.lead(0, "epoch")
+    world.lead(0, "check_epoch")
     assert claimed == [0, 0]
     assert _place(world, 0) is Placement.LEASED
 
@@ -147,7 +147,7 @@ def test_rebuild_preserves_queue_order(make_world: MakeWorld) -> None:
         world.submit(world.sessions[number])
         world.advance(1.0)
     world.flush()
-    world.lead(0, "epoch")
+    world.lead(0, "check_epoch")
     world.submit(world.sessions[0])
     taken = []
     for _ in order:
@@ -164,10 +164,10 @@ def test_next_leader_finishes_interrupted_rebuild(make_world: MakeWorld, call: s
     world.flush()
     broker = world.leaders[0].broker
     (broker.loses if executed else broker.fails).add(call)
-    world.lead(0, "epoch")
-    world.lead(1, "epoch", "reconcile")
+    world.lead(0, "check_epoch")
+    world.lead(1, "check_epoch", "scan_placements")
     world.advance(2.1)
-    world.lead(1, "look_again")
+    world.lead(1, "repair_placements")
     assert world.broker.read_epoch().state is EpochState.OPEN
     assert [_place(world, n) for n in range(4)] == [Placement.READY, Placement.LEASED, Placement.PARKED, Placement.HELD]
     assert _status(world, runs["running"]) is RunStatus.RUNNING
@@ -179,8 +179,8 @@ def test_next_leader_replaces_partially_created_epoch(make_world: MakeWorld) -> 
     world.submit(world.sessions[0])
     world.flush()
     world.leaders[0].broker.fails.add("mint")
-    world.lead(0, "epoch")
-    world.lead(1, "epoch")
+    world.lead(0, "check_epoch")
+    world.lead(1, "check_epoch")
     assert isinstance(world.leaders[1].epochs.check().decision, Trusted)
     world.workers["w1"].epochs.refresh()
     world.workers["w1"].claim()
@@ -190,13 +190,13 @@ def test_next_leader_replaces_partially_created_epoch(make_world: MakeWorld) -> 
 def test_a_stalled_leader_does_not_overwrite_a_newer_epoch(make_world: MakeWorld) -> None:
     world = make_world()
     world.flush()
-    world.leaders[0].store.before["mint_epoch"] = lambda: world.lead(1, "epoch")
-    world.lead(0, "epoch")
+    world.leaders[0].store.before["mint_epoch"] = lambda: world.lead(1, "check_epoch")
+    world.lead(0, "check_epoch")
     newest = world.store.recovery.current_epoch()
     assert newest == world.leaders[1].epochs.current()
     world.flush()
-    world.leaders[0].broker.before["mint"] = lambda: world.lead(1, "epoch")
-    world.lead(0, "epoch")
+    world.leaders[0].broker.before["mint"] = lambda: world.lead(1, "check_epoch")
+    world.lead(0, "check_epoch")
     assert world.broker.read_epoch().id == world.leaders[1].epochs.current() == world.store.recovery.current_epoch()
 
 
@@ -220,7 +220,7 @@ def test_data_of_another_deployment_is_unknown(make_world: MakeWorld) -> None:
     world.flush()
     assert world.broker.mint(EpochId("epoch_of_others"), seen=None)
     assert world.leaders[0].epochs.check().decision == Suspect(EpochMismatch.UNKNOWN)
-    world.lead(0, "epoch")
+    world.lead(0, "check_epoch")
     assert isinstance(world.leaders[0].epochs.check().decision, Trusted)
 
 
@@ -228,7 +228,7 @@ def test_older_epoch_is_suspect(make_world: MakeWorld) -> None:
     world = make_world()
     world.remember()
     world.flush()
-    world.lead(0, "epoch")
+    world.lead(0, "check_epoch")
     world.bring_back()
     assert world.leaders[0].epochs.check().decision == Suspect(EpochMismatch.OLDER)
 
@@ -243,13 +243,13 @@ def test_an_old_snapshot_under_the_same_epoch_is_healed_by_reconcile(make_world:
     late = world.submit(world.sessions[1]).run
     world.bring_back()
     assert [_place(world, 0), _place(world, 1)] == [Placement.READY, Placement.IDLE]
-    world.lead(0, "epoch", "sweep", "audit", "reconcile")
+    world.lead(0, "check_epoch", "recover_expired_leases", "recover_stale_owners", "scan_placements")
     world.workers["w1"].renew()
     assert _place(world, 0) is Placement.LEASED
     world.advance(2.1)
     world.workers["w1"].renew()
     world.workers["w1"].mark()
-    world.lead(0, "look_again")
+    world.lead(0, "repair_placements")
     assert _place(world, 1) is Placement.READY
     assert _status(world, early.id) is RunStatus.RUNNING
     world.workers["w2"].claim()

@@ -42,7 +42,7 @@ def test_pauses_and_caps_survive_flush(make_world: MakeWorld) -> None:
     for session in world.sessions:
         world.submit(session)
     world.redis.client.flushall()
-    world.lead(0, "epoch")
+    world.lead(0, "check_epoch")
     world.workers["w1"].claim(want=3)
     assert len(world.workers["w1"].entries) == 1
     world.store.pauses.drop_cap(group_for_profile(lane.profile), by="key:1")

@@ -16,7 +16,9 @@ from oah.adapters.system.clock import SystemClock
 from oah.adapters.system.ids import SystemIds
 from oah.bootstrap.resources import load_recovery_overrides
 from oah.controller.config import ControllerConfig, build_controller_config
-from oah.controller.process import ControllerContext, ProbeConfig, create_controller
+from oah.controller.context import ControllerContext, ProbeConfig
+from oah.controller.process import create_controller
+from oah.controller.queue_duties import QueueDuties
 from oah.core.model.dispatch.epoch import EpochState
 from oah.core.model.runs.run import RunStatus
 from oah.core.model.sessions.session import Placement
@@ -101,7 +103,9 @@ def start_controller() -> Iterator[StartController]:
                 endpoint=ProbeConfig("127.0.0.1", 0, lambda: (b"oah_leader 1\n", "text/plain")),
                 election=election,
             )
-            components = create_controller(replace(context, **ports))
+            context = replace(context, **ports)
+            queue = QueueDuties(context)
+            components = create_controller(context, queue, queue.declare())
             running = Running(ComponentGroup(components, clock=clock), components, decisions)
             stack.callback(running.stop)
             running.group.start()

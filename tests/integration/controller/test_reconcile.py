@@ -114,7 +114,7 @@ def test_lost_hold_is_restored_and_expires(make_world: MakeWorld) -> None:
     assert _reconcile(world) == 1
     assert _place(world) is Placement.HELD
     world.advance(5.0)
-    world.lead(0, "promote")
+    world.lead(0, "promote_due_runs")
     assert _place(world) is Placement.READY
 
 
@@ -152,11 +152,11 @@ def test_reconcile_restores_lost_lease(make_world: MakeWorld) -> None:
 def test_reconcile_restores_lost_delayed_run(make_world: MakeWorld) -> None:
     world = make_world()
     run = world.submit(world.sessions[0], delay=4, enqueued=False).run
-    world.lead(0, "reconcile")
-    world.lead(0, "promote")
+    world.lead(0, "scan_placements")
+    world.lead(0, "promote_due_runs")
     assert world.store.runs.get_run(run.id, None).deferred
     world.advance(4.1)
-    world.lead(0, "promote")
+    world.lead(0, "promote_due_runs")
     assert not world.store.runs.get_run(run.id, None).deferred
     assert _place(world) is Placement.READY
 
@@ -169,8 +169,8 @@ def test_promotion_may_be_repeated_and_interrupted(make_world: MakeWorld) -> Non
         world.advance(1.1)
         for port in (world.leaders[0].store, world.leaders[0].broker):
             port.fails.add(call)
-        world.lead(0, "promote")
-        world.lead(1, "promote")
+        world.lead(0, "promote_due_runs")
+        world.lead(1, "promote_due_runs")
         assert not world.store.runs.get_run(run.id, None).deferred, call
         assert _place(world) is Placement.READY, call
         epoch = world.leaders[0].epochs.refresh()
@@ -182,7 +182,7 @@ def test_a_promoted_run_does_not_overtake(make_world: MakeWorld) -> None:
     delayed = world.submit(world.sessions[0], delay=1).run
     prompt = world.submit(world.sessions[0]).run
     world.advance(1.1)
-    world.lead(0, "promote")
+    world.lead(0, "promote_due_runs")
     world.workers["w1"].claim()
     world.workers["w1"].start()
     assert _status(world, prompt.id) is RunStatus.RUNNING
@@ -194,7 +194,7 @@ def test_a_cancelled_delayed_run_leaves_no_entry(make_world: MakeWorld) -> None:
     run = world.submit(world.sessions[0], delay=1).run
     world.store.runs.cancel(run.id, None, by="test")
     world.advance(1.1)
-    world.lead(0, "promote")
+    world.lead(0, "promote_due_runs")
     assert world.broker.tick(world.leaders[0].epochs.refresh(), limit=10).due == ()
     assert _status(world, run.id) is RunStatus.CANCELLED
 
@@ -202,10 +202,10 @@ def test_a_cancelled_delayed_run_leaves_no_entry(make_world: MakeWorld) -> None:
 def test_relay_enqueues_run_missed_by_submit(make_world: MakeWorld) -> None:
     world = make_world()
     run = world.submit(world.sessions[0], enqueued=False).run
-    world.lead(0, "relay")
+    world.lead(0, "enqueue_missed_runs")
     assert _place(world) is Placement.IDLE, "the relay leaves entries younger than two seconds to the submitter"
     world.advance(2.1)
-    world.lead(0, "relay")
+    world.lead(0, "enqueue_missed_runs")
     assert _place(world) is Placement.READY
     leader = world.leaders[0]
     assert leader.services.relay(leader.epochs.current()) == 0

@@ -195,7 +195,7 @@ def test_concurrent_mark_prevents_recovery(make_world: MakeWorld) -> None:
         world.advance(2.1)
 
     world.leaders[0].broker.before["get_leases"] = stall
-    world.lead(0, "audit")
+    world.lead(0, "recover_stale_owners")
     world.workers["w2"].claim()
     world.workers["w2"].start()
     assert _run(world, run.id).status is RunStatus.RUNNING, "the row changed after it was read"
@@ -214,7 +214,7 @@ def test_late_renewal_does_not_revive_expired_lease(make_world: MakeWorld) -> No
     entry = Entry(_claimed(world, run), world.clock.boottime() - LEASE.total_seconds(), "running", agent=False)
     worker.entries[run.session_id] = entry
     world.leaders[0].store.before["apply_recovery"] = worker.renew
-    world.lead(0, "sweep")
+    world.lead(0, "recover_expired_leases")
     assert entry.confirmed < world.clock.boottime() - 1
     assert _run(world, run.id).status is RunStatus.QUEUED
 
@@ -230,7 +230,7 @@ def test_checker_detects_overlap_without_deadman(make_world: MakeWorld) -> None:
     run = _running(world)
     world.workers["w1"].deadman = lambda: None  # type: ignore[method-assign]
     world.advance(L + 0.1)
-    world.lead(0, "sweep")
+    world.lead(0, "recover_expired_leases")
     assert _run(world, run.id).status is RunStatus.QUEUED
     world.workers["w2"].claim()
     world.workers["w2"].start()
@@ -243,8 +243,10 @@ def test_concurrent_leaders_recover_run_once(make_world: MakeWorld) -> None:
     run = _running(world)
     world.workers["w1"].entries.clear()
     world.advance(L + 0.1)
-    world.leaders[0].store.before["apply_recovery"] = lambda: world.lead(1, "sweep", "audit")
-    world.lead(0, "sweep", "audit")
+    world.leaders[0].store.before["apply_recovery"] = lambda: world.lead(
+        1, "recover_expired_leases", "recover_stale_owners"
+    )
+    world.lead(0, "recover_expired_leases", "recover_stale_owners")
     after = _run(world, run.id)
     assert (after.status, after.recovery_attempts) == (RunStatus.QUEUED, 1)
 
@@ -257,10 +259,10 @@ def test_next_sweep_finishes_partial_recovery(make_world: MakeWorld, call: str) 
     world.advance(L + 0.1)
     world.leaders[0].broker.fails.add(call)
     world.leaders[0].store.fails.add(call)
-    world.lead(0, "sweep")
+    world.lead(0, "recover_expired_leases")
     assert _run(world, run.id).status is RunStatus.QUEUED
     assert _place(world, run.session_id) is Placement.LEASED
-    world.lead(1, "sweep")
+    world.lead(1, "recover_expired_leases")
     assert _place(world, run.session_id) is Placement.READY
 
 
@@ -271,7 +273,7 @@ def test_recovery_requires_both_stores(make_world: MakeWorld) -> None:
     world.advance(L + 0.1)
     for call in ("get_leases", "read_epoch", "now"):
         world.leaders[0].broker.fails.add(call)
-        world.lead(0, "audit")
+        world.lead(0, "recover_stale_owners")
         assert _run(world, run.id).status is RunStatus.RUNNING, call
 
 
@@ -282,7 +284,7 @@ def test_unstarted_claim_keeps_position_and_attempt_count(make_world: MakeWorld)
     world.workers["w1"].claim(want=1)
     world.workers["w1"].entries.clear()
     world.advance(L + 0.1)
-    world.lead(0, "sweep")
+    world.lead(0, "recover_expired_leases")
     world.workers["w2"].claim(want=1)
     world.workers["w2"].start()
     first = _run(world, run.id)
@@ -297,7 +299,7 @@ def test_session_is_ready_after_lost_free_and_lease_expiry(make_world: MakeWorld
     world.workers["w1"].settle(run.session_id, free_lost=True)
     assert _place(world, run.session_id) is Placement.LEASED
     world.advance(L + 0.1)
-    world.lead(0, "sweep")
+    world.lead(0, "recover_expired_leases")
     assert _place(world, run.session_id) is Placement.READY
     assert _run(world, waiting.id).status is RunStatus.QUEUED
 
@@ -310,7 +312,7 @@ def test_a_stepped_clock_holds_recovery_for_one_lease(make_world: MakeWorld) -> 
     world.redis.age(60_000)
     world.sql.age(60_000)  # Age the marks too, to test the hold alone.
     world.leaders[0].services.clocks.begin()
-    world.lead(0, "sweep", "audit")
+    world.lead(0, "recover_expired_leases", "recover_stale_owners")
     assert _run(world, run.id).status is RunStatus.RUNNING
     assert world.leaders[0].services.clocks.on_hold()
 
@@ -331,15 +333,15 @@ def test_redis_outage_does_not_trigger_clock_hold(make_world: MakeWorld) -> None
     """Owners unconfirmed by both stores can be recovered as soon as the shard allows."""
     world = make_world()
     leader = world.leaders[0]
-    leader.rota()
+    leader.run("check_clocks")
     for _ in range(10):
         world.advance(1.0)
         leader.broker.fails = {"now", "read_epoch"}
         with pytest.raises(Unavailable):
-            leader.rota()
+            leader.run("check_clocks")
     leader.broker.heal()
     world.advance(1.0)
-    leader.rota()
+    leader.run("check_clocks")
     assert not leader.services.clocks.on_hold()
 
 
@@ -360,6 +362,6 @@ def test_conflicting_row_does_not_block_recovery_batch(make_world: MakeWorld) ->
         world.store.attempts.mark(row.worker_id, [(row.session_id, row.token)], timeout=timedelta(seconds=20))
 
     world.leaders[0].store.before["apply_recovery"] = settle_one
-    world.lead(0, "sweep", "audit")
+    world.lead(0, "recover_expired_leases", "recover_stale_owners")
     states = sorted(_run(world, run.id).status for run in runs)
     assert states == [RunStatus.QUEUED, RunStatus.QUEUED, RunStatus.RUNNING]

@@ -2,56 +2,117 @@
 
 import threading
 from contextlib import closing, contextmanager
+from dataclasses import replace
 from datetime import timedelta
 
-from oah.bootstrap.controller import build_controller
+import pytest
+
+from oah.bootstrap.controller import declare_feature_duties
 from oah.bootstrap.maintenance.jobs import create_job_queue
 from oah.bootstrap.resources import open_adapters
+from oah.controller.process import create_controller
+from oah.controller.queue_duties import QueueDuties
 from oah.runtime.group import ComponentGroup
-from oah.runtime.leadership import Leadership
-from oah.services.recovery.clock_monitor import ClockMonitor
 from oah.settings import Settings
 from tests.support import eventually
 
+TICK = timedelta(milliseconds=20)
+RECOVERING = {"check_clocks", "check_epoch", "recover_expired_leases"}
+ESSENTIAL_THREADS = {"leader", "ping", "promote", "relay", "schedules", "scale-default"}
 
-@contextmanager
-def running_controller(database_url, directory):
-    """Yield the controller's telemetry."""
-    (directory / "homes").mkdir()
-    options = {"homes_dir": directory / "homes", "retention": {"every_seconds": 0.05}}
-    settings = Settings(database_url=database_url, redis_url="memory://", data_dir=directory / "data", **options)
-    with closing(open_adapters(settings, {}, process="controller")) as resources:
-        components = build_controller(resources, endpoint=None, jobs=create_job_queue(resources))
-        group = ComponentGroup(components, clock=resources.clock)
+pytestmark = pytest.mark.parametrize("make_world", ["memory"], indirect=True)
+
+
+@pytest.fixture
+def resources(sqlite_url, tmp_path):
+    """Provide the adapters of a controller that has every feature."""
+    (tmp_path / "homes").mkdir()
+    options = {"homes_dir": tmp_path / "homes", "tracing": {"endpoint": "http://127.0.0.1:1"}}
+    settings = Settings(database_url=sqlite_url, redis_url="memory://", data_dir=tmp_path / "data", **options)
+    with closing(open_adapters(settings, {}, process="controller")) as opened:
+        yield opened
+
+
+class Controller:
+    """The threads of a controller on a world's simulated time. Only the duties in `RECOVERING` do their work."""
+
+    def __init__(self, world, resources):
+        context = world.leaders[0].context
+        rules = replace(context.rules, leader_lease=world.lease)
+        self._world = world
+        self._telemetry = resources.telemetry
+        self._context = replace(context, rules=rules, telemetry=resources.telemetry)
+        self._queue = QueueDuties(self._context)
+        features = declare_feature_duties(resources, rules, create_job_queue(resources))
+        self.duties = [
+            each if each.name in RECOVERING else replace(each, work=lambda _: None)
+            for each in (*self._queue.declare(), *features)
+        ]
+
+    @contextmanager
+    def blocking(self, blocked):
+        """Yield the leadership once the duty hangs."""
+        entered, released = threading.Event(), threading.Event()
+
+        def hang(progress):
+            entered.set()
+            released.wait()
+
+        first = {each.thread: each for each in reversed(self.duties) if each.thread.is_essential}
+        duties = [replace(each, every=TICK) if each in first.values() else each for each in self.duties]
+        duties[self.duties.index(blocked)] = replace(blocked, work=hang, every=TICK)
+        components = create_controller(self._context, self._queue, duties)
+        group = ComponentGroup(components, clock=self._world.clock)
         group.start()
         try:
-            yield resources.telemetry
+            eventually(entered.is_set, within=60, description=blocked.name)
+            yield components[-1]
         finally:
-            group.stop(timedelta(seconds=30))
+            released.set()
+            assert group.stop(timedelta(seconds=30)) == []
+        assert group.failure is None
+
+    def pass_a_lease(self, leadership, threads):
+        """Advance the time in steps. The given threads must finish a pass after each."""
+        for _ in range(5):
+            self._world.shift += self._world.lease.total_seconds() / 4
+            self._await_passes(threads)
+            leadership.campaign()
+
+    def _await_passes(self, threads):
+        def count(thread):
+            return self._telemetry.value("oah_loop_passes_total", loop=thread) or 0
+
+        before = {thread: count(thread) for thread in threads}
+        eventually(lambda: all(count(thread) > before[thread] + 1 for thread in threads), within=60)
 
 
-def record_threads(monkeypatch, owner, name):
-    """Return the names of the threads that call a method."""
-    threads, method = set(), getattr(owner, name)
-    monkeypatch.setattr(owner, name, lambda self: threads.add(threading.current_thread().name) or method(self))
-    return threads
+def test_lost_run_is_recovered_while_any_optional_duty_hangs(make_world, resources):
+    world = make_world()
+    controller = Controller(world, resources)
+    assert {each.thread.name for each in controller.duties if each.thread.is_essential} == ESSENTIAL_THREADS
+    optional = [each for each in controller.duties if not each.thread.is_essential]
+    assert {"export_traces", "measure_queues", "delete_shared_homes"} < {each.name for each in optional}
+    run = world.submit(world.sessions[0]).run.id
+    for duty in optional:
+        world.workers["w1"].claim()
+        world.workers["w1"].start()
+        world.kill("w1")
+        world.advance(world.lease / world.second + 1)
+        with controller.blocking(duty) as leadership:
+            assert world.store.runs.get_run(run, None).status == "running", "a new leader waits for one lease"
+            controller.pass_a_lease(leadership, ESSENTIAL_THREADS)
+            assert world.store.runs.get_run(run, None).status == "queued", duty.name
+            assert leadership.is_leader(), duty.name
+            delay = resources.telemetry.value("oah_duty_delay_seconds", duty=duty.name, loop=duty.thread.name)
+            assert delay > world.lease.total_seconds()
 
 
-def test_deletions_run_outside_the_leaders_hang_detection(sqlite_url, tmp_path, monkeypatch):
-    tracked = record_threads(monkeypatch, Leadership, "track_pass")
-    with running_controller(sqlite_url, tmp_path) as telemetry:
-
-        def count_passes(loop):
-            return telemetry.value("oah_loop_passes_total", loop=loop) or 0
-
-        eventually(lambda: "leader" in tracked, description="the controller leads")
-        before = {loop: count_passes(loop) for loop in ("prune", "tidy")}
-        eventually(lambda: all(count_passes(loop) > count + 1 for loop, count in before.items()))
-    assert not tracked & {"prune", "tidy"}
-
-
-def test_database_is_pinged_outside_the_leaders_pass(sqlite_url, tmp_path, monkeypatch):
-    pinging = record_threads(monkeypatch, ClockMonitor, "ping_database")
-    with running_controller(sqlite_url, tmp_path):
-        eventually(lambda: pinging, description="a ping")
-    assert pinging == {"ping"}
+@pytest.mark.parametrize("name", ["fire_schedules", "scale_pool", "recover_expired_leases"])
+def test_leader_resigns_while_an_essential_duty_hangs(make_world, resources, name):
+    world = make_world()
+    controller = Controller(world, resources)
+    [duty] = [each for each in controller.duties if each.name == name]
+    with controller.blocking(duty) as leadership:
+        controller.pass_a_lease(leadership, ESSENTIAL_THREADS - {duty.thread.name})
+        eventually(lambda: not leadership.is_leader() and world.broker.leader() is None, within=60)

@@ -61,7 +61,7 @@ def test_sessions_missing_from_broker_are_reported(world: World) -> None:
     run = world.submit(world.sessions[0], enqueued=False).run
     world.advance(100)
     assert _diagnosis(world)["unplaced"] == [run.session_id]
-    world.lead(0, "relay")
+    world.lead(0, "enqueue_missed_runs")
     assert _diagnosis(world)["unplaced"] == []
 
 
@@ -77,7 +77,7 @@ def test_dead_owner_and_ignored_cancel_are_reported(world: World) -> None:
     document = _diagnosis(world)
     for name in ("silent", "unheeded"):
         assert [(each["run_id"], each["worker_id"]) for each in document[name]] == [(run.id, worker_id)], name
-    world.lead(0, "sweep")
+    world.lead(0, "recover_expired_leases")
     document = _diagnosis(world)
     assert (document["silent"], document["unheeded"]) == ([], [])
     assert world.store.runs.get_run(run.id, None).status is RunStatus.CANCELLED
@@ -112,7 +112,7 @@ def test_wait_reason_is_rebuilding_after_flush(world: World) -> None:
         ].code
         == "rebuilding"
     )
-    world.lead(0, "epoch")
+    world.lead(0, "check_epoch")
     assert (
         get_wait_reasons(world.store.wait_reasons, world.store.steps, DispatchStateReader(world.broker), [run])[
             run.id

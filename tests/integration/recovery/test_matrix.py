@@ -219,15 +219,15 @@ def test_recovery_matches_matrix(make_world: MakeWorld, *, redis_lost: bool) -> 
     world.advance(LEASE / SECOND + 0.1)
     if redis_lost:
         world.leaders[0].broker.fails.add("recover")
-        world.lead(0, "audit")
+        world.lead(0, "recover_stale_owners")
         decided = [cell for cell in CELLS if cell.was in ("running", "waiting_tool")]
         after = {cell: _seen(world, cell, since[cell]) for cell in decided}
         assert {seen.pop("place") for seen in after.values()} == {Placement.LEASED}
         wanted = expected()
         assert after == {cell: {k: v for k, v in wanted[cell].items() if k != "place"} for cell in decided}
-        world.lead(1, "sweep")
+        world.lead(1, "recover_expired_leases")
     else:
-        world.lead(0, "sweep")
+        world.lead(0, "recover_expired_leases")
     assert {cell: _seen(world, cell, since[cell]) for cell in CELLS} == expected()
     for cell in CELLS:
         _check_rows(world, cell)

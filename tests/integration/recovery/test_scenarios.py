@@ -75,12 +75,12 @@ def test_bulk_recovery_survives_database_outage(make_world: MakeWorld) -> None:
     world.advance(L + 0.1)
     leader = world.leaders[0]
     leader.store.fails.add("apply_recovery")
-    world.lead(0, "sweep")
+    world.lead(0, "recover_expired_leases")
     assert _run(world, runs[0]).status is RunStatus.RUNNING
     leader.store.loses.add("apply_recovery")
-    world.lead(0, "sweep")
-    world.lead(1, "sweep", "audit")
-    world.lead(0, "sweep", "audit")
+    world.lead(0, "recover_expired_leases")
+    world.lead(1, "recover_expired_leases", "recover_stale_owners")
+    world.lead(0, "recover_expired_leases", "recover_stale_owners")
     after = [_run(world, run) for run in runs]
     assert Counter((run.status, run.recovery_attempts) for run in after) == {(RunStatus.QUEUED, 1): 100}
     world.check()
@@ -98,9 +98,9 @@ def test_worker_churn_causes_no_recovery(make_world: MakeWorld) -> None:
         name = f"storm-{number}"
         worker = world.workers[name] = SimWorker(world, name)
         worker.claim(want=chance.randint(1, 4))
-        world.lead(0, "sweep", "audit")
+        world.lead(0, "recover_expired_leases", "recover_stale_owners")
         worker.start()
-        world.lead(1, "sweep", "audit")
+        world.lead(1, "recover_expired_leases", "recover_stale_owners")
         for each in world.workers.values():
             each.renew()
             each.mark()

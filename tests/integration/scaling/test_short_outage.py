@@ -72,7 +72,7 @@ def test_redis_flush_does_not_shrink_pool(make_world: MakeWorld) -> None:
     passes(1)
     world.flush()
     passes(2)
-    world.lead(0, "epoch")
+    world.lead(0, "check_epoch")
     passes(2)
     report(world)
     passes(2)

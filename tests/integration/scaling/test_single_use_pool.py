@@ -25,7 +25,7 @@ def lead(world, uses, *, maximum, spares=1):
     world.have(0, len(uses))
     for unit, use in zip(world.units.values(), uses, strict=True):
         unit.use = WorkerUse(use)
-    pool = SingleUsePool(spares=spares, delete_worker=delete, keep_pods=lambda _: None)
+    pool = SingleUsePool(spares=spares, delete_worker=delete, keep_pods=lambda *_: None)
     return world.leader(bounds(0, maximum), single_use=pool)
 
 

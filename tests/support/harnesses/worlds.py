@@ -32,7 +32,7 @@ class MakeWorld(Protocol):
 
 def warm_up(world: World) -> World:
     """Create the first epoch and advance by one lease period."""
-    world.lead(0, "epoch")
+    world.lead(0, "check_epoch")
     world.advance(world.lease / world.second + 0.1)
     return world
 

@@ -125,37 +125,6 @@ def test_hung_pass_gives_up_leadership(keeper: FakeElection) -> None:
     assert (keeper.holder, keeper.until) == ("b", second_until)
 
 
-def test_only_the_leader_works(keeper: FakeElection) -> None:
-    first, done = Candidate(keeper, "a"), []
-
-    def work() -> timedelta:
-        done.append(1)
-        return timedelta(seconds=3)
-
-    gated = first.leader_only(work)
-    assert gated() is None
-    assert done == []
-    first.campaign()
-    assert gated() == timedelta(seconds=3)
-    assert done == [1]
-
-
-def test_failed_pass_keeps_leadership(keeper: FakeElection) -> None:
-    first = Candidate(keeper, "a")
-    first.campaign()
-
-    def work() -> None:
-        raise Unavailable("away")
-
-    with pytest.raises(Unavailable):
-        first.leader_only(work)()
-    keeper.clock.seconds += 14
-    first.campaign()
-    keeper.clock.seconds += 14
-    first.campaign()
-    assert first.is_leader()
-
-
 @pytest.mark.parametrize("unavailable", [False, True])
 def test_leader_resigns_on_stop(keeper: FakeElection, unavailable: bool) -> None:
     telemetry = PrometheusTelemetry(process="test", version="0")

@@ -1,0 +1,24 @@
+"""Declare the leader's duties for the fleet: rolling restarts, and the gauges of queues and pools."""
+
+from __future__ import annotations
+
+from oah.bootstrap.resources import ProcessResources
+from oah.controller.config import ControllerConfig
+from oah.runtime.duties import GAUGES, UPKEEP, Duty
+from oah.services.fleet.rollouts import RolloutRunner
+from oah.services.monitoring.gauges import PoolGauges, QueueGauges
+from oah.services.monitoring.pool_load import PoolLoadReader
+
+
+def declare_fleet_duties(resources: ProcessResources, rules: ControllerConfig) -> list[Duty]:
+    """Declare the duties that advance rollouts and measure the queues and pools."""
+    store, broker, telemetry, clock = resources.store, resources.broker, resources.telemetry, resources.clock
+    rollouts = RolloutRunner(store, broker, telemetry, resources.decisions)
+    queues = QueueGauges(store, broker, telemetry, rules.lease, clock)
+    load = PoolLoadReader(store.recovery, store.stats, broker, clock, trust=rules.lease, weigh=resources.slot_weights())
+    pools = PoolGauges(telemetry, load)
+    return [
+        Duty("advance_rollouts", lambda _: rollouts(), every=rules.tick_every, thread=UPKEEP, on_loss=rollouts.clear),
+        Duty("measure_queues", lambda _: queues(), every=rules.measure_every, thread=GAUGES, on_loss=queues.clear),
+        Duty("measure_pools", lambda _: pools(), every=rules.measure_every, thread=GAUGES, on_loss=pools.clear),
+    ]
