@@ -27,6 +27,7 @@ from oah.testing.fleet import Fleet
 from tests.compatibility import (
     stored_data,
     stored_environments,
+    stored_pending,
     stored_people,
     stored_review,
     stored_turns,
@@ -98,12 +99,16 @@ def record_data(name: str, database_url: str | None) -> None:
         stored_data.install_profiles(directory)
         local_profiles = [stored_turns.install_profile(directory), stored_watch.install_profile(directory)]
         env = stored_data.settings(directory) | stored_work.settings(forge) | stored_environments.settings()
-        env |= stored_turns.SETTINGS | stored_watch.SETTINGS | stored_people.settings(identity)
+        env |= (
+            stored_turns.SETTINGS | stored_watch.SETTINGS | stored_pending.SETTINGS | stored_people.settings(identity)
+        )
         fleet = Fleet(directory, workers=1, database_url=database_url, redis_url=redis.url, env=env, lease_seconds=30)
         with fleet, Api(fleet) as api:
             manifest = stored_data.write_history(api)
             manifest["watch"] = stored_watch.write_watch(api, forge)
             manifest["review"] = stored_review.write_review(api, forge)
+            manifest["pending"] = stored_pending.write_forge_work(api, forge)
+            manifest["child"] = stored_pending.write_child(api)
             manifest["work"] = stored_work.write_work(api, forge)
             manifest["paths"] += manifest["work"].pop("paths")
             manifest["environment"] = stored_environments.write_environment(api, forge)
@@ -114,14 +119,17 @@ def record_data(name: str, database_url: str | None) -> None:
             manifest["turns"] = stored_turns.write_turns(api)
             stored_environments.copy_spares(directory, spares)
             fleet.kill(0, signal.SIGTERM, reap=30)
+            stored_pending.send_message(api, manifest["child"]["session"], "second message")
             manifest |= stored_data.write_backlog(api, manifest["diaries"])
             manifest["documents"] = {path: stored_data.read(api, path) for path in manifest.pop("paths")}
         redis.client().save()
         stored_people.extend_sign_ins(database_url or f"sqlite:///{directory}/oah.db")
         shutil.copytree(spares, directory, symlinks=True, dirs_exist_ok=True)
-        for repository in ("shop", stored_watch.NAME, stored_review.NAME, *stored_environments.REPOSITORIES):
+        watched = (stored_watch.NAME, stored_review.NAME, stored_pending.NAME)
+        for repository in ("shop", *watched, *stored_environments.REPOSITORIES):
             stored_work.save_forge(forge, directory, repository)
         manifest["review"]["comments"] = stored_review.list_comments(forge)
+        manifest["pending"]["comments"] = stored_pending.list_comments(forge)
         manifest["watch"]["comments"] = stored_watch.list_comments(forge)
         if database_url:
             (directory / "postgresql.sql").write_text(stored_data.dump_postgres(database_url))

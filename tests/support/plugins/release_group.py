@@ -180,6 +180,7 @@ KEPT = (
     "compatibility/test_upgrade_work.py::test_archive_*",
     f"compatibility/test_upgrade_people.py::*[{PREVIOUS}/postgresql]",
     f"compatibility/test_upgrade_environments.py::*[{PREVIOUS}/postgresql]",
+    f"compatibility/test_upgrade_pending.py::*[{PREVIOUS}/postgresql]",
     f"system/test_upgrade.py::test_private_server_*[{PREVIOUS}]",
     f"system/test_upgrade.py::test_rolling_*[{PREVIOUS}-fresh]",
     f"system/test_upgrade.py::test_script_*[{PREVIOUS}-current]",
