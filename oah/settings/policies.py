@@ -108,7 +108,7 @@ class RetentionSettings(Section):
     batch_rows: int = Field(default=500, ge=1, le=10_000)
     """Maximum rows deleted per transaction."""
     batches: int = Field(default=8, ge=1)
-    """Maximum batches per kind of record in each pass."""
+    """Batches per kind of record before the next kind has its turn."""
 
 
 class PostgresSettings(Section):

@@ -61,6 +61,7 @@ FAULTS = {
         'oah_loop_failures_total{loop="traces"}': "0+1",
         'oah_duty_delay_seconds{loop="traces"}': "0+60",
     },
+    "OahRetentionBehind": {"oah_retention_overdue_seconds": 21601},
     "OahDutyBehind": {'oah_duty_delay_seconds{loop="prune"}': "0+60"},
     "OahRunsFailing": {"oah_pool_failing": 1},
     "OahProviderRefuses": {'oah_recent_failed_runs{code="provider_authentication"}': 1},

@@ -575,6 +575,11 @@ _PROCESS = (
         duty=None,
         loop=None,
     ),
+    gauge(
+        "oah_retention_overdue_seconds",
+        "Time since the records that retention deletes next have expired (leader)",
+        what=None,
+    ),
     histogram("oah_loop_pass_seconds", "Duration of one loop iteration", _LATENCY_BUCKETS, loop=None),
 )
 

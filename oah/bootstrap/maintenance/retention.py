@@ -13,6 +13,7 @@ from oah.ports.telemetry import NullTelemetry
 from oah.runtime.duties import UPKEEP, Duty, DutyThread
 from oah.services.maintenance.dead_letter_sweep import DeadLetterEvictor, PoisonSweep
 from oah.services.maintenance.retention import RetentionPruner
+from oah.services.maintenance.retention_pace import PacedRetention
 from oah.settings import Settings
 
 
@@ -44,7 +45,7 @@ def open_pruner(settings: Settings) -> Iterator[RetentionPruner]:
 def declare_retention_duties(resources: ProcessResources, rules: ControllerConfig) -> list[Duty]:
     """Declare the duties that delete expired records and directories, and that bound the dead letters."""
     store, broker, telemetry = resources.store, resources.broker, resources.telemetry
-    prune = RetentionPruner(
+    pruner = RetentionPruner(
         store.retention,
         resources.blobs,
         broker,
@@ -53,10 +54,11 @@ def declare_retention_duties(resources: ProcessResources, rules: ControllerConfi
         clock=resources.clock,
         map_requests=choose_request_map(resources.settings),
     )
+    prune = PacedRetention(pruner, resources.clock, telemetry, rules.prune_every)
     move_poison = PoisonSweep(store.dead_letters, broker)
     evict = DeadLetterEvictor(store.dead_letters, broker, telemetry, rules.dead_letters)
     return [
-        Duty("prune_records", prune, every=rules.prune_every, thread=DutyThread("prune")),
+        Duty("prune_records", prune, every=rules.prune_every, thread=DutyThread("prune"), on_loss=prune.clear),
         Duty("move_poison_values", lambda _: move_poison(), every=rules.audit_every, thread=UPKEEP),
         Duty(
             "evict_dead_letters",

@@ -8,11 +8,12 @@ database, or to a newer copy of this one.
 from __future__ import annotations
 
 import logging
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from datetime import timedelta
 
 from oah.core.model.ids import SessionId
-from oah.ports.homes import SessionDirectoryCleaner
+from oah.ports.homes import SessionDirectory, SessionDirectoryCleaner
 from oah.ports.store.maintenance.retention import RetentionStore
 from oah.ports.telemetry import Telemetry
 
@@ -21,7 +22,7 @@ log = logging.getLogger(__name__)
 
 @dataclass(slots=True)
 class HomeCleanup:
-    """Checks `window` sessions per pass. An `age` of None disables cleanup."""
+    """Checks `window` sessions at a time, for as long as that finds expired ones. An `age` of None disables cleanup."""
 
     store: RetentionStore
     at: SessionDirectoryCleaner
@@ -35,11 +36,17 @@ class HomeCleanup:
         if self.age is None:
             return 0
         self.at.empty_trash()
-        found = self.at.next_batch(self.window)
-        if not found:
-            return 0
-        expired = self.store.find_removable_sessions([each.session_id for each in found], self.age)
-        old = {each.session_id for each in found if each.age >= self.age}
+        total = 0
+        while found := self.at.next_batch(self.window):
+            removed = self._remove_expired(found, self.age)
+            total += removed
+            if not removed or len(found) < self.window:
+                break
+        return total
+
+    def _remove_expired(self, found: Sequence[SessionDirectory], age: timedelta) -> int:
+        expired = self.store.find_removable_sessions([each.session_id for each in found], age)
+        old = {each.session_id for each in found if each.age >= age}
         self._report_unknown(expired.unknown & old)
         to_remove = expired.closed | (expired.deleted & old)
         removed = sum(self.at.remove(session_id) for session_id in sorted(to_remove))

@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
-from datetime import timedelta
+from datetime import datetime, timedelta
 
 from oah.core.model.storage.artifact import home_archive_prefix, run_blob_prefixes
 from oah.core.policy.maintenance.retention import PruneStep, RetentionKind, Rules, plan_pruning
@@ -21,6 +21,9 @@ from oah.ports.store.maintenance.retention import RetentionCursor, RetentionStor
 from oah.ports.telemetry import Telemetry
 
 log = logging.getLogger(__name__)
+
+_NEVER_SKIPPED = (RetentionKind.RECORDINGS, RetentionKind.HOMES)
+"""A scan leaves none of these behind, although their rows stay for weeks. The next scan therefore starts at its end."""
 
 
 @dataclass(slots=True)
@@ -41,27 +44,46 @@ class RetentionPruner:
     """Maximum batches per kind of data in one pass. None scans to the end."""
     clock: Clock = field(kw_only=True)
     map_requests: MapRequests = field(default=map, kw_only=True)
+    backlogs: dict[RetentionKind, datetime] = field(default_factory=dict, init=False)
+    """The kinds whose scans the last passes did not finish, with the time since which their next records are due."""
     _marks: dict[RetentionKind, RetentionCursor] = field(default_factory=dict)
 
     def __call__(
-        self, should_continue: Callable[[], bool] = lambda: True, *, dry_run: bool = False
+        self, should_continue: Callable[[], bool] = lambda: True, *, dry_run: bool = False, only_backlogs: bool = False
     ) -> dict[RetentionKind, int]:
         """Run one pass and return the number deleted per kind. A dry run only counts."""
-        alive = {worker.id for worker in self.registry.list_workers()} if self.registry is not None else set()
         counts: dict[RetentionKind, int] = {}
         for due in plan_pruning(self.rules):
-            if due.kind is RetentionKind.WORKERS and self.registry is None:
+            lacks_registry = due.kind is RetentionKind.WORKERS and self.registry is None
+            if lacks_registry or (only_backlogs and due.kind not in self.backlogs):
                 continue
             counts[due.kind] = 0
+            alive = self._list_live_workers() if due.kind is RetentionKind.WORKERS else ()
             for _ in range(self.windows or 1_000_000_000):
                 if not should_continue():
                     return counts
-                count, cursor = self._prune_batch(due, self._marks.pop(due.kind, None), alive, dry_run=dry_run)
+                count, cursor = self._prune_batch(due, self._marks.get(due.kind), alive, dry_run=dry_run)
                 counts[due.kind] += count
                 if cursor is None:
+                    self._end_scan(due.kind, dry_run=dry_run)
                     break
-                self._marks[due.kind] = cursor
+                self._record_backlog(due, cursor, has_deleted=count > 0)
         return counts
+
+    def _list_live_workers(self) -> set[str]:
+        return set() if self.registry is None else {worker.id for worker in self.registry.list_workers()}
+
+    def _end_scan(self, kind: RetentionKind, *, dry_run: bool) -> None:
+        self.backlogs.pop(kind, None)
+        if dry_run or kind not in _NEVER_SKIPPED:
+            self._marks.pop(kind, None)
+
+    def _record_backlog(self, due: PruneStep, cursor: RetentionCursor, *, has_deleted: bool) -> None:
+        self._marks[due.kind] = cursor
+        if has_deleted and cursor.at is not None:
+            self.backlogs[due.kind] = cursor.at + due.age
+        else:  # Records that must stay are not overdue, but those behind them may be.
+            self.backlogs.setdefault(due.kind, self.clock.now())
 
     def _prune_batch(
         self, due: PruneStep, after: RetentionCursor | None, alive: Collection[str], *, dry_run: bool

@@ -390,30 +390,36 @@ def _prune_events(
     connection: Connection, cutoff: datetime, after: RetentionCursor | None, *, limit: int, dry_run: bool
 ) -> PruneResult:
     """Delete the oldest expired events of one window of sessions, in session ID order."""
-    statement = select(sessions.c.id).order_by(sessions.c.id).limit(limit)
-    if after is not None:
-        statement = statement.where(sessions.c.id > after.keys[0])
-    names = connection.execute(statement).scalars().all()
-    oldest = run_events.alias("oldest")
-    first = (
-        select(func.min(oldest.c.number))
-        .where(oldest.c.session_id == sessions.c.id)
-        .correlate(sessions)
-        .scalar_subquery()
-    )
-    aged = (
-        select(sessions.c.id)
-        .select_from(sessions)
-        .join(run_events, and_(run_events.c.session_id == sessions.c.id, run_events.c.number == first))
-        .where(sessions.c.id.in_(names), run_events.c.at < cutoff)
-        .order_by(sessions.c.id)
-    )
-    count = 0
-    for name in connection.execute(aged).scalars().all():
-        count += _prune_stream(connection, name, cutoff, dry_run=dry_run)
-        if count >= MAX_EVENTS_PER_SESSION and not dry_run:
-            return PruneResult(count, RetentionCursor((name,)))
-    return PruneResult(count, RetentionCursor((names[-1],)) if len(names) == limit else None)
+    previous = "" if after is None else str(after.keys[0])
+    window = _read_streams(connection, after=previous, limit=limit)
+    count, oldest = 0, cutoff
+    for row in window:
+        if row.first_at is not None and row.first_at < cutoff:
+            deleted = _prune_stream(connection, row.id, cutoff, dry_run=dry_run)
+            count += deleted
+            oldest = min(oldest, row.first_at) if deleted else oldest
+            if count >= MAX_EVENTS_PER_SESSION and not dry_run:  # This session may have more.
+                return PruneResult(count, RetentionCursor((previous,), oldest))
+        previous = row.id
+    # IDs start with their creation time, so no expired event follows a whole window of newer sessions.
+    has_ended = len(window) < limit or not any(at and at < cutoff for row in window for at in row[1:])
+    return PruneResult(count, None if has_ended else RetentionCursor((previous,), oldest))
+
+
+def _read_streams(connection: Connection, *, after: str, limit: int) -> Sequence[Any]:
+    """Return the next sessions that have events, with the times of their first event and of their creation.
+
+    A skip scan of the events' primary key finds them, so sessions without events cost nothing.
+    """
+    session_id = run_events.c.session_id
+    following = select(session_id).order_by(session_id).limit(1).correlate_except(run_events)
+    streams = select(following.where(session_id > after).scalar_subquery().label("id")).cte("streams", recursive=True)
+    is_stream = streams.c.id.is_not(None)
+    streams = streams.union_all(select(following.where(session_id > streams.c.id).scalar_subquery()).where(is_stream))
+    first_at = select(run_events.c.at).where(session_id == streams.c.id).order_by(run_events.c.number).limit(1)
+    created_at = select(sessions.c.created_at).where(sessions.c.id == streams.c.id)
+    statement = select(streams.c.id, first_at.scalar_subquery().label("first_at"), created_at.scalar_subquery())
+    return connection.execute(statement.where(streams.c.id.is_not(None)).limit(limit)).all()
 
 
 def _prune_stream(connection: Connection, session_id: str, cutoff: datetime, *, dry_run: bool) -> int:

@@ -105,6 +105,15 @@ def plan_pruning(rules: Rules) -> tuple[PruneStep, ...]:
     return tuple(PruneStep(kind, age) for kind, age in ages.items() if age is not None)
 
 
+def compute_pause(worked: timedelta, *, has_deleted: bool, interval: timedelta) -> timedelta:
+    """Return the pause before an unfinished scan continues.
+
+    Deleting takes at most half of the time, which leaves the database to dispatch. Scanning over records that must stay
+    takes a tenth.
+    """
+    return min(worked * (1 if has_deleted else 9), interval)
+
+
 def get_home_retention(rules: Rules) -> timedelta | None:
     """Return the retention period for homes.
 
