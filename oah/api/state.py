@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Collection, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from datetime import timedelta
 from typing import Annotated, cast
 
@@ -28,7 +28,6 @@ from oah.ports.store.sessions.short_ids import IdKind
 from oah.runtime.component import ThreadComponent
 from oah.runtime.loop import Loop
 from oah.services.access.short_ids import expand_id
-from oah.services.monitoring.snapshots import count_workers_by_agent
 from oah.services.runs.submit import commit
 from oah.services.runs.submitter import RunSubmitter
 
@@ -106,9 +105,14 @@ class ApiState:
             finally:
                 self.streams.tailer.unwatch(session_id)
 
-    def known_agents(self) -> frozenset[str]:
-        """Return the profiles that are installed here or that a live worker serves."""
-        return frozenset(count_workers_by_agent(self.context.profiles(), self.context.broker))
+    def known_agents(self, wanted: str) -> frozenset[str]:
+        """Collect the profiles that are installed here or that a live worker serves, until `wanted` is among them."""
+        known = frozenset(self.context.profiles())
+        with suppress(Unavailable):
+            for read in (self.context.broker.list_recent_workers, self.context.broker.list_workers):
+                if wanted not in known:
+                    known = known.union(*(worker.profiles for worker in read()))
+        return known
 
     def expand_id(self, caller: Principal, kind: IdKind, text: str) -> str:
         """Expand an abbreviated ID from a query or body. Middleware expands those in the path."""

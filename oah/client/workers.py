@@ -23,13 +23,21 @@ After a broker restart, all workers are missing until their next heartbeat.
 class WorkerCalls(ClientBase):
     """Client methods for workers and rollouts."""
 
-    def workers(self) -> list[documents.Worker]:
+    def workers(
+        self, *, pool: str | None = None, host: str | None = None, state: str | None = None, limit: int | None = None
+    ) -> list[documents.Worker]:
         """List live workers.
+
+        Args:
+            pool: Only include the workers of this pool.
+            host: Only include the workers on this host.
+            state: Only include workers that are `starting`, `idle`, `busy` or `stopping`.
+            limit: Maximum number of workers. By default, all are returned.
 
         Returns:
             The latest report of each worker with a recent heartbeat.
         """
-        return self._list("/v1/workers", {})
+        return self._list("/v1/workers", {"pool": pool, "host": host, "state": state}, limit=limit)
 
     def worker(self, worker_id: Ref) -> documents.Worker:
         """Get a worker.

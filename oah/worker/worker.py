@@ -24,7 +24,7 @@ import threading
 from collections.abc import Callable, Sequence
 from datetime import datetime, timedelta
 
-from oah.core.model.fleet.worker import WorkerState, describe_pressure
+from oah.core.model.fleet.worker import WorkerFilter, WorkerState, describe_pressure
 from oah.core.model.ids import SessionId, WorkerId
 from oah.core.policy.fleet.pressure import Resource
 from oah.errors import Unavailable
@@ -34,7 +34,7 @@ from oah.runtime.component import Component, ThreadComponent
 from oah.runtime.loop import Backoff, Loop
 from oah.worker.capacity.container_guard import GUARD_INTERVAL, ContainerGuard, DiskGuard
 from oah.worker.capacity.lane_shares import LaneShares
-from oah.worker.capacity.memory_forecast import MemoryForecast
+from oah.worker.capacity.memory_forecast import PEER_SAMPLE, MemoryForecast
 from oah.worker.capacity.room_meter import RoomMeter
 from oah.worker.capacity.slot_scaler import SLOT_SCALE_INTERVAL, SlotScaler
 from oah.worker.capacity.spare_keeper import SpareKeeper
@@ -477,7 +477,9 @@ class Worker(ThreadComponent):
             cordons=self._cordons,
         )
         with contextlib.suppress(Unavailable):
-            self._memory.inherit(self._context.broker.list_workers())
+            self._memory.inherit(
+                self._context.broker.select_workers(WorkerFilter(pool=self._context.pool), limit=PEER_SAMPLE)
+            )
         self._memory.update(self._context.machine(), ())  # the first claim may find a backlog
         with contextlib.suppress(Unavailable):
             self.report()

@@ -47,6 +47,7 @@ class RedisBroker(RedisReady, RedisEpochs, RedisNotifications, RedisRegistry, Re
         self._connection = connection
         self._epochs = self
         RedisNotifications.__init__(self, connection)
+        RedisRegistry.__init__(self, connection)
 
     def queue_stats(self) -> BrokerQueueStats:
         """Return queue statistics in one round trip.

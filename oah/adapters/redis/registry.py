@@ -11,14 +11,17 @@ from typing import Any
 from oah.adapters.redis import keys
 from oah.adapters.redis.codec import as_ms, maybe_from_ms
 from oah.adapters.redis.connection import RedisConnection, ScriptCall
+from oah.adapters.redis.recent_reports import RecentReports
 from oah.adapters.redis.scripts import Value
 from oah.core.model.dispatch.lane import Lane
 from oah.core.model.fleet.capacity import Limit, Room
 from oah.core.model.fleet.cordon import Cordon
 from oah.core.model.fleet.protection import Protection
 from oah.core.model.fleet.resources import SessionLoad
-from oah.core.model.fleet.worker import WorkerReport, WorkerState, WorkerUse
+from oah.core.model.fleet.worker import WorkerFilter, WorkerReport, WorkerState, WorkerUse
 from oah.core.model.ids import WorkerId
+
+_REPORTS_PER_CALL = 64
 
 
 class RedisRegistry:
@@ -26,6 +29,7 @@ class RedisRegistry:
 
     def __init__(self, connection: RedisConnection) -> None:
         self._connection = connection
+        self._recent_reports = RecentReports(lambda: list(self._iter_reports(ScriptCall("workers"))))
 
     def heartbeat(self, worker: WorkerReport, *, ttl: timedelta, serves: Sequence[Lane] = ()) -> None:
         """Store a worker's report, timestamped by Redis and expiring after `ttl`."""
@@ -41,11 +45,34 @@ class RedisRegistry:
 
     def list_workers(self) -> list[WorkerReport]:
         """Return all unexpired reports, least recently updated first."""
-        return [report for _, report in self._iter_reports() if report is not None]
+        return self._recent_reports.refresh()
+
+    def list_recent_workers(self) -> Sequence[WorkerReport]:
+        """Return the reports of a reading that is at most five seconds old."""
+        return self._recent_reports.get()
+
+    def find_workers(self, named: str) -> list[WorkerReport]:
+        """Return the report with this ID, or else those with this name."""
+        if found := self._read_reports([WorkerId(named)]):
+            return found
+        return [each for each in self._read_reports(self._list_worker_ids(f"{named}.")) if each.name == named]
+
+    def select_workers(self, matching: WorkerFilter, *, limit: int | None) -> list[WorkerReport]:
+        """Return the first matching reports, in the order of their IDs."""
+        ids = sorted(each for each in self._list_worker_ids() if each > matching.after)
+        # Redis leaves out most other reports, which lack this value.
+        value = matching.host or matching.state or matching.pool
+        found: list[WorkerReport] = []
+        for start in range(0, len(ids), _REPORTS_PER_CALL):
+            reports = self._read_reports(ids[start : start + _REPORTS_PER_CALL], json.dumps(value) if value else None)
+            found += filter(matching.matches, reports)
+            if limit is not None and len(found) >= limit:
+                break
+        return found[:limit]
 
     def list_expired_workers(self) -> list[WorkerId]:
         """Return the workers whose reports have expired."""
-        return [worker for worker, report in self._iter_reports() if report is None]
+        return self._list_worker_ids(expired=True)
 
     def deregister_worker(self, worker_id: WorkerId) -> None:
         """Remove a departed worker's keys and registry entry once it holds no leases.
@@ -77,14 +104,20 @@ class RedisRegistry:
         reply = self._connection.execute([["HGET", self._connection.keys.name(keys.DEPLOYMENT), "id"]])[0]
         return reply.decode("utf-8", "replace") if isinstance(reply, bytes) else None
 
-    def _iter_reports(self) -> Iterator[tuple[WorkerId, WorkerReport | None]]:
-        reply = self._connection.run_scripts(None, [ScriptCall("workers")])[0]
+    def _list_worker_ids(self, prefix: str = "", *, expired: bool = False) -> list[WorkerId]:
+        reply = self._connection.run_scripts(None, [ScriptCall("worker_ids", [prefix, expired])])[0]
+        return [WorkerId(each) for each in reply[1:]]
+
+    def _read_reports(self, ids: Sequence[WorkerId], containing: str | None = None) -> list[WorkerReport]:
+        return list(self._iter_reports(ScriptCall("reports", [containing], {"worker": [(each,) for each in ids]})))
+
+    def _iter_reports(self, call: ScriptCall) -> Iterator[WorkerReport]:
+        reply = self._connection.run_scripts(None, [call])[0]
         for worker, text, seen in zip(reply[1::3], reply[2::3], reply[3::3], strict=True):
             if not text:
-                yield WorkerId(worker), None
                 continue
             try:
-                yield WorkerId(worker), _decode(json.loads(text), seen_ms=int(seen or 0))
+                yield _decode(json.loads(text), seen_ms=int(seen or 0))
             except (ValueError, KeyError, TypeError, AttributeError, RecursionError):
                 self._connection.save_poison(
                     self._connection.keys.name(keys.WORKER, worker), text.encode("utf-8", "surrogateescape")

@@ -30,7 +30,9 @@ def list_agent_offers(workspace: PathId, state: ApiStateDep, caller: Caller, poo
     workspace_id = workspaces.resolve(context.store.access, workspace, caller.workspace_id)
     defaults = context.store.access.get_workspace(workspace_id).defaults
     pool = pool or defaults.get("pool") or DEFAULT_POOL
-    workers = Counter(lane.profile for each in live_workers(context.broker) for lane in each.lanes if lane.pool == pool)
+    workers = Counter(
+        name for each in live_workers(context.broker) if pool in each.served_pools for name in each.profiles
+    )
     agents = {name: context.agent_needs.get(name, AgentNeeds()) for name in (*context.profiles(), *workers)}
     stored = {each.name for each in context.store.secrets.list_secrets(workspace_id)}
     return page_response(

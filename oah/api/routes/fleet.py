@@ -24,6 +24,7 @@ from oah.api.state import ApiState, ApiStateDep
 from oah.core import documents
 from oah.core.model.access.workspace import Scope
 from oah.core.model.fleet.drain import DrainOptions
+from oah.core.model.fleet.worker import WorkerFilter, WorkerState
 from oah.core.policy.sessions.agent_choice import list_best
 from oah.ports.store.fleet.commands import CommandKind
 from oah.services.fleet import commands, cordons
@@ -34,10 +35,21 @@ router = APIRouter(prefix="/v1", tags=["fleet"])
 
 
 @router.get("/workers", **returns_page(documents.Worker), **needs_scope(Scope.OPERATE))
-def list_workers(state: ApiStateDep, caller: Caller) -> Response:
-    """List workers with a recent heartbeat."""
-    found = sorted(state.context.broker.list_workers(), key=lambda worker: worker.id)
-    return page_response(worker_document(worker, sessions=caller.admin) for worker in found)
+def list_workers(
+    state: ApiStateDep,
+    caller: Caller,
+    pool: Filter = None,
+    host: Filter = None,
+    worker_state: Annotated[WorkerState | None, Query(alias="state")] = None,
+    cursor: Filter = None,
+    limit: Annotated[int | None, Query(ge=1)] = None,
+) -> Response:
+    """List workers with a recent heartbeat, by ID. Without `limit`, one page has all of them."""
+    matching = WorkerFilter(pool=pool, host=host, state=worker_state, after=cursor or "")
+    found = state.context.broker.select_workers(matching, limit=None if limit is None else limit + 1)
+    page = found[:limit]
+    next_cursor = page[-1].id if len(found) > len(page) else None
+    return page_response((worker_document(worker, sessions=caller.admin) for worker in page), next_cursor)
 
 
 @router.get("/workers/{worker_id}", **returns(documents.Worker), **needs_scope(Scope.OPERATE))

@@ -56,7 +56,7 @@ def _group_response(state: ApiState, group: Group, document: object, status: int
     """Build the response. An unknown profile is only a warning, because its workers may not have started yet."""
     response = json_response(document, status)
     if group.kind is GroupKind.PROFILE:
-        warn_if_unknown(response, "profile", group.name, state.known_agents())
+        warn_if_unknown(response, "profile", group.name, state.known_agents(group.name))
     return response
 
 

@@ -26,6 +26,10 @@ def _build_pool_service(state: ApiState) -> PoolQueries:
     return PoolQueries(context.store, context.broker, context.clock, context.lease, context.profile_weight)
 
 
+def _read_broker(state: ApiState) -> BrokerSnapshot:
+    return BrokerSnapshot(state.context.broker.queue_stats(), state.context.broker.list_recent_workers())
+
+
 @router.get("/queue", **returns(documents.QueueHealth), **needs_scope(Scope.OPERATE))
 def get_queue_health(state: ApiStateDep, caller: Caller) -> Response:
     """Get a health snapshot of the queue, workers and pools.
@@ -34,7 +38,7 @@ def get_queue_health(state: ApiStateDep, caller: Caller) -> Response:
     """
     context = state.context
     counts = state.counts()
-    broker_state = BrokerSnapshot(context.broker.queue_stats(), context.broker.list_workers())
+    broker_state = _read_broker(state)
     snapshot = snapshots.build_queue_snapshot(
         counts,
         broker_state.stats,
@@ -51,7 +55,7 @@ def list_pools(state: ApiStateDep, caller: Caller) -> Response:
 
     The cost depends on the number of lanes, workers and active runs, not on the backlog.
     """
-    return page_response(pool_document(pool) for pool in _build_pool_service(state).all())
+    return page_response(pool_document(pool) for pool in _build_pool_service(state).all(_read_broker(state)))
 
 
 @router.get("/pools/{pool}", **returns(documents.PoolDetail), **needs_scope(Scope.OPERATE))

@@ -105,7 +105,7 @@ def list_runs(
     )
     response = page_response(items, found.next_cursor)
     if matching.agent is not None and not found.items:
-        warn_if_unknown(response, "agent", matching.agent, state.known_agents())
+        warn_if_unknown(response, "agent", matching.agent, state.known_agents(matching.agent))
     return response
 
 

@@ -143,7 +143,7 @@ def list_sessions(
     )
     response = page_response(items, found.next_cursor)
     if matching.agent is not None and not found.items:
-        warn_if_unknown(response, "agent", matching.agent, api_state.known_agents())
+        warn_if_unknown(response, "agent", matching.agent, api_state.known_agents(matching.agent))
     return response
 
 

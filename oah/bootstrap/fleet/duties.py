@@ -19,6 +19,7 @@ def declare_fleet_duties(resources: ProcessResources, rules: ControllerConfig) -
     pools = PoolGauges(telemetry, load)
     return [
         Duty("advance_rollouts", lambda _: rollouts(), every=rules.tick_every, thread=UPKEEP, on_loss=rollouts.clear),
-        Duty("measure_queues", lambda _: queues(), every=rules.measure_every, thread=GAUGES, on_loss=queues.clear),
         Duty("measure_pools", lambda _: pools(), every=rules.measure_every, thread=GAUGES, on_loss=pools.clear),
+        # This one comes second, so that it can reuse the reading of the registry.
+        Duty("measure_queues", lambda _: queues(), every=rules.measure_every, thread=GAUGES, on_loss=queues.clear),
     ]

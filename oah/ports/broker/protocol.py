@@ -18,7 +18,7 @@ from typing import Protocol
 from oah.core.model.dispatch.epoch import EpochView
 from oah.core.model.dispatch.group import Group
 from oah.core.model.dispatch.lane import Lane
-from oah.core.model.fleet.worker import WorkerReport
+from oah.core.model.fleet.worker import WorkerFilter, WorkerReport
 from oah.core.model.ids import ClaimToken, EpochId, MailboxId, RunId, SessionId, WorkerId
 from oah.core.model.sessions.session import Placement
 from oah.ports.broker.offers import WorkerOffers
@@ -277,7 +277,25 @@ class WorkerRegistry(Protocol):
         """Return the time since a worker last reported serving each lane, or None if none has for days."""
         ...
 
-    def list_workers(self) -> list[WorkerReport]: ...
+    def list_workers(self) -> list[WorkerReport]:
+        """Read every live worker's report. In a large fleet, this transfers megabytes."""
+        ...
+
+    def list_recent_workers(self) -> Sequence[WorkerReport]:
+        """Return a reading that the process shares, the oldest heartbeat first.
+
+        It can be five seconds old, so recovery and scaling never use it.
+        """
+        ...
+
+    def find_workers(self, named: str) -> list[WorkerReport]:
+        """Read the report of the live worker with this ID, or else of those with this name."""
+        ...
+
+    def select_workers(self, matching: WorkerFilter, *, limit: int | None) -> list[WorkerReport]:
+        """Read the first matching reports, in the order of their IDs."""
+        ...
+
     def list_expired_workers(self) -> list[WorkerId]:
         """Return the workers whose heartbeat has expired but that are still registered."""
         ...

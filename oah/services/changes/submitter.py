@@ -42,7 +42,7 @@ class ChangeSubmitter:
     epoch: Callable[[], EpochId | None]
     rules: admission.Rules
     limits: SubmitLimits
-    agents: Callable[[], frozenset[str]] | None = None
+    agents: Callable[[str], frozenset[str]] | None = None
 
     def prepare_session(self, request: StartRequest, member: Member, *, continues: bool = False) -> Session:
         """Build an unsaved session on a member's branch."""

@@ -22,7 +22,7 @@ def find_worker(broker: Broker, named: str) -> WorkerReport:
     A name resolves to its latest incarnation, because a killed worker stays in the registry for a while. Raises
     `NotFound`, `Unavailable`, or `Conflict` if the name is used on several hosts.
     """
-    found = [report for report in broker.list_workers() if named in (report.id, report.name)]
+    found = broker.find_workers(named)
     hosts = sorted({report.host for report in found})
     if len(hosts) > 1:
         raise Conflict(

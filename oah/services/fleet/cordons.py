@@ -56,7 +56,7 @@ def uncordon(store: CordonStore, broker: Broker, named: str, *, by: str) -> Cord
             code="ambiguous_worker",
             hint="use the worker's id from `oah worker cordons`",
         )
-    alive = [each for each in broker.list_workers() if (each.host, each.name) == (gone[0].host, gone[0].name)]
+    alive = [each for each in broker.find_workers(gone[0].name) if each.host == gone[0].host]
     if alive:  # the caller used an earlier incarnation's ID
         return _uncordon(store, broker, [max(alive, key=lambda each: each.started_at)], [], by=by)[0]
     return _uncordon(store, broker, [], gone, by=by)[0]

@@ -91,7 +91,7 @@ class QueueGauges:
         gauge("oah_unsaved_sessions", self._count_unsaved())
         stats = self.broker.queue_stats()
         self._export_queues(stats)
-        workers = tuple(self.broker.list_workers())
+        workers = tuple(self.broker.list_recent_workers())
         states = Counter(worker.state for worker in workers)
         for state in WorkerState:
             gauge("oah_workers_active", states[state], state=str(state))

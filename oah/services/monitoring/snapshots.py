@@ -217,7 +217,7 @@ def load_controller_view(store: RecoveryStore, broker: Broker) -> ControllerView
         leader=broker.leader(),
         epoch=store.current_epoch(),
         broker=broker.read_epoch(),
-        workers=len(broker.list_workers()),
+        workers=len(broker.list_recent_workers()),
     )
 
 
@@ -230,9 +230,9 @@ def count_workers_by_agent(profiles: Sequence[str], broker: Broker, pool: str | 
     return dict(sorted(known.items()))
 
 
-def live_workers(broker: Broker) -> list[WorkerReport]:
+def live_workers(broker: Broker) -> Sequence[WorkerReport]:
     """Return the live workers' reports, or an empty list if Redis is unavailable."""
     try:
-        return broker.list_workers()
+        return broker.list_recent_workers()
     except Unavailable:
         return []

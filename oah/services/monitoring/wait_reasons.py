@@ -46,7 +46,9 @@ def read_dispatch_state(broker: Broker) -> DispatchState:
         broker.check()
         view = broker.read_epoch()
         rebuilding = view.state is not EpochState.OPEN
-        return DispatchState(tuple(broker.list_workers()), rebuilding=rebuilding, leader=broker.leader() is not None)
+        return DispatchState(
+            tuple(broker.list_recent_workers()), rebuilding=rebuilding, leader=broker.leader() is not None
+        )
     except Unavailable:
         return DispatchState(unavailable=True)
 
@@ -85,8 +87,7 @@ def _explain_queued_runs(
     facts = store.get_wait_details(queued) if queued else {}
     if not facts:
         return {}
-    state = read_state()
-    return {run_id: _explain_wait(each, state) for run_id, each in facts.items()}
+    return _explain_waits(facts, read_state())
 
 
 def _add_step_details(reason: WaitReason, step: Step) -> WaitReason:
@@ -112,8 +113,8 @@ def get_open_question(store: StepStore, run: Run) -> Step | None:
 _NO_LANE = Lane("none", "none")
 
 
-def _explain_wait(facts: WaitDetails, at: DispatchState) -> WaitReason:
-    reason = waiting.find_wait_reason(
+def _explain_waits(runs: Mapping[RunId, WaitDetails], at: DispatchState) -> dict[RunId, WaitReason]:
+    views = [
         waiting.View(
             status=RunStatus.QUEUED,
             lane=facts.lane,
@@ -135,9 +136,9 @@ def _explain_wait(facts: WaitDetails, at: DispatchState) -> WaitReason:
             rebuilding=at.rebuilding,
             leader=at.leader,
         )
-    )
-    assert reason is not None  # every queued run has a wait reason
-    return reason
+        for facts in runs.values()
+    ]
+    return dict(zip(runs, waiting.explain_queued_runs(views), strict=True))
 
 
 @dataclass(frozen=True, slots=True)
@@ -183,7 +184,7 @@ def diagnose(
     )
     at = at or read_dispatch_state(broker)
     waits = wait_reason_store.get_wait_details([each.run_id for each in found.waiting if each.run_id is not None])
-    reasons = {run_id: _explain_wait(each, at) for run_id, each in waits.items()}
+    reasons = _explain_waits(waits, at)
     # Skip runs that were started, cancelled or held between the two queries.
     still_waiting = tuple(each for each in found.waiting if each.run_id in waits)
     try:
@@ -262,14 +263,11 @@ def _serialize_reason(reason: WaitReason) -> dict[str, str]:
 
 def find_unserved_lanes(stats: BrokerQueueStats, workers: Sequence[WorkerReport]) -> dict[Lane, int]:
     """Count the ready sessions in each lane that no available worker serves."""
-    served = {
-        lane
-        for worker in workers
-        if worker.state is not WorkerState.STOPPING and not (worker.cordoned or worker.draining)
-        for lane in worker.lanes
-    }
+    available = [
+        each for each in workers if each.state is not WorkerState.STOPPING and not (each.cordoned or each.draining)
+    ]
     found: dict[Lane, int] = {}
     for depth in stats.ready:
-        if depth.sessions and depth.lane not in served:
+        if depth.sessions and not any(worker.serves(depth.lane) for worker in available):
             found[depth.lane] = found.get(depth.lane, 0) + depth.sessions
     return found

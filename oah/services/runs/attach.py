@@ -18,8 +18,8 @@ def locate_terminal(store: OwnerStore, broker: Broker, session_id: SessionId) ->
     owners = store.get_owners([session_id])
     if not owners:
         return None
-    for report in broker.list_workers():
-        if report.id == owners[0].worker_id and report.address is not None and report.token is not None:
+    for report in broker.find_workers(owners[0].worker_id):
+        if report.address is not None and report.token is not None:
             return TerminalLocation(
                 worker_id=report.id, address=report.address, token=report.token, session_id=session_id
             )

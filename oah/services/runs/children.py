@@ -93,7 +93,7 @@ class ParentScope:
         *,
         clock: Clock,
         ids: Ids,
-        agents: Callable[[], frozenset[str]],
+        agents: Callable[[str], frozenset[str]],
         rules: admission.Rules,
     ) -> tuple[Session, bool]:
         """Create a child session, and return it with whether the idempotency key was already used.

@@ -7,7 +7,7 @@ the next run writes it under the session's lease. Reads see pending uploads on t
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from typing import IO, TypeVar
 
@@ -116,17 +116,28 @@ class SessionFiles:
 
     def _find_worker(self, session: Session) -> WorkerReport | None:
         """Return the session's owner, or else a worker that sees the directory of its last run."""
-        workers = [each for each in self.registry.list_workers() if each.address and each.storage_id]
-        owners = {row.worker_id for row in self.owners.get_owners([session.id])}
-        found, home = [each for each in workers if each.id in owners], session.home
-        if not found and home is not None:
-            shared = home.mode is HomeMode.SHARED
-            found = [
-                each for each in workers if (session.lane in each.lanes if shared else each.storage_id == home.place)
-            ]
-        elif not found and (name := self._name_last_worker(session)) is not None:
-            found = [each for each in workers if each.name == name]
-        return max(found, key=lambda each: each.last_seen_at or each.started_at, default=None)
+        for candidates in self._iter_candidates(session):
+            if found := [each for each in candidates if each.address and each.storage_id]:
+                return max(found, key=lambda each: each.last_seen_at or each.started_at)
+        return None
+
+    def _iter_candidates(self, session: Session) -> Iterator[list[WorkerReport]]:
+        """Yield current reports, the best first. The last attempt's worker may be too new for a shared reading."""
+        home = session.home
+
+        def sees_directory(worker: WorkerReport) -> bool:
+            if home is None:
+                return True
+            return worker.serves(session.lane) if home.mode is HomeMode.SHARED else worker.storage_id == home.place
+
+        for owner in self.owners.get_owners([session.id]):
+            yield self.registry.find_workers(owner.worker_id)
+        if home is not None:
+            # The newest heartbeat comes first, because a killed worker stays in the registry for a while.
+            for worker in filter(sees_directory, reversed(self.registry.list_recent_workers())):
+                yield self.registry.find_workers(worker.id)
+        if (name := self._name_last_worker(session)) is not None:
+            yield list(filter(sees_directory, self.registry.find_workers(name)))
 
     def _name_last_worker(self, session: Session) -> str | None:
         """Name the worker of the latest attempt. One that was lost, or whose setup failed, has recorded no location."""

@@ -57,7 +57,7 @@ def prepare(
     spec: SessionSpec,
     *,
     workspace_id: WorkspaceId,
-    agents: Callable[[], frozenset[str]] | None,
+    agents: Callable[[str], frozenset[str]] | None,
     rules: admission.Rules,
     use_defaults: bool = True,
     by: str = "",
@@ -115,7 +115,7 @@ def require_pool(store: AccessStore, pool: str, workspace_id: WorkspaceId) -> No
         raise Forbidden(f"pool '{pool}' is reserved for other workspaces", code="pool_reserved")
 
 
-def _resolve_lane(spec: SessionSpec, agents: Callable[[], frozenset[str]] | None) -> Lane:
+def _resolve_lane(spec: SessionSpec, agents: Callable[[str], frozenset[str]] | None) -> Lane:
     if spec.agent is None:
         raise InvalidRequest(
             "'agent' is required, because the workspace has no default agent",
@@ -123,7 +123,7 @@ def _resolve_lane(spec: SessionSpec, agents: Callable[[], frozenset[str]] | None
         )
     pool = admission.validate_name(spec.pool or DEFAULT_POOL, field_name="pool")
     agent = admission.validate_name(spec.agent, field_name="agent")
-    if agents is not None and agent not in (known := agents()):
+    if agents is not None and agent not in (known := agents(agent)):
         hint = f"known: {', '.join(sorted(known)) or '-'}"
         raise InvalidRequest(f"unknown agent '{agent}'", code="unknown_agent", hint=hint)
     return Lane(pool, agent)

@@ -57,7 +57,7 @@ class ScheduleService:
     epoch: Callable[[], EpochId | None]
     rules: admission.Rules = field(default_factory=admission.Rules)
     limits: SubmitLimits = field(default_factory=SubmitLimits)
-    agents: Callable[[], frozenset[str]] | None = None
+    agents: Callable[[str], frozenset[str]] | None = None
 
     def create(self, request: ScheduleRequest, *, by: str) -> Schedule:
         """Validate and store a schedule.

@@ -44,7 +44,7 @@ class WatchService:
     clock: Clock
     ids: Ids
     rules: admission.Rules
-    agents: Callable[[], frozenset[str]] | None = None
+    agents: Callable[[str], frozenset[str]] | None = None
 
     def start(self, workspace_id: WorkspaceId, name: str, spec: WatchSpec, *, by: str) -> StartedWatch:
         """Verify the token and the session's options, then watch a repository or change its watch.

@@ -19,6 +19,9 @@ from oah.worker.state.assignments import Assignment
 SHORTAGE_SECONDS = 2.0
 """How long a report that a ready run does not fit stays valid. The claimer repeats it every second."""
 
+PEER_SAMPLE = 64
+"""The number of workers from which a new one takes its first estimates."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Sample:

@@ -37,7 +37,7 @@ def test_run_list_fetches_wait_reasons_in_one_batch(api):
         api.broker.calls.clear()
         http.get("/v1/runs")
         calls = [name for name in api.broker.calls if not name.endswith("_hints")]  # Background threads poll for hints.
-        assert sorted(calls) == ["check", "leader", "list_workers", "read_epoch"]
+        assert sorted(calls) == ["check", "leader", "list_recent_workers", "read_epoch"]
         api.broker.off()
         listed = http.get("/v1/runs").json()["items"]
         assert {one["wait_reason"]["code"] for one in listed} == {"behind_run", "broker_away"}

@@ -1,6 +1,7 @@
 """Slow work must neither depose the leader nor keep it from recovering runs."""
 
 import threading
+from collections import Counter
 from contextlib import closing, contextmanager
 from dataclasses import replace
 from datetime import timedelta
@@ -12,6 +13,7 @@ from oah.bootstrap.maintenance.jobs import create_job_queue
 from oah.bootstrap.resources import open_adapters
 from oah.controller.process import create_controller
 from oah.controller.queue_duties import QueueDuties
+from oah.runtime.duties import Duty
 from oah.runtime.group import ComponentGroup
 from oah.settings import Settings
 from tests.support import eventually
@@ -40,7 +42,7 @@ class Controller:
         context = world.leaders[0].context
         rules = replace(context.rules, leader_lease=world.lease)
         self._world = world
-        self._telemetry = resources.telemetry
+        self._passes = Counter()
         self._context = replace(context, rules=rules, telemetry=resources.telemetry)
         self._queue = QueueDuties(self._context)
         features = declare_feature_duties(resources, rules, create_job_queue(resources))
@@ -58,9 +60,11 @@ class Controller:
             entered.set()
             released.wait()
 
-        first = {each.thread: each for each in reversed(self.duties) if each.thread.is_essential}
-        duties = [replace(each, every=TICK) if each in first.values() else each for each in self.duties]
-        duties[self.duties.index(blocked)] = replace(blocked, work=hang, every=TICK)
+        duties = [replace(each, work=hang, every=TICK) if each is blocked else each for each in self.duties]
+        for thread in {each.thread for each in duties if each.thread.is_essential}:
+            duties.append(
+                Duty("count", lambda _, name=thread.name: self._passes.update([name]), every=TICK, thread=thread)
+            )
         components = create_controller(self._context, self._queue, duties)
         group = ComponentGroup(components, clock=self._world.clock)
         group.start()
@@ -80,11 +84,8 @@ class Controller:
             leadership.campaign()
 
     def _await_passes(self, threads):
-        def count(thread):
-            return self._telemetry.value("oah_loop_passes_total", loop=thread) or 0
-
-        before = {thread: count(thread) for thread in threads}
-        eventually(lambda: all(count(thread) > before[thread] + 1 for thread in threads), within=60)
+        before = {thread: self._passes[thread] for thread in threads}
+        eventually(lambda: all(self._passes[thread] > before[thread] + 1 for thread in threads), within=60, every=0.01)
 
 
 def test_lost_run_is_recovered_while_any_optional_duty_hangs(make_world, resources):

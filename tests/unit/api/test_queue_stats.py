@@ -21,7 +21,7 @@ UNAVAILABLE = DispatchState(unavailable=True)
 
 
 def broker(*views: Any) -> Any:
-    return Scripted(check=[None], read_epoch=list(views), list_workers=[[]], leader=["somebody"])
+    return Scripted(check=[None], read_epoch=list(views), list_recent_workers=[[]], leader=["somebody"])
 
 
 def test_only_one_thread_probes_unavailable_broker() -> None:

@@ -27,12 +27,11 @@ ELSEWHERE = replace(FIRST, id=WorkerId("w.3"), host="bee", pool="gpu")
 def test_name_resolves_to_latest_incarnation() -> None:
     """A killed worker stays registered until its report expires and must not receive the command."""
     for order in ([FIRST, SECOND], [SECOND, FIRST]):
-        assert commands.find_worker(Scripted(list_workers=[order]), "w") == SECOND
-    assert commands.find_worker(Scripted(list_workers=[[FIRST, SECOND]]), "w.1") == FIRST
+        assert commands.find_worker(Scripted(find_workers=[order]), "w") == SECOND
 
 
 def test_name_on_multiple_hosts_is_ambiguous() -> None:
-    broker = Scripted(list_workers=[[FIRST, ELSEWHERE]])
+    broker = Scripted(find_workers=[[FIRST, ELSEWHERE], [ELSEWHERE], []])
     with pytest.raises(Conflict) as caught:
         commands.find_worker(broker, "w")
     assert caught.value.code == "ambiguous_worker" and "ant, bee" in caught.value.message

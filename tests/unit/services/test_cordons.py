@@ -26,7 +26,11 @@ ELSEWHERE = replace(KEPT, host="bee", worker_id=WorkerId("w.7"))
 
 def stores(*kept: Cordon, alive: list[WorkerReport]) -> tuple[Scripted, Scripted]:
     store = Scripted(list_cordons=[list(kept)], cordon_workers=[None], uncordon_workers=[None])
-    return store, Scripted(list_workers=[alive], notify_workers=[Unavailable("away")])
+    return store, Scripted(
+        list_workers=[alive],
+        find_workers=[lambda named: [each for each in alive if named in (each.id, each.name)]],
+        notify_workers=[Unavailable("away")],
+    )
 
 
 def test_cordon_targets_latest_incarnation_despite_lost_hint() -> None:

@@ -106,12 +106,27 @@ worker.add_command(worker_run)
 
 
 @worker.command("list")
+@click.option("--pool", help="Only list the workers of this pool.")
+@click.option("--host", help="Only list the workers on this host.")
+@click.option(
+    "--state", type=click.Choice(["starting", "idle", "busy", "stopping"]), help="Only list workers in this state."
+)
+@click.option("--limit", type=click.IntRange(min=1), help="List at most this many workers.")
 @json_option
 @needs(Need.STATUS)
 @pass_connection
-def list_(connection: Connection, /, *, as_json: bool) -> None:
+def list_(
+    connection: Connection,
+    /,
+    *,
+    pool: str | None,
+    host: str | None,
+    state: str | None,
+    limit: int | None,
+    as_json: bool,
+) -> None:
     """List live workers with their slot and resource usage."""
-    print_list(connection.client.workers(), _COLUMNS, as_json=as_json)
+    print_list(connection.client.workers(pool=pool, host=host, state=state, limit=limit), _COLUMNS, as_json=as_json)
 
 
 @worker.command()

@@ -30,6 +30,8 @@ if TYPE_CHECKING:
     from oah.core import documents
 
 _MAX_RUNS = 15
+_MAX_WORKERS = 20
+"""A larger fleet is summarized by pool."""
 _MIN_REFRESH_SECONDS = 0.2
 _SHORT_ID_LENGTH = 8
 """Taken from the end of an ID, because its start is a timestamp that many IDs share."""
@@ -99,6 +101,7 @@ def render_dashboard(client: Client) -> RenderableType:
     from rich.text import Text
 
     queue = client.queue()
+    workers = client.workers(limit=_MAX_WORKERS + 1)
     head = Text(
         f"ready {queue.get('uniqueReadySessionCount', 0)} sessions / {queue.get('readyQueueDepth', 0)} runs   "
         f"locked {queue.get('lockedReadySessionCount', 0)}   "
@@ -108,7 +111,7 @@ def render_dashboard(client: Client) -> RenderableType:
     return Group(
         head,
         _render_pools(queue.get("pools") or []),
-        _render_workers(client.workers()),
+        _render_workers(workers) if len(workers) <= _MAX_WORKERS else _summarize_workers(queue.get("pools") or []),
         _render_runs(client.runs(limit=_MAX_RUNS)),
     )
 
@@ -131,6 +134,16 @@ def _render_pools(pools: Sequence[documents.Pool]) -> RenderableType:
         table.add_column(name.lower(), no_wrap=name != "POOL", overflow="fold")
     for pool in pools:
         table.add_row(*(format_cell(pick(pool)) for _, pick in columns))
+    return table
+
+
+def _summarize_workers(pools: Sequence[documents.Pool]) -> RenderableType:
+    table = _create_table("workers")
+    for name in ("pool", "workers", "cordoned", "list them with"):
+        table.add_column(name, overflow="fold")
+    for pool in pools:
+        command = f"oah worker list --pool {pool['pool']}"
+        table.add_row(format_cell(pool["pool"]), str(pool["workers"]), str(pool["cordoned"]), command)
     return table
 
 

@@ -185,3 +185,25 @@ class WorkerReport:
     def lanes(self) -> tuple[Lane, ...]:
         """The lanes that the worker serves."""
         return tuple(Lane(pool, profile) for pool in self.served_pools for profile in self.profiles)
+
+    def serves(self, lane: Lane) -> bool:
+        """Return whether the lane is one of `lanes`, without building them."""
+        return lane.pool in self.served_pools and lane.profile in self.profiles and not lane.host
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class WorkerFilter:
+    """A selection of workers. `after` is the ID of the last worker on the previous page."""
+
+    pool: str | None = None
+    host: str | None = None
+    state: WorkerState | None = None
+    after: str = ""
+
+    def matches(self, worker: WorkerReport) -> bool:
+        """Return whether the worker has the pool, the host and the state."""
+        return (
+            self.pool in (None, *worker.served_pools)
+            and self.host in (None, worker.host)
+            and self.state in (None, worker.state)
+        )

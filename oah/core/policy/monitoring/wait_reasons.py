@@ -7,7 +7,7 @@ address them: the run's delay, session holds, earlier runs, pauses, the broker, 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Hashable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from enum import StrEnum
@@ -152,8 +152,31 @@ def find_wait_reason(view: View) -> WaitReason | None:
         return WaitReason(WaitCode.WAITING_INPUT, "waiting for an answer to the agent's question")
     if view.status is not RunStatus.QUEUED:
         return None
-    blocked = _check_run(view) or _check_pause(view) or _check_budget(view) or _check_broker(view)
-    return blocked or _add_new_workers(_check_workers(view), view.new_workers)
+    return explain_queued_runs([view])[0]
+
+
+def explain_queued_runs(views: Sequence[View]) -> list[WaitReason]:
+    """Return why each queued run is waiting. All views must have the same workers and leader.
+
+    The workers are checked once for all runs that need the same of them.
+    """
+    verdicts: dict[Hashable, WaitReason] = {}
+
+    def explain(view: View) -> WaitReason:
+        if blocked := _check_run(view) or _check_pause(view) or _check_budget(view) or _check_broker(view):
+            return blocked
+        home = view.home
+        pinned = None if home is None or home.pinned_location is None else (home.pinned_location, home.host)
+        needs = (view.lane, pinned, _find_full_cap(view), view.suspect, view.subagent)
+        if needs not in verdicts:
+            verdicts[needs] = _check_workers(view)
+        return _add_new_workers(verdicts[needs], view.new_workers)
+
+    return [explain(view) for view in views]
+
+
+def _find_full_cap(view: View) -> CapUsage | None:
+    return next((cap for cap in view.caps if cap.active >= cap.limit), None)
 
 
 def _add_new_workers(reason: WaitReason, workers: NewWorkers | None) -> WaitReason:
@@ -277,7 +300,7 @@ def _build_host_reason(lane: Lane, host: str, closed: int) -> WaitReason:
 def _check_workers(view: View) -> WaitReason:
     """Check worker availability, caps, resource pressure and free slots."""
     data: dict[str, Any]
-    serving = [w for w in view.workers if view.lane in w.lanes and w.state is not WorkerState.STOPPING]
+    serving = [w for w in view.workers if w.serves(view.lane) and w.state is not WorkerState.STOPPING]
     accepting = [w for w in serving if not (w.cordoned or w.draining)]
     if not accepting:
         lane, reasons = str(view.lane), count_withdrawals(view.workers, view.lane)
@@ -290,7 +313,7 @@ def _check_workers(view: View) -> WaitReason:
         accepting = [w for w in accepting if w.storage_id in (None, place)]
         if not accepting:
             return _build_host_reason(view.lane, view.home.host, sum(w.storage_id == place for w in serving))
-    full = next((cap for cap in view.caps if cap.active >= cap.limit), None)
+    full = _find_full_cap(view)
     if full is not None:
         return _build_cap_reason(full, view.lane)
     healthy = [w for w in accepting if not w.pressure]

@@ -32,15 +32,16 @@ export function Table({ rows, columns, selection, empty, hint }) {
 
 const previousCursors = new Map(); // The API's cursors only lead forward.
 
-export function Pager({ page, back = "Previous", forward = "Next" }) {
-  const { cursor } = currentRoute().query;
+/** `parameter` names the cursor in the URL, so that a page can have two paged tables. */
+export function Pager({ page, back = "Previous", forward = "Next", parameter = "cursor", label = "Pages" }) {
+  const cursor = currentRoute().query[parameter];
   if (!cursor && !page.next_cursor) return null;
-  const go = (target) => navigate(withQuery({ cursor: target }));
+  const go = (target) => navigate(withQuery({ [parameter]: target }));
   function next() {
     previousCursors.set(page.next_cursor, cursor);
     go(page.next_cursor);
   }
-  return html`<nav class="pager row" aria-label="Pages">
+  return html`<nav class="pager row" aria-label=${label}>
     <button disabled=${!cursor} onClick=${() => go(previousCursors.get(cursor))}>
       ${!cursor || previousCursors.has(cursor) ? back : "First page"}
     </button>
@@ -48,9 +49,9 @@ export function Pager({ page, back = "Previous", forward = "Next" }) {
   </nav>`;
 }
 
-export const PagedTable = ({ resource, ...props }) =>
+export const PagedTable = ({ resource, pager = {}, ...props }) =>
   html`<${Loaded} resource=${resource}>
-    ${(page) => html`<${Table} rows=${page.items} ...${props} /><${Pager} page=${page} />`}
+    ${(page) => html`<${Table} rows=${page.items} ...${props} /><${Pager} page=${page} ...${pager} />`}
   <//>`;
 
 export const stateOptions = (...states) => Object.fromEntries(states.map((state) => [state, stateName(state)]));

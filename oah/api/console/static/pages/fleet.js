@@ -7,6 +7,7 @@ import { can } from "../lib/auth.js";
 import { duration, number, words } from "../lib/format.js";
 import { useApi, useList } from "../lib/hooks.js";
 import { html } from "../lib/preact.js";
+import { href } from "../lib/router.js";
 
 const EFFECTS = {
   cordon: "No new runs start there. Active runs continue.",
@@ -29,7 +30,7 @@ function Pools() {
     commands("pool", pool, pool, { cordon: cordoned < workers, uncordon: cordoned, drain: workers });
   /** @type {Columns<"Pool">} */
   const columns = {
-    Pool: (row) => html`<strong>${row.pool}</strong>`,
+    Pool: (row) => html`<a href=${href("fleet", { pool: row.pool })}><strong>${row.pool}</strong></a>`,
     Workers: (row) => number(row.workers),
     Desired: (row) => row.desired,
     Slots: (row) => slots(row.slots - row.idle_slots, row.slots),
@@ -52,7 +53,7 @@ function workerState(/** @type {Doc<"Worker">} */ worker) {
     ${worker.pressure.length > 0 && html`<br /><small>Blocked by ${worker.pressure.join(", ")}</small>`}`;
 }
 
-function Workers() {
+function Workers({ pool, cursor }) {
   const actions = ({ id, name, cordoned, draining }) =>
     commands("worker", id, name, { cordon: !cordoned, uncordon: cordoned, drain: !draining });
   /** @type {Columns<"Worker">} */
@@ -67,9 +68,10 @@ function Workers() {
     Started: (row) => html`<${Time} at=${row.started_at} />`,
     Actions: can("admin") && actions,
   };
-  return html`<${Card} title="Workers">
-    <${PagedTable} resource=${useApi("workers")} columns=${columns} empty="No workers"
-      hint="Start one with oah-worker." />
+  return html`<${Card} title=${pool ? `Workers of ${pool}` : "Workers"}
+    actions=${pool && html`<a href="#/fleet">All pools</a>`}>
+    <${PagedTable} resource=${useApi("workers", { pool, cursor, limit: 25 })} columns=${columns} empty="No workers"
+      pager=${{ parameter: "after", label: "Pages of workers" }} hint="Start one with oah-worker." />
   <//>`;
 }
 
@@ -92,4 +94,4 @@ function Decisions({ cursor }) {
 
 export const Fleet = ({ query }) =>
   html`<${PageHeader} title="Fleet" description="Pools, workers and autoscaling." />
-    <${Pools} /><${Workers} /><${Decisions} cursor=${query.cursor} />`;
+    <${Pools} /><${Workers} pool=${query.pool} cursor=${query.after} /><${Decisions} cursor=${query.cursor} />`;

@@ -26,12 +26,10 @@ const STALLED = {
 };
 
 function Slots() {
-  const workers = useApi("workers").data?.items;
-  const value = workers
-    ? `${sum(workers, (each) => each.weight)} / ${sum(workers, (each) => each.slots)}`
-    : number(null);
+  const queue = useApi("queue").data;
+  const value = queue ? `${queue.globalBusySlots} / ${queue.globalSlotCapacity}` : number(null);
   return html`<${Stat} label="Slots in use" value=${value}
-    note=${workers && `on ${count(workers.length, "worker")}`} to="#/fleet" />`;
+    note=${queue && `on ${count(queue.globalActiveWorkers, "worker")}`} to="#/fleet" />`;
 }
 
 function Activity(/** @type {Props} */ { activity: { queued, running, waiting, buckets }, minutes }) {
