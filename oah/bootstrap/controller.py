@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from datetime import timedelta
 
 from oah.bootstrap.fleet.duties import declare_fleet_duties
+from oah.bootstrap.maintenance.indexes import declare_index_duties
 from oah.bootstrap.maintenance.jobs import build_job_runners, create_job_queue, declare_job_duties
 from oah.bootstrap.maintenance.retention import declare_retention_duties
 from oah.bootstrap.maintenance.storage_limits import declare_storage_duties
@@ -65,6 +66,7 @@ def declare_feature_duties(resources: ProcessResources, rules: ControllerConfig,
         *declare_message_duties(resources, rules),
         *declare_job_duties(resources, rules, jobs),
         *declare_retention_duties(resources, rules),
+        *declare_index_duties(resources.store),
         *declare_storage_duties(resources, rules),
         *declare_schedule_duties(resources, rules),
         *declare_watch_duties(resources, rules),

@@ -50,9 +50,11 @@ def test_preview_stays_ready_until_it_is_published(upgraded):
     assert server.http.get(f"{REPOSITORY}/raw/README", params={"ref": "add-note"}).text == "wiki\nnote\n"
 
 
-def test_child_keeps_its_parent_and_conversation_and_gets_its_message(upgraded):
+def test_child_keeps_its_parent_and_result_and_gets_its_message(upgraded):
     api, manifest, _ = upgraded
     child = manifest["child"]
     assert api.call("GET", f"/v1/runs/{child['run']}")["parent_run_id"] == child["parent"]
-    assert "first='child task'" in api.output(api.submit(child["session"], "continue"))
+    assert "first='child task'" in api.output(child["run"])
+    assert stored_pending.list_message_states(api, child["session"]) == ["queued", "acked"]
+    api.finish(api.submit(child["session"], "continue"))
     eventually(lambda: stored_pending.list_message_states(api, child["session"]) == ["acked"] * 2, within=60)

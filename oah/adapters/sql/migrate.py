@@ -21,6 +21,7 @@ from sqlalchemy import Connection, inspect, text
 from oah import __version__
 from oah.adapters.sql.db.database import Database
 from oah.adapters.sql.db.errors import is_lock_conflict
+from oah.adapters.sql.lookup_indexes import create_lookup_indexes
 from oah.adapters.sql.schema.blobs import SHARED_BASES, storage_formats
 from oah.adapters.sql.schema.runs import metadata
 from oah.errors import Broken, InvalidRequest, Unavailable
@@ -148,6 +149,8 @@ def _upgrade(connection: Connection) -> None:
     command.upgrade(configuration, "head")
     if current is None:  # A new deployment has no earlier release to return to.
         connection.execute(storage_formats.insert().values(name=SHARED_BASES))
+        if connection.dialect.name == "postgresql":
+            create_lookup_indexes(connection)
 
 
 def _require_utf8(connection: Connection) -> None:

@@ -135,6 +135,10 @@ class SqlStore:
         """Upgrade the schema to this release's version. Raises `Broken` if it is newer."""
         migrate(self._database)
 
+    def build_indexes(self) -> bool:
+        """Build the missing lookup indexes without blocking writes, and return whether all exist now."""
+        return self._database.build_indexes()
+
     def check(self) -> None:
         """Raise `Unavailable` if the database is unreachable, is read-only or has no schema."""
         with self._database.read() as connection:

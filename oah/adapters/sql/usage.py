@@ -10,7 +10,7 @@ from dataclasses import asdict, replace
 from datetime import date, timedelta
 from typing import Any
 
-from sqlalchemy import Connection, delete, func, select, update
+from sqlalchemy import Connection, delete, exists, func, select, update
 
 from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
 from oah.adapters.sql.columns import MICROSECOND, age_us, now, now_plus_us
@@ -19,7 +19,7 @@ from oah.adapters.sql.db.text import sanitize_json
 from oah.adapters.sql.db.transaction import Repository, Transaction
 from oah.adapters.sql.db.usage_metrics import RecordedUsage
 from oah.adapters.sql.pull_requests import count_outcomes
-from oah.adapters.sql.schema.results import budgets, provider_holds
+from oah.adapters.sql.schema.results import budgets, provider_holds, workspace_usage
 from oah.adapters.sql.schema.runs import run_attempts, runs, sessions, workspaces
 from oah.adapters.sql.workspace_usage import add_to_today, sum_by_actor, sum_by_agent, sum_by_repository, sum_reviews
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
@@ -69,6 +69,15 @@ class UsageRepository(Repository):
             )
             for name in sorted({*totals, *reviews, *(name for name, _ in counts)})
         }
+
+    def list_metered_workspaces(self, *, since: date | None) -> list[WorkspaceId]:
+        """Return the workspaces that have a budget, or usage since a UTC day, ordered by name."""
+        used = workspace_usage.c
+        has_usage = exists().where(used.workspace_id == workspaces.c.id, used.day >= (since or date.min))
+        statement = select(workspaces.c.id).where(has_usage | workspaces.c.id.in_(select(budgets.c.workspace_id)))
+        with self._database.read() as connection:
+            self._database.prefer_index_scans(connection)
+            return list(connection.scalars(statement.order_by(workspaces.c.name)))
 
     def get_budget(self, workspace_id: WorkspaceId) -> BudgetStatus | None:
         """Return the workspace's budget, or None if it has none."""

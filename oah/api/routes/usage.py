@@ -11,9 +11,9 @@ from starlette.responses import Response
 
 from oah.api.auth import Caller, Principal, needs_scope
 from oah.api.dependencies.list_filters import ActorFilter
-from oah.api.openapi.responses import returns
+from oah.api.openapi.responses import returns, returns_page
 from oah.api.schemas.requests import PathId
-from oah.api.schemas.responses import format_timestamp, json_response
+from oah.api.schemas.responses import format_timestamp, json_response, page_response
 from oah.api.schemas.results import usage_document
 from oah.api.state import ApiState, ApiStateDep
 from oah.core import documents
@@ -26,7 +26,7 @@ from oah.errors import InvalidRequest
 from oah.services.access import workspaces
 from oah.services.dispatch.caps import try_sync_limits
 
-router = APIRouter(prefix="/v1/workspaces/{workspace}", tags=["tenancy"])
+router = APIRouter(prefix="/v1", tags=["tenancy"])
 
 
 class BudgetBody(Body):
@@ -45,7 +45,26 @@ class BudgetBody(Body):
     )
 
 
-@router.get("/usage", **returns(documents.WorkspaceUsage), **needs_scope(Scope.READ))
+@router.get("/usage", **returns_page(documents.WorkspaceTotal), **needs_scope(Scope.READ))
+def list_usage(
+    state: ApiStateDep,
+    caller: Caller,
+    since: Annotated[date | None, Query(description="First UTC day to include.")] = None,
+) -> Response:
+    """List the totals of the workspaces that the caller can access and that have usage or a budget."""
+    usage = state.context.store.usage
+    return page_response(
+        {
+            "workspace_id": workspace_id,
+            "usage": usage_document(sum_usage(usage.usage_by_agent(workspace_id, since=since).values())),
+            "budget": _budget_status_document(usage.get_budget(workspace_id)),
+        }
+        for workspace_id in usage.list_metered_workspaces(since=since)
+        if caller.workspace_id in (None, workspace_id)
+    )
+
+
+@router.get("/workspaces/{workspace}/usage", **returns(documents.WorkspaceUsage), **needs_scope(Scope.READ))
 def get_workspace_usage(
     workspace: PathId,
     state: ApiStateDep,
@@ -77,7 +96,7 @@ def get_workspace_usage(
     )
 
 
-@router.put("/budget", **returns(documents.WorkspaceBudget), **needs_scope(Scope.ADMIN))
+@router.put("/workspaces/{workspace}/budget", **returns(documents.WorkspaceBudget), **needs_scope(Scope.ADMIN))
 def set_workspace_budget(workspace: PathId, body: BudgetBody, state: ApiStateDep, caller: Caller) -> Response:
     """Set a workspace's budget. Once it is used up, new runs wait for the next period."""
     if body.max_tokens is None and body.max_cost_usd is None:
@@ -90,7 +109,7 @@ def set_workspace_budget(workspace: PathId, body: BudgetBody, state: ApiStateDep
     return _replace_budget(state, caller, workspace, Budget(body.period, body.max_tokens, body.max_cost_usd, stops))
 
 
-@router.delete("/budget", **returns(documents.WorkspaceBudget), **needs_scope(Scope.ADMIN))
+@router.delete("/workspaces/{workspace}/budget", **returns(documents.WorkspaceBudget), **needs_scope(Scope.ADMIN))
 def remove_workspace_budget(workspace: PathId, state: ApiStateDep, caller: Caller) -> Response:
     """Remove a workspace's budget. The runs that it held can start."""
     return _replace_budget(state, caller, workspace, None)

@@ -110,6 +110,7 @@ from oah.core.documents.results import (
     RepositoryUsage,
     Usage,
     WorkspaceBudget,
+    WorkspaceTotal,
     WorkspaceUsage,
 )
 from oah.core.documents.runs import (
@@ -312,6 +313,7 @@ __all__ = [
     "Workspace",
     "WorkspaceBudget",
     "RepositoryUsage",
+    "WorkspaceTotal",
     "WorkspaceUsage",
     "Worktree",
 ]

@@ -130,10 +130,15 @@ class RepositoryUsage(TypedDict):
     fixed_findings: Annotated[int, "Earlier findings on lines that they have found to be fixed."]
 
 
-class WorkspaceUsage(WorkspaceBudget):
-    """A workspace's usage in a range of days, and its budget."""
+class WorkspaceTotal(WorkspaceBudget):
+    """A workspace's total usage in a range of days, and its budget."""
 
     usage: Annotated[Usage, "The total."]
+
+
+class WorkspaceUsage(WorkspaceTotal):
+    """A workspace's usage in a range of days, and its budget."""
+
     agents: Annotated[dict[str, Usage], "Totals per agent profile."]
     actors: Annotated[dict[str, Usage], "Totals per actor, including the children of its runs."]
     repositories: Annotated[dict[str, RepositoryUsage], "Totals and pull requests per stored name or URL."]

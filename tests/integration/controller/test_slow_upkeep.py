@@ -80,12 +80,16 @@ class Controller:
         """Advance the time in steps. The given threads must finish a pass after each."""
         for _ in range(5):
             self._world.shift += self._world.lease.total_seconds() / 4
-            self._await_passes(threads)
+            self._await_passes(leadership, threads)
             leadership.campaign()
 
-    def _await_passes(self, threads):
+    def _await_passes(self, leadership, threads):
         before = {thread: self._passes[thread] for thread in threads}
-        eventually(lambda: all(self._passes[thread] > before[thread] + 1 for thread in threads), within=60, every=0.01)
+
+        def have_passed():
+            return all(self._passes[thread] > before[thread] + 1 for thread in threads)
+
+        eventually(lambda: have_passed() or not leadership.is_leader(), within=60, every=0.01)
 
 
 def test_lost_run_is_recovered_while_any_optional_duty_hangs(make_world, resources):

@@ -16,6 +16,7 @@ from alembic.script import ScriptDirectory
 from sqlalchemy import text
 
 from oah import __version__
+from oah.adapters.sql.lookup_indexes import LOOKUP_INDEXES
 from oah.adapters.sql.migrate import alembic_configuration, list_revisions
 from oah.adapters.sql.schema.runs import metadata
 from oah.adapters.sql.store import open_store
@@ -104,7 +105,9 @@ def test_migrations_match_table_metadata(store_url: str) -> None:
         context = MigrationContext.configure(
             connection,
             opts={
-                "include_name": lambda name, *_: not (name or "").startswith("oah_schema_"),
+                "include_name": lambda name, *_: (
+                    not (name or "").startswith("oah_schema_") and name not in LOOKUP_INDEXES
+                ),
                 "compare_type": True,
                 "compare_server_default": True,
             },

@@ -88,6 +88,10 @@ class Database(ABC):
     def migration_transaction(self) -> AbstractContextManager[Connection]:
         """Open a write transaction with the cross-process migration lock and no statement timeout."""
 
+    def build_indexes(self) -> bool:
+        """Build the indexes that no migration creates, and return whether all exist now. Only PostgreSQL has any."""
+        return True
+
     @abstractmethod
     def describe(self) -> dict[str, str]:
         """Return the version and durability settings for diagnostics."""

@@ -55,6 +55,10 @@ class InstrumentedDatabase(Database):
         with self._measure("mark"):
             return self._database.mark(worker, table, timeout=timeout)
 
+    def build_indexes(self) -> bool:
+        """Build the missing lookup indexes without blocking writes, and return whether all exist now."""
+        return self._database.build_indexes()
+
     def migration_transaction(self) -> AbstractContextManager[Connection]:
         """Open a migration transaction, which is not timed."""
         return self._database.migration_transaction()

@@ -6,8 +6,9 @@ import re
 from collections.abc import Sequence
 from typing import Any
 
-from sqlalchemy import Column, ColumnElement, Connection, Select, Table, exists, func, select
+from sqlalchemy import Column, ColumnElement, Connection, Select, Table, Text, exists, func, literal, select
 
+from oah.adapters.sql.lookup_indexes import CWD_SUFFIX_LENGTH, read_first_matches
 from oah.adapters.sql.schema.runs import runs, sessions
 from oah.core.model.ids import WorkspaceId
 from oah.ports.store.types import ListFilter
@@ -24,13 +25,7 @@ def list_conditions(
 
     The workspace and the caller's `others` conditions limit the rows that a search reads.
     """
-    conditions = [_has_label(connection, key, value) for key, value in where.labels]
-    if where.agent is not None:
-        conditions.append(sessions.c.agent == where.agent)
-    if where.cwd is not None:
-        conditions.append(sessions.c.cwd == where.cwd)
-    if conditions and table is not sessions:
-        conditions = [exists().where(sessions.c.id == table.c.session_id, *conditions)]
+    conditions = _match_session(connection, table, where)
     if where.actor is not None:
         conditions.append(table.c.actor == where.actor)
     if where.since is not None:
@@ -40,6 +35,34 @@ def list_conditions(
     if where.search:
         conditions.append(_match_search(connection, table, where.search, workspace_id, [*others, *conditions]))
     return conditions
+
+
+def _match_session(connection: Connection, table: Table, where: ListFilter) -> list[ColumnElement[bool]]:
+    conditions = [_has_label(connection, key, value) for key, value in where.labels]
+    if where.agent is not None:
+        conditions.append(sessions.c.agent == where.agent)
+    in_directory = None if where.cwd is None else _find_few_sessions(connection, where.cwd)
+    if where.cwd is not None and in_directory is None:
+        conditions.append(_has_cwd(connection, where.cwd))
+    if conditions and table is not sessions:
+        conditions = [exists().where(sessions.c.id == table.c.session_id, *conditions)]
+    if in_directory is not None:
+        conditions.append((sessions.c.id if table is sessions else runs.c.session_id).in_(in_directory))
+    return conditions
+
+
+def _find_few_sessions(connection: Connection, cwd: str) -> list[str] | None:
+    """Return the sessions of a directory, or None if it has over `RARE_MATCHES`. On SQLite, return None."""
+    if connection.dialect.name != "postgresql":
+        return None
+    found = read_first_matches(connection, select(sessions.c.id).where(_has_cwd(connection, cwd)), RARE_MATCHES + 1)
+    return found if len(found) <= RARE_MATCHES else None
+
+
+def _has_cwd(connection: Connection, cwd: str) -> ColumnElement[bool]:
+    if connection.dialect.name != "postgresql":
+        return sessions.c.cwd == cwd
+    return (sessions.c.cwd == cwd) & (func.right(sessions.c.cwd, CWD_SUFFIX_LENGTH) == cwd[-CWD_SUFFIX_LENGTH:])
 
 
 def _match_search(
@@ -92,8 +115,10 @@ def _has_text(
 
 
 def _has_label(connection: Connection, key: str, value: str | None) -> ColumnElement[bool]:
+    if connection.dialect.name == "postgresql":
+        has_key = sessions.c.labels.bool_op("?")(literal(key, Text))
+        return has_key if value is None else has_key & (func.jsonb_extract_path_text(sessions.c.labels, key) == value)
     # A JSON path would be shorter, but SQLite's paths cannot express every key.
-    expand = func.jsonb_each_text if connection.dialect.name == "postgresql" else func.json_each
-    label = expand(sessions.c.labels).table_valued("key", "value")
+    label = func.json_each(sessions.c.labels).table_valued("key", "value")
     found = exists().select_from(label).where(label.c.key == key)
     return found if value is None else found.where(label.c.value == value)

@@ -70,8 +70,21 @@ class PageCandidates:
         return self._newest(runs, [text(UNSUCCESSFUL), runs.c.status == status, *conditions])
 
     def _newest(self, table: Table, conditions: Sequence[Any]) -> Select[Any]:
-        newest = self._page(table, [table.c.workspace_id == (self.workspace_id or workspaces.c.id), *conditions])
-        return select(newest.subquery().c.id) if self.workspace_id else self._for_each(workspaces, table, newest)
+        def page_of(workspace: object) -> Select[Any]:
+            return self._page(table, [table.c.workspace_id == workspace, *conditions])
+
+        if self.workspace_id:
+            return select(page_of(self.workspace_id).subquery().c.id)
+        if self.dialect != "postgresql":
+            return self._for_each(workspaces, table, page_of(workspaces.c.id))
+        # A page of N rows comes from the N workspaces whose first rows are the newest.
+        first = page_of(workspaces.c.id).add_columns(table.c.created_at).limit(1).correlate(workspaces).lateral()
+        leading = self._cut(select(workspaces.c.id).select_from(workspaces.join(first, true())), first).subquery()
+        return self._for_each(leading, table, page_of(leading.c.id))
+
+    def _cut(self, query: Select[Any], rows: FromClause) -> Select[Any]:
+        """Keep the newest rows: one page, and one more to show that another page follows."""
+        return query.order_by(rows.c.created_at.desc(), rows.c.id.desc()).limit(min(self.limit, MAX_PAGE_SIZE) + 1)
 
     def _newest_queued(self, conditions: Sequence[Any]) -> Select[Any]:
         """Select the newest runs of each epoch in ix_runs_dispatched. A skip scan finds the few epochs."""
@@ -85,18 +98,14 @@ class PageCandidates:
         return self._for_each(epochs, runs, self._page(runs, [text(QUEUED), epoch == epochs.c.id, *conditions]))
 
     def _page(self, table: Table, conditions: Sequence[Any]) -> Select[Any]:
-        page = (
-            select(table.c.id)
-            .where(*conditions)
-            .order_by(table.c.created_at.desc(), table.c.id.desc())
-            .limit(min(self.limit, MAX_PAGE_SIZE) + 1)
-        )
+        page = self._cut(select(table.c.id).where(*conditions), table)
         return page if self.cursor is None else page.where(after_cursor(table, self.cursor))
 
     def _for_each(self, groups: FromClause, table: Table, page: Select[Any]) -> Select[Any]:
         page = page.correlate(groups)
         if self.dialect == "postgresql":
-            lateral = page.lateral()
-            return select(lateral.c.id).select_from(groups.join(lateral, true()))
+            lateral = page.add_columns(table.c.created_at).lateral()
+            newest = self._cut(select(lateral.c.id).select_from(groups.join(lateral, true())), lateral)
+            return select(newest.subquery().c.id)
         rows = table.alias()  # SQLite has no LATERAL. An outer join fixes the join order.
         return select(rows.c.id).select_from(groups.outerjoin(rows, rows.c.id.in_(page)))

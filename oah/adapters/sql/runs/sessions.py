@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from datetime import timedelta
 from typing import Any
 
-from sqlalchemy import Connection, Text, bindparam, cast, func, insert, null, select, text, update
+from sqlalchemy import Connection, bindparam, func, insert, null, select, text, update
 
 from oah.adapters.sql.columns import MICROSECOND, from_us, in_values, now
 from oah.adapters.sql.db.pagination import fetch_page
@@ -15,6 +15,7 @@ from oah.adapters.sql.db.plan_level import decode_options, encode_options
 from oah.adapters.sql.db.rows import SESSION_COLUMNS, session_from_row
 from oah.adapters.sql.db.text import encode_json, require_storable
 from oah.adapters.sql.db.transaction import Repository, Transaction, pick_columns
+from oah.adapters.sql.lookup_indexes import HAS_FILE_WARNINGS
 from oah.adapters.sql.runs import transitions
 from oah.adapters.sql.runs.list_filters import list_conditions
 from oah.adapters.sql.runs.listing import PageCandidates
@@ -160,11 +161,11 @@ class SessionRepository(Repository):
         limit: int = 100,
     ) -> Page[Session]:
         """List sessions, newest first."""
-        conditions = [] if state is None else [sessions.c.state == state]
+        conditions: list[Any] = [] if state is None else [sessions.c.state == state]
         if key is not None:
             conditions.append(sessions.c.id.in_(select_latest(workspace_id, key)))
         if file_warnings:
-            conditions.append(cast(sessions.c.home, Text).contains('"warnings":'))
+            conditions.append(text(HAS_FILE_WARNINGS))
         with self._database.read() as connection:
             if matching is not None:
                 conditions += list_conditions(connection, sessions, matching, workspace_id, conditions)

@@ -31,6 +31,8 @@ def upgrade(*, as_json: bool) -> None:
     settings = load_client_settings()
     with direct_store(settings) as store:
         store.migrate()
+        if not store.build_indexes():
+            click.echo("note: another process is still building indexes; the database is usable meanwhile", err=True)
         _print_database(settings.database, store.server_info(), as_json=as_json)
 
 

@@ -56,6 +56,10 @@ class UsageStore(Protocol):
         """Return each repository's totals and pull requests, for one actor or for all, ordered by name."""
         ...
 
+    def list_metered_workspaces(self, *, since: date | None) -> list[WorkspaceId]:
+        """Return the workspaces that have a budget, or usage since a UTC day, ordered by name."""
+        ...
+
     def get_budget(self, workspace_id: WorkspaceId) -> BudgetStatus | None:
         """Return the workspace's budget, or None if it has none."""
         ...

@@ -6,7 +6,7 @@ import { needsAnswer } from "../components/question.js";
 import { RUN_COLUMNS } from "../components/run-columns.js";
 import { Table } from "../components/table.js";
 import { get } from "../lib/api.js";
-import { can, workspaceName, workspaces } from "../lib/auth.js";
+import { can, workspaceName } from "../lib/auth.js";
 import { cost, count, duration, number, shortId, sum, tokens, words } from "../lib/format.js";
 import { useApi, useResource } from "../lib/hooks.js";
 import { html } from "../lib/preact.js";
@@ -112,13 +112,12 @@ function budgetUse({ budget }) {
 
 async function loadUsage() {
   const since = new Date().toISOString().slice(0, 10);
-  const rows = [];
-  for (const { id } of workspaces()) rows.push(await get(`workspaces/${id}/usage`, { since }));
-  return rows.filter((row) => row.budget || Object.values(row.usage).some(Boolean));
+  const { items } = await get("usage", { since });
+  return items.filter((row) => row.budget || Object.values(row.usage).some(Boolean));
 }
 
 function Usage() {
-  /** @type {Columns<"WorkspaceUsage">} */
+  /** @type {Columns<"WorkspaceTotal">} */
   const columns = {
     Workspace: (row) => workspaceName(row.workspace_id),
     Tokens: (row) => tokens(row.usage),

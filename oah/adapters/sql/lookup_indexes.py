@@ -1,0 +1,41 @@
+"""Define the PostgreSQL indexes that are built while OAH runs.
+
+A migration is one transaction, so an index that it builds blocks writes to its table. These indexes are built
+concurrently instead. They only make queries faster, so no process waits for them. Never change a definition: add an
+index with a new name.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from sqlalchemy import Connection, Select, select
+
+HAS_FILE_WARNINGS = """CAST(home AS TEXT) LIKE '%"warnings":%'"""
+ID_SUFFIX_LENGTH = 4
+"""The length of the shortest abbreviation of an ID."""
+CWD_SUFFIX_LENGTH = 200
+"""A whole path can be too long for an index entry."""
+
+LOOKUP_INDEXES = {
+    "ix_sessions_watched": "sessions (workspace_id, created_at) WHERE labels ? 'oah.repository'",
+    "ix_sessions_file_warnings": f"sessions (workspace_id, created_at) WHERE {HAS_FILE_WARNINGS}",
+    "ix_sessions_cwd": f"sessions (right(cwd, {CWD_SUFFIX_LENGTH})) WHERE cwd IS NOT NULL",
+    "ix_sessions_id_suffix": f"sessions (right(id, {ID_SUFFIX_LENGTH}))",
+    "ix_runs_id_suffix": f"runs (right(id, {ID_SUFFIX_LENGTH}))",
+}
+
+
+def create_lookup_indexes(connection: Connection) -> None:
+    """Create the indexes in the transaction that has created their tables."""
+    for name, definition in LOOKUP_INDEXES.items():
+        connection.exec_driver_sql(f"CREATE INDEX {name} ON {definition}", execution_options={"no_parameters": True})
+
+
+def read_first_matches(connection: Connection, query: Select[Any], limit: int) -> list[str]:
+    """Return up to `limit` values of a query that usually has few.
+
+    With a plain LIMIT, PostgreSQL would scan the table in the hope of early matches.
+    """
+    matches = query.cte("matches").prefix_with("MATERIALIZED", dialect="postgresql")
+    return list(connection.scalars(select(matches).limit(limit)))
