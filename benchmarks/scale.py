@@ -1,0 +1,213 @@
+"""Measure a large fleet and a long history: `python -m benchmarks.scale`.
+
+The API, two controllers, two workers, PostgreSQL and Valkey are real. This process simulates the other workers. It
+measures neither their connections nor Kubernetes.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from pathlib import Path
+
+import click
+import psycopg
+
+from benchmarks.deployment import Deployment, deploy, wait_until
+from benchmarks.history import add_history, explain_statements
+from benchmarks.previous_release import previous_source
+from benchmarks.report import Report, describe_machine, progress, publish, table
+from benchmarks.simulated_fleet import LANE, LEASE, SLOTS, SimulatedFleet
+from benchmarks.world import BenchmarkEnv, benchmark_env, cpu_seconds
+from oah.core.model.access.workspace import DEFAULT_WORKSPACE
+from oah.core.model.ids import SessionId
+from oah.core.model.sessions.session import Session, SessionState
+from oah.core.model.watches.watch import REPOSITORY_LABEL
+from oah.ports.store.sessions.short_ids import IdKind
+from oah.ports.store.types import ListFilter, RunFilter
+from tests.compatibility.versions import PREVIOUS
+from tests.support.checks.query_plans import pages
+
+REAL_WORKERS = 2
+SMALL_FLEET = 10
+SMALL_HISTORY = 10_000
+WORKSPACES = 500
+SAMPLE_SECONDS = 10
+"""Long enough to include two refreshes of the shared reading of the registry."""
+STREAMING_RUNS = 1_000
+EVENTS_PER_RUN_MINUTE = 114
+_EXPIRED_EVENTS = f"""
+INSERT INTO run_events (session_id, number, run_id, type, data, at)
+SELECT id, n, 'run_' || substr(id, 5), 'run.output', jsonb_build_object('text', repeat('x', 200)),
+  now() - interval '15 days'
+FROM (SELECT id FROM sessions ORDER BY id DESC LIMIT {STREAMING_RUNS}) s, generate_series(1, {EVENTS_PER_RUN_MINUTE}) n
+"""
+
+
+@dataclass(frozen=True)
+class FleetResult:
+    """The API's CPU milliseconds per request in the small and the large fleet, and the results of losing a third."""
+
+    requests: dict[str, tuple[float, float]]
+    recovery: dict[str, float]
+
+
+def measure_fleet(workers: int, source: Path | None) -> FleetResult:
+    """Grow a fleet, fill its slots and lose a third of it. `source` holds another release to run."""
+    with deploy(source) as deployment:
+        env = deployment.env
+        controllers = [deployment.pids["Controller"], env.start("controller", "run").pid]
+        for number in range(REAL_WORKERS):
+            env.start("worker", "run", "--name", f"real-{number}", OAH_WORKER__CHECK_PROFILES="program")
+        wait_until(lambda: len(env.broker.list_workers()) == REAL_WORKERS)
+        fleet = SimulatedFleet(env, env.broker.list_workers()[0])
+        with fleet.renewing():
+            _queue_runs(deployment, 100)
+            fleet.grow(SMALL_FLEET - REAL_WORKERS)
+            small = _measure_requests(deployment)
+            fleet.grow(workers - REAL_WORKERS)
+            large = _measure_requests(deployment)
+            _queue_runs(deployment, (workers - REAL_WORKERS) * SLOTS)
+            fleet.start_runs()
+            recovery = _measure_recovery(env, fleet, controllers, lost=workers // 3)
+            deployment.client.execute("true", agent="exec", timeout=120, check=True)
+        return FleetResult({name: (small[name], large[name]) for name in small}, recovery)
+
+
+def _queue_runs(deployment: Deployment, count: int) -> None:
+    env = deployment.env
+    sessions = [SessionId(env.ids.new("ses")) for _ in range(count)]
+    for each in sessions:
+        env.store.sessions.create_session(Session(each, DEFAULT_WORKSPACE, LANE, SessionState.OPEN, datetime.now(UTC)))
+    deployment.submit(sessions, count, "true")
+    wait_until(lambda: sum(each.sessions for each in env.broker.queue_stats().ready) >= count)
+
+
+def _measure_requests(deployment: Deployment) -> dict[str, float]:
+    def sample(request: Callable[[], object]) -> float:
+        request()
+        before = cpu_seconds([deployment.pids["API"]])
+        count, until = 0, time.monotonic() + SAMPLE_SECONDS
+        while time.monotonic() < until:
+            request()
+            count += 1
+        return (cpu_seconds([deployment.pids["API"]]) - before) / count * 1_000
+
+    client = deployment.client
+    return {
+        "A new session": sample(lambda: client.create_session("exec")),
+        "A page of 100 queued runs": sample(lambda: client.runs(status=["queued"], limit=100)),
+    }
+
+
+def _measure_recovery(
+    env: BenchmarkEnv, fleet: SimulatedFleet, controllers: list[int], *, lost: int
+) -> dict[str, float]:
+    """Count the controllers' CPU from just before the leases expire until the last run is queued again."""
+
+    def count_recovered() -> int:
+        return env.query("SELECT coalesce(sum(recovery_attempts), 0) FROM runs WHERE recovery_state IS NOT NULL")[0][0]
+
+    lost_at, at_loss = time.monotonic(), cpu_seconds(controllers)
+    fleet.lose(lost)
+    quiet = LEASE.total_seconds() - 0.5
+    time.sleep(max(lost_at + quiet - time.monotonic(), 0))
+    at_expiry = cpu_seconds(controllers)
+    wait_until(lambda: count_recovered() >= lost * SLOTS)
+    seconds, at_end = time.monotonic() - lost_at, cpu_seconds(controllers)
+    if count_recovered() != lost * SLOTS:
+        raise RuntimeError(f"{count_recovered()} runs were recovered, but {lost * SLOTS} were lost")
+    logs = "".join(path.read_text() for path in env.directory.glob("controller-*.log"))
+    return {
+        "Cores of both controllers before the leases expire": (at_expiry - at_loss) / quiet,
+        f"Their CPU seconds to recover {lost * SLOTS:,} runs": at_end - at_expiry,
+        "Seconds until all are queued, with the 30 s lease": seconds,
+        "Losses of leadership": logs.count("no longer leader"),
+    }
+
+
+def measure_history(sessions: int) -> str:
+    """Count the pages that look-ups read at two sizes. On the way, time retention behind a tenth of the sessions."""
+    with benchmark_env("postgresql") as env:
+        add_history(env.database, range(SMALL_HISTORY), workspaces=WORKSPACES)
+        small = _count_pages(env)
+        idle = max(sessions // 10, SMALL_HISTORY)
+        add_history(env.database, range(SMALL_HISTORY, idle + STREAMING_RUNS), workspaces=WORKSPACES)
+        seconds = _time_retention(env)
+        add_history(env.database, range(idle + STREAMING_RUNS, sessions), workspaces=WORKSPACES)
+        large = _count_pages(env)
+    header = [f"Pages read, {WORKSPACES} workspaces", f"{SMALL_HISTORY:,} sessions", f"{sessions:,}", "Ratio"]
+    rows = [[name, small[name], large[name], large[name] / small[name]] for name in small]
+    return (
+        f"{table(header, rows)}\n\nBehind {idle:,} idle sessions, the leader deletes the "
+        f"{STREAMING_RUNS * EVENTS_PER_RUN_MINUTE:,} events that {STREAMING_RUNS:,} streaming runs write in a minute "
+        f"in {seconds:.1f} s, including its pauses. That is {60 / seconds:.1f} times their rate."
+    )
+
+
+def _count_pages(env: BenchmarkEnv) -> dict[str, int]:
+    store = env.store
+    watched = ListFilter(labels=((REPOSITORY_LABEL, None),))
+    lookups = {
+        "Sessions of watches": lambda: store.sessions.list_sessions(None, matching=watched, limit=20),
+        "Sessions with file warnings": lambda: store.sessions.list_sessions(None, file_warnings=True),
+        "A session's short ID": lambda: store.short_ids.find_ids(
+            IdKind.SESSION, None, prefix="ses_zzzzzzzz", suffix="zzzzzzzz", limit=3
+        ),
+        "Runs in a new directory": lambda: store.runs.list_runs(RunFilter(matching=ListFilter(cwd="/new"), limit=20)),
+        "The newest 50 runs": lambda: store.runs.list_runs(RunFilter(limit=50)),
+    }
+    with psycopg.connect(env.database, autocommit=True) as connection:
+        return {name: sum(map(pages, explain_statements(connection, lookup))) for name, lookup in lookups.items()}
+
+
+def _time_retention(env: BenchmarkEnv) -> float:
+    """Return the seconds from the first deleted event to the last, with the default settings."""
+
+    def find_first_stream() -> str | None:
+        return env.query("SELECT min(session_id) FROM run_events")[0][0]
+
+    with psycopg.connect(env.database, autocommit=True) as connection:
+        connection.execute(_EXPIRED_EVENTS)
+    first = find_first_stream()
+    env.start("controller", "run")
+    wait_until(lambda: find_first_stream() != first, interval=0.05)
+    started_at = time.monotonic()
+    wait_until(lambda: find_first_stream() is None)
+    seconds = time.monotonic() - started_at
+    env.stop()
+    return seconds
+
+
+def _format_fleet(workers: int, result: FleetResult) -> str:
+    header = ["API CPU per request, ms", f"{SMALL_FLEET} workers", f"{workers:,}", "Ratio"]
+    requests = table(header, [[name, small, large, large / small] for name, (small, large) in result.requests.items()])
+    return f"{requests}\n\n{table([f'A third of {workers:,} busy workers vanish', 'Result'], result.recovery.items())}"
+
+
+@click.command()
+@click.option("--workers", type=click.IntRange(min=SMALL_FLEET), help="Only measure a fleet of this size.")
+@click.option("--sessions", type=click.IntRange(min=2 * SMALL_HISTORY), help="Only measure a history of this size.")
+def main(workers: int | None, sessions: int | None) -> None:
+    """Measure 1,000 workers and a million sessions, and write the results into docs/reference/performance.md."""
+    if workers:
+        click.echo(_format_fleet(workers, measure_fleet(workers, None)))
+    if sessions:
+        click.echo(measure_history(sessions))
+    if workers or sessions:
+        return
+    progress("the fleet")
+    fleet = _format_fleet(1_000, measure_fleet(1_000, None))
+    progress(f"the fleet of {PREVIOUS}")
+    with previous_source() as source:
+        previous = _format_fleet(1_000, measure_fleet(1_000, source))
+    progress("the history")
+    text = f"{fleet}\n\n{measure_history(1_000_000)}\n\n{describe_machine()}"
+    click.echo(f"{text}\n\nOAH {PREVIOUS}:\n\n{previous}")
+    publish("scale", Report(text))
+
+
+if __name__ == "__main__":
+    main()
