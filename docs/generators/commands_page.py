@@ -17,6 +17,7 @@ HEAD = (
     "| command | does |\n|---|---|\n| `oah-api`, `oah-worker`, `oah-controller` | the three processes; "
     "the same as `oah api`, `oah worker run`, `oah controller run` |\n"
 )
+OPTIONS_HEAD = "| Option | Meaning |\n|---|---|\n"
 EVERYWHERE = {"--json", "--help", "--limit", "--workspace"}
 """Options that many commands share; the page names them once."""
 GROUPS = {
@@ -40,33 +41,59 @@ def quote(names: list[str]) -> str:
     return ", ".join(f"`{name}`" for name in names)
 
 
-def describe_options(names: list[str]) -> str:
-    """Name a command's own options, and then the groups that it takes."""
-    groups = ""
+def list_options(command: click.Command) -> dict[str, str]:
+    """Return the table row of each visible option, by its longest name."""
+    ctx = click.Context(command)
+    rows = {}
+    for option in command.params:
+        if isinstance(option, click.Option) and (record := option.get_help_record(ctx)):
+            usage, meaning = (" ".join(part.split()).replace("|", "\\|") for part in record)
+            rows[max(option.opts, key=len)] = f"| `{usage}` | {meaning} |\n"
+    return {name: row for name, row in rows.items() if name not in EVERYWHERE}
+
+
+def format_usage(path: str, command: click.Command) -> str:
+    """Return the command's name and arguments."""
+    ctx = click.Context(command)
+    return " ".join([path, *(each.make_metavar(ctx) for each in command.params if isinstance(each, click.Argument))])
+
+
+def describe_options(path: str, command: click.Command, shared: dict[str, str]) -> str:
+    """Render a command's own options and the groups that it takes, or nothing if it has no options."""
+    rows = list_options(command)
+    if not rows:
+        return ""
+    text = f"\n### {path}\n"
     for title, group in GROUPS.items():
-        missing = [name for name in group if name not in names]
+        missing = [name for name in group if name not in rows and name not in EVERYWHERE]
         if len(missing) < len(group) / 3:
-            names = [name for name in names if name not in group]
-            groups += f" Takes the {title}{f', except {quote(missing)}' if missing else ''}."
-    return (f" Options: {quote(names)}." if names else "") + groups
+            rows = {name: row for name, row in rows.items() if name not in group or row != shared[name]}
+            exceptions = f", except {quote(missing)}" if missing else ""
+            text += f"\nIt takes the [{title}](#{title.replace(' ', '-')}){exceptions}.\n"
+    return text + (f"\n{OPTIONS_HEAD}{''.join(rows.values())}" if rows else "")
 
 
 def row(path: str, command: click.Command) -> str:
-    """One line of the table."""
-    ctx = click.Context(command)
-    arguments = [p.make_metavar(ctx) for p in command.params if isinstance(p, click.Argument)]
-    names = [max(p.opts, key=len) for p in command.params if isinstance(p, click.Option) and not p.hidden]
-    options = describe_options([name for name in names if name not in EVERYWHERE])
+    """Render one line of the table of commands."""
     words = " ".join((command.help or "").split("\n\n")[0].split())
     assert words, f"{path} has no help"
-    usage = " ".join([path, *arguments]).replace("|", "\\|")
-    return f"| `{usage}` | {words}{options} |\n"
+    usage = format_usage(path, command).replace("|", "\\|")
+    link = f" [Options](#{path.replace(' ', '-')})" if list_options(command) else ""
+    return f"| `{usage}` | {words}{link} |\n"
 
 
 def table() -> str:
-    """The groups of options, and the whole table."""
-    groups = "".join(f"The **{title}** are {quote(names)}.\n\n" for title, names in GROUPS.items())
-    return groups + HEAD + "".join(row(path, command) for path, command in commands())
+    """Render the table of commands, the groups of options, and each command's options."""
+    found = dict(commands())
+    shared = (
+        list_options(found["oah exec"])
+        | list_options(found["oah run submit"])
+        | list_options(found["oah session create"])
+    )
+    text = HEAD + "".join(row(path, command) for path, command in found.items()) + "\n## Options\n"
+    for title, names in GROUPS.items():
+        text += f"\n### {title.capitalize()}\n\n{OPTIONS_HEAD}{''.join(shared.get(name, '') for name in names)}"
+    return text + "".join(describe_options(path, command, shared) for path, command in found.items())
 
 
 def page_with(text: str) -> str:

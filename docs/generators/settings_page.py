@@ -22,6 +22,7 @@ TITLES = {
 }
 SELF_EXPLANATORY = {"worker", "limits", "redis", "mail", "schedules", "watch", "bus", "gateway"}
 """Sections whose docstring only repeats their title."""
+BOUNDS = {"gt": "above", "ge": "at least", "lt": "below", "le": "at most"}
 HEAD = "| Variable | Default | Description |\n|---|---|---|\n"
 
 
@@ -45,7 +46,8 @@ def _rows(model: type[BaseModel], path: tuple[str, ...]) -> Iterator[str]:
             yield from _rows(info.annotation, (*path, name))
     else:
         description = _docstrings(model).get(path[-1], "")
-        yield f"| `{env_name(path)}` | `{_default(info)}` | {description}{_describe_choices(info, description)} |\n"
+        values = _describe_choices(info, description) + _describe_range(info) if description else ""
+        yield f"| `{env_name(path)}` | `{_default(info)}` | {description}{values} |\n"
 
 
 @cache
@@ -72,3 +74,14 @@ def _describe_choices(info: FieldInfo, description: str) -> str:
     if not description or all(name in description for name in names):
         return ""
     return f" One of {', '.join(names)}."
+
+
+def _describe_range(info: FieldInfo) -> str:
+    """State the limits of a number."""
+    limits = [
+        f"{words} {getattr(constraint, name):.15g}"
+        for name, words in BOUNDS.items()
+        for constraint in info.metadata
+        if getattr(constraint, name, None) is not None
+    ]
+    return f" Range: {', '.join(limits)}." if limits else ""
