@@ -45,6 +45,9 @@ class QueueDuties:
         self.recover = RecoverOwners(
             store.owners, store.recovery, places, context.epochs, telemetry, rules.recovery, decisions, rules.profiles
         )
+        self.check_owners = OwnerChecker(
+            broker, places, self.recover, self.clocks, rules.orphan, decisions, context.holder
+        )
         self.reconcile = Reconciler(
             store.queues, store.stats, broker, places, context.clock, telemetry, decisions, rules.placement
         )
@@ -62,9 +65,8 @@ class QueueDuties:
         context, places = self._context, self._places
         store, broker, rules, decisions = context.store, context.broker, context.rules, context.decisions
         epoch = context.epochs.current
-        owners = OwnerChecker(broker, places, self.recover, self.clocks, rules.orphan, decisions, context.holder)
-        expired_leases = ExpiredLeaseSweep(store.owners, broker, places, owners, decisions)
-        stale_owners = StaleOwnerSweep(store.owners, owners, rules.lease)
+        expired_leases = ExpiredLeaseSweep(store.owners, broker, places, self.check_owners, decisions)
+        stale_owners = StaleOwnerSweep(store.owners, self.check_owners, rules.lease)
         expire = ExpireRuns(store.timeouts, store.queues, broker, places, context.telemetry, decisions)
         wake = WakeRuns(store, broker, everyone=rules.wakes_everyone)
         duty = partial(Duty, every=rules.sweep_every, thread=RECOVERY)

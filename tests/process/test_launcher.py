@@ -89,6 +89,16 @@ def test_killed_launcher_fails_its_command_and_is_replaced(shell, tmp_path):
     assert not os.path.exists(f"/proc/{launcher}") and not os.path.exists(f"/proc/{idle}")
 
 
+def test_killed_idle_launcher_gets_no_process_group_killed(shell, monkeypatch):
+    """The ID of its last command may belong to another process by now."""
+    idle = int(shell("echo $PPID").stdout)
+    signalled = []
+    monkeypatch.setattr(os, "killpg", lambda *arguments: signalled.append(arguments))
+    os.kill(idle, signal.SIGKILL)
+    eventually(lambda: has_ended(idle))
+    assert (shell("echo again").stdout, signalled) == (b"again\n", [])
+
+
 def test_launcher_and_its_command_end_with_a_killed_worker(tmp_path):
     program = (
         "import datetime, os, sys; from oah.adapters.agents.host.sandbox.launcher_pool import Command, LauncherPool; "

@@ -1,5 +1,7 @@
 """The leader recovers many runs in bounded batches, and one bad run spares the others."""
 
+from datetime import timedelta
+
 import pytest
 from sqlalchemy import Engine, event
 
@@ -86,3 +88,20 @@ def test_relay_waits_for_the_rebuild(make_world):
     assert not any(each.sessions for each in world.broker.queue_stats().ready)
     leader.run("check_epoch")
     assert sum(each.sessions for each in world.broker.queue_stats().ready) == 1
+
+
+@pytest.mark.parametrize("is_expired", [False, True])
+def test_restored_lease_replaces_another_claim_only_if_that_has_expired(make_world, is_expired):
+    world = make_world()
+    session, worker = world.sessions[0], world.workers["w1"]
+    world.submit(session)
+    worker.claim()
+    worker.start()
+    claimed = worker.entries[session].claimed.token
+    if is_expired:
+        world.redis.age(world.lease // timedelta(milliseconds=1) + 1)
+    world.sql.execute("UPDATE session_owners SET claim_token = 'earlier'")
+    leader = world.leaders[0]
+    epoch = leader.epochs.current()
+    leader.services.check_owners(epoch, world.store.owners.list_owners(), lambda: True)
+    assert world.broker.get_leases(epoch, [session])[0].token == ("earlier" if is_expired else claimed)

@@ -11,7 +11,7 @@ from oah.adapters.prometheus.telemetry import PrometheusTelemetry
 from oah.core.model.ids import ClaimToken, SessionId
 from oah.core.model.runs.run import ReadyClass
 from oah.errors import Unavailable
-from oah.ports.broker.protocol import ClaimedSession, RenewReply
+from oah.ports.broker.protocol import ClaimedSession, RenewalStatus, RenewReply
 from oah.ports.store.protocol import MarkReply
 from oah.worker.leases.renewal import HealthMonitor, LeaseRenewer, LivenessMarker
 from oah.worker.state.lease_table import LeaseTable
@@ -90,3 +90,27 @@ def test_witness_age_grows_while_renewals_fail() -> None:
         health.report_progress()
     loop()
     assert telemetry.value("oah_witness_age_seconds", witness="renew") == 0
+
+
+@pytest.mark.parametrize("witness", ["redis", "sql"])
+def test_lease_counts_from_the_request_and_not_from_a_slow_reply(witness: str) -> None:
+    """The store may have renewed the lease at once, so a later deadline would let the agent outlive it."""
+    clock = ManualClock()
+
+    def slowly(reply: Any) -> Any:
+        def answer(*_: Any, **__: Any) -> Any:
+            clock.seconds += 2
+            return reply
+
+        return [answer]
+
+    redis = Scripted(renew=slowly(RenewReply((RenewalStatus.EXTENDED,), ())))
+    worker = context(ScriptedStore(mark=slowly(MarkReply(frozenset({S})))), redis, clock=clock)
+    table, health = LeaseTable(lease=worker.rules.lease, margin=worker.rules.margin), HealthMonitor(worker)
+    table.apply_claim(T, [ClaimedSession(S, T, False, ReadyClass.INTERACTIVE)], sent_at=clock.boottime())
+    table.record_start(started(S, T), T, begun_at=clock.boottime())
+    before = table.deadline(S, T)
+    renewer = LeaseRenewer(worker, table, health, refresh_deadlines=lambda: None)
+    clock.seconds += 1
+    (renewer if witness == "redis" else LivenessMarker(worker, table, health, renewer, Scripted()))()
+    assert table.deadline(S, T) == before + 1
