@@ -151,10 +151,10 @@ def test_workflow_runs_the_release_group_every_night(ci, make):
 @pytest.mark.parametrize(
     ("part", "selections"),
     [
-        ("", ["system and not release and not chaos", "chaos"]),
+        ("", ["system and not release and not chaos", "chaos and not release"]),
         ("servers", ["system and not release and not chaos and not agents"]),
         ("agents", ["system and not release and not chaos and agents"]),
-        ("chaos", ["chaos"]),
+        ("chaos", ["chaos and not release"]),
     ],
 )
 @pytest.mark.parametrize("failing", ["none", "*pytest*"])

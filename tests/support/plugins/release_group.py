@@ -1,4 +1,4 @@
-"""Select the system tests of `make test-release`: the matrices and the long variants.
+"""Select the tests of `make test-release`: the matrices and the long variants.
 
 Every feature, server and program must keep one real journey in `make test-system`. Each comment below names the
 journey that stays there. A pattern matches a test's ID below `tests/`, and `*` is its only wildcard.
@@ -167,12 +167,17 @@ MOVED = (
     # Redis and PostgreSQL keep their failovers. tests/integration refuses a second deployment on the same prefix.
     "system/test_redis_operation.py::test_second_deployment_*",
     "system/test_postgres_operation.py::test_first_calls_*",
+    # One seed on separate hosts stays, as do the failovers of each store and a flush and random kills under load.
+    "chaos/test_seeds.py::*",
+    "chaos/test_workers_load.py::test_without_faults_*",
+    "chaos/test_stores_lost.py::test_an_old_snapshot_*",
+    "chaos/test_stores_stopped.py::test_long_redis_outage_*[False]",
     # The leak test with busy threads stays.
     "process/terminals/test_terminal_leaks.py::test_thousands_*",
     "process/terminals/test_terminal_leaks.py::test_programs_*",
 )
 KEPT = (
-    f"compatibility/test_upgrade.py::*[{PREVIOUS}/*",
+    f"compatibility/test_upgrade.py::*[{PREVIOUS}/postgresql*",
     f"compatibility/test_upgrade_turns.py::test_bound_key_*[{PREVIOUS}/postgresql]",
     f"compatibility/test_upgrade_turns.py::test_interrupted_turn_*[{PREVIOUS}/postgresql]",
     f"compatibility/test_upgrade_turns.py::test_answer_wakes_*[{PREVIOUS}/postgresql]",
@@ -211,6 +216,11 @@ KEPT = (
     "system/test_cluster.py::test_guide_*",
 )
 """Exceptions to `MOVED`."""
+POSTGRES_REPEATS = tuple(
+    f"integration/{name}/*"
+    for name in ("api", "cli", "controller", "gateway", "maintenance", "recovery", "scaling", "webhooks")
+)
+"""These keep their SQLite variants. PostgreSQL keeps the store's contracts, the models and the tests of its own."""
 
 
 @cache

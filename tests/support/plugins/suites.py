@@ -1,7 +1,7 @@
 """Mark tests by the make target that runs them.
 
 A test is a `system` test if it needs root, a system package, the npm registry, a heavy server or a fleet of processes.
-The system tests that `release_group.py` selects run in `make test-release`.
+The tests that `release_group.py` selects run in `make test-release`.
 
 Of the other tests, the `slow` ones run in `make test-slow` and the rest in `make test`. A test is slow if it is in a
 slow folder or marked `expensive`, unless it is a `journey`. Outside the contracts, a PostgreSQL variant is always slow.
@@ -36,10 +36,22 @@ def _fixture_parameters(item):
     return [value for value in parameters.values() if isinstance(value, str)]
 
 
+def _is_late_repeat(item):
+    """Return whether this is a PostgreSQL variant for `make test-release`.
+
+    A test that chooses its own variants may have no other, so it stays.
+    """
+    chooses = any(marker.kwargs.get("indirect") for marker in item.iter_markers("parametrize"))
+    is_listed = release_group.matches(item.nodeid, *release_group.POSTGRES_REPEATS)
+    return is_listed and not chooses and not POSTGRES.isdisjoint(_fixture_parameters(item))
+
+
 @pytest.hookimpl(tryfirst=True)
 def pytest_configure(config):
     """Register the profile of `make check` only on request, because importing Hypothesis slows every other run."""
-    config.addinivalue_line("markers", "release: a matrix or a long system test; runs in make test-release")
+    config.addinivalue_line(
+        "markers", "release: a matrix, a long system test or a repeated variant; runs in make test-release"
+    )
     if config.getoption("--hypothesis-profile", default=None) == "quick":
         from tests.support.examples import register_quick_profile
 
@@ -59,12 +71,12 @@ def pytest_itemcollected(item):
     if item.get_closest_marker("system"):
         if is_in(AGENT_FOLDERS):
             item.add_marker(pytest.mark.agents)
-        if release_group.includes(item.nodeid):
-            item.add_marker(pytest.mark.release)
     elif is_in(QUICK_FOLDERS) and not needs & (POSTGRES | REDIS):
         item.add_marker(pytest.mark.quick)
     is_expensive = is_in(SLOW_FOLDERS) or item.get_closest_marker("expensive")
     is_repeat = variants & POSTGRES and not is_in(QUICK_FOLDERS)
+    if release_group.includes(item.nodeid) if item.get_closest_marker("system") else _is_late_repeat(item):
+        item.add_marker(pytest.mark.release)
     if is_repeat or (is_expensive and not item.get_closest_marker("journey")):
         item.add_marker(pytest.mark.slow)
 
