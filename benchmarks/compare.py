@@ -25,11 +25,11 @@ Results = dict[str, float]
 RUNS = 8_000
 ROUNDS = 3
 ROWS = (
-    # The measure, its label, and the peer's measure that it is compared with.
+    # The measure, its label, and the fastest peer's measure that it is compared with.
     ("drain16", "Runs/s, 16 slots", "PgQueuer", "drain16"),
     ("drain64", "Runs/s, 64 slots", "PgQueuer", "drain64"),
-    ("drain1", "Runs/s, 1 slot", "Procrastinate", "drain1"),
-    ("submit", "Submits/s, one at a time", "Bare route", "submit"),
+    ("drain1", "Runs/s, 1 slot", "BullMQ", "drain1"),
+    ("submit", "Submits/s, one at a time", "PgQueuer", "submit"),
     ("batch", f"Submits/s, batches of {BATCH_SIZE}", "BullMQ", "batch"),
     ("start", "Idle, queued to started, median ms", "Procrastinate", "start"),
     ("wait", "Idle, `submit` until `wait` returns, median ms", "Procrastinate", "start"),

@@ -115,6 +115,16 @@ def test_uncached_setup_and_the_agents_files_stay_out_of_the_base(site):
     assert sum(size for _, size in site.resources.blobs.sizes("bases/")) < 550_000
 
 
+def test_clone_beside_other_files_does_not_become_a_base(site):
+    site.open_session(repository=site.repository())
+    top = site.worker.disk / "work" / site.session
+    top.mkdir(parents=True)
+    (top / "private").write_text("left by an earlier attempt")
+    site.agent.will("test -e private")
+    assert site.run()["code"] is None
+    assert list(site.resources.blobs.sizes("bases/")) == []
+
+
 def test_session_keeps_its_own_copy_if_the_base_cannot_be_written(site):
     site.resources.blobs.put("bases", b"in the way")
     site.open_session(repository=site.repository())

@@ -311,6 +311,13 @@ groups:
         annotations:
           summary: "The leader's thread {{ $labels.loop }} has a duty that hangs or keeps failing"
           runbook_url: docs/how-to/runbooks.md#oahdutybehind
+      - alert: OahRetentionBehind
+        expr: max by (namespace, oah_deployment, what) (oah_retention_overdue_seconds) > 21600
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "Retention is more than six hours behind for {{ $labels.what }}"
+          runbook_url: docs/how-to/runbooks.md#oahretentionbehind
       - alert: OahRunsFailing
         expr: max by (namespace, oah_deployment, pool) (oah_pool_failing) > 0
         for: 2m
