@@ -117,7 +117,7 @@ def test_uncached_setup_and_the_agents_files_stay_out_of_the_base(site):
 
 def test_clone_beside_other_files_does_not_become_a_base(site):
     site.open_session(repository=site.repository())
-    top = site.worker.disk / "work" / site.session
+    top = site.start_worker().disk / "work" / site.session
     top.mkdir(parents=True)
     (top / "private").write_text("left by an earlier attempt")
     site.agent.will("test -e private")

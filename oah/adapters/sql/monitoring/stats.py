@@ -174,7 +174,6 @@ def _select_ready(workspace_id: WorkspaceId | None) -> Select[Any, Any, Any]:
         count(f"deferred = (SELECT false) AND class_rank = {CLASS_RANKS[RunClass.SUBAGENT]}").label("subagents"),
     ).where(
         sessions.c.id == waiting.c.id,
-        sessions.c.queued_count > 0,
         sessions.c.held == 0,
         ~exists().where(session_owners.c.session_id == sessions.c.id),
     )
