@@ -16,6 +16,7 @@ from oah.runtime.duties import Duty, DutyThread, Progress
 from oah.services.monitoring.wait_reasons import read_dispatch_state
 from oah.services.watches.access import ForgeAccess
 from oah.services.watches.poller import WatchPoller
+from oah.services.watches.setbacks import Setbacks
 
 if TYPE_CHECKING:
     from oah.services.watches.reconciler import ThreadReconciler
@@ -71,6 +72,7 @@ def _build_reconciler(
         reader=SessionReader(store=store, dispatch_state=lambda: read_dispatch_state(resources.broker)),
     )
     return ThreadReconciler(
+        setbacks=Setbacks(resources.telemetry),
         threads=store.watch_threads,
         access=access,
         sessions=sessions,

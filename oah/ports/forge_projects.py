@@ -88,6 +88,9 @@ class Project(Protocol):
     def read_diff(self, ref: ItemRef, commit: str) -> list[FileDiff] | None:
         """Return the files that a pull request changes, or None if `commit` is no longer its latest."""
 
+    def read_push_time(self, item: Item) -> datetime | None:
+        """Return when a pull request's head was pushed, if the forge has a record of that."""
+
     def read_commit_time(self, commit: str) -> datetime:
         """Return the time at which a commit was made or last rebased."""
 

@@ -124,3 +124,16 @@ def test_failed_check_is_listed_and_changes_the_summary(scratch, project):
     [check] = soon(lambda: [each for each in project.list_checks(commit) if each.name == "scratch"])
     assert (before.head, check.state, check.description) == (commit, "failed", "2 failed")
     assert soon(lambda: summarize().checks != before.checks)
+
+
+def test_unsent_comments_of_the_tokens_owner_are_never_published(scratch, project):
+    ref, _, commit = scratch.open_pull_request()
+    assert soon(lambda: project.read_diff(ref, commit))
+    remark = LineComment(path=FILE, old_path=FILE, lines=(DiffLine(None, 3, ""),), is_old=False, text="First")
+    assert project.post_review(ref, commit, "Summary", [remark])
+    [first] = soon(lambda: [each for each in project.read_item(ref).comments if each.kind == "line"])
+    scratch.write_draft(ref, "Unsent")
+    assert not project.post_review(ref, commit, "Second summary", [remark])
+    project.post_in_discussion(ref, first.discussion, "Reply")
+    assert [each for each in project.read_item(ref).comments if "Unsent" in each.text] == []
+    assert not project.post_review(ref, commit, "Third summary", [remark]), "the draft was deleted"

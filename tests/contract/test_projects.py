@@ -412,3 +412,22 @@ def test_attachment_is_read_only_from_the_forge_and_within_its_limit(forge, repo
     path = link.removeprefix(forge.origin)
     others = (f"http://other.test{path}", f"{forge.origin}@other.test{path}", f"//other.test{path}", f"{link}/../x")
     assert [project.find_attachment(each) for each in others] == [None] * 4
+
+
+def test_review_that_the_forge_cannot_place_is_refused_and_leaves_no_draft(repo, project):
+    pull = repo.open(branch="topic")
+    pull.refuses_lines = True
+    remark = LineComment(path="a.py", old_path="a.py", lines=(DiffLine(None, 3, ""),), is_old=False, text="<!-- oah:x")
+    assert not project.post_review(ItemRef(ItemKind.PULL_REQUEST, pull.number), pull.head, "Summary", [remark])
+    assert (pull.drafts, pull.reviews) == ([], [])
+
+
+def test_diff_has_all_its_pages_or_fails_as_an_outage(forge, repo, project):
+    pull = repo.open(branch="topic")
+    pull.files = {f"{number}.py": f"{HUNK}\n" for number in range(101)}
+    ref = ItemRef(ItemKind.PULL_REQUEST, pull.number)
+    assert len(project.read_diff(ref, pull.head)) == 101
+    forge.failing = "files|diff"
+    with pytest.raises(AgentError) as raised:
+        project.read_diff(ref, pull.head)
+    assert raised.value.code == "repository_unreachable"

@@ -1,5 +1,8 @@
 """One installation's repositories stay within GitHub's quota, and commands stay quick, without a webhook."""
 
+import math
+import statistics
+
 import pytest
 
 from tests.support.harnesses.watch_company import Company
@@ -7,6 +10,13 @@ from tests.support.harnesses.watch_world import WatchWorld
 from tests.support.mocks.mock_forge import MockForge, in_process
 
 pytestmark = [pytest.mark.timeout(3600), pytest.mark.parametrize("store_url", ["sqlite"], indirect=True)]
+
+
+def report_delay(company):
+    """Print the minutes from the opening of a pull request to its review, of which the agent takes five."""
+    minutes = [each / 60 for each in company.reviews if math.isfinite(each)]
+    print(f"their delay: median {statistics.median(minutes):.1f} min, longest {max(minutes):.1f} min", flush=True)
+    return statistics.median(minutes)
 
 
 @pytest.mark.system
@@ -31,19 +41,24 @@ def test_300_repositories_with_20_working_sessions(store, store_url, monkeypatch
 
 @pytest.mark.system
 @pytest.mark.release
-@pytest.mark.parametrize("reviews", [100, 400])
-def test_automatic_reviews_in_the_busiest_hour_yield_to_commands(store, store_url, monkeypatch, reviews):
+@pytest.mark.parametrize(("account", "reviews"), [("app", 100), ("token", 100), ("app", 400)])
+def test_automatic_reviews_in_the_busiest_hour_yield_to_commands(store, store_url, monkeypatch, account, reviews):
     world = WatchWorld(store, in_process(MockForge("github"), monkeypatch))
-    company = Company(world, store_url.removeprefix("sqlite:///"), repositories=300, has_reviews=True)
+    company = Company(
+        world, store_url.removeprefix("sqlite:///"), repositories=300, has_reviews=True, is_app=account == "app"
+    )
     company.run(72, sessions=20, leader_changes_at=12, reviews=reviews)
     ended_at = world.clock.seconds
     rest, graphql, content = (company.count_busiest_hour({each}) for each in ("core", "graphql", "content"))
     commands, stops, labels = map(max, (company.commands, company.stops, company.labels))
     print(f"\nbusiest hour: {rest} REST, {graphql} GraphQL and {content} content-creating requests")
     print(f"slowest stop: {stops:.0f} s; other command: {commands:.0f} s; label: {labels:.0f} s")
-    print(f"{company.count_posted()} of {reviews} reviews were posted in that hour", flush=True)
+    print(f"{company.count_posted()} of {reviews} reviews were posted in that hour")
+    report_delay(company)
     assert content <= 500 and stops <= 60 and max(commands, labels) <= 180
 
     company.continue_reviews(until=lambda: company.count_posted() >= 100)
     print(f"100 reviews were posted within {(world.clock.seconds - ended_at) / 60:.0f} more minutes")
+    median = report_delay(company)
+    assert median <= 10 or (account, reviews) != ("app", 100)
     assert (world.forge.limits.refused, company.count_posted() >= 100) == (0, True)

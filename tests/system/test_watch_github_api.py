@@ -37,7 +37,8 @@ def exercise(forge):
     remark = LineComment(path="a.py", old_path="a.py", lines=lines, is_old=False, text="Remark", suggestion="")
     assert project.post_review(change.ref, pull.head, "Summary", [remark])
     project.post_in_discussion(change.ref, str(pull.reviews[0].lines[0].id), "Reply")
-    project.read_item(change.ref)
+    repo.push(pull)
+    assert project.read_push_time(project.read_item(change.ref))
     project.request_review(change.ref, "ann")
     project.create_label()
     assert project.has_label()
@@ -96,7 +97,7 @@ def test_requests_and_mock_responses_match_the_published_description(monkeypatch
         if "content" in response:
             schema = response["content"]["application/json"]["schema"]
             assert find_unknown(description, schema, json.loads(content)) == set(), template
-    assert len(used) == 24, sorted(used)
+    assert len(used) == 25, sorted(used)
 
 
 @pytest.mark.timeout(900)

@@ -31,21 +31,22 @@ def list_entries(
     Only the query of a link is used. A forge behind a proxy can name another host, which must not get the token.
     """
     link = None
+    size = int(str(query.get("per_page", _PAGE_SIZE)))
     for number in range(1, _MAX_PAGES + 1):
-        numbered = {**query, "page": number, "limit" if is_gitea else "per_page": _PAGE_SIZE}
+        numbered = {**query, "page": number, "limit" if is_gitea else "per_page": size}
         page = client.poll_page(token, f"{url}?{urlsplit(link).query if link else urlencode(numbered)}")
         entries = (page.document[within] if within and page.document else page.document) or []
         yield from entries
         link = page.links.get("next")
-        if link is None and not _may_continue(page, len(entries), is_gitea=is_gitea):
+        if link is None and not _may_continue(page, len(entries), size=size, is_gitea=is_gitea):
             return
     raise AgentError(f"{url} has more than {_MAX_PAGES} pages", code="pull_request_failed")
 
 
-def _may_continue(page: Page, length: int, *, is_gitea: bool) -> bool:
+def _may_continue(page: Page, length: int, *, size: int, is_gitea: bool) -> bool:
     """Return whether a page without a link to the next one can still have a successor."""
     if is_gitea:  # It has its own page size, and the links of several lists are missing or wrong.
         return length > 0
     if not page.links:
-        return length >= _PAGE_SIZE
+        return length >= size
     return page.has_cached_links and length > 0

@@ -454,6 +454,7 @@ _EXTERNAL_IO = (
     ),
     counter("oah_watch_surveys_failed_total", "Failed requests for a summary of all pull requests (leader)"),
     counter("oah_watch_reviews_unplaced_total", "Reviews whose comments on lines the forge refused (leader)"),
+    counter("oah_watch_steps_abandoned_total", "Requests to a forge that were skipped after three failures (leader)"),
     counter("oah_watch_attachments_failed_total", "Attachments that a watched run did not get (leader)"),
     counter("oah_watch_polls_total", "Polls of watched repositories (leader)", outcome=of("ok", "failed")),
     counter(

@@ -92,6 +92,23 @@ class RepositoryCommands:
             self._record.warn(text)
         self._clone.mark_set_up(self._build_setup_key())  # The setup may have rewritten its own inputs.
 
+    def fill_cache_from_base(self, cache: SetupCache) -> None:
+        """Run a new clone's setup on the base's head, so that it can be cached, and keep the result for the clone.
+
+        None of the clone's own commits may run code first. If the result does not suit them, the setup stays due.
+        """
+        clone, base = self._clone, self._remote.base_head()
+        if base is None or self._is_reviewed() or not clone.can_visit(base, self._repository.setup_inputs):
+            return
+        try:
+            clone.begin_visit(base)
+            self.set_up_if_needed(cache=cache)
+        except AgentError as error:
+            self._record.warn(f"the setup was not cached, because it failed on the base branch: {error.message}")
+        clone.end_visit()
+        if cache.find() is None:
+            clone.mark_set_up(None)
+
     def has_edited_inputs(self) -> bool:
         """Return whether the session has changed an input of a setup that once succeeded."""
         inputs = self._repository.setup_inputs

@@ -1,12 +1,14 @@
-"""Read a team's review rules from the branch that a pull request cannot change."""
+"""Prepare a review: the changes to read, and the team's rules from a branch that the pull request cannot change."""
 
 from __future__ import annotations
 
+import contextlib
 import posixpath
 
 from oah.core.model.watches.review import MAX_RULES_CHARACTERS, RULES_FILE
 from oah.core.parsing.toml_file import decode_file
-from oah.errors import InvalidRequest
+from oah.errors import AgentError, InvalidRequest
+from oah.ports.repositories import Clone, Remote
 from oah.services.repositories.attempt import AttemptTools, retry
 from oah.services.repositories.session_environment import SessionEnvironment
 
@@ -30,3 +32,16 @@ def read_review_rules(environment: SessionEnvironment, tools: AttemptTools) -> s
             f"{branch.name}: the reviewer got only the first {MAX_RULES_CHARACTERS:,} characters of {RULES_FILE}"
         )
     return text[:MAX_RULES_CHARACTERS]
+
+
+def list_changes_to_review(clone: Clone, remote: Remote, last_reviewed: str | None) -> list[str]:
+    """Mark the part that an earlier review has covered, and return the pull request's files.
+
+    Neither is essential. Without the mark, the prompt tells the agent to review everything.
+    """
+    with contextlib.suppress(AgentError):
+        if last_reviewed is not None and remote.copy_commit(last_reviewed):
+            clone.mark_reviewed(last_reviewed)
+    with contextlib.suppress(AgentError):
+        return clone.list_changed(())
+    return []

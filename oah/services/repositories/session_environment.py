@@ -100,6 +100,11 @@ class SessionEnvironment:
         self._remote.ensure_fetched()
         return self._remote.open_branch(choose_file_ref(definition, self._remote.base_branch()))
 
+    def find_team_check(self) -> str | None:
+        """Return the check of the stored repository or its file, which a review's session has turned off."""
+        stored = replace(self._stored, check=self._definition.get("check"))
+        return self._resolve(self._record.state.environment, stored).repository.check
+
     def report_mistakes(self) -> None:
         """Warn about the parts of the file that have no effect."""
         templates = self.current.repository.variables
@@ -185,7 +190,7 @@ class SessionEnvironment:
     def _has_server_file(self) -> bool:
         return self._stored.name is not None and self._stored.environment_file is None
 
-    def _resolve(self, copy: FileCopy | None) -> RepositoryEnvironment:
+    def _resolve(self, copy: FileCopy | None, stored: GitRepository | None = None) -> RepositoryEnvironment:
         if self._stored.environment_file is not None:
             copy = FileCopy(path=FILE_NAME, text=self._stored.environment_file)
         file = EnvironmentFile()
@@ -195,7 +200,7 @@ class SessionEnvironment:
             if set(file.reads).difference(self._stored.reads):  # The warning names the line.
                 file = parse_environment_file(copy.path, copy.text, with_places=True)
         environment = resolve_environment(
-            self._stored, file, stored_env=self._tools.session_variables, defaults={}, watch={}
+            stored or self._stored, file, stored_env=self._tools.session_variables, defaults={}, watch={}
         )
         return replace(environment, settings=())  # They have the values of secrets.
 

@@ -151,7 +151,8 @@ class BriefingBuilder:
         if other and other not in self._granted:
             return [watch_passages.withhold(thread.ref, "this repository's definition grants no access to that one")]
         try:
-            item = self._find_project(thread.ref).read_item(thread.ref)
+            project = self._find_project(thread.ref)
+            item = self._observer.attempt(f"text of {thread.ref}", lambda: project.read_item(thread.ref))
         except AgentError as error:
             if error.code == "repository_unreachable" and not other:
                 raise

@@ -109,6 +109,10 @@ class ReadSchedule:
         """Return the items whose time has come, longest waiting first."""
         return [ref for _, ref in sorted((at, ref) for ref, at in self._next_reads.items() if at <= now)]
 
+    def find_first_read(self, refs: Iterable[ItemRef]) -> datetime | None:
+        """Return when the first of these items is to be read. One without a time is due at once."""
+        return min((self._next_reads.get(each, _LONG_AGO) for each in refs), default=None)
+
     def has_failed(self, ref: ItemRef) -> bool:
         """Return whether an item's last read failed."""
         return ref in self._failed
@@ -192,7 +196,17 @@ class WatchMemory:
     @property
     def due_reviews(self) -> int:
         """The number of automatic reviews that had not started at the last visit."""
-        return len(self.unread_reviews) + sum(each.awaits_review for each in self._threads.values())
+        return len(self.awaiting_review)
+
+    @property
+    def awaiting_review(self) -> set[ItemRef]:
+        """The pull requests whose automatic review had not started at the last visit."""
+        return self.unread_reviews | {ref for ref, thread in self._threads.items() if thread.awaits_review}
+
+    @property
+    def working_sessions(self) -> int:
+        """The number of runs at the last visit, apart from automatic reviews."""
+        return sum(each.run_id is not None and not each.has_automatic_run for each in self._threads.values())
 
     def is_active(self, now: datetime) -> bool:
         """Return whether the repository is polled at the full rate."""

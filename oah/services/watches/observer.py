@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
 import logging
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from datetime import datetime
-from functools import cached_property
+from functools import cached_property, partial
+from typing import TypeVar
 
 from oah.core.model.watches.forge import Check, Item, ItemRef, Person, Revision
 from oah.core.model.watches.review import FileDiff
@@ -17,8 +19,11 @@ from oah.core.policy.watches.budget import Priority, find_shortage
 from oah.core.policy.watches.view import View
 from oah.errors import AgentError
 from oah.ports.forge_projects import Project
+from oah.services.watches.setbacks import Setbacks
 
 log = logging.getLogger(__name__)
+
+T = TypeVar("T")
 
 
 class Observer:
@@ -36,7 +41,11 @@ class Observer:
         *,
         now: datetime,
         console_url: str,
+        setbacks: Setbacks,
+        working_sessions: int = 0,
     ) -> None:
+        self._setbacks = setbacks
+        self._working_sessions = working_sessions
         self.item = item
         self.errors: list[AgentError] = []
         self.refused: set[str] = set()
@@ -47,31 +56,56 @@ class Observer:
         self._checks: dict[str, list[Check] | None] = {}
 
     def view(self, thread: Thread, session: SessionFacts, reviewer: SessionFacts, linked: Thread | None) -> View:
-        """Return the view for a thread's next decision."""
-        item = self.item
-        candidates = requests.list_candidates(item, thread, self._watch.since)
-        writers = self.find_writers(each.author for each in candidates)
-        if writers:
-            writers |= self.find_writers(each.author for each in item.comments if each.discussion)
-        view = View(
+        """Return the facts that need no request."""
+        return View(
             thread=thread,
-            item=item,
+            item=self.item,
             now=self._now,
             since=self._watch.since,
             session=session,
             reviewer=reviewer,
             linked=linked,
             proposal=self._proposal,
-            writers=writers,
             trigger=self._watch.reviews,
             refused=frozenset(self.refused),
             approvals=self._watch.approvals,
             console_url=self._console_url,
         )
+
+    def add_stops(self, view: View) -> View:
+        """Add the writers among the authors of the requests, as far as the forge tells, if one of those is a stop."""
+        candidates = requests.list_candidates(self.item, view.thread, self._watch.since)
+        writers: set[Person] = set()
+        for candidate in candidates if any(each.command == "stop" for each in candidates) else ():
+            with contextlib.suppress(AgentError):
+                writers |= self.find_writers([candidate.author])
+        return replace(view, writers=frozenset(writers))
+
+    def complete(self, view: View) -> View:
+        """Add the forge's facts that the thread's next decision needs."""
+        item, thread, session = self.item, view.thread, view.session
+        candidates = requests.list_candidates(item, thread, self._watch.since)
+        writers = self.find_writers(each.author for each in candidates)
+        if writers:
+            writers |= self.find_writers(each.author for each in item.comments if each.discussion)
+        view = replace(view, writers=writers)
         if writers and not thread.is_live and item.ref.is_issue:
             return self._add_history(view)
         view = self._add_review_facts(view)
         return self._add_checks(view) if policy.follows_checks(thread, item) and not session.busy else view
+
+    def attempt(self, step: str, request: Callable[[], T]) -> T:
+        """Send the requests of a step that has a fallback. See `Setbacks.attempt`."""
+        return self._setbacks.attempt(self.item.url, step, request)
+
+    def try_optional(self, step: str, request: Callable[[], T]) -> T | None:
+        """Return None if the forge refuses a step, or keeps failing at it."""
+        try:
+            return self.attempt(step, request)
+        except AgentError as error:
+            if error.code == "repository_unreachable":
+                raise
+        return None
 
     def find_writers(self, people: Iterable[Person]) -> frozenset[Person]:
         """Return those who may instruct the agent."""
@@ -102,25 +136,29 @@ class Observer:
         if automatic_reviews.has_new_commit(view):
             author = self.find_writers([self.item.author])
             is_old = bool(author) and automatic_reviews.predates_trigger(view)
-            view = replace(view, writers=view.writers | author, committed_at=self._committed_at if is_old else None)
+            view = replace(view, writers=view.writers | author, pushed_at=self._pushed_at if is_old else None)
         if view.thread.awaits_review:
-            shortage = find_shortage(self._project.list_quotas(), Priority.REVIEW, self._now)
+            shortage = find_shortage(
+                self._project.list_quotas(), Priority.REVIEW, self._now, working=self._working_sessions
+            )
             view = replace(view, has_review_quota=shortage is None)
-        return replace(view, diff=self._diff) if reviews.needs_diff(view) else view
+        if not reviews.needs_diff(view):
+            return view
+        return replace(view, diff=self._diff, item=self.mark_resolved() if view.thread.review else view.item)
 
     @cached_property
-    def _committed_at(self) -> datetime:
-        return self._project.read_commit_time(self.item.head)
+    def _pushed_at(self) -> datetime:
+        """The time of the last push, or else the best estimate of it."""
+        pushed_at = None
+        with contextlib.suppress(AgentError):
+            pushed_at = self._project.read_push_time(self.item)
+        read_commit = partial(self._project.read_commit_time, self.item.head)
+        return pushed_at or self.try_optional("commit's time", read_commit) or self.item.updated_at
 
     @cached_property
     def _diff(self) -> Sequence[FileDiff] | None:
         """The head's changes. If the forge refuses to show them, posting the review reports that."""
-        try:
-            return self._project.read_diff(self.item.ref, self.item.head)
-        except AgentError as error:
-            if error.code == "repository_unreachable":
-                raise
-        return None
+        return self.try_optional("diff", partial(self._project.read_diff, self.item.ref, self.item.head))
 
     def _add_history(self, view: View) -> View:
         """Add the facts that an issue needs before its session starts."""

@@ -1,10 +1,11 @@
 """Decide which watched repositories to read next. The leader runs this task.
 
-Requests are sent one at a time, so each pass divides its time between three kinds of work:
+Requests are sent one at a time, so each pass divides its time between four kinds of work:
 
 1. It polls every *active* repository that is due: one with a run, a recent conversation or a webhook.
-2. It polls the *quiet* repositories for a few seconds, longest waiting first.
-3. It *rechecks* repositories for a shorter time. A recheck finds failed checks and conflicts, which the forge's list of
+2. It starts the automatic reviews that are due, for a few seconds.
+3. It polls the *quiet* repositories for a few seconds, longest waiting first.
+4. It *rechecks* repositories for a shorter time. A recheck finds failed checks and conflicts, which the forge's list of
    changes omits. It starts with a *survey*, which summarizes all of a repository's idle pull requests at once.
 
 A long queue of one kind therefore delays a `/oah stop` by seconds, and no kind starves.
@@ -16,7 +17,7 @@ import logging
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from datetime import datetime, timedelta
-from functools import cache
+from functools import cache, partial
 from typing import TYPE_CHECKING
 
 from oah.core.model.watches.watch import Watch
@@ -83,6 +84,9 @@ class WatchPoller:
         active, quiet = self._list_due(watches, now)
         for watch in self._list_reachable(active, should_continue):
             self._poll(watch, self._limit(_POLLING_SLICE, should_continue))
+        has_time = self._limit(_POLLING_SLICE / 2, should_continue)
+        for watch in self._list_reachable(self._list_due_reviews(watches), has_time):
+            self._recheck(watch, has_time, only_reviews=True)
         has_time = self._limit(_POLLING_SLICE, should_continue)
         for watch in self._list_reachable(quiet, has_time):
             self._poll(watch, self._limit(_POLLING_SLICE / 2, should_continue))
@@ -127,6 +131,18 @@ class WatchPoller:
         due = [(self._memories[each.id].schedule.next_recheck, each) for each in polled]
         return [watch for at, watch in sorted(due, key=lambda pair: pair[0]) if at <= now]
 
+    def _list_due_reviews(self, watches: Sequence[Watch]) -> list[Watch]:
+        now = self._now()
+        due = []
+        for watch in (each for each in watches if each.reviews is not None):
+            memory = self._memories[watch.id]
+            if (at := memory.schedule.find_first_read(memory.awaiting_review)) is not None and at <= now:
+                due.append((at, watch))
+        return [watch for _, watch in sorted(due, key=lambda pair: pair[0])]
+
+    def _count_working(self, account: str) -> int:
+        return sum(each.working_sessions for each in self._memories.values() if each.account == account)
+
     def _list_reachable(self, watches: Sequence[Watch], has_time: Callable[[], bool]) -> Iterator[Watch]:
         for watch in watches:
             if watch.forge in self._unreachable:
@@ -145,6 +161,9 @@ class WatchPoller:
         try:
             visit = self._open(watch)
             cursor = visit.poll(has_time)
+            if visit.has_read and watch.reviews is not None:  # A review may have become due.
+                versions = {ref: version for ref, (version, _) in self._threads.list_marks(watch).items()}
+                self._memories[watch.id].update_threads(versions, partial(self._threads.list_active_threads, watch))
             error = next(iter(visit.errors), None)
         except Unavailable:
             raise
@@ -158,20 +177,28 @@ class WatchPoller:
         if (cursor, message) != (watch.cursor, watch.error):
             self._watches.end_poll(watch, cursor, message)
 
-    def _recheck(self, watch: Watch, has_time: Callable[[], bool]) -> None:
+    def _recheck(self, watch: Watch, has_time: Callable[[], bool], *, only_reviews: bool = False) -> None:
         """Recheck a watch. The next poll repeats the read of an item that fails here, and reports its error."""
         memory = self._memories[watch.id]
         neighbours = Counter(each.account for each in self._memories.values())[memory.account]
         try:
             visit = self._open(watch)
-            visit.recheck(has_time, budget.compute_survey_interval(neighbours))
+            if only_reviews:
+                visit.start_reviews(has_time)
+            else:
+                visit.recheck(has_time, budget.compute_survey_interval(neighbours))
             if not visit.errors:
                 return
         except Unavailable:
             raise
         except Exception as failure:  # noqa: BLE001 - `_contain` logs it
             log.debug("cannot recheck repository %s: %s", watch.name, self._contain(watch, failure).message)
-        memory.schedule.postpone_rechecks(self._now() + self.interval)
+        retry_at = self._now() + self.interval
+        if only_reviews:  # Surveys have a larger share of the quota, and need not wait.
+            for ref in memory.awaiting_review:
+                memory.schedule.schedule(ref, retry_at)
+        else:
+            memory.schedule.postpone_rechecks(retry_at)
 
     def _open(self, watch: Watch) -> Visit:
         memory = self._memories[watch.id]
@@ -191,6 +218,7 @@ class WatchPoller:
             telemetry=self._telemetry,
             now=self._now,
             interval=self.interval,
+            count_working=partial(self._count_working, memory.account),
         )
 
     def _contain(self, watch: Watch, failure: Exception) -> OahError:

@@ -8,7 +8,7 @@ from oah.core.model.ids import WorkspaceId
 from oah.core.model.repositories.repository import DEFAULT_BRANCH
 from oah.core.model.sessions.session import Session
 from oah.core.model.watches.forge import Item
-from oah.core.model.watches.watch import ISSUE_LABEL, REPOSITORY_LABEL, Watch
+from oah.core.model.watches.watch import ISSUE_LABEL, REPOSITORY_LABEL, REVIEW_LABEL, Watch
 from oah.core.parsing.forge_text import one_line
 from oah.core.policy.access import admission
 from oah.core.policy.sessions.project_config import add_watch_default
@@ -35,6 +35,7 @@ class SessionPreparer:
         repository: dict[str, object] = {"name": watch.name, "pull_request": action.continues}
         if action.is_review:  # A failed check would tell the agent to fix it.
             repository |= {"ref": item.head, "base": item.base, "branch": DEFAULT_BRANCH, "check": ""}
+            labels[REVIEW_LABEL] = "automatic" if action.is_automatic_review else "requested"
         elif (issue := item.ref.number if item.ref.is_issue else action.thread.linked) is not None:
             labels[ISSUE_LABEL] = str(issue)
         if action.base is not None:

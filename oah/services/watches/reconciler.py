@@ -26,6 +26,7 @@ from oah.services.watches.briefing import BriefingBuilder
 from oah.services.watches.observer import Observer
 from oah.services.watches.review_poster import post_review
 from oah.services.watches.sessions import WatchedSessions
+from oah.services.watches.setbacks import Setbacks
 
 log = logging.getLogger(__name__)
 
@@ -40,6 +41,7 @@ class ThreadReconciler:
     access: ForgeAccess
     sessions: WatchedSessions
     telemetry: Telemetry
+    setbacks: Setbacks
     now: Callable[[], datetime]
     console_url: str
 
@@ -51,10 +53,13 @@ class ThreadReconciler:
         proposals: Sequence[Proposal],
         local_state: str | None,
         summary: PullSummary | None,
+        *,
+        working_sessions: int = 0,
     ) -> timedelta | None:
         """Apply all due actions, and return how long the item can go unread. Raises `OahError`.
 
         `local_state` and `summary` describe the item before this read. The thread records them as covered.
+        `working_sessions` counts the sessions for which the account's quota must last.
         """
         # Both come before the forge's state, which therefore shows every comment that the thread counts as posted.
         thread, now = self.threads.get_thread(watch, ref), self.now()
@@ -64,7 +69,14 @@ class ThreadReconciler:
         if not ref.is_issue:
             self.threads.record_outcome(watch, ref.number, item.state)
         observer = Observer(
-            watch, project, _address(watch, project, item), proposals, now=now, console_url=self.console_url
+            watch,
+            project,
+            _address(watch, project, item),
+            proposals,
+            now=now,
+            console_url=self.console_url,
+            setbacks=self.setbacks,
+            working_sessions=working_sessions,
         )
         view = self._settle(watch, project, observer, thread)
         if observer.errors:
@@ -79,9 +91,16 @@ class ThreadReconciler:
 
     def _settle(self, watch: Watch, project: Project, observer: Observer, thread: Thread) -> View | None:
         """Apply actions until none is due, and return the last view. Return None if some may be left."""
+        is_complete = True
         for _ in range(_MAX_ACTIONS):
             view = self._observe(watch, observer, thread)
-            if (action := policy.decide(view)) is None:
+            try:
+                view = observer.complete(view) if is_complete else view
+            except AgentError as error:
+                observer.errors.insert(0, error)
+                is_complete = False
+            action = policy.decide(view) if is_complete else policy.decide_stop(observer.add_stops(view))
+            if action is None:
                 return view
             if isinstance(action, Post | Edit):
                 saved = self._comment(watch, project, observer, view, action)
@@ -119,10 +138,10 @@ class ThreadReconciler:
                 self.sessions.execute(watch, action.order)
                 return self.threads.save_thread(watch, action.thread)
             case RequestReview():
-                self._request_review(watch, project, action)
+                self._request_review(watch, project, observer, action)
                 return self.threads.save_thread(watch, action.thread)
             case Resolve():
-                self._resolve(watch, project, action)
+                self._resolve(watch, project, observer, action)
                 return self.threads.save_thread(watch, action.thread)
             case _:
                 assert_never(action)
@@ -133,20 +152,21 @@ class ThreadReconciler:
             self.telemetry.count("oah_watch_reviews_total", outcome=action.tally.outcome)
         return saved
 
-    def _resolve(self, watch: Watch, project: Project, action: Resolve) -> None:
+    def _resolve(self, watch: Watch, project: Project, observer: Observer, action: Resolve) -> None:
         """Resolve a fixed finding's thread. A refusal is final, because the review has named the finding anyway."""
         try:
-            project.resolve_discussion(action.thread.ref, action.comment, action.text)
+            resolve = partial(project.resolve_discussion, action.thread.ref, action.comment, action.text)
+            observer.attempt("resolution of a thread", resolve)
         except AgentError as error:
             if error.code == "repository_unreachable":
                 raise
             log.warning("cannot resolve a review thread on %s of %s: %s", action.thread.ref, watch.name, error.message)
             self.telemetry.count("oah_watch_threads_unresolved_total")
 
-    def _request_review(self, watch: Watch, project: Project, action: RequestReview) -> None:
+    def _request_review(self, watch: Watch, project: Project, observer: Observer, action: RequestReview) -> None:
         """Ask for a review. A refusal is final, because the reply on the issue has notified the requester anyway."""
         try:
-            project.request_review(action.thread.ref, action.login)
+            observer.attempt("reviewer", partial(project.request_review, action.thread.ref, action.login))
         except AgentError as error:
             if error.code == "repository_unreachable":
                 raise
@@ -188,7 +208,7 @@ class ThreadReconciler:
                 return None
             thread = replace(claimed, posting_until=None)
         try:
-            comment_id = self._send(project, view.item, action)
+            comment_id = self._send(project, observer, action)
         except AgentError as error:
             if error.code == "repository_unreachable":  # The claim stays, because the comment can still arrive.
                 raise
@@ -202,16 +222,21 @@ class ThreadReconciler:
             observer.item = _with_comment(observer.item, comment_id, action.text)
         return thread if thread == view.thread else self.threads.save_thread(watch, thread)
 
-    def _send(self, project: Project, item: Item, action: Post | Edit) -> int | None:
+    def _send(self, project: Project, observer: Observer, action: Post | Edit) -> int | None:
         """Return the ID of the comment, unless it is part of a review."""
+        item = observer.item
         if isinstance(action, Edit):
             project.edit_comment(item.ref, action.comment_id, action.text)
             return action.comment_id
+        text: str | None = action.text
         if action.review is not None:
-            return post_review(project, item, action.key, action.review, telemetry=self.telemetry)
-        if action.discussion is not None and project.post_in_discussion(item.ref, action.discussion, action.text):
+            text = post_review(project, observer, action.key, action.review, self.telemetry)
+        elif action.discussion is not None:
+            reply = partial(project.post_in_discussion, item.ref, action.discussion, action.text)
+            text = None if observer.try_optional("reply in a thread", reply) else text
+        if text is None:
             return None
-        return project.post_comment(item.ref, action.text)
+        return observer.attempt(f"comment {action.key}", partial(project.post_comment, item.ref, text))
 
     def _forget(self, watch: Watch, project: Project, thread: Thread) -> None:
         """Stop following an item that was deleted."""

@@ -11,22 +11,23 @@ from oah.core.policy.watches.requests import mark
 from oah.errors import AgentError
 from oah.ports.forge_projects import Project
 from oah.ports.telemetry import Telemetry
+from oah.services.watches.observer import Observer
 
 log = logging.getLogger(__name__)
 
 
-def post_review(project: Project, item: Item, key: str, draft: ReviewDraft, *, telemetry: Telemetry) -> int | None:
-    """Post a review, and return the comment's ID if it has become one. Raises `AgentError`."""
-
+def post_review(project: Project, observer: Observer, key: str, draft: ReviewDraft, telemetry: Telemetry) -> str | None:
+    """Post a review, or else return the text of the comment that replaces it. Raises `AgentError`."""
+    item = observer.item
     try:
-        text = _post_on_diff(project, item, key, draft)
+        text = observer.attempt("comments on lines", lambda: _post_on_diff(project, item, key, draft))
     except AgentError as error:
         if error.code == "repository_unreachable":
             raise
         log.warning("%s: a review's findings are only in its summary: %s", item.url, error.message)
         telemetry.count("oah_watch_reviews_unplaced_total")
         text = findings.write_whole(draft)
-    return None if text is None else project.post_comment(item.ref, mark(key, text))
+    return None if text is None else mark(key, text)
 
 
 def _post_on_diff(project: Project, item: Item, key: str, draft: ReviewDraft) -> str | None:

@@ -15,11 +15,13 @@ from oah.core.specs.run import RunSpec
 from oah.core.specs.watch import ReviewTrialSpec
 from oah.errors import AgentError, InvalidRequest, NotFound
 from oah.ports.store.types import AcceptedRun, NewRun
+from oah.ports.telemetry import NullTelemetry
 from oah.services.runs import submit
 from oah.services.watches.access import ForgeAccess
 from oah.services.watches.briefing import Briefing, BriefingBuilder
 from oah.services.watches.observer import Observer
 from oah.services.watches.preparation import SessionPreparer
+from oah.services.watches.setbacks import Setbacks
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -70,7 +72,9 @@ class ReviewTrials:
         if item.from_fork:
             raise InvalidRequest(f"{ref} of {watch.name} comes from a fork, and OAH does not run a fork's code")
         now = self.preparer.clock.now()
-        observer = Observer(watch, project, replace(item, comments=()), (), now=now, console_url="")
+        observer = Observer(
+            watch, project, replace(item, comments=()), (), now=now, console_url="", setbacks=Setbacks(NullTelemetry())
+        )
         thread = Thread(ref=ref, automatic=AutomaticReview(item.head, "running", now) if watch.reviews else None)
         builder = BriefingBuilder(project, observer, {}, self.access.list_granted(watch), connect)
         return observer, builder.build(Submit(thread=thread, causes=(), is_review=True), None)

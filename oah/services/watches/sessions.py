@@ -26,6 +26,7 @@ from oah.core.policy.access import admission
 from oah.core.policy.changes.tasks import count_checks
 from oah.core.policy.runs.retry import UNATTENDED_RETRIES
 from oah.core.policy.watches import change_repairs
+from oah.core.policy.watches.prompts import find_last_reviewed
 from oah.core.policy.watches.requests import DESCRIPTION_KEY, has_explicit
 from oah.core.policy.watches.setup import list_script_agents
 from oah.core.policy.watches.view import Submit, View, digest
@@ -87,7 +88,7 @@ class WatchedSessions:
             session_id = thread.session_id
             access = self._update_access(watch, item, action, session_id) if thread.created else None
         record = _describe_causes(watch, item, briefing) | {"retry": action.is_retry, "access": access}
-        record |= {"reads_rules": True} if action.is_review else {}
+        record |= {"reads_rules": True, "last_reviewed": find_last_reviewed(item, action)} if action.is_review else {}
         record["sent"] = _keep_newest(briefing.sent, self.rules.document_bytes // 2)
         publish = {"pull_request": True}
         if action.releases is not None:

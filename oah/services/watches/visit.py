@@ -68,8 +68,11 @@ class Visit:
         telemetry: Telemetry,
         now: Callable[[], datetime],
         interval: timedelta,
+        count_working: Callable[[], int],
     ) -> None:
+        self._count_working = count_working
         self.errors: list[OahError] = []
+        self.has_read = False
         self._watch = watch
         self._memory = memory
         self._repository = repository
@@ -100,8 +103,9 @@ class Visit:
             news.update(self._list_new_proposals())
         due = news | {each.ref for each in memory.changes.list_unsettled()}
         memory.unread_reviews = postponed = self._list_postponed()
-        for ref in (each for each in postponed if not schedule.is_scheduled(each)):
-            schedule.schedule(ref, self._now + REST)
+        for change in memory.changes.list_unsettled():
+            if change.ref in postponed and not schedule.is_scheduled(change.ref):
+                schedule.schedule(change.ref, min(change.updated_at, self._now) + REST)
         news -= postponed
         ranked = sorted(
             due - postponed, key=lambda each: (schedule.has_failed(each), self._rank(each), each not in news, each)
@@ -116,10 +120,24 @@ class Visit:
         self._require_quota(Priority.RECHECK)
         if self._schedule.is_survey_due(self._now):
             self._survey(survey_interval)
-        due = {ref: self._rank_recheck(ref) for ref in self._schedule.list_for_recheck(self._now)}
+        self._read_scheduled(self._schedule.list_for_recheck(self._now), has_time)
+
+    def start_reviews(self, has_time: Callable[[], bool]) -> None:
+        """Read the pull requests whose automatic review is due."""
+        waiting = self._memory.awaiting_review
+        for ref in (each for each in waiting if not self._schedule.is_scheduled(each)):
+            self._schedule.schedule(ref, self._now)
+        self._read_scheduled([each for each in self._schedule.list_for_recheck(self._now) if each in waiting], has_time)
+
+    def _read_scheduled(self, refs: Sequence[ItemRef], has_time: Callable[[], bool]) -> None:
+        due = {ref: self._rank_recheck(ref) for ref in refs}
         read = self._read_all(due, has_time) & self._memory.unread_reviews
         self._memory.changes.settle(read, self._now, self._project.settle_time)
         self._memory.unread_reviews -= read
+
+    @cached_property
+    def _working_sessions(self) -> int:
+        return 0 if self._watch.reviews is None else self._count_working()
 
     @cached_property
     def _proposals(self) -> list[Proposal]:
@@ -212,7 +230,8 @@ class Visit:
         return Priority.REVIEW if is_due or ref in self._memory.unread_reviews else Priority.RECHECK
 
     def _require_quota(self, priority: Priority) -> None:
-        if (quota := find_shortage(self._project.list_quotas(), priority, self._now)) is not None:
+        working = self._working_sessions if priority is Priority.REVIEW else 0
+        if (quota := find_shortage(self._project.list_quotas(), priority, self._now, working=working)) is not None:
             raise AgentError(
                 f"the forge's quota of {quota.limit:,} requests is down to the reserve for working sessions",
                 code="rate_limited",
@@ -249,13 +268,22 @@ class Visit:
     def _read(self, ref: ItemRef) -> bool:
         summary = self._schedule.begin_read(ref)
         try:
-            delay = self._reconcile(self._watch, self._project, ref, self._proposals, self._states.get(ref), summary)
+            delay = self._reconcile(
+                self._watch,
+                self._project,
+                ref,
+                self._proposals,
+                self._states.get(ref),
+                summary,
+                working_sessions=self._working_sessions,
+            )
         except Unavailable:
             raise
         except Exception as error:  # noqa: BLE001 - `contain` logs it
             self.errors.append(contain(self._watch, error))
             return False
         self._schedule.end_read(ref)
+        self.has_read = True
         self._memory.mark_read(each for each in self._proposals if not ref.is_issue and each.number == ref.number)
         if delay is not None:
             self._schedule.schedule(ref, self._now + max(delay, self._interval))

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
+from oah.core.model.watches.watch import is_review
 from oah.core.policy.providers.proxy_routes import PROXY_URL_VARIABLE
 from oah.ports.repositories import Clone, Mirrors, Remote, SetupCache
 from oah.ports.spare_directories import Claim
@@ -65,6 +66,8 @@ class FirstStart:
                     is_restored = workflow.commands.restore_setup(restore, is_untouched=shares)
                 if claim:
                     claim.record(checkout.seed_use, entry, is_restored=is_restored)
+        if cache and not entry and is_review(tools.control.assignment.started.run):
+            workflow.commands.fill_cache_from_base(cache)
         workflow.set_up(cache, lost_directories=False)
 
     def _claim(self, *, is_vacant: bool, shares: bool) -> AbstractContextManager[Claim | None]:

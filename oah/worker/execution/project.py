@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
 from functools import partial
 from typing import TypeVar
 
@@ -16,8 +17,10 @@ from oah.core.dialogue.instructions import join_instructions
 from oah.core.dialogue.trusted_config import BranchConfig, BranchReader, name_instruction_files
 from oah.core.model.repositories.repository import GitRepository
 from oah.core.model.sessions.project_config import NO_CONFIG, ConfigSource
+from oah.core.model.watches.watch import is_review
 from oah.core.policy.repositories.publishing import describe_git_workflow
 from oah.core.policy.repositories.repository_environment import describe_situation
+from oah.core.policy.watches.review_rules import REVIEWER_INSTRUCTIONS
 from oah.errors import AgentError
 from oah.ports.repositories import Mirrors, SessionShell
 from oah.ports.telemetry import Telemetry
@@ -77,14 +80,19 @@ class AttemptProject:
         if self._profile.skills_directory:
             self._mirrors.link_skills(self._profile.skills_directory)
         networks = self._tools.access.networks
+        repository = workflow.repository
+        git = describe_git_workflow(workflow.branch, copies_review=workflow.copies_review)
+        if reviews := is_review(self._tools.control.assignment.started.run):
+            repository = replace(repository, check=workflow.environment.find_team_check())
+            git = REVIEWER_INSTRUCTIONS
         situation = describe_situation(
-            workflow.repository,
+            repository,
             has_failed_setup=workflow.setup_failure is not None,
             base_branch=workflow.find_base_branch(),
             hosts=None if networks is None else networks.agent_hosts,
             other_repositories=self._readable,
+            is_review=reviews,
         )
-        git = describe_git_workflow(workflow.branch, copies_review=workflow.copies_review)
         trusted = self._read_trusted_config(workflow)
         rules = [*self._team_instructions, trusted.instructions, workflow.environment.current.instructions]
         variables = workflow.environment.list_variables()

@@ -15,13 +15,20 @@ from oah.core.model.repositories.repository import FinishedTurn, GitRepository
 from oah.core.model.runs.result_source import ResultSource
 from oah.core.model.runs.turn import Continue, Describe, Prompt
 from oah.core.model.sessions.session import Session
-from oah.core.model.watches.watch import WATCH_METADATA_KEY, read_issue_number, read_released_commit, reads_review_rules
+from oah.core.model.watches.watch import (
+    WATCH_METADATA_KEY,
+    is_review,
+    read_issue_number,
+    read_last_reviewed,
+    read_released_commit,
+    reads_review_rules,
+)
 from oah.core.options import NEEDS_RELEASE, PublishOptions
 from oah.core.policy.repositories.publishing import add_setup_failure
 from oah.core.policy.runs.attempt import Done, Refused
 from oah.core.policy.runs.continuation import has_begun_turn
 from oah.core.policy.runs.sleep import find_answer
-from oah.core.policy.watches.review_rules import describe_review_rules
+from oah.core.policy.watches.review_rules import describe_changed_files, describe_review_rules
 from oah.errors import AgentError, LeaseError, OahError
 from oah.ports.agent import TurnResult, TurnStatus
 from oah.ports.homes import CheckoutSource
@@ -31,7 +38,7 @@ from oah.services.repositories.change_guard import ChangeGuard, continue_checkou
 from oah.services.repositories.continuation import resolve_pull_request
 from oah.services.repositories.definitions import read_repository, read_stored_definitions
 from oah.services.repositories.descriptions import PublishRequest
-from oah.services.repositories.review_rules import read_review_rules
+from oah.services.repositories.review_rules import list_changes_to_review, read_review_rules
 from oah.services.repositories.script_passes import ScriptPasses
 from oah.services.repositories.sensitive_changes import SensitiveChanges
 from oah.services.repositories.workflow import RepositoryWorkflow
@@ -154,7 +161,7 @@ class Repositories:
             )
         elif self.spares is not None:
             self.spares.require_gone()
-        return AttemptRepository(workflow, clone, start, project, tools, profile)
+        return AttemptRepository(workflow, clone, remote, start, project, tools, profile)
 
 
 def _guard_change(
@@ -189,6 +196,7 @@ class AttemptRepository:
         self,
         workflow: RepositoryWorkflow,
         clone: Clone,
+        remote: Remote,
         start: FirstStart | None,
         project: AttemptProject,
         tools: RepositoryTools,
@@ -196,6 +204,7 @@ class AttemptRepository:
     ) -> None:
         self.workflow = workflow
         self._clone = clone
+        self._remote = remote
         self._start = start
         self._project = project
         self._tools = tools
@@ -238,6 +247,8 @@ class AttemptRepository:
         if self._start is not None:
             self._start.run(timer)
             return None
+        if is_review(self._run):
+            self._clone.end_visit()
         finished = self.workflow.check_out(
             omitted=self._files.home.omitted,
             requeues=self._requeues,
@@ -290,10 +301,13 @@ class AttemptRepository:
         self._lacks_directories = False
 
     def extend_input(self, turn: Prompt | Continue) -> Prompt | Continue:
-        """Add a review's rules and a failed setup to a model's prompt."""
+        """Add a review's files and rules, and a failed setup, to a model's prompt."""
         if not isinstance(turn, Prompt) or not self._profile.has_model or self._run.allows_command:
             return turn
         text = turn.text
+        if is_review(self._run):
+            paths = list_changes_to_review(self._clone, self._remote, read_last_reviewed(self._run))
+            text = "\n\n".join(filter(None, (text, describe_changed_files(paths))))
         if reads_review_rules(self._run):
             text += f"\n\n{describe_review_rules(read_review_rules(self.workflow.environment, self._tools))}"
         failure = self.workflow.setup_failure

@@ -32,6 +32,8 @@ from oah.worker.state.warm_agents import CLOSE_GRACE
 
 log = logging.getLogger(__name__)
 
+_MAX_DECLINED = 50
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TurnRunner:
@@ -105,6 +107,8 @@ class TurnRunner:
             try:
                 if isinstance(turn, Describe):
                     result = _run_without_questions(agent, request, AgentControl(attempt, rules, shows_output=False))
+                elif AUTOMATIC_REVIEW in attempt.assignment.started.session.options:
+                    result = _run_declining_questions(agent, request, AgentControl(attempt, rules))
                 elif suspended is None:
                     result = agent.run_turn(request, AgentControl(attempt, rules))
                 else:
@@ -182,9 +186,27 @@ def _resume(suspended: SuspendedTurn, request: TurnRequest, control: AgentContro
     return result
 
 
+def _run_declining_questions(agent: Agent, request: TurnRequest, control: AgentControl) -> TurnResult:
+    """Run a turn that nobody attends. It fails if a question cannot be declined, or if the agent keeps asking."""
+    result = agent.run_turn(request, control)
+    declined = 0
+    while result.status is TurnStatus.WAITING and result.question is not None and declined < _MAX_DECLINED:
+        if (answer := result.question.decline()) is None:
+            break
+        declined += 1
+        result = agent.resume(request, answer, control)
+    if result.status is TurnStatus.WAITING:
+        result = replace(_abandon_question(agent, request, control, result), error_code="agent_error")
+    warning = f"nobody attends an automatic review, so OAH declined {declined} question(s) or approval(s)"
+    return replace(result, warnings=(*result.warnings, warning)) if declined else result
+
+
 def _run_without_questions(agent: Agent, request: TurnRequest, control: AgentControl) -> TurnResult:
     """Run a turn that fails if the agent asks a question, because no user expects to be asked."""
-    result = agent.run_turn(request, control)
+    return _abandon_question(agent, request, control, agent.run_turn(request, control))
+
+
+def _abandon_question(agent: Agent, request: TurnRequest, control: AgentControl, result: TurnResult) -> TurnResult:
     if result.status is not TurnStatus.WAITING:
         return result
     result = agent.resume(request, None, replace(control, is_abandoned=True))

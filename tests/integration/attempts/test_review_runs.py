@@ -1,12 +1,14 @@
 """Test what a worker gives a review, and what it keeps of one that nobody requested."""
 
 import codecs
+from dataclasses import replace
 
 import pytest
 
+from oah.core.model.runs.question import DialogKind
 from oah.core.model.watches.review import MAX_RULES_CHARACTERS
 from oah.core.options import AUTOMATIC_REVIEW
-from tests.support.agents.scripted_agent import hold
+from tests.support.agents.scripted_agent import ASK, hold
 
 pytestmark = pytest.mark.expensive
 
@@ -71,3 +73,49 @@ def test_automatic_review_uses_the_cached_setup_and_adds_nothing_to_the_shared_f
     site.agent.will("test -e $HOME/built -a -e other")
     result = site.run(**REVIEW)
     assert (result["error"], result["warnings"], len(site.commands.turns), list_stored()) == (None, [], 1, stored)
+
+
+def open_pull_request(site, script, **fields):
+    """Commit on the branch `topic`, and open a review of it as a watch does."""
+    if site.server.head("topic") is None:
+        site.server.git("push", "-q", "origin", "HEAD:refs/heads/topic")
+    site.server.on("topic", script)
+    site.client.set_repository("shop", **site.repository(**fields))
+    site.open_session(repository={"name": "shop", "ref": site.server.head("topic"), "base": "main", "check": ""})
+    site.store.sessions.update_session(site.session, None, {"options": {AUTOMATIC_REVIEW: True}})
+    return site.server.head("topic")
+
+
+def test_later_review_gets_its_own_changes_the_check_and_the_setup_of_the_base(site):
+    fields = {"setup": "ls > $HOME/built", "setup_inputs": ["app"], "check": "make verify"}
+    first = open_pull_request(site, "echo > first", **fields)
+    site.agent.will('test -e first -a "$(cat $HOME/built)" = app')
+    assert site.run(**REVIEW)["warnings"] == []
+    site.server.on("main", "echo > others")
+    open_pull_request(site, "git merge -q --no-edit origin/main; echo > second", **fields)
+    site.agent.will('test "$(git diff --name-only refs/oah/reviewed HEAD) $(cat $HOME/built)" = "second app"')
+    result = site.run(metadata={"oah.watch": {"reads_rules": True, "last_reviewed": first}})
+    turn = site.agent.turns[-1]
+    assert (result["error"], result["warnings"], len(site.commands.turns)) == (None, [], 1)
+    assert 'these files:\n"first"\n"second"\n' in turn.text
+    told = f"{turn.spec.options} {turn.request}"
+    assert ("`make verify`" in told, "You review" in told, "rebase" in told) == (True, True, False)
+
+
+@pytest.mark.parametrize(("script", "setups"), [("echo > needed; echo >> app", 1), ("echo > needed", 2)])
+def test_pull_requests_own_setup_runs_uncached_if_that_of_the_base_does_not_suit_it(site, script, setups):
+    open_pull_request(site, script, setup="cp needed $HOME/built", setup_inputs=["app"])
+    site.agent.will("test -e needed -a -e $HOME/built")
+    assert (site.run(**REVIEW)["error"], len(site.commands.turns)) == (None, setups)
+    assert [each for each in site.resources.blobs.keys() if "setups/" in each] == []  # noqa: SIM118
+
+
+@pytest.mark.parametrize(
+    ("fields", "answer"), [({}, "2"), ({"kind": DialogKind.QUESTION, "free": True}, "Nobody"), ({"choices": ()}, None)]
+)
+def test_automatic_review_never_waits_for_an_answer(site, fields, answer):
+    open_review(site)
+    site.agent.will(replace(ASK, question=replace(ASK.question, **fields)))
+    result, given = site.run(**REVIEW), site.agent.turns[-1].answer
+    assert (result["code"], given and given.split()[0]) == (None if answer else "agent_error", answer)
+    assert ["declined 1" in each for each in result["warnings"]] == [True] * bool(answer)

@@ -6,6 +6,7 @@ from oah.core.model.access.workspace import DEFAULT_WORKSPACE
 from oah.core.model.providers.usage import ReviewCounts
 from oah.core.model.runs.run import RunClass, RunStatus
 from oah.core.model.sessions.session import SessionState
+from oah.core.model.watches.forge import ItemKind, ItemRef
 from oah.core.policy.watches.texts import REVIEWS_STOPPED
 from oah.errors import InvalidRequest
 from tests.support.harnesses.watch_world import REVIEWER, comments, start_pull_request
@@ -176,7 +177,7 @@ def test_rebase_without_changes_starts_nothing_and_the_next_review_continues_fro
     assert (len(world.runs()), len(summaries(pull))) == (1, 1)
     push(repo, pull)
     rest(world)
-    assert f"`git diff {rebased} HEAD`" in world.prompt()
+    assert rebased in world.prompt() and world.runs()[-1].metadata["oah.watch"]["last_reviewed"] == rebased
 
 
 @every_forge
@@ -187,6 +188,7 @@ def test_push_is_reviewed_if_the_forge_shows_no_diff_of_a_generated_file(world, 
     repo.push(pull)
     review(world, tag(9, "Pinned to a yanked version", "big.lock"))
     assert (len(world.runs()), len(summaries(pull)), count(world)) == (2, 1, ReviewCounts(2, 1))
+    assert "not known to be fixed: 1." in status(pull)
 
 
 @pytest.mark.parametrize(("kind", "version"), [*((each, "1.25.5") for each in KINDS), ("gitea", "1.26.0")])
@@ -202,20 +204,17 @@ def test_second_review_resolves_the_fixed_finding_and_leaves_the_answered_ones(w
     assert len(world.runs()) == 1
     push(repo, pull)
     claims = (f'<fixed comment="{each}"/>' for each in (fixed.id, own.id, 1))
-    review(world, "Better.", *claims, tag(2, "Still wrong"), tag(3, "Still wrong"))
+    review(world, "Better.", *claims, tag(2), tag(3))
     assert "That is intended" in world.prompt() and f"{resolved.id}, on a.py:3 (marked as resolved)" in world.prompt()
     can_resolve = (kind, version) != ("gitea", "1.25.5")
     assert (fixed.resolved, f"**Fixed** as of {pull.head[:12]}" in fixed.text) == (can_resolve, not can_resolve)
     assert (disputed.resolved, own.resolved, len(summaries(pull)), len(line_comments(pull))) == (False, False, 1, 5)
-    assert all(
-        each in status(pull)
-        for each in ("findings only on code", "Still wrong", "Better.", "Fixed: [`a.py:1`]", "0.50 USD")
-    )
-    assert "not known to be fixed: 2." in status(pull)
+    assert all(each in status(pull) for each in ("No new findings", "Better.", "Fixed: [`a.py:1`]", "0.50 USD"))
+    assert "not known to be fixed" not in status(pull)
 
     push(repo, pull)
     review(world, f'<fixed comment="{fixed.id}"/>', tag(1, "It is back"))
-    assert ("It is back" in line_comments(pull)[-1].text, "Still wrong" in status(pull)) == (True, False)
+    assert ("It is back" in line_comments(pull)[-1].text, "Better." in status(pull)) == (True, False)
     assert (count(world), world.errors()) == (ReviewCounts(3, 4, 1), [])
 
 
@@ -235,8 +234,8 @@ def test_thread_that_cannot_be_resolved_holds_nothing_up(world, repo):
     [
         ({"reply": CLEAN}, False, "No new findings"),
         ({"reply": CLEAN, "warnings": ("the run started although the setup failed",)}, False, "the setup failed"),
-        ({"reply": "Line 3 divides by zero."}, True, "Reviews: up to"),
-        ({"reply": '<line-comment path="a.py" line="3">Never closed <no-findings/>'}, True, "Reviews: up to"),
+        ({"reply": "Line 3 divides by zero."}, True, "gave no verdict"),
+        ({"reply": '<line-comment path="a.py" line="3">Never closed <no-findings/>'}, True, "gave no verdict"),
         ({"error": "provider_quota"}, False, "did not complete"),
         ({"reply": tag(3), "error": "limit_reached"}, True, "Reviews: 0.25 USD"),
     ],
@@ -434,3 +433,76 @@ def test_new_pull_request_is_not_even_read_while_the_quota_is_low_unless_it_gets
     assert b"oah_watch_reviews_waiting 1.0" in world.telemetry.exposition()[0]
     world.poll(6, seconds=900)
     assert (len(world.runs()), world.sessions()[-1].repository.ref) == (2, unread.head)
+
+
+@pytest.mark.parametrize(
+    ("command", "reply", "advances"),
+    [
+        ("/oah review, please", CLEAN, True),
+        ("/oah review only the docs", CLEAN, False),
+        ("/oah review", "I'll analyze this and get back to you", False),
+    ],
+)
+def test_only_a_verdict_on_the_whole_change_advances_the_reviewed_commit(world, repo, command, reply, advances):
+    pull = repo.open(branch="topic", by="robot")
+    repo.comment(pull, command)
+    review(world, reply)
+    assert (len(summaries(pull)), "up to" in status(pull)) == (1, advances)
+
+
+@every_forge
+def test_old_commit_that_is_pushed_after_reviews_were_turned_on_is_reviewed(world):
+    repo = world.forge.create()
+    pull, before = repo.open(branch="topic"), world.clock.now()
+    world.watch_with_reviews(repo, "pushed")
+    push(repo, pull)
+    repo.commit_times[pull.head] = before
+    rest(world)
+    assert len(world.runs()) == 1
+
+
+def test_review_that_ends_after_the_merge_keeps_its_findings_and_invites_no_change(world, repo):
+    pull = repo.open(branch="topic")
+    world.finish(start(world), reply=tag(3), files=0)
+    repo.update(pull, state="merged")
+    world.poll()
+    assert (len(line_comments(pull)), "/oah" in summaries(pull)[0]) == (1, False)
+
+
+@every_forge
+@pytest.mark.parametrize("failing", [r"(/files|diffs|\.diff)$", "POST .*(/reviews|/bulk_publish)$"])
+def test_lasting_failure_delays_the_review_only_for_a_while_and_a_stop_not_at_all(world, repo, failing):
+    pull = repo.open(branch="topic")
+    world.finish(start(world), reply=tag(3), files=0)
+    world.forge.failing = failing
+    world.say(repo, pull, "/oah stop")
+    [watch] = world.store.watches.list_watches(None)
+    assert world.store.watch_threads.get_thread(watch, ItemRef(ItemKind.PULL_REQUEST, pull.number)).stopped_at
+    world.poll(8, seconds=100)
+    [posted] = comments(pull, "review")
+    assert ("Wrong" in posted, len(comments(pull, "stopped")), pull.drafts, world.errors()) == (True, 1, [], [])
+
+
+@pytest.mark.parametrize("kind", ["github"])
+def test_cursor_waits_for_a_postponed_review_while_later_items_are_handled(world, repo):
+    world.forge.limits.count("core", 3300)
+    unread = repo.open(branch="topic")
+    world.poll(seconds=600)
+    world.say(repo, repo.open(), "Later")
+    world.poll(2, seconds=200)
+    assert world.store.watches.list_watches(None)[0].cursor <= unread.updated
+
+
+@pytest.mark.parametrize("kind", ["github"])
+def test_due_review_starts_before_the_surveys_of_other_repositories(world, repo):
+    other = world.forge.create("busy")
+    world.watch(other)
+    start_pull_request(world, other)
+    world.poll(3, seconds=600)
+    repo.open(branch="topic")
+    world.poll()
+    world.forge.requests.clear()
+    world.poll(seconds=600)
+    paths = [path for method, path, *_ in world.forge.requests if method == "POST"]
+    assert [each.rpartition("/")[2] for each in paths] == ["comments", "graphql"]
+    assert "/shop" in world.forge.requests[0][1] and not world.forge.requests[0][1].endswith("/issues")

@@ -64,7 +64,7 @@ def test_push_during_the_review_puts_the_findings_into_the_summary(world, repo, 
     assert all(each in summary for each in (reviewed[:12], "has changed since", "`a.py:3`\n\nWrong"))
 
 
-def test_second_review_starts_from_the_last_completed_one_and_opens_no_second_thread(world, repo):
+def test_second_review_starts_from_the_last_completed_one_and_drops_only_equal_findings(world, repo):
     pull = repo.open(branch="topic")
     first = pull.head
     review(world, repo, pull, tag(3))
@@ -73,9 +73,9 @@ def test_second_review_starts_from_the_last_completed_one_and_opens_no_second_th
     review(world, repo, pull, "", error="provider_quota")
     repo.push(pull)
     world.leader = world.new_leader()
-    review(world, repo, pull, tag(3, "Still wrong"), tag(4, "New"))
-    assert f"`git diff {first} HEAD`" in world.prompt() and "Wrong" in world.prompt()
-    assert [each.line for each in line_comments(pull)] == [3, 4]
+    review(world, repo, pull, tag(3), tag(3, "Another fault"), tag(4, "New"))
+    assert f"covered commit {first}" in world.prompt() and "Wrong" in world.prompt()
+    assert [each.line for each in line_comments(pull)] == [3, 3, 4]
     [status] = comments(pull, "status")
     assert f"up to {pull.head[:12]} · 0.75 USD" in status and world.sessions()[-1].id in status
 
@@ -106,10 +106,3 @@ def test_review_becomes_a_comment_if_the_forge_refuses_it(world, repo, problem):
     [summary] = comments(pull, "review")
     assert ("One remark." in summary, "Wrong" in summary, pull.reviews, pull.drafts) == (True, True, [], [])
     assert b"oah_watch_reviews_unplaced_total 1.0" in world.telemetry.exposition()[0]
-
-
-def test_persons_drafts_on_gitlab_are_never_published(world, repo, kind):
-    pull = repo.open(branch="topic")
-    pull.drafts.append(own := {"id": 1, "note": "Unsent"})
-    review(world, repo, pull, tag(3))
-    assert (pull.drafts, len(summaries(pull)), len(line_comments(pull))) == ([own], 1, kind != "gitlab")

@@ -51,6 +51,16 @@ class Scratch:
             return self.call("PUT", f"issues/{issue.number}", assignee_ids=[person.id])
         return self.call("PATCH", f"issues/{issue.number}", assignees=[person.login])
 
+    def write_draft(self, ref, text):
+        """Start a review with a comment, and do not submit it."""
+        if self.kind == "gitlab":
+            return self.call("POST", f"merge_requests/{ref.number}/draft_notes", note=text)
+        place = {"new_position": 1} if self.kind == "gitea" else {"line": 1, "side": "RIGHT"}
+        fields = {"event": "PENDING", "body": text} if self.kind == "gitea" else {}
+        return self.call(
+            "POST", f"pulls/{ref.number}/reviews", comments=[{"path": FILE, "body": text, **place}], **fields
+        )
+
     def report_failure(self, commit, name):
         state = "failed" if self.kind == "gitlab" else "failure"
         self.call("POST", f"statuses/{commit}", state=state, context=name, description="2 failed")

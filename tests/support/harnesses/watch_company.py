@@ -1,4 +1,4 @@
-"""A company on the mock of GitHub: one App's installation, many repositories, and people who keep sessions working.
+"""A company on the mock of GitHub: one App or token, many repositories, and people who keep sessions working.
 
 Each request takes 200 ms of the simulated clock. People and workers act between any two requests.
 """
@@ -32,12 +32,12 @@ class Company:
     request had its review.
     """
 
-    def __init__(self, world, database, repositories, *, has_reviews=False):
+    def __init__(self, world, database, repositories, *, has_reviews=False, is_app=True):
         self.world, self.clock, self.random = world, world.clock, random.Random(1)
         self.stops, self.labels, self.finished, self._actors = [], [], 0, {}
         self.commands, self.reviews = [], []
         self._working, self._listed_at, self.longest_gap = {}, {}, 0
-        world.repository_fields = {"app_id": APP_ID}
+        world.repository_fields = {"app_id": APP_ID} if is_app else {}
         world.forge.limits.refuse = lambda *_: None
         self.repos = [world.forge.create(f"r{number:03}") for number in range(repositories)]
         self.watches = [world.watch(self.repos[0])]
@@ -50,6 +50,7 @@ class Company:
         self.random.shuffle(self.idle)
         self.clock.seconds += HOUR
         world.forge.limits = Limits(self.clock)
+        world.forge.limits.install_app(repositories if is_app else 0)
         world.forge.hook = self._around_request
 
     def _copy_first_repository(self, database):

@@ -27,6 +27,7 @@ from oah.services.watches.facts import SessionReader
 from oah.services.watches.poller import WatchPoller
 from oah.services.watches.reconciler import ThreadReconciler
 from oah.services.watches.sessions import WatchedSessions
+from oah.services.watches.setbacks import Setbacks
 from tests.support.mocks.mock_forge import TOKEN, open_projects
 
 EPOCH, WORKER = EpochId("epoch-1"), WorkerId("w1.0123456789abcdef0123456789abcdef")
@@ -73,7 +74,9 @@ class WatchWorld:
             reader=SessionReader(store=store, dispatch_state=DispatchState),
         )
         shared |= {"threads": store.watch_threads, "access": self._access()}
-        reconcile = ThreadReconciler(sessions=sessions, console_url="http://oah", **shared)
+        reconcile = ThreadReconciler(
+            sessions=sessions, console_url="http://oah", setbacks=Setbacks(self.telemetry), **shared
+        )
         return WatchPoller(
             watches=store.watches,
             build_reconciler=lambda: reconcile,

@@ -16,6 +16,11 @@ class Limits:
         self.clock, self.limit, self.counted, self.refused = clock, 5000, [], 0
         self._periods, self._points, self.creations = {}, deque(), deque()
 
+    def install_app(self, repositories):
+        """An installation with more than 20 repositories gets 50 more requests for each, up to 12,500."""
+        if repositories > 20:
+            self.limit = min(5000 + 50 * repositories, 12_500)
+
     def refuse(self, method, resource):
         """Return the status, headers and document of a refusal, or None."""
         now, is_write = self.clock.seconds, method != "GET" and resource == "core"

@@ -50,6 +50,8 @@ class MockForge:
         self.tokens = {TOKEN, FINE_GRAINED}
         self.forbidden = None
         """A pattern for the paths that no token may read."""
+        self.failing = None
+        """A pattern for the requests, as `METHOD PATH`, that are answered with 500."""
         self.is_limited = False
         self.app_permissions = {"actions": "read"}
         self.granted = {}
@@ -72,7 +74,9 @@ class MockForge:
         resource = self._find_resource(parts.path)
         refusal = resource and self.limits.refuse(method, resource)
         status, more, document = refusal or (None, {}, None)
-        if not refusal:
+        if self.failing and re.search(self.failing, f"{method} {parts.path}"):
+            status, document = 500, {}
+        elif not refusal:
             status, document = self._route(method, parts.path, query, headers, body, paging)
         self.hook("after", method, parts.path)
         content = document if isinstance(document, str | bytes) else json.dumps(document, default=_format)
@@ -110,6 +114,7 @@ class MockForge:
         if path.endswith("/access_tokens"):
             self.tokens.add(token := f"ghs_dummy{next(self.ids)}")
             self.granted[token] = self.app_permissions
+            self.limits.install_app(len(self.repositories))
             return 201, {"token": token, "permissions": self.app_permissions}
         if found := re.fullmatch(r"/signed/(\w+)/1-(.+)\.png", path):
             is_valid = "Authorization" not in headers and query == {"jwt": "dummy", "v": "4"}
@@ -247,6 +252,11 @@ def list_places(item):
             else:
                 places.append((*paths, None if line[0] == "+" else next(old), None if line[0] == "-" else next(new)))
     return places
+
+
+def list_pending(item):
+    """Return the unsent reviews of the token's account."""
+    return [each for each in item.reviews if (each.by, each.state) == ("oah", "pending")]
 
 
 def line_comments(item):
@@ -395,6 +405,7 @@ class GitHub(Api):
             r"GET actions/runs/(\d+)/jobs": lambda n: {"jobs": self.page(self.jobs(n))},
             r"GET collaborators/(.+)/permission": self.permission,
             r"GET git/commits/(\w+)": self.git_commit,
+            "GET activity": lambda: [{"after": head, "timestamp": at} for head, at in self.repo.push_times.items()],
             r"GET commits/(.+)/status": lambda r: {"sha": r, "statuses": self.page(self.statuses(r))},
             r"GET commits/(.+)/check-runs": lambda r: {
                 "check_runs": self.page(self.check_run(r, each) for each in self.checks(r) if each.log)
@@ -405,6 +416,8 @@ class GitHub(Api):
     def post_review(self, number):
         """One line outside the diff refuses the whole review."""
         item, lines = self.repo.items[number], []
+        if list_pending(item):
+            return 422, {"message": "User can only have one pending review per pull request"}
         for each in self.body["comments"]:
             is_old, start = each["side"] == "LEFT", each.get("start_line")
             shown = {old if is_old else new for _, path, old, new in list_places(item) if path == each["path"]}
@@ -418,8 +431,8 @@ class GitHub(Api):
         return {"committer": {"date": self.repo.commit_times[commit]}}
 
     def submit_review(self, item, lines):
-        assert self.body["event"] == "COMMENT"
-        self.repo.review(item, self.body.get("body", ""), lines, by="oah", state="comment")
+        state = {"COMMENT": "comment", "PENDING": "pending"}[self.body.get("event", "PENDING")]
+        self.repo.review(item, self.body.get("body", ""), lines, by="oah", state=state)
         return {}
 
     def find(self, number, entries):
@@ -609,6 +622,7 @@ class Gitea(GitHub):
                 for c in r.lines
                 if r.id == review
             ],
+            r"DELETE pulls/(\d+)/reviews/(\d+)": self.delete_review,
             r"GET pulls/(\d+)\.diff": lambda n: "".join(
                 f"diff --git a/{old} b/{new}\n" + f"rename from {old}\nrename to {new}\n" * (old != new) + hunks
                 for old, new, hunks in list_files(items[n])
@@ -635,7 +649,17 @@ class Gitea(GitHub):
         """Any path and any number is accepted."""
         item, comments = self.repo.items[number], self.body["comments"]
         lines = [(each["path"], each.get("new_position") or -each["old_position"], each["body"]) for each in comments]
-        return (500, {}) if item.refuses_lines else self.submit_review(item, lines)
+        if item.refuses_lines:  # The comments before the bad one stay in a pending review.
+            self.repo.review(item, "", lines[:1], by="oah", state="pending")
+            return 500, {}
+        for pending in list_pending(item):
+            pending.state = "comment"
+        return self.submit_review(item, lines)
+
+    def delete_review(self, number, review):
+        item = self.repo.items[number]
+        item.reviews = [each for each in item.reviews if each.id != review]
+        return 204, ""
 
     def item(self, item):
         assets = [{"name": name, "uuid": link[-36:]} for name, link in item.assets]
@@ -646,6 +670,8 @@ class Gitea(GitHub):
         assigned = {"type": "assignees", "assignee": self.user("oah"), "removed_assignee": False}
         events += [self.event(each) | assigned for each in assignments(item)]
         events += [self.comment(each) | {"type": "comment"} for each in item.comments]
+        if at := self.repo.push_times.get(item.head):
+            events.append({"id": 0, "type": "pull_push", "user": self.user(item.by), "created_at": at})
         return sorted(events, key=lambda each: each["id"])
 
     def branch(self, item):
@@ -692,8 +718,9 @@ class GitLab(Api):
             f"GET {item}": lambda n: self.item(items[n]),
             f"GET {item}/discussions": lambda n: self.readable(items[n], self.page(self.discussions(items[n]))),
             f"GET {item}/notes": lambda n: self.readable(items[n], self.page(self.notes(items[n]))),
-            f"GET {item}/diffs": lambda n: self.page(
-                {"old_path": old, "new_path": new, "diff": hunks} for old, new, hunks in list_files(items[n])
+            f"GET {item}/diffs": self.diffs,
+            f"GET {item}/versions": lambda _: self.page(
+                {"head_commit_sha": head, "created_at": at} for head, at in self.repo.push_times.items()
             ),
             f"GET {item}/draft_notes": lambda n: items[n].drafts,
             f"POST {item}/draft_notes": self.add_draft,
@@ -739,6 +766,11 @@ class GitLab(Api):
             return 400, {}
         item.drafts.append({"id": next(self.repo.forge.ids), **self.body})
         return 201, {}
+
+    def diffs(self, number):
+        """GitLab 17.9 fails on pages of more than 30 files."""
+        files = [{"old_path": old, "new_path": new, "diff": d} for old, new, d in list_files(self.repo.items[number])]
+        return (500, {}) if int(self.query["per_page"]) > 30 else self.page(files)
 
     def delete_draft(self, number, draft_id):
         item = self.repo.items[number]

@@ -11,6 +11,7 @@ class MockRepository:
     """The state of one repository, and the actions of its people."""
 
     def __init__(self, forge, name):
+        self.push_times = {}
         self.forge, self.name, self.id = forge, name, next(forge.ids)
         self.items, self.checks, self.logs = {}, {}, {}
         self.files, self.is_public = {}, False
@@ -147,6 +148,7 @@ class MockRepository:
     def push(self, item):
         """Move a pull request's head. As under a common branch rule, that dismisses its approvals."""
         self.update(item, head=self._commit())
+        self.push_times[item.head] = item.updated
         for review in [each for each in item.reviews if each.state == "approved" and not each.dismissed]:
             self.dismiss(item, review)
 

@@ -6,7 +6,7 @@ import contextlib
 import re
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Any
 
 from oah.adapters.forge.client import ForgeRefusal
@@ -24,7 +24,7 @@ from oah.core.model.watches.forge import (
     Revision,
 )
 from oah.core.model.watches.review import FileDiff, LineComment
-from oah.core.model.watches.watch import LABEL
+from oah.core.model.watches.watch import LABEL, MARKER_START
 from oah.core.parsing.patch import split_patch
 from oah.errors import AgentError
 
@@ -160,13 +160,37 @@ class GiteaProject(HubProject):
                 raise
             self._api.send_without_reply("PATCH", f"issues/comments/{comment.id}", {"body": text})
 
+    @checked
+    def read_push_time(self, item: Item) -> datetime | None:
+        """Read the pull request's timeline."""
+        events = self._api.pages(f"issues/{item.ref.number}/timeline")
+        return max((parse_time(each["created_at"]) for each in events if each["type"] == "pull_push"), default=None)
+
+    @checked
     def _submit_review(self, ref: ItemRef, review: dict[str, object]) -> bool:
+        """Submitting also publishes the account's pending review, so a person's own drafts prevent it."""
+        path = f"pulls/{ref.number}/reviews"
+        if not self._delete_own_drafts(path):
+            return False
         try:
-            return self._api.offer(f"pulls/{ref.number}/reviews", {"event": "COMMENT", **review})
+            if self._api.offer(path, {"event": "COMMENT", **review}):
+                return True
         except ForgeRefusal as error:
-            if error.status != 500:  # A lasting error about one line must not hold up the later comments.
+            if error.status != 500:  # That is Gitea's answer to a line that it cannot place.
                 raise
+        self._delete_own_drafts(path)
         return False
+
+    def _delete_own_drafts(self, path: str) -> bool:
+        """Delete the pending review that a failed submit has left, and return whether the account has no other."""
+        for review in [each for each in self._api.pages(path) if each["state"] == "PENDING"]:
+            if (review["user"] or {}).get("id") != self._api.read_account()["id"]:
+                continue
+            drafts = self._api.get(f"{path}/{int(review['id'])}/comments") or ()
+            if review["body"] or not all(each["body"].startswith(MARKER_START) for each in drafts):
+                return False
+            self._api.send_without_reply("DELETE", f"{path}/{int(review['id'])}")
+        return True
 
     def _list_attachments(self, document: Any) -> tuple[Attachment, ...]:
         return tuple(
@@ -183,12 +207,7 @@ class GiteaProject(HubProject):
         return _LITERAL_TAGS if found and (int(found[1]), int(found[2])) >= _LITERAL_SINCE else frozenset()
 
     def _list_files(self, number: int) -> list[FileDiff]:
-        try:
-            files = split_patch(self._api.read_file(f"pulls/{number}.diff"))
-        except ForgeRefusal as error:
-            if error.status != 500:  # A lasting error about one diff must not hold up the review.
-                raise
-            return []
+        files = split_patch(self._api.read_file(f"pulls/{number}.diff"))
         return [FileDiff(each.path, each.old_path or each.path, each.text.decode(errors="replace")) for each in files]
 
     def _list_comments(self, number: int) -> Iterable[Any]:

@@ -186,6 +186,12 @@ class GitHubProject(HubProject):
             f"pulls/{ref.number}/reviews", {**review, "comments": [*map(_describe_comment, comments)]}
         )
 
+    @checked
+    def read_push_time(self, item: Item) -> datetime | None:
+        """Read the branch's latest activity."""
+        activity = self._api.get("activity", ref=f"refs/heads/{item.branch}")
+        return next((parse_time(each["timestamp"]) for each in activity if each["after"] == item.head), None)
+
     def post_in_discussion(self, ref: ItemRef, discussion: str, text: str) -> bool:
         """Reply to the first comment of a review thread."""
         return self._api.offer(f"pulls/{ref.number}/comments/{discussion}/replies", {"body": text})

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import itertools
 import re
 from collections.abc import Iterator, Sequence
@@ -30,6 +31,7 @@ from oah.core.model.watches.forge import (
 )
 from oah.core.model.watches.review import FileDiff, LineComment
 from oah.core.model.watches.watch import LABEL, LABEL_COLOR, LABEL_DESCRIPTION, MARKER_START
+from oah.errors import AgentError
 
 _COLLECTIONS = {ItemKind.ISSUE: "issues", ItemKind.PULL_REQUEST: "merge_requests"}
 _LEFT_OUT = ("system", "internal", "confidential")
@@ -224,7 +226,7 @@ class GitLabProject:
     @checked
     def read_diff(self, ref: ItemRef, commit: str) -> list[FileDiff] | None:
         """Read the diff and then the head, so that a push in between is noticed."""
-        listed = self._api.pages(f"{_locate(ref)}/diffs")
+        listed = self._api.pages(f"{_locate(ref)}/diffs", per_page=30)  # GitLab 17.9 answers more with 500.
         files = [FileDiff(str(each["new_path"]), str(each["old_path"]), str(each["diff"])) for each in listed]
         return files if self._read_commits(ref).get("head_sha") == commit else None
 
@@ -236,11 +238,23 @@ class GitLabProject:
             return False
         drafts = [_describe_draft(each, commits) for each in comments]
         drafts.append({"note": summary})
-        if not all(self._api.offer(path, each) for each in drafts):
-            self._delete_own_drafts(path)
-            return False
-        self._api.send_without_reply("POST", f"{path}/bulk_publish")
-        return True
+        try:
+            if all(self._api.offer(path, each) for each in drafts):
+                self._api.send_without_reply("POST", f"{path}/bulk_publish")
+                return True
+        except AgentError:  # The owner of the token would publish the drafts with a review of their own.
+            with contextlib.suppress(AgentError):
+                self._delete_own_drafts(path)
+            raise
+        self._delete_own_drafts(path)
+        return False
+
+    @checked
+    def read_push_time(self, item: Item) -> datetime | None:
+        """Find the first version of the diff that has the head commit."""
+        versions = self._api.pages(f"{_locate(item.ref)}/versions")
+        times = (parse_time(each["created_at"]) for each in versions if each["head_commit_sha"] == item.head)
+        return min(times, default=None)
 
     @checked
     def read_commit_time(self, commit: str) -> datetime:

@@ -120,3 +120,21 @@ rewind_script() {
   [ "$(stage_privately && g write-tree)" = "$(g rev-parse "$start^{tree}")" ] || { echo 'some files still differ' >&2; exit 1; }
   g ls-files -oiz --exclude-standard --directory
 }
+
+# Point ref $1 at commit $2, merged with the base commits that the head has. The head then differs only by its own changes.
+mark_reviewed() {
+  base=$(g merge-base HEAD "$UPSTREAM_REF") && merged=$(merge_automatically "$2" "$base") && g update-ref "$1" "$merged"
+}
+
+# Check out commit $1 for a while. The note comes first, so that a later attempt also ends the visit.
+begin_visit() {
+  g symbolic-ref --short HEAD > .git/oah-visit.new && mv .git/oah-visit.new .git/oah-visit && g checkout -q --detach "$1"
+}
+
+# Return to the branch. If files of the visit are in the way, they are overwritten, and the setup is due again.
+end_visit() {
+  branch=$(cat .git/oah-visit) || exit
+  g checkout -q --no-overwrite-ignore "$branch" -- 2>/dev/null ||
+    { rm -f .git/oah-setup-done .git/index.lock; g checkout -qf "$branch" --; } || exit
+  rm -f .git/oah-visit
+}

@@ -100,6 +100,13 @@ class Question:
             ]
         return found[0] if len(found) == 1 else None
 
+    def decline(self) -> str | None:
+        """Return an answer that approves and chooses nothing, if the question allows one."""
+        if self.free and self.kind is DialogKind.QUESTION:
+            return "Nobody can answer. Continue with your own judgement and name the open question in your reply."
+        refusal = self.plain_choice(approve=False)
+        return None if refusal is None else refusal.key
+
     def order_choices(self) -> tuple[Choice, ...]:
         """Return a permission request's choices in ACP's order: yes, wider approvals, no and other refusals."""
         approval = self.plain_choice(approve=True)

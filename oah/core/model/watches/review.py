@@ -9,6 +9,8 @@ Severity = Literal["high", "medium", "low"]
 ReviewOutcome = Literal["completed", "failed", "cancelled"]
 RULES_FILE = "REVIEW.md"
 MAX_RULES_CHARACTERS = 50_000
+REVIEWED_REF = "refs/oah/reviewed"
+"""In a review's clone, the last reviewed commit, merged with the part of the base that the pull request has now."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -28,6 +28,8 @@ WATCH_METADATA_KEY = "oah.watch"
 REPOSITORY_LABEL = "oah.repository"
 ISSUE_LABEL = "oah.issue"
 """The session label with the number of the issue that the session's pull request closes."""
+REVIEW_LABEL = "oah.review"
+"""The session label of a review, which is `automatic` or `requested`."""
 MAX_AUTOMATIC_TURNS = 3
 """The runs for checks and conflicts that may follow each other without a writer's request."""
 MERGED = "the pull request was merged"
@@ -59,6 +61,19 @@ def reads_review_rules(run: Run) -> bool:
     """Return whether a run is a review that takes its rules from the trusted branch."""
     record = run.metadata.get(WATCH_METADATA_KEY)
     return isinstance(record, dict) and record.get("reads_rules") is True
+
+
+def is_review(run: Run) -> bool:
+    """Return whether a run reviews a pull request, also as a trial with rules of its own."""
+    record = run.metadata.get(WATCH_METADATA_KEY)
+    return isinstance(record, dict) and "reads_rules" in record
+
+
+def read_last_reviewed(run: Run) -> str | None:
+    """Return the commit that the review before this one has covered."""
+    record = run.metadata.get(WATCH_METADATA_KEY)
+    commit = record.get("last_reviewed") if isinstance(record, dict) else None
+    return commit if isinstance(commit, str) and re.fullmatch(r"[0-9a-f]{40,64}", commit) else None
 
 
 def read_issue_number(labels: Mapping[str, str]) -> int | None:

@@ -144,6 +144,7 @@ def describe_situation(
     base_branch: str | None,
     hosts: Sequence[str] | None,
     other_repositories: Sequence[str],
+    is_review: bool = False,
 ) -> str:
     """Tell the agent what is installed, what judges its work, and what it can reach."""
     lines = []
@@ -153,13 +154,15 @@ def describe_situation(
         variables = "are set in your shell" if repository.setup_exports else "are not set in your shell"
         lines.append(f"The project's setup has already run, and its variables {variables}: {_quote(repository.setup)}")
     if repository.check:
-        lines.append(f"After you change files, OAH runs this check, which must pass: {_quote(repository.check)}")
+        for_author = "After you change files, OAH runs this check, which must pass"
+        purpose = "The project's check, which you can run, is" if is_review else for_author
+        lines.append(f"{purpose}: {_quote(repository.check)}")
     if base_branch:
         lines.append(f"The base branch is origin/{base_branch}.")
     if hosts is not None:
         reach = f"only these hosts: {', '.join(hosts)}" if hosts else "no host"
         lines.append(f"The network reaches {reach}. Other downloads fail, so use the installed tools.")
-        if repository.setup and repository.setup_inputs:
+        if repository.setup and repository.setup_inputs and not is_review:
             lines.append(describe_inputs(repository.setup_inputs))
     if other_repositories:
         lines.append(f"Git can clone and fetch read-only copies of these repositories: {', '.join(other_repositories)}")

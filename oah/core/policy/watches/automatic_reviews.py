@@ -33,8 +33,8 @@ def has_new_commit(view: View) -> bool:
 
 
 def predates_trigger(view: View) -> bool:
-    """Return whether the pull request was opened before the trigger was set, so that only a new commit counts."""
-    return view.trigger is not None and view.item.created_at < view.trigger.since
+    """Return whether the pull request was opened before the trigger was set, and no earlier head of it is known."""
+    return view.thread.automatic is None and view.trigger is not None and view.item.created_at < view.trigger.since
 
 
 def track(view: View) -> Action | None:
@@ -51,7 +51,7 @@ def track(view: View) -> Action | None:
         return Record(_mark(view, "due")) if _is_outdated(known, view) else None
     if view.trigger is None or not has_new_commit(view):
         return None
-    is_old = predates_trigger(view) and (view.committed_at is None or view.committed_at < view.trigger.since)
+    is_old = predates_trigger(view) and (view.pushed_at is None or view.pushed_at < view.trigger.since)
     if is_old or item.author not in view.writers or view.is_stopped or _is_reviewed(view):
         return Record(_mark(view, "done"))
     # A pull request without any update has had its commit from the start.

@@ -41,23 +41,26 @@ class Priority(IntEnum):
 
 
 _KEPT_SHARES = {Priority.FOLLOWED: 0.1, Priority.NEW: 0.2, Priority.RECHECK: 0.3, Priority.REVIEW: 0.35}
-_HOURLY_SHARE = 0.55
-"""Reviews also leave this share for each hour until the reset, because people's work needs it until then."""
+_SESSION_REQUESTS = 150
+"""Reviews also leave this many requests for each working session and hour until the reset."""
+_MAX_SESSION_SHARE = 0.55
 _KEPT_CONTENT_SHARE = 0.5
 """This leaves room for the reviews that have started, and for comments that an earlier leader or a worker has made."""
 
 
-def find_shortage(quotas: Iterable[Quota], priority: Priority, now: datetime) -> Quota | None:
-    """Return the quota that is too low for a request of this priority."""
-    return next((each for each in quotas if each.remaining < _find_kept_share(each, priority, now) * each.limit), None)
+def find_shortage(quotas: Iterable[Quota], priority: Priority, now: datetime, *, working: int = 0) -> Quota | None:
+    """Return the quota that is too low for a request. `working` counts the account's working sessions."""
+    low = (each for each in quotas if each.remaining < _find_kept_share(each, priority, now, working) * each.limit)
+    return next(low, None)
 
 
-def _find_kept_share(quota: Quota, priority: Priority, now: datetime) -> float:
+def _find_kept_share(quota: Quota, priority: Priority, now: datetime, working: int) -> float:
     if quota.resource.startswith("content"):
         return _KEPT_CONTENT_SHARE if priority is Priority.REVIEW else 0
     if quota.resource == _REST and priority is Priority.REVIEW:
         hours_left = min(max((quota.resets_at - now) / timedelta(hours=1), 0), 1)
-        return _KEPT_SHARES[priority] + _HOURLY_SHARE * hours_left
+        hourly_share = min(working * _SESSION_REQUESTS / max(quota.limit, 1), _MAX_SESSION_SHARE)
+        return _KEPT_SHARES[priority] + hourly_share * hours_left
     return _KEPT_SHARES.get(priority, 0) if quota.resource == _REST or priority >= Priority.RECHECK else 0
 
 

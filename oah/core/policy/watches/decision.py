@@ -122,6 +122,14 @@ def decide(view: View) -> Action | None:
     return None
 
 
+def decide_stop(view: View) -> Action | None:
+    """Carry out and confirm `/oah stop` from an incomplete view, which has only the writers that are known."""
+    confirmations = {each.key for each in view.thread.outbox if each.key.startswith("stopped-")}
+    others = frozenset(each.key for each in view.thread.outbox) - confirmations
+    stopping = steering.execute_order(view) or steering.stop(view)
+    return stopping or _send_outbox(replace(view, refused=view.refused | others))
+
+
 def refuse(thread: Thread, action: Submit, reason: str) -> Record:
     """Replace a run that OAH does not accept with a comment that says why."""
     if action.is_automatic_review:

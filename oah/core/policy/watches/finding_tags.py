@@ -35,6 +35,7 @@ class ReviewReply:
         earlier: The messages before the `summary`.
         fixed: The IDs of the comments that the agent calls fixed.
         is_clean: Whether the agent says that it has no finding, and has left no broken tag of one.
+        has_broken_tag: Whether the text has a finding that could not be read.
     """
 
     summary: str
@@ -42,6 +43,7 @@ class ReviewReply:
     findings: tuple[Finding, ...]
     fixed: frozenset[int]
     is_clean: bool
+    has_broken_tag: bool = False
 
 
 def read_review(reply: str, earlier: Sequence[str] = ()) -> ReviewReply:
@@ -58,6 +60,7 @@ def read_review(reply: str, earlier: Sequence[str] = ()) -> ReviewReply:
         findings=tuple(dict.fromkeys((*final, *others))),
         fixed=frozenset(map(int, _FIXED.findall(rest))),
         is_clean=bool(_CLEAN.search(rest)) and not (final or others or _UNREAD.search(rest)),
+        has_broken_tag=bool(_UNREAD.search(rest)),
     )
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import posixpath
 import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from oah.core.model.watches.forge import Comment, Item
 from oah.core.model.watches.review import DiffLine, FileDiff, Finding, LineComment, ReviewDraft
@@ -21,9 +21,11 @@ _MAX_LINE_COMMENTS = 50
 _MAX_FINDING_CHARACTERS = 10_000
 _MAX_SUMMARY_CHARACTERS = 60_000
 """GitHub's limit for a comment is 65,536."""
+_NOTICE_CHARACTERS = 100
 _DISTINCTIVE_CHARACTERS = 12
 """A shorter line, such as a closing brace, is recognized together with the line above it."""
 _HUNK_HEADER = re.compile(r"@@ -(\d{1,9})(?:,\d+)? \+(\d{1,9})(?:,\d+)? @@")
+_LISTED_FINDING = re.compile(r"^(?:\*\*\w+\*\* )?`[^`\n]+`(?: before the change)?\n\n.*", re.MULTILINE)
 _FIXED = "**Fixed** as of"
 _RANKS = {"high": 0, "medium": 1, None: 2, "low": 3}
 
@@ -45,13 +47,13 @@ class _Place:
 
 
 def place(draft: ReviewDraft, key: str, item: Item, diffs: Sequence[FileDiff]) -> PlacedReview:
-    """Divide a review between the diff and the summary. A line that has an earlier review's thread gets no second."""
+    """Divide a review between the diff and the summary. A finding that the forge already shows is only counted."""
     comments: list[LineComment] = []
     others: list[Finding] = []
-    repeated: list[Finding] = []
+    repeated = 0
     for finding, found, is_repeated in _classify(draft, item, diffs):
         if is_repeated:
-            repeated.append(finding)
+            repeated += 1
         elif found is None or len(comments) == _MAX_LINE_COMMENTS:
             others.append(finding)
         else:
@@ -61,7 +63,7 @@ def place(draft: ReviewDraft, key: str, item: Item, diffs: Sequence[FileDiff]) -
 
 def write_whole(draft: ReviewDraft, *, is_outdated: bool = False) -> str:
     """Write a review as one comment. It is outdated if the pull request has another latest commit."""
-    return _write_summary(draft, 0, _sort(draft.findings), (), is_outdated=is_outdated)
+    return _write_summary(draft, 0, _sort(draft.findings), 0, is_outdated=is_outdated)
 
 
 def write_plainly(findings: Sequence[Finding]) -> list[str]:
@@ -74,6 +76,29 @@ def count_new(draft: ReviewDraft, item: Item, diffs: Sequence[FileDiff]) -> int:
     return sum(not is_repeated for _, _, is_repeated in _classify(draft, item, diffs))
 
 
+def divide(draft: ReviewDraft) -> tuple[ReviewDraft, list[str]]:
+    """Return the part of a review that fits one comment, and further comments with its other findings."""
+    left = _sort(draft.findings)
+    count = len(_fit(left, _MAX_SUMMARY_CHARACTERS - len(draft.summary) - len(draft.footer)))
+    if count == len(left):
+        return draft, []
+    notice = f"The next comments have {len(left) - count} more findings."
+    first = replace(draft, findings=tuple(left[:count]), footer=f"{notice}\n\n{draft.footer}")
+    texts = []
+    while left := left[count:]:
+        count = max(len(_fit(left, _MAX_SUMMARY_CHARACTERS)), 1)
+        texts.append(write_whole(ReviewDraft(draft.commit, "This continues the review.", "", tuple(left[:count]))))
+    return first, texts
+
+
+def count_unfixed(item: Item, fixed: Collection[int]) -> int:
+    """Count the posted findings that nobody has answered, resolved or found to be fixed."""
+    answered = {each.discussion for each in item.comments if each.discussion and not requests.read_own_key(each)}
+    on_lines = sum(not (each.is_resolved or each.discussion in answered) for each in list_open(item, fixed))
+    listings = (each.partition("indings:\n\n")[2] for each in _list_summaries(item))
+    return on_lines + len({found for listing in listings for found in _LISTED_FINDING.findall(listing)})
+
+
 def has_review(item: Item) -> bool:
     """Return whether OAH has posted a review on a pull request."""
     return any(map(_is_of_review, item.comments))
@@ -84,10 +109,11 @@ def list_open(item: Item, fixed: Collection[int]) -> list[Comment]:
     return [each for each in item.comments if each.kind == "line" and _is_of_review(each) and each.id not in fixed]
 
 
-def mark_as_fixed(text: str, commit: str) -> str:
+def mark_as_fixed(text: str, commit: str | None) -> str:
     """Return the text of a finding's comment for a forge that cannot resolve its thread."""
     marker, _, rest = text.partition("\n")
-    return text if rest.startswith(_FIXED) else f"{marker}\n{_FIXED} {commit[:12]}.\n\n{rest}"
+    version = commit[:12] if commit else "a later review"
+    return text if rest.startswith(_FIXED) else f"{marker}\n{_FIXED} {version}.\n\n{rest}"
 
 
 def digest_changes(diffs: Sequence[FileDiff] | None) -> str | None:
@@ -105,16 +131,28 @@ def digest_changes(diffs: Sequence[FileDiff] | None) -> str | None:
 def _classify(
     draft: ReviewDraft, item: Item, diffs: Sequence[FileDiff]
 ) -> Iterator[tuple[Finding, _Place | None, bool]]:
-    """Yield each finding with its place, and whether its line has a thread or an earlier summary has its text."""
+    """Yield each finding with its place, and whether an earlier review has the same text about the same code."""
     files = {each.old_path: each for each in diffs} | {each.path: each for each in diffs}
-    known = set(map(requests.read_digest, list_open(item, draft.fixed)))
-    summaries = [each.text for each in item.comments if each.kind != "line" and _is_of_review(each)]
+    threads = list_open(item, draft.fixed)
+    summaries = _list_summaries(item)
     for finding in _sort(draft.findings):
         if (found := _find_place(finding, files)) is not None:
-            yield finding, found, found.fingerprint in known
+            on_same_code = (each for each in threads if requests.read_digest(each) == found.fingerprint)
+            yield finding, found, any(_shows(each.text, finding) for each in on_same_code)
         else:
             text = _write_finding(finding, shows_suggestion=False)
-            yield finding, None, any(f"{text}\n\n" in each for each in summaries)
+            yield finding, None, any(f"{text}\n\n" in f"{each}\n\n" for each in summaries)
+
+
+def _shows(comment: str, finding: Finding) -> bool:
+    """Return whether a line comment has a finding's severity and text. Its line numbers may differ."""
+    heading, _, rest = comment.partition("\n\n")
+    has_severity = finding.severity is None or f"**{finding.severity.capitalize()}**" in heading
+    return has_severity and f"{rest}\n\n".startswith(f"{defuse(finding.text, _MAX_FINDING_CHARACTERS)}\n\n")
+
+
+def _list_summaries(item: Item) -> list[str]:
+    return [each.text for each in item.comments if each.kind != "line" and _is_of_review(each)]
 
 
 def _is_of_review(comment: Comment) -> bool:
@@ -197,7 +235,7 @@ def _write_summary(
     draft: ReviewDraft,
     placed: int,
     others: Sequence[Finding],
-    repeated: Sequence[Finding],
+    repeated: int,
     *,
     is_outdated: bool = False,
 ) -> str:
@@ -205,16 +243,13 @@ def _write_summary(
     if is_outdated:
         heading += " (The pull request has changed since. The line numbers are those of that commit.)"
     parts = [heading, draft.summary, f"Findings on lines of the diff: {placed}." if placed else ""]
-    room = _MAX_SUMMARY_CHARACTERS - len(draft.summary) - len(draft.footer)
-    shown_others = _fit(others, room)
-    shown_repeated = _fit(repeated, room - sum(map(len, shown_others)))
-    if shown_others:
-        parts += ["Other findings:" if placed else "Findings:", *shown_others]
-    if shown_repeated:
-        title = f"Findings on code that an earlier review commented on: {len(shown_repeated)}"
-        parts += [f"<details><summary>{title}</summary>", *shown_repeated, "</details>"]
-    if left_out := len(others) + len(repeated) - len(shown_others) - len(shown_repeated):
+    shown = _fit(others, _MAX_SUMMARY_CHARACTERS + _NOTICE_CHARACTERS - len(draft.summary) - len(draft.footer))
+    if shown:
+        parts += ["Other findings:" if placed else "Findings:", *shown]
+    if left_out := len(others) - len(shown):  # Release 0.7.0 stored its drafts without dividing them.
         parts.append(f"Findings that did not fit here, and are only in the session: {left_out}.")
+    if repeated:
+        parts.append(f"Findings that an earlier review already has: {repeated}.")
     return "\n\n".join(filter(None, (*parts, draft.footer)))
 
 

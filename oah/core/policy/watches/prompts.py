@@ -10,6 +10,7 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 
 from oah.core.model.watches.forge import Attachment, Check, Item
+from oah.core.model.watches.review import REVIEWED_REF
 from oah.core.model.watches.watch import LABEL
 from oah.core.parsing.ci_log import excerpt_failure
 from oah.core.parsing.forge_text import fence, one_line, printable, quote, span
@@ -44,6 +45,8 @@ CODE THAT REPLACES EXACTLY THESE LINES
 </suggestion>
 </line-comment>
 
+High means wrong results, lost data or a security hole. Medium is a fault in a less common case. Low is anything else.
+
 The suggestion is optional. Count lines in the new file. For a deleted line, count in the old file and add side="old". \
 If you have no finding, end with <no-findings/>.\
 """
@@ -55,8 +58,8 @@ _LATER_REVIEW_RULES = (
 )
 _WITHOUT_SECRETS = "You and the setup have no secrets. A failure for lack of one is not a finding."
 _SINCE_LAST_REVIEW = (
-    "The last review covered commit {commit}. If `git merge-base --is-ancestor {commit} HEAD` succeeds, concentrate on"
-    " `git diff {commit} HEAD`. Otherwise the branch was rewritten, so review all of it."
+    "The last review covered commit {commit}. Concentrate on `git diff {reviewed} HEAD`, which shows the pull request's"
+    " own changes since then, without those of its base. If that command fails, review all of the pull request."
 )
 _FILES = f"`{THREAD_FILE}` has the whole discussion. Paths that start with `.git/` are at the top of the clone."
 _ATTACHMENT_RULES = (
@@ -115,6 +118,12 @@ def write_prompt(item: Item, action: Submit, passages: Sequence[Passage], receiv
         base = f"origin/{one_line(item.base)}"
         parts.append(f"The branch conflicts with `{base}`. Merge `{base}`, and keep the intent of both sides.")
     return "\n\n".join(parts)
+
+
+def find_last_reviewed(item: Item, action: Submit) -> str | None:
+    """Return the earlier commit from which a review continues."""
+    past = action.thread.past_reviews
+    return past.commit if past is not None and past.commit != item.head and past.base == item.base else None
 
 
 def write_passages(passages: Sequence[Passage], edited: Mapping[str, str] = {}) -> str:
@@ -211,13 +220,12 @@ def _write_rules(item: Item, action: Submit) -> str:
 
 
 def _write_review_rules(item: Item, action: Submit) -> str:
-    past = action.thread.past_reviews
     base = item.base_commit if item.state != "open" and item.base_commit else f"origin/{item.base}"
     parts = [_REVIEW_RULES.format(head=one_line(item.head), base=one_line(base))]
     if action.is_automatic_review:
         parts.append(_WITHOUT_SECRETS)
-    if past is not None and past.commit not in (None, item.head) and past.base == item.base:
-        parts.append(_SINCE_LAST_REVIEW.format(commit=one_line(past.commit or "")))
+    if commit := find_last_reviewed(item, action):
+        parts.append(_SINCE_LAST_REVIEW.format(commit=one_line(commit), reviewed=REVIEWED_REF))
     if findings.has_review(item):
         parts.append(_LATER_REVIEW_RULES)
     return "\n\n".join(parts)

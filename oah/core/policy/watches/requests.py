@@ -87,6 +87,12 @@ def read_command(comment: Comment) -> Command | None:
     return "stop" if "stop" in names else cast(Command | None, next(iter(names), None))
 
 
+def is_bare_command(comment: Comment) -> bool:
+    """Return whether a comment has only its command, apart from polite words, and is not on a line of the diff."""
+    words = re.findall(r"\w+", re.sub(_PREFIX, "", comment.text, count=1, flags=re.IGNORECASE).lower())
+    return comment.kind != "line" and set(words[1:]) <= {"please", "again", "this", "it", "thanks"}
+
+
 def read_answer(comment: Comment) -> str:
     """Return `yes`, `no`, or all the text after `/oah answer`."""
     line = _list_command_lines(comment.text, comment)[0]

@@ -1,8 +1,25 @@
-"""Present a team's review rules to the reviewer. Workers use this, so it loads nothing else about watches."""
+"""Write a reviewer's instructions and rules. Workers use this, so it loads nothing else about watches."""
 
 from __future__ import annotations
 
+import json
+from collections.abc import Sequence
+
 from oah.core.model.watches.review import RULES_FILE
+
+REVIEWER_INSTRUCTIONS = (
+    "You review a pull request in a temporary git clone. You have no credentials for its server, so use the origin/*"
+    " branches as they are. You may write files to verify a finding. Nothing that you change is kept."
+)
+_MAX_LISTED_FILES = 100
+
+
+def describe_changed_files(paths: Sequence[str]) -> str:
+    """List a pull request's files. Their names are data, so each is quoted."""
+    lines = [json.dumps(each) for each in paths[:_MAX_LISTED_FILES]]
+    if len(paths) > len(lines):
+        lines.append(f"and {len(paths) - len(lines)} more")
+    return "\n".join(["The pull request changes these files:", *lines]) if paths else ""
 
 
 def describe_review_rules(text: str) -> str:

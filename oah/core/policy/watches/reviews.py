@@ -15,9 +15,8 @@ from oah.core.model.watches.review import ReviewDraft, ReviewOutcome, ReviewTall
 from oah.core.model.watches.watch import Note, PastReviews, Review, RunResult, Thread, Unfinished
 from oah.core.policy.watches import automatic_reviews, findings, texts
 from oah.core.policy.watches.finding_tags import ReviewReply, read_review
+from oah.core.policy.watches.requests import is_bare_command
 from oah.core.policy.watches.view import Action, CloseSession, Record, Resolve, Submit, View
-
-_MAX_FINDINGS = 200
 
 
 def start(view: View) -> Action | None:
@@ -83,26 +82,26 @@ def collect(view: View, review: Review, result: RunResult) -> Record:
         usage=past.usage + view.reviewer.usage,
         fixed=(*past.fixed, *(each.id for each in fixed)),
     )
-    if is_complete:
+    has_verdict = reply.is_clean or bool(reply.findings)
+    if is_complete and has_verdict and _covers_whole_change(view):
         base = thread.automatic.base if thread.automatic and thread.has_automatic_run else view.item.base
         changes = findings.digest_changes(view.diff) if base == view.item.base else None
         past = replace(past, commit=review.commit, changes=changes, base=base)
-    draft = _write_draft(thread, review, result, reply, fixed, past)
+    draft = _write_draft(view, review, result, reply, fixed, past)
     new = findings.count_new(draft, view.item, view.diff or ())
     tally = ReviewTally(_name_outcome(result), result.actor, new, len(fixed))
     thread = replace(thread, past_reviews=past, resolving=(*thread.resolving, *(each.id for each in fixed)))
     # Prose without any tag may describe faults, so only the agent's own word makes a review clean.
-    is_quiet = not new and (reply.is_clean or bool(reply.findings) or not is_complete)
+    is_quiet = not (new or reply.has_broken_tag) and (has_verdict or not is_complete)
     if not (thread.has_automatic_run and is_quiet):
-        note = Note(f"review-{thread.run_id}", findings.write_whole(draft), draft)
-        return Record(replace(thread, outbox=(*thread.outbox, note), verdict=""), tally)
+        lacks_verdict = thread.has_automatic_run and is_complete and not has_verdict
+        verdict = texts.write_missing_verdict(review.commit) if lacks_verdict else ""
+        return Record(replace(thread, outbox=(*thread.outbox, *_list_notes(thread, draft)), verdict=verdict), tally)
     if thread.automatic is not None and thread.automatic.state == "withdrawn" and not is_complete:
         return Record(thread, tally)
-    unfixed = len(findings.list_open(view.item, past.fixed))
+    unfixed = findings.count_unfixed(view.item, past.fixed)
     result = replace(result, reply=reply.summary)
-    verdict = texts.write_verdict(
-        review.commit, result, fixed, repeated=findings.write_plainly(reply.findings), unfixed=unfixed
-    )
+    verdict = texts.write_verdict(review.commit, result, fixed, unfixed=unfixed)
     return Record(replace(thread, verdict=verdict), tally)
 
 
@@ -113,22 +112,36 @@ def resolve_fixed(view: View) -> Action | None:
         return None
     comment = next((each for each in findings.list_open(view.item, ()) if each.id == thread.resolving[0]), None)
     thread = replace(thread, resolving=thread.resolving[1:])
-    if comment is None or comment.is_resolved or past is None or past.commit is None:
+    if comment is None or comment.is_resolved:
         return Record(thread)
-    return Resolve(comment, findings.mark_as_fixed(comment.text, past.commit), thread)
+    commit = past.commit if past is not None and past.commit == view.item.head else None
+    return Resolve(comment, findings.mark_as_fixed(comment.text, commit), thread)
+
+
+def _covers_whole_change(view: View) -> bool:
+    """Return whether the reviewer had no instruction that may have narrowed its task, such as `only the docs`."""
+    thread = view.thread
+    if thread.has_automatic_run or thread.unfinished is None:
+        return True
+    asked = [each for each in view.item.comments if each.key in thread.unfinished.causes]
+    return bool(asked) and all(map(is_bare_command, asked))
+
+
+def _list_notes(thread: Thread, draft: ReviewDraft) -> list[Note]:
+    key = f"review-{thread.run_id}"
+    first, others = findings.divide(draft)
+    continuations = (Note(f"{key}-part{number}", text) for number, text in enumerate(others, 2))
+    return [Note(key, findings.write_whole(first), first), *continuations]
 
 
 def _write_draft(
-    thread: Thread, review: Review, result: RunResult, reply: ReviewReply, fixed: list[Comment], past: PastReviews
+    view: View, review: Review, result: RunResult, reply: ReviewReply, fixed: list[Comment], past: PastReviews
 ) -> ReviewDraft:
-    summary = reply.summary
-    if len(reply.findings) > _MAX_FINDINGS:
-        summary = f"Only the session has all {len(reply.findings)} findings.\n\n{summary}"
-    result = replace(result, reply=summary or ("No findings." if reply.is_clean else ""), earlier=reply.earlier)
+    result = replace(result, reply=reply.summary or ("No findings." if reply.is_clean else ""), earlier=reply.earlier)
     answer = texts.write_answer(result, may_be_empty=bool(reply.findings or fixed))
     text = "\n\n".join(filter(None, (answer, texts.describe_fixed(fixed))))
-    outcome = texts.write_outcome(thread, result)
-    return ReviewDraft(review.commit, text, outcome, reply.findings[:_MAX_FINDINGS], past.fixed)
+    outcome = texts.write_outcome(view.thread, result, is_open=view.item.state == "open")
+    return ReviewDraft(review.commit, text, outcome, reply.findings, past.fixed)
 
 
 def _name_outcome(result: RunResult) -> ReviewOutcome:

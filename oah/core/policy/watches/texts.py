@@ -58,7 +58,7 @@ def write_answer(result: RunResult, *, may_be_empty: bool = False) -> str:
     return text or ("The agent gave no reply." if expects_text else "")
 
 
-def write_outcome(thread: Thread, result: RunResult) -> str:
+def write_outcome(thread: Thread, result: RunResult, *, is_open: bool = True) -> str:
     """Write OAH's part of a reply: errors, warnings, what was pushed and how to continue."""
     is_complete = result.status is RunStatus.COMPLETED
     parts = []
@@ -74,7 +74,7 @@ def write_outcome(thread: Thread, result: RunResult) -> str:
         parts.append(_describe_push(thread, result))
     if thread.ref.is_issue and result.pull_request_url:
         parts.append(f"Pull request: {result.pull_request_url}")
-    parts.append(_describe_choices(thread, result))
+    parts.append(_describe_choices(thread, result) if is_open else "The pull request ended before this was posted.")
     return "\n\n".join(filter(None, parts))
 
 
@@ -127,25 +127,21 @@ def write_review_refusal(reason: str) -> str:
     return f"OAH could not start the review:\n\n{_show(reason)}"
 
 
-def write_verdict(
-    commit: str, result: RunResult, fixed: Sequence[Comment], *, repeated: Sequence[str], unfixed: int
-) -> str:
-    """Write the part of the status that stands for an automatic review that has posted nothing.
+def write_missing_verdict(commit: str) -> str:
+    """Write the part of the status that reports a reply with neither a finding nor `<no-findings/>`."""
+    return f"The review of {commit[:12]} gave no verdict, so the next one covers its changes too. {_HOW_TO_REPEAT}"
 
-    `repeated` has its findings on code that already has one. They are shown, because they may be other faults.
-    """
+
+def write_verdict(commit: str, result: RunResult, fixed: Sequence[Comment], *, unfixed: int) -> str:
+    """Write the part of the status that stands for an automatic review that has posted nothing."""
     if result.status is not RunStatus.COMPLETED:
         error = _show(result.error or result.status)
         return f"The review of {commit[:12]} did not complete:\n\n{error}\n\n{_HOW_TO_REPEAT}"
-    shown = [each for each in repeated if len(each) <= _MAX_NAMES_CHARACTERS][:_MAX_WARNINGS]
-    scope = "findings only on code that an earlier review commented on" if repeated else ""
     parts = (
-        f"**The review of {commit[:12]} has {scope}.**" if scope else f"**No new findings in {commit[:12]}.**",
+        f"**No new findings in {commit[:12]}.**",
         defuse(result.reply, _MAX_QUOTED_CHARACTERS),
-        *shown,
-        f"Only the session has all {len(repeated)} findings." if len(shown) < len(repeated) else "",
         describe_fixed(fixed),
-        f"Earlier findings that are not known to be fixed: {unfixed}." if unfixed else "",
+        f"Earlier findings that are unanswered and not known to be fixed: {unfixed}." if unfixed else "",
         *_describe_warnings(result.warnings),
     )
     return "\n\n".join(filter(None, parts))

@@ -33,7 +33,7 @@ class View:
         has_open_pull_request: Whether the issue's earlier pull request is open. Needed before a session starts.
         checks: The checks of the pull request's head. `base_checks` is needed only if one of them has failed.
         trigger: The watch's choice of automatic reviews.
-        committed_at: The time of the head commit. Needed for a pull request that is older than the trigger.
+        pushed_at: When the head commit was pushed. Needed for a pull request that is older than the trigger.
         diff: The changes of the head commit. Needed at the end of a review, and before an automatic one that follows.
         has_review_quota: Whether the forge's quota allows an automatic review to start.
         refused: The keys of the comments that the forge has refused in this poll, and that a later poll tries again.
@@ -54,7 +54,7 @@ class View:
     checks: Sequence[Check] = ()
     base_checks: Sequence[Check] = ()
     trigger: ReviewTrigger | None = None
-    committed_at: datetime | None = None
+    pushed_at: datetime | None = None
     diff: Sequence[FileDiff] | None = None
     has_review_quota: bool = True
     refused: frozenset[str] = frozenset()

@@ -4,7 +4,7 @@ import { can, remembered } from "../lib/auth.js";
 import { needsAttention, sessionAttention, sessionOutcome, sessionPlace, sessionTitle } from "../lib/format.js";
 import { useResource, useWindowEvent } from "../lib/hooks.js";
 import { html, useState } from "../lib/preact.js";
-import { issueName, REPOSITORY_LABEL } from "../lib/watched.js";
+import { issueName, REPOSITORY_LABEL, reviewName } from "../lib/watched.js";
 import { Badge, Loaded, Time } from "./basics.js";
 import { needsAnswer } from "./question.js";
 
@@ -35,7 +35,7 @@ export const useOwnSessions = () => useResource("own sessions", loadOwnSessions,
 
 function Entry(/** @type {Props} */ { session, current }) {
   const pullRequest = session.checkout?.pull_request_url?.split("/").pop();
-  const items = [issueName(session), pullRequest && `Pull request #${pullRequest}`];
+  const items = [reviewName(session), issueName(session), pullRequest && `Pull request #${pullRequest}`];
   const notes = [sessionAttention(session), sessionPlace(session), ...items];
   return html`<li>
     <a href="#/sessions/${session.id}" aria-current=${session.id === current && "page"}>

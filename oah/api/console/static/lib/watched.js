@@ -1,6 +1,7 @@
 // Describe the sessions and runs that a watched repository asked for. This module does not use the DOM.
 export const REPOSITORY_LABEL = "oah.repository";
 const ISSUE_LABEL = "oah.issue";
+const REVIEW_LABEL = "oah.review";
 const VERBS = {
   label: "labelled the issue",
   assignment: "assigned the issue",
@@ -57,9 +58,14 @@ export function untag(run, reply) {
 
 export const issueName = ({ labels }) => labels[ISSUE_LABEL] && `Issue #${labels[ISSUE_LABEL]}`;
 
+export const isAutomaticReview = ({ labels }) => labels[REVIEW_LABEL] === "automatic";
+
+export const reviewName = (session) =>
+  session.labels[REVIEW_LABEL] && (isAutomaticReview(session) ? "Automatic review" : "Review");
+
 /** Return the labels that the console does not show in another form. */
 export const plainLabels = ({ labels }) =>
-  Object.fromEntries(Object.entries(labels).filter(([name]) => ![REPOSITORY_LABEL, ISSUE_LABEL].includes(name)));
+  Object.fromEntries(Object.entries(labels).filter(([name]) => ![REPOSITORY_LABEL, ISSUE_LABEL, REVIEW_LABEL].includes(name)));
 
 /** Return the links to a session's issue and pull request as `{name, url}`. `runs` may be on either of them. */
 export function listForgeLinks(session, runs) {

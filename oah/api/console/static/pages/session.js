@@ -36,7 +36,7 @@ import {
 import { useAction, useApi } from "../lib/hooks.js";
 import { html, useRef } from "../lib/preact.js";
 import { href, withQuery } from "../lib/router.js";
-import { listForgeLinks } from "../lib/watched.js";
+import { isAutomaticReview, listForgeLinks, reviewName } from "../lib/watched.js";
 
 const TURNS_PER_PAGE = 20;
 
@@ -131,7 +131,7 @@ function SessionView(/** @type {Props} */ { session, query: { cursor, tab } }) {
   const older = useApi(cursor && "runs", { session: id, cursor, limit: TURNS_PER_PAGE });
   const latest = newest.data?.items ?? [];
   const toggle = holds.some(({ reason }) => reason === "paused") ? "resume" : "pause";
-  const inGit = session.repository || session.worktree || latest.some((run) => run.diff);
+  const inGit = !reviewName(session) && (session.repository || session.worktree || latest.some((run) => run.diff));
   // The wide view hides the conversation, which holds the agent's question.
   const wide = useView("wide") && inGit && session.activity !== "waiting" && (tab ?? "changes") === "changes";
   const closingText = session.file_warnings?.some(({ code }) => code === "files_not_saved")
@@ -152,7 +152,7 @@ function SessionView(/** @type {Props} */ { session, query: { cursor, tab } }) {
     <div class="workbench ${wide ? "wide" : inGit ? "even" : ""}">
       <div class="stack talk">
         <${Loaded} resource=${cursor ? older : newest}>${(page) => html`<${Conversation} session=${session} page=${page} cursor=${cursor} />`}<//>
-        ${can("run") && html`<${PromptBox} session=${session} />`}
+        ${can("run") && !isAutomaticReview(session) && html`<${PromptBox} session=${session} />`}
       </div>
       <div class="stack"><${Tabs} tabs=${tabs} session=${session} latest=${latest} /></div>
     </div>`;

@@ -23,12 +23,12 @@ import {
 } from "../lib/format.js";
 import { useList } from "../lib/hooks.js";
 import { html } from "../lib/preact.js";
-import { issueName, plainLabels } from "../lib/watched.js";
+import { issueName, plainLabels, reviewName } from "../lib/watched.js";
 
 function Title(/** @type {Props} */ { session }) {
   const { id } = session;
   const labels = plainLabels(session);
-  const notes = [issueName(session), authorName(session.actor)].filter(Boolean);
+  const notes = [reviewName(session), issueName(session), authorName(session.actor)].filter(Boolean);
   return html`<a class="clip" href="#/sessions/${id}">${sessionTitle(session) || "No prompts yet"}</a>
     <small class="clip">
       <${SessionLink} id=${id} /> · ${session.agent} ${Object.keys(labels).length > 0 && html`<${Labels} values=${labels} />`}

@@ -39,7 +39,9 @@ def test_interval_is_unchanged_before_the_first_measurement():
     assert compute_quiet_interval(timedelta(seconds=30), [], 300) == timedelta(seconds=30)
 
 
-@pytest.mark.parametrize(("minutes_left", "needed"), [(-5, 350), (30, 625), (60, 900), (90, 900)])
-def test_reviews_leave_more_of_the_quota_the_longer_it_must_last(minutes_left, needed):
+@pytest.mark.parametrize(
+    ("minutes_left", "working", "needed"), [(-5, 9, 350), (30, 9, 625), (90, 9, 900), (60, 1, 500), (60, 0, 350)]
+)
+def test_reviews_leave_more_of_the_quota_the_longer_it_must_last(minutes_left, working, needed):
     quotas = [[Quota("core", 1000, each, NOW + timedelta(minutes=minutes_left))] for each in (needed - 1, needed + 1)]
-    assert [find_shortage(each, Priority.REVIEW, NOW) is None for each in quotas] == [False, True]
+    assert [find_shortage(each, Priority.REVIEW, NOW, working=working) is None for each in quotas] == [False, True]

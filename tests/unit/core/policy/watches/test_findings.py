@@ -83,18 +83,18 @@ def test_text_notifies_nobody_and_the_most_severe_finding_comes_first():
     ("earlier", "later", "by_token", "is_repeated"),
     [(3, 13, True, True), (4, 14, True, True), (3, 14, True, False), (4, 17, True, False), (3, 13, False, False)],
 )
-def test_code_that_has_a_thread_gets_no_second_one_after_it_has_moved(earlier, later, by_token, is_repeated):
+def test_only_the_same_remark_on_the_same_code_is_a_repeat(earlier, later, by_token, is_repeated):
     posted = comment(place(finding(first=earlier)).comments[0].text, kind="line", by_token=by_token)
     moved = [FileDiff("a.py", "a.py", "@@ -0,0 +13,5 @@\n+  total = price * 2\n+}\n+\n+other\n+}\n")]
     placed = place(finding(first=later), comments=[posted, comment(mark("status", "Idle"))], diffs=moved)
-    assert (len(placed.comments), "<details>" in placed.summary) == (not is_repeated, is_repeated)
-    assert ("Wrong" in placed.summary) == is_repeated
+    assert (len(placed.comments), "already has: 1" in placed.summary) == (not is_repeated, is_repeated)
+    others = (finding(first=later, text="Wrong, and an injection"), finding(first=later, severity="high"))
+    assert len(place(*others, comments=[posted], diffs=moved).comments) == 2
 
 
-def test_findings_beyond_the_limits_are_in_the_summary_or_counted_there():
-    placed = place(*(finding(text=f"{number} " + "x" * 9000) for number in range(60)))
-    assert (len(placed.comments), placed.summary.count("x" * 9000), len(placed.summary) < 65_000) == (50, 6, True)
-    assert "only in the session: 4." in placed.summary
+def test_findings_beyond_fifty_are_in_the_summary():
+    placed = place(*(finding(text=f"Remark {number}") for number in range(60)))
+    assert (len(placed.comments), placed.summary.count("Remark")) == (50, 10)
 
 
 def test_review_of_an_earlier_commit_says_so():

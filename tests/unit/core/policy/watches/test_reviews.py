@@ -95,9 +95,11 @@ def test_earlier_finding_is_posted_once_unless_the_reply_has_one_for_its_line():
     assert draft.summary == texts.write_answer(result("Good", "Notes"))
 
 
-def test_summary_says_that_it_lacks_the_findings_beyond_two_hundred():
-    draft = write_note(result("\n".join(map(finding, range(1, 202))))).review
-    assert (len(draft.findings), "all 201 findings" in draft.summary) == (200, True)
+def test_findings_that_do_not_fit_one_comment_continue_in_others():
+    reply = result("\n".join(finding(line, "x" * 900) for line in range(1, 202)))
+    notes = reviews.collect(view(PULL, thread={"run_id": "r", **REVIEW}), REVIEW["review"], reply).thread.outbox
+    assert (sum(each.text.count("x" * 900) for each in notes), len({each.key for each in notes})) == (201, 4)
+    assert max(len(each.text) for each in notes) < 65_000
 
 
 def test_long_path_is_kept_whole():

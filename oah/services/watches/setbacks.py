@@ -1,0 +1,50 @@
+"""Tell a request that keeps failing from an outage, so that it cannot hold up its issue or pull request for ever."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from typing import TypeVar
+
+from oah.errors import AgentError
+from oah.ports.repositories import RetryLater
+from oah.ports.telemetry import Telemetry
+
+log = logging.getLogger(__name__)
+
+T = TypeVar("T")
+_MAX_FAILURES = 3
+_MAX_REMEMBERED = 10_000
+
+
+class Setbacks:
+    """Counts the failures of each step of each item. A new leader starts again. Not thread-safe.
+
+    A step follows a successful read of its item, so an outage of the whole forge is not counted.
+    """
+
+    def __init__(self, telemetry: Telemetry) -> None:
+        self._telemetry = telemetry
+        self._failures: dict[tuple[str, str], tuple[int, str]] = {}
+
+    def attempt(self, url: str, step: str, request: Callable[[], T]) -> T:
+        """Send a step's requests. After a few failures, raise a refusal instead, for which callers have a fallback.
+
+        The refusal takes the place of a try, because a failed write may still have arrived. The next call tries again.
+        """
+        count, message = self._failures.get((url, step), (0, ""))
+        if count >= _MAX_FAILURES:
+            self._failures[url, step] = (count - 1, message)
+            self._telemetry.count("oah_watch_steps_abandoned_total")
+            log.warning("%s: continuing without the %s: %s", url, step, message)
+            raise AgentError(f"the request for the {step} keeps failing: {message}", code="pull_request_failed")
+        try:
+            result = request()
+        except AgentError as error:
+            if error.code == "repository_unreachable" and not isinstance(error, RetryLater):
+                self._failures[url, step] = (count + 1, error.message)
+                if len(self._failures) > _MAX_REMEMBERED:
+                    del self._failures[next(iter(self._failures))]
+            raise
+        self._failures.pop((url, step), None)
+        return result
