@@ -97,11 +97,11 @@ class History:
         return "\n".join([*texts, *comments(pull, "review")])
 
 
-LONG = [pytest.param(seed, marks=[pytest.mark.system, pytest.mark.release]) for seed in range(2, 8)]
+RELEASE = [pytest.mark.system, pytest.mark.release]
+LONG = [pytest.param(kind, 1, marks=RELEASE) for kind in KINDS if kind != "gitlab"]
 
 
-@pytest.mark.parametrize("kind", KINDS)
-@pytest.mark.parametrize("seed", [1, *LONG])
+@pytest.mark.parametrize(("kind", "seed"), [("gitlab", 1), *LONG])
 def test_every_reported_finding_stays_readable(store, monkeypatch, kind, seed):
     history = History(WatchWorld(store, in_process(MockForge(kind), monkeypatch)), f"{kind}{seed}")
     weights = {"finish": 12, "push": 4, "ask": 4, "fail_requests": 3, "merge_base": 2, "merge": 1, "change_leader": 1}

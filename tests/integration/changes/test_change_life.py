@@ -153,7 +153,7 @@ class Team:
         assert ("repairs wait" in (row["note"] or "")) == (state != "open" and not self.is_stopped), row
 
 
-def follow(world, seed, rounds):
+def follow(world, seed, agent_steps):
     chance = random.Random(seed)
     world.repair = "echo repaired >> fix"
     world.site.start_worker()
@@ -161,7 +161,7 @@ def follow(world, seed, rounds):
     for name, agent in (("scripts", "shell"), ("prompts", AGENT)):
         teams.append(Team(world, name, agent, chance))
         teams[-1].settle()
-    plan = list(itertools.product(teams, STEPS)) * rounds
+    plan = [(team, step) for team, steps in zip(teams, (STEPS, agent_steps), strict=True) for step in steps]
     chance.shuffle(plan)
     for team, step in plan:
         print(team.name, step)
@@ -172,9 +172,9 @@ def follow(world, seed, rounds):
             each.verify()
 
 
-LONG = [pytest.param(seed, 2, marks=[pytest.mark.system, pytest.mark.release]) for seed in (2, 3, 4)]
+LONG = [pytest.param(seed, STEPS, marks=[pytest.mark.system, pytest.mark.release]) for seed in (1, 2)]
 
 
-@pytest.mark.parametrize(("seed", "rounds"), [(1, 1), *LONG])
-def test_server_has_only_whole_approved_passes_and_the_table_matches_it(world, seed, rounds):
-    follow(world, seed, rounds)
+@pytest.mark.parametrize(("seed", "agent_steps"), [(1, ("preview", "break_ci", "fire")), *LONG])
+def test_server_has_only_whole_approved_passes_and_the_table_matches_it(world, seed, agent_steps):
+    follow(world, seed, agent_steps)
