@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import glob
 import posixpath
 import re
 from fnmatch import fnmatchcase
@@ -48,6 +47,6 @@ def _split(pattern: str) -> tuple[tuple[str, str], ...]:
 
 
 def _translate(found: re.Match[str]) -> str:
-    if found["escaped"]:
-        return glob.escape(found["escaped"])
+    if character := found["escaped"]:
+        return f"[{character}]" if character in "*?[" else character
     return _CLASSES[found["class"]] if found["class"] else "[!"

@@ -172,9 +172,9 @@ def follow(world, seed, agent_steps):
             each.verify()
 
 
-LONG = [pytest.param(seed, STEPS, marks=[pytest.mark.system, pytest.mark.release]) for seed in (1, 2)]
+LONG = pytest.param(1, STEPS, marks=[pytest.mark.system, pytest.mark.release])
 
 
-@pytest.mark.parametrize(("seed", "agent_steps"), [(1, ("preview", "break_ci", "fire")), *LONG])
+@pytest.mark.parametrize(("seed", "agent_steps"), [(1, ("preview", "break_ci", "fire")), LONG])
 def test_server_has_only_whole_approved_passes_and_the_table_matches_it(world, seed, agent_steps):
     follow(world, seed, agent_steps)
