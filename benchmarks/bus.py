@@ -3,6 +3,9 @@
 Both paths execute the same no-op runs in existing sessions, on new servers with one controller and one worker. The HTTP
 time ends when the last run completes. The bus time starts at the first `send` and ends when the caller has the last
 response. Memory is the peak resident size while a backlog, and then one ten times as large, is drained.
+
+The bus is measured on each of `--brokers`. NATS and RocketMQ need root and `make system-packages`. RocketMQ is reached
+through a port forwarder and stores in memory, so no broker waits for a disk.
 """
 
 from __future__ import annotations
@@ -12,18 +15,23 @@ import json
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from typing import Any
 
 import psutil
 from sqlalchemy import Engine, create_engine
 
 from benchmarks.world import BenchmarkEnv, benchmark_env, cpu_seconds
+from oah.bootstrap.messaging.bus_probe import RELAY_STREAMS
 from oah.bus import Caller, SendItem
 from oah.cli.supervisor.stack import free_port
 from oah.client import Client
+from oah.core.model.messaging.bus import reply_stream
 from oah.errors import Unavailable
 from oah.services.access.api_keys import create_admin
+from tests.support.harnesses.bus import create_streams, running_broker
 
 PAYLOAD = "x" * 190
+BROKERS = ("redis", "nats", "rocketmq")
 BATCH = 500
 TIMEOUT_SECONDS = 1800
 
@@ -62,14 +70,16 @@ def measure_http(options: argparse.Namespace) -> dict[str, float]:
     return result
 
 
-def measure_bus(options: argparse.Namespace) -> tuple[dict[str, float], dict[int, dict[str, float]]]:
+def measure_bus(options: argparse.Namespace, kind: str) -> dict[str, Any]:
     """Return the throughput, and the peak memory by backlog size."""
-    with deployment(options) as (env, key):
-        relay = psutil.Process(env.start("bus", "relay", OAH_AUTH="keys", OAH_BUS__PORT="0").pid)
+    with deployment(options) as (env, key), running_broker(kind, env.directory) as broker:
         own_file = f"sqlite:///{env.directory / 'app.db'}?timeout=60"
         engine = create_engine(env.database.replace("postgresql:", "postgresql+psycopg:") if env.postgres else own_file)
-        caller = Caller(engine, env.redis_url, key=key)
+        caller = Caller(engine, broker.url, key=key)
         caller.create_tables()
+        create_streams(broker, *RELAY_STREAMS, reply_stream(caller.address))
+        settings = {"OAH_AUTH": "keys", "OAH_BUS__URL": broker.url, "OAH_BUS__PORT": "0"}
+        relay = psutil.Process(env.start("bus", "relay", **settings).pid)
         with caller:
             send(caller, engine, options.routes, options)
             drain(caller, engine, options.routes, relay)
@@ -82,7 +92,7 @@ def measure_bus(options: argparse.Namespace) -> tuple[dict[str, float], dict[int
             with caller:
                 memory[backlog] = drain(caller, engine, backlog, relay)
         engine.dispose()
-    return result, memory
+    return {**result, "memory": memory}
 
 
 def send(caller: Caller, engine: Engine, count: int, options: argparse.Namespace) -> None:
@@ -134,6 +144,7 @@ def main() -> None:
     """Print the results as JSON."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--database", choices=("postgresql", "sqlite"), default="postgresql")
+    parser.add_argument("--brokers", nargs="+", choices=BROKERS, default=BROKERS)
     parser.add_argument("--runs", type=int, default=10_000)
     parser.add_argument("--routes", type=int, default=500)
     parser.add_argument("--slots", type=int, default=64)
@@ -141,9 +152,9 @@ def main() -> None:
     parser.add_argument("--single", action="store_true", help="call send per request instead of send_many")
     options = parser.parse_args()
     http = measure_http(options)
-    bus, memory = measure_bus(options)
-    ratio = round(bus["per_second"] / http["per_second"], 3)
-    print(json.dumps({**vars(options), "http": http, "bus": bus, "ratio": ratio, "memory": memory}, indent=2))
+    bus = {kind: measure_bus(options, kind) for kind in options.brokers}
+    ratio = {kind: round(result["per_second"] / http["per_second"], 3) for kind, result in bus.items()}
+    print(json.dumps({**vars(options), "http": http, "bus": bus, "ratio": ratio}, indent=2))
 
 
 if __name__ == "__main__":

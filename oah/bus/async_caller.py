@@ -22,7 +22,7 @@ class AsyncCaller:
     engine needs `connect_args`, pass a synchronous engine for the same database instead.
 
     Attributes:
-        sync: The underlying caller, whose `status`, `trace`, `redrive` and `prune` block.
+        sync: The underlying caller, whose `setup_commands`, `status`, `trace`, `redrive` and `prune` block.
     """
 
     def __init__(self, engine: ApplicationEngine, bus_url: str, **options: Any) -> None:

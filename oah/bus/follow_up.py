@@ -25,6 +25,8 @@ ROUND_SECONDS = 20.0
 """Pause between rounds of repeats. A request is first repeated after half of it."""
 REPEATS_PER_SECOND = 20
 """The pause grows with the backlog, to keep the average rate below this."""
+MAX_SLOWDOWN = 15
+"""Limit of the factor by which the pause grows while nothing shows that a relay reads the repeats."""
 DEADLINE_GRACE_SECONDS = 30.0
 """Time after a deadline, and after the caller's start, in which the real response may still arrive."""
 
@@ -46,6 +48,8 @@ class FollowUp:
         self._started_at = self._round_at = self._clock.monotonic()
         self._round: list[int] = []
         self._last_entry = ("", 0)
+        self._unconfirmed_repeats: set[int] = set()
+        self._slowdown = 1
 
     def link(self, rows: Sequence[int], frames: Sequence[bytes], *, repeated: bool = False) -> list[bytes]:
         """Return the frames to publish, with each request naming its predecessor.
@@ -98,20 +102,33 @@ class FollowUp:
         if not self._round and ((urgent := self._resigned.is_set()) or self._clock.monotonic() >= self._round_at):
             self._resigned.clear()
             self._round = self._messages.list_waiting(None if urgent else round(ROUND_SECONDS / 2 * 1e6))
-            self._round_at = self._clock.monotonic() + ROUND_SECONDS + len(self._round) / REPEATS_PER_SECOND
+            self._round_at = self._clock.monotonic() + self._choose_pause()
         with suppress(OahError):  # The round continues when the broker is back.
             if self._round and self._publish_next(transport):
                 return PROGRESSED
         return WAITING
 
+    def _choose_pause(self) -> float:
+        """Return the seconds until the next round.
+
+        A broker that does not report reads would fill with repeats while the relay is down. There, the pause doubles
+        after each round in which no request was answered.
+        """
+        is_stalled = bool(self._unconfirmed_repeats) and self._unconfirmed_repeats.issubset(self._round)
+        self._unconfirmed_repeats.clear()
+        self._slowdown = min(self._slowdown * 2, MAX_SLOWDOWN) if is_stalled else 1
+        return self._slowdown * (ROUND_SECONDS + len(self._round) / REPEATS_PER_SECOND)
+
     def _publish_next(self, transport: BusTransport) -> bool:
         state, (generation, position) = transport.inspect(REQUEST_STREAM), self._last_entry
-        if state.full or (state.generation == generation and state.consumed < position):
+        if state.full or (state.generation == generation and state.is_unread(position)):
             return False  # No relay has read the last repeat yet.
         candidates = self._round[:BATCH_SIZE]
         if frames := self._messages.load_batch(candidates):
             entry = b"\n".join(self.link(list(frames), list(frames.values()), repeated=True))
             self._last_entry = (state.generation, transport.publish(REQUEST_STREAM, state.generation, entry))
+        if state.consumed is None:
+            self._unconfirmed_repeats.update(frames)
         last_handled = max(frames or candidates)  # A full batch may leave later candidates for the next call.
         del self._round[: candidates.index(last_handled) + 1]
         return True

@@ -17,7 +17,7 @@ from oah.adapters.sql.bus.outbox import SqlOutbox
 from oah.adapters.system.clock import SystemClock
 from oah.bus.loops import ReadLoop, Step, WorkLoop
 from oah.bus.retry import RetryPolicy
-from oah.bus.transports import open_transport, validate_bus_url
+from oah.bus.transports import list_setup_commands, open_transport, validate_bus_url
 from oah.core.model.messaging.bus import Envelope, to_microseconds
 from oah.core.policy.messaging.bus import Signer, encode_frame, validate_field
 from oah.errors import Conflict, InvalidRequest, Unavailable
@@ -53,7 +53,8 @@ class Participant(ABC):
 
         Args:
             engine: The application's SQLAlchemy engine, on PostgreSQL or a SQLite file.
-            bus_url: The broker: `redis://`, `rediss://`, `unix://`, `nats://` or `tls://`.
+            bus_url: The broker: `redis://`, `rediss://`, `unix://`, `nats://`, `tls://`, `rocketmq://` or
+                `rocketmq+tls://`.
             key: An API key with the `run` scope. It signs messages and is never sent. Optional without authentication.
             workspace: The workspace's name or id. Defaults to that of the key, or `default` for an admin key.
             name: Processes with the same database and name share one outbox, inbox and stream.
@@ -89,6 +90,14 @@ class Participant(ABC):
     def create_tables(self) -> None:
         """Create the bus tables if they are missing."""
         self._database.create_tables()
+
+    def setup_commands(self) -> list[str]:
+        """Return the `mqadmin` commands that create this participant's stream on RocketMQ. Other brokers need none.
+
+        Raises:
+            Unavailable: If the bus tables, which hold the address, are missing or cannot be read.
+        """
+        return list_setup_commands(self._bus_url, [self._stream()])
 
     def status(self) -> BusStatus:
         """Count this participant's messages by state."""

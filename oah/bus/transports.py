@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+from contextlib import closing
 from importlib.util import find_spec
 from urllib.parse import parse_qsl, urlencode, urlsplit
 
 from oah.adapters.redis.bus import RedisBusTransport
 from oah.adapters.redis.factory import open_client
+from oah.adapters.rocketmq.url import ROCKETMQ_SCHEMES, RocketMqUrl
 from oah.errors import InvalidRequest
 from oah.ports.broker.protocol import BrokerOptions
 from oah.ports.bus import DEFAULT_STREAM_LIMITS, BusTransport, StreamLimits
@@ -22,13 +25,12 @@ def validate_bus_url(url: str) -> str:
     except ValueError as error:
         raise InvalidRequest("the bus URL is malformed") from error
     if scheme in _NATS_SCHEMES:
-        if find_spec("nats") is None:
-            raise InvalidRequest(
-                "a NATS bus URL requires the nats extra",
-                hint="install OAH again with the nats extra; see docs/how-to/install.md",
-            )
+        _require_extra("nats", "NATS")
+    elif scheme in ROCKETMQ_SCHEMES:
+        _require_extra("rocketmq", "RocketMQ")
+        RocketMqUrl.parse(url)
     elif scheme not in _REDIS_SCHEMES:
-        expected = ", ".join(_REDIS_SCHEMES + _NATS_SCHEMES)
+        expected = ", ".join(_REDIS_SCHEMES + _NATS_SCHEMES + ROCKETMQ_SCHEMES)
         raise InvalidRequest(
             f"unsupported bus URL scheme {scheme!r}: expected {expected}", hint="`oah up` prints its bus URL"
         )
@@ -37,7 +39,12 @@ def validate_bus_url(url: str) -> str:
 
 def open_transport(url: str, limits: StreamLimits = DEFAULT_STREAM_LIMITS) -> BusTransport:
     """Create a transport that connects on first use. Raises InvalidRequest."""
-    if validate_bus_url(url) in _NATS_SCHEMES:
+    scheme = validate_bus_url(url)
+    if scheme in ROCKETMQ_SCHEMES:
+        from oah.adapters.rocketmq.bus import RocketMqBusTransport  # noqa: PLC0415 - an optional dependency
+
+        return RocketMqBusTransport(url)
+    if scheme in _NATS_SCHEMES:
         from oah.adapters.nats.bus import NatsBusTransport  # noqa: PLC0415 - an optional dependency
 
         return NatsBusTransport(url, limits)
@@ -48,3 +55,17 @@ def open_transport(url: str, limits: StreamLimits = DEFAULT_STREAM_LIMITS) -> Bu
     return RedisBusTransport(
         lambda timeout: open_client(url, options=BrokerOptions(answer_timeout=timeout)), limits, prefix
     )
+
+
+def list_setup_commands(url: str, streams: Iterable[str]) -> list[str]:
+    """Return the commands that create these streams on the broker, if it needs any. Raises InvalidRequest."""
+    with closing(open_transport(url)) as transport:
+        return [command for stream in streams for command in transport.setup_commands(stream)]
+
+
+def _require_extra(extra: str, broker: str) -> None:
+    if find_spec(extra) is None:
+        raise InvalidRequest(
+            f"a {broker} bus URL requires the {extra} extra",
+            hint=f"install OAH again with the {extra} extra; see docs/how-to/install.md",
+        )

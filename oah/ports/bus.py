@@ -2,6 +2,9 @@
 
 A stream is a bounded log. Readers always start at its oldest entry and remove a prefix once they have stored it. Every
 reader therefore sees the same order, and a reader that dies holds nothing that another one must reclaim.
+
+A broker may instead lease the oldest entries to one reader at a time, and report neither reads nor losses. Its receipt
+then finishes a message, and the caller's repeats recover a lost one.
 """
 
 from __future__ import annotations
@@ -24,11 +27,18 @@ DEFAULT_STREAM_LIMITS = StreamLimits()
 
 
 class StreamState(NamedTuple):
-    """`generation` changes whenever the stream may have lost data. Entries up to position `consumed` were read."""
+    """`generation` changes whenever the stream may have lost data. Entries up to position `consumed` were read.
+
+    `consumed` is None if the broker does not report reads. Positions then identify entries without ordering them.
+    """
 
     generation: str
-    consumed: int
+    consumed: int | None
     full: bool
+
+    def is_unread(self, position: int) -> bool:
+        """Return whether an entry of this generation is known to be still waiting."""
+        return self.consumed is not None and self.consumed < position
 
 
 class StreamEntry(NamedTuple):
@@ -46,8 +56,14 @@ class BusTransport(Protocol):
     Methods do not retry. A failure raises an `OahError` with the flag `retryable`, and the caller may try again.
     """
 
+    def setup_commands(self, stream: str) -> list[str]:
+        """Return the commands with which an operator creates a stream, without connecting. Most brokers need none."""
+
+    def check_setup(self, stream: str) -> None:
+        """Fail if those commands still have to run."""
+
     def inspect(self, stream: str) -> StreamState:
-        """Return the state of a stream. Create the stream if it does not exist."""
+        """Return the state of a stream. Create the stream if it does not exist and needs no setup."""
 
     def publish(self, stream: str, generation: str, data: bytes) -> int:
         """Append an entry and return its position. Fails if the stream is full or has another generation."""

@@ -11,7 +11,10 @@ class BusSettings(Section):
     """The event bus and its relay."""
 
     url: SecretStr | None = None
-    """Broker of the event bus: a Redis URL, or `nats://` or `tls://` for JetStream. Defaults to the dispatch Redis."""
+    """Broker of the event bus: a Redis URL, `nats://` or `tls://` for JetStream, or `rocketmq://` or `rocketmq+tls://`.
+
+    Defaults to the dispatch Redis.
+    """
     in_controller: bool = False
     """Run the relay inside the controller instead of as `oah-relay`. `oah up` turns this on."""
     pool: str | None = None

@@ -8,8 +8,10 @@ from itertools import count
 import pytest
 from sqlalchemy import text
 
+from oah.bootstrap.messaging.bus_probe import RELAY_STREAMS
 from oah.bus import Caller, Runtime
-from tests.support.harnesses.bus import open_engine, running_broker, send
+from oah.core.model.messaging.bus import delivery_stream, reply_stream
+from tests.support.harnesses.bus import create_streams, open_engine, running_broker, send
 from tests.support.harnesses.bus_chaos import STEPS
 from tests.support.source import ROOT
 from tests.support.waiting import eventually
@@ -18,14 +20,15 @@ FULL = bool(os.environ.get("OAH_TEST_FULL"))
 CASES = [
     ("redis", "postgres_fresh_url"),
     ("nats", "sqlite_url"),
+    ("rocketmq", "postgres_fresh_url"),
     ("redis", "sqlite_url"),
     ("nats", "postgres_fresh_url"),
 ]
 RANDOM_ROUNDS = 15 if FULL else 3
 
 
-@pytest.mark.timeout(900)
-@pytest.mark.parametrize(("kind", "database"), CASES if FULL else CASES[:2])
+@pytest.mark.timeout(1800)
+@pytest.mark.parametrize(("kind", "database"), CASES if FULL else CASES[:3])
 def test_exactly_once_under_faults(kind, database, request, start_fleet, tmp_path):
     url = request.getfixturevalue(database)
     application_url = url if url.startswith("postgres") else f"sqlite:///{tmp_path / 'app.db'}?timeout=60"
@@ -35,6 +38,7 @@ def test_exactly_once_under_faults(kind, database, request, start_fleet, tmp_pat
     with running_broker(kind, tmp_path) as broker, open_engine(application_url) as engine, log.open("w") as output:
         caller = Caller(engine, broker.url, key=fleet.key)
         caller.create_tables()
+        create_streams(broker, *RELAY_STREAMS, reply_stream(caller.address), delivery_stream(caller.address))
         requests, numbers = [], count()
 
         def send_round():

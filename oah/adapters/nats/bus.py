@@ -57,6 +57,13 @@ class NatsBusTransport:
         self._thread = threading.Thread(target=self._loop.run_forever, name="bus_nats", daemon=True)
         self._thread.start()
 
+    def setup_commands(self, stream: str) -> list[str]:
+        """Return no commands, because a stream is created on first use."""
+        return []
+
+    def check_setup(self, stream: str) -> None:
+        """Do nothing, because a stream needs no setup."""
+
     def inspect(self, stream: str) -> StreamState:
         """Return the state of a stream, creating it if necessary."""
         info = self._call(self._ensure_stream(stream))

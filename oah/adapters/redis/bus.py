@@ -76,6 +76,13 @@ class RedisBusTransport:
         self._prefix = f"{prefix}-bus:"
         self._interrupted = False
 
+    def setup_commands(self, stream: str) -> list[str]:
+        """Return no commands, because a stream is created on first use."""
+        return []
+
+    def check_setup(self, stream: str) -> None:
+        """Do nothing, because a stream needs no setup."""
+
     def inspect(self, stream: str) -> StreamState:
         """Return the state of a stream, creating it if necessary."""
         generation, consumed, full = self._eval(_INSPECT, stream, secrets.token_hex(8), *self._limits)

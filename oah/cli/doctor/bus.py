@@ -55,5 +55,5 @@ def examine_bus(settings: Settings, status: documents.BusStatus) -> Iterator[Fin
         probe_bus_broker(settings)
     except OahError as error:
         if (used := is_bus_used(settings, status)) or error.code == "bus_forbidden":
-            hint = "check OAH_BUS__URL; a Redis user needs the key pattern ~oah-bus:*"
+            hint = error.hint or "check OAH_BUS__URL; a Redis user needs the key pattern ~oah-bus:*"
             yield (fail if used else warn)("bus_broker", mask_text(error.message), hint)

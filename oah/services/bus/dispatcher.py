@@ -82,7 +82,7 @@ class Dispatcher:
         for stream, generation, position in unconfirmed:
             with suppress(OahError):  # The rows stay ACKED, so an outage uses up no attempts.
                 state = self._transport.inspect(stream)
-                if state.generation != generation or state.consumed >= position:
+                if state.generation != generation or not state.is_unread(position):
                     self._outbox.reconcile(stream, state)
 
     def _send(self, stream: str) -> bool:

@@ -1,4 +1,4 @@
-"""Both bus transports meet one contract, against real brokers."""
+"""All bus transports meet one contract, against real brokers."""
 
 import re
 import secrets
@@ -17,13 +17,15 @@ from oah.core.policy.messaging.bus import encode_frame
 from oah.errors import OahError, Unavailable
 from oah.ports.bus import StreamLimits
 from oah.settings import Settings
-from tests.support.harnesses.bus import BROKERS, make_envelope, running_broker
+from tests.support.harnesses.bus import BROKERS, create_streams, make_envelope, running_broker
 from tests.support.source import ROOT
 
 BRIEF, LONG = timedelta(milliseconds=20), timedelta(seconds=60)
+# RocketMQ reports neither reads, sizes nor losses. tests/system/test_rocketmq.py has its counterparts.
+logs_only = pytest.mark.parametrize("server", BROKERS, indirect=True)
 
 
-@pytest.fixture(scope="module", params=BROKERS)
+@pytest.fixture(scope="module", params=[*BROKERS, pytest.param("rocketmq", marks=pytest.mark.system)])
 def server(request, tmp_path_factory):
     with running_broker(request.param, tmp_path_factory.mktemp("broker")) as broker:
         yield broker
@@ -36,8 +38,10 @@ def transport(server):
 
 
 @pytest.fixture
-def stream():
-    return f"resp_out.test.{secrets.token_hex(4)}"
+def stream(server):
+    name = f"resp_out.test.{secrets.token_hex(4)}"
+    create_streams(server, name)
+    return name
 
 
 def publish(transport, stream, *entries):
@@ -49,16 +53,31 @@ def peek(transport, stream):
     return [entry.data for entry in transport.read([stream], BRIEF)]
 
 
+def read_all(transport, stream):
+    return [entry.data for entry in transport.read([stream], LONG)]
+
+
 def test_entries_stay_in_order_until_acknowledged(transport, stream):
-    assert peek(transport, stream) == []
     positions = publish(transport, stream, b"a", b"\xff\0", b"c")
+    transport.check_setup(stream)
     entries = transport.read([stream], LONG)
     assert [entry.position for entry in entries] == positions
     assert peek(transport, stream) == [b"a", b"\xff\0", b"c"]
-    assert transport.inspect(stream).consumed < positions[0]
     transport.acknowledge(entries[1])
     transport.acknowledge(entries[0])
     assert peek(transport, stream) == [b"c"]
+    transport.acknowledge(entries[2])
+    assert peek(transport, stream) == []
+
+
+@logs_only
+def test_state_reports_the_consumed_position(transport, stream):
+    assert peek(transport, stream) == []
+    positions = publish(transport, stream, b"a", b"b", b"c")
+    entries = transport.read([stream], LONG)
+    assert transport.inspect(stream).consumed < positions[0]
+    transport.acknowledge(entries[1])
+    transport.acknowledge(entries[0])
     assert transport.inspect(stream).consumed == positions[1]
     transport.acknowledge(entries[2])
     assert transport.inspect(stream).consumed == positions[2]
@@ -70,9 +89,10 @@ def test_repeated_acknowledgement_keeps_later_entries(transport, stream):
     transport.acknowledge(entry)
     publish(transport, stream, b"b")
     transport.acknowledge(entry)
-    assert peek(transport, stream) == [b"b"]
+    assert read_all(transport, stream) == [b"b"]
 
 
+@logs_only
 def test_full_stream_refuses_new_entries_and_drops_none(transport, stream):
     publish(transport, stream, b"a", b"b", b"c")
     assert transport.inspect(stream).full
@@ -83,6 +103,7 @@ def test_full_stream_refuses_new_entries_and_drops_none(transport, stream):
     assert peek(transport, stream) == [b"b", b"c", b"d"]
 
 
+@logs_only
 def test_largest_frame_fits_and_counts_towards_size_limit(transport, stream):
     frame = encode_frame(make_envelope(payload="\x01" * MAX_PAYLOAD_BYTES))
     publish(transport, stream, frame)
@@ -90,6 +111,7 @@ def test_largest_frame_fits_and_counts_towards_size_limit(transport, stream):
     assert transport.inspect(stream).full
 
 
+@logs_only
 def test_data_loss_fences_old_publishers_and_readers(server, transport, stream):
     publish(transport, stream, b"old")
     before, (old,) = transport.inspect(stream), transport.read([stream], LONG)
@@ -103,6 +125,7 @@ def test_data_loss_fences_old_publishers_and_readers(server, transport, stream):
         assert peek(after, stream) == [b"new"]
 
 
+@logs_only
 def test_outage_is_retryable_and_restart_changes_generation(server, transport, stream):
     before = transport.inspect(stream)
     server.stop()
@@ -115,7 +138,8 @@ def test_outage_is_retryable_and_restart_changes_generation(server, transport, s
     assert transport.inspect(stream).generation != before.generation
 
 
-def test_waiting_read_ends_on_publish_and_on_interrupt(transport, stream):
+def test_waiting_read_ends_on_publish_and_on_interrupt(server, transport, stream):
+    create_streams(server, "unused")
     with ThreadPoolExecutor(1) as pool:
         reading = pool.submit(transport.read, ["unused", stream], LONG)
         publish(transport, stream, b"a")

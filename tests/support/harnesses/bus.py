@@ -4,7 +4,7 @@ import shutil
 import socket
 import subprocess
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -13,8 +13,11 @@ from sqlalchemy import Engine, create_engine
 
 from oah.adapters.system.clock import SystemClock
 from oah.bus import Caller, Request
+from oah.bus.transports import open_transport
 from oah.cli.supervisor.stack import free_port
 from oah.core.model.messaging.bus import Envelope, MessageKind, to_microseconds
+from oah.errors import Unavailable
+from tests.support.servers.rocketmq.server import Cluster, RocketMqBus
 from tests.support.servers.servers_redis import RealServer, valkey_binary
 from tests.support.waiting import eventually
 
@@ -57,13 +60,32 @@ class NatsBus:
 
 
 @contextmanager
-def running_broker(kind: str, directory: Path, nats_config: str = "") -> Iterator[RedisBus | NatsBus]:
-    broker = RedisBus("bus", valkey_binary()) if kind == "redis" else NatsBus(directory, nats_config)
-    broker.start()
-    try:
+def running_broker(kind: str, directory: Path, nats_config: str = "") -> Iterator[RedisBus | NatsBus | RocketMqBus]:
+    with ExitStack() as stack:
+        if kind == "rocketmq":
+            broker = RocketMqBus(Cluster(directory / "rocketmq", stack))
+        else:
+            broker = RedisBus("bus", valkey_binary()) if kind == "redis" else NatsBus(directory, nats_config)
+            stack.callback(broker.remove)
+        broker.start()
         yield broker
-    finally:
-        broker.remove()
+
+
+def create_streams(broker: RedisBus | NatsBus | RocketMqBus, *streams: str, url: str | None = None) -> None:
+    """Run the setup commands of these streams, if the broker has any, and wait for their effect."""
+
+    def are_ready() -> bool:
+        try:
+            for stream in streams:
+                transport.check_setup(stream)
+        except Unavailable as error:
+            raise AssertionError(error) from error
+        return True
+
+    with closing(open_transport(url or broker.url)) as transport:
+        if commands := [command for stream in streams for command in transport.setup_commands(stream)]:
+            broker.set_up(commands)
+            eventually(are_ready, within=30, every=0.2)
 
 
 @contextmanager

@@ -13,16 +13,15 @@ import random
 import signal
 import sys
 import threading
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 
-from oah.adapters.nats.bus import NatsBusTransport
-from oah.adapters.redis.bus import RedisBusTransport
 from oah.adapters.sql.bus.inbox import SqlInbox
 from oah.adapters.sql.bus.outbox import SqlOutbox
 from oah.adapters.sql.bus.repository import BusRepository
 from oah.bootstrap.relay import run_relay
 from oah.bus import Caller, RetryPolicy, Runtime
+from oah.bus.transports import open_transport
 from oah.settings import Settings
 from tests.support.harnesses.bus import open_engine
 
@@ -52,10 +51,11 @@ def install_faults(steps: Path) -> None:
 
         setattr(cls, method, wrapper)
 
-    for transport in (RedisBusTransport, NatsBusTransport):
-        die_after(transport, "publish", lambda _, arguments, __: arguments[0])
-        die_after(transport, "read", lambda _, __, entries: random.choice(entries).stream)
-        die_after(transport, "acknowledge", lambda _, arguments, __: arguments[0].stream)
+    with closing(open_transport(os.environ["OAH_BUS__URL"])) as opened:
+        transport = type(opened)
+    die_after(transport, "publish", lambda _, arguments, __: arguments[0])
+    die_after(transport, "read", lambda _, __, entries: random.choice(entries).stream)
+    die_after(transport, "acknowledge", lambda _, arguments, __: arguments[0].stream)
     die_after(SqlOutbox, "claim", lambda _, arguments, __: arguments[0])
     die_after(SqlOutbox, "mark_acked", lambda self, *_: self._owner)
     for method in ("receive", "complete", "lease_request"):

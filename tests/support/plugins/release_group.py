@@ -52,6 +52,10 @@ MOVED = (
     # The bus keeps its faults on NATS, and the contract of both transports.
     "system/test_bus_operations.py::*",
     "system/test_bus_chaos.py::*[redis-*",
+    # RocketMQ keeps the journey of its guide, in test_rocketmq_guide.py.
+    "contract/bus/*[rocketmq*",
+    "system/test_bus_chaos.py::*[rocketmq-*",
+    "system/test_rocketmq.py::*",
     # Backups keep the guide for `oah up`, and S3 keeps its contract.
     "system/test_routine_operations.py::test_guide_for_postgresql_and_s3",
     "system/test_routine_operations.py::test_suspend_*",

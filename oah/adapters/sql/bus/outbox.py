@@ -229,7 +229,9 @@ class SqlOutbox:
     def _reconcile(self, connection: Connection, stream: str, state: StreamState, now: int) -> None:
         c = self._c
         sent = self._update(self._owned, UNCONFIRMED, c.stream == stream)
-        consumed = sent.where(c.generation == state.generation, c.position <= state.consumed)
+        consumed = sent.where(c.generation == state.generation)
+        if state.consumed is not None:
+            consumed = consumed.where(c.position <= state.consumed)
         connection.execute(consumed.values(finished_at=now))
         lost = sent.where(c.generation != state.generation).values(state=OutboxState.PENDING, attempts=0)
         if count := connection.execute(lost).rowcount:

@@ -1,4 +1,4 @@
-"""Commands for the event bus: `oah bus status`, `trace`, `redrive` and `relay`."""
+"""Commands for the event bus: `oah bus status`, `trace`, `redrive`, `setup` and `relay`."""
 
 from __future__ import annotations
 
@@ -89,6 +89,28 @@ def redrive(connection: Connection, /, request_id: str | None, *, database: str 
         emit_json({"redriven": count})
     else:
         click.echo(f"{count} message(s) redriven")
+
+
+@bus.command()
+@json_option
+@pass_connection
+def setup(connection: Connection, /, *, as_json: bool) -> None:
+    """Print the commands that prepare the broker for the relay.
+
+    The broker is the one in OAH_BUS__URL, and only RocketMQ needs any. An application gets its own commands from
+    setup_commands() of its Caller or Runtime.
+    """
+    from oah.bootstrap.messaging.bus_probe import PROBE_STREAM, RELAY_STREAMS
+    from oah.bus.transports import list_setup_commands
+
+    url = connection.settings.bus.url
+    commands = list_setup_commands(url.get_secret_value(), [*RELAY_STREAMS, PROBE_STREAM]) if url else []
+    if as_json:
+        emit_json({"commands": commands})
+    elif commands:
+        click.echo("\n".join(commands))
+    else:
+        click.echo("The broker needs no setup. For RocketMQ, set OAH_BUS__URL=rocketmq://HOST:8081 first.", err=True)
 
 
 @bus.command("relay", cls=ServeCommand)

@@ -1,0 +1,1 @@
+"""Run Apache RocketMQ for tests and benchmarks."""
