@@ -100,6 +100,7 @@ def build_gateway_config(settings: Settings) -> GatewayConfig:
         lease=timedelta(seconds=settings.mail.lease_seconds),
         write_deadline=timedelta(seconds=section.write_deadline_seconds),
         ping_every=timedelta(seconds=section.ping_seconds),
+        ack_mode=section.ack_mode,
         token=section.token.get_secret_value() if section.token else None,
         user=section.user,
         password=section.password.get_secret_value() if section.password else None,

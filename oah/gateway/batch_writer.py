@@ -12,7 +12,8 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 
 from oah.errors import InDoubt, OahError, RequestError, Unavailable
-from oah.ports.store.messaging.mailboxes import OutgoingMessage, SendReceipt
+from oah.gateway.protocol.priority_aliases import PublishedMessage
+from oah.ports.store.messaging.mailboxes import SendReceipt
 from oah.ports.telemetry import Telemetry
 
 log = logging.getLogger(__name__)
@@ -24,7 +25,7 @@ RETRY_TIMEOUT_SECONDS = 3.0
 RETRY_DELAY_SECONDS = 0.1
 
 SendResult = SendReceipt | OahError
-StoreBatch = Callable[[Sequence[OutgoingMessage]], Awaitable[Sequence[SendReceipt | RequestError]]]
+StoreBatch = Callable[[Sequence[PublishedMessage]], Awaitable[Sequence[SendReceipt | RequestError]]]
 
 
 class BatchWriter:
@@ -34,10 +35,10 @@ class BatchWriter:
         self._store = store
         self._now = now
         self._telemetry = telemetry
-        self._queue: deque[tuple[OutgoingMessage, Callable[[SendResult], None], float]] = deque()
+        self._queue: deque[tuple[PublishedMessage, Callable[[SendResult], None], float]] = deque()
         self._task: asyncio.Task[None] | None = None
 
-    def submit(self, message: OutgoingMessage, on_result: Callable[[SendResult], None]) -> None:
+    def submit(self, message: PublishedMessage, on_result: Callable[[SendResult], None]) -> None:
         """Queue a message. The callback receives its receipt or error."""
         self._queue.append((message, on_result, self._now()))
         if self._task is None:
@@ -59,7 +60,7 @@ class BatchWriter:
         finally:
             self._task = None
 
-    def _take_batch(self) -> list[tuple[OutgoingMessage, Callable[[SendResult], None], float]]:
+    def _take_batch(self) -> list[tuple[PublishedMessage, Callable[[SendResult], None], float]]:
         batch = [self._queue.popleft()]
         size = len(batch[0][0].payload)
         while (
@@ -69,7 +70,7 @@ class BatchWriter:
             size += len(batch[-1][0].payload)
         return batch
 
-    async def _store_with_retry(self, letters: Sequence[OutgoingMessage]) -> Sequence[SendResult]:
+    async def _store_with_retry(self, letters: Sequence[PublishedMessage]) -> Sequence[SendResult]:
         until = self._now() + RETRY_TIMEOUT_SECONDS
         while True:
             try:

@@ -4,8 +4,11 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from datetime import timedelta
+from typing import Literal
 
 from oah.core.model.ids import WorkspaceId
+
+AckMode = Literal["explicit", "mq9"]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -25,6 +28,7 @@ class GatewayConfig:
     lease: timedelta
     write_deadline: timedelta
     ping_every: timedelta
+    ack_mode: AckMode = "explicit"
     token: str | None = None
     user: str | None = None
     password: str | None = None

@@ -33,12 +33,11 @@ class ServerState:
         self.name = f"{rules.name}.{ids.nonce()[:12]}"
         self.connections: set[Connection] = set()
         self.watchlist: ClientWatchlist[Connection] = ClientWatchlist()
-        self.groups = QueueGroups(mail)
+        self.groups = QueueGroups(mail, rules.ack_mode)
         self.writer = BatchWriter(mail.send, mail.now, mail.telemetry)
         self.router = SubjectRouter(self.writer, ids.random_fraction)
-        self.handler = MailboxHandler(
-            mail, self.writer, self.router, self.groups, MailboxRequests(mail, max_bytes=rules.max_payload)
-        )
+        requests = MailboxRequests(mail, rules.ack_mode, max_bytes=rules.max_payload)
+        self.handler = MailboxHandler(mail, self.writer, self.router, self.groups, requests)
         self.info: Mapping[str, Any] = {}
         self._subscriptions = 0
         self._last_client_id = 0

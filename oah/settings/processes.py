@@ -217,6 +217,13 @@ class GatewaySettings(Section):
     If no token or user is configured, such clients are accepted only on a loopback address and cannot access session
     mailboxes.
     """
+    ack_mode: Literal["explicit", "mq9"] = "explicit"
+    """How a queue group's messages are acknowledged.
+
+    With `explicit`, a member deletes or acknowledges each one. With `mq9`, as mq9's clients expect, pushing a message
+    acknowledges it, and an ACK also covers the earlier messages of its fetch. A member that crashes then loses its
+    pushed messages.
+    """
     probe_port: int = Field(default=8222, ge=0, le=65_535)
     """Port for health checks and metrics, by default the NATS monitoring port. Use 0 to pick a free port."""
     max_connections: int = Field(default=10_000, ge=1)

@@ -11,13 +11,14 @@ import logging
 from collections.abc import Callable, Coroutine, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from functools import partial
+from functools import cache, partial
 from typing import Any, ParamSpec, TypeVar
 
 from oah.core.model.ids import MailboxId, WorkspaceId
 from oah.core.model.messaging.mailbox import Mailbox
 from oah.core.model.messaging.message import Message, Priority
-from oah.errors import OahError, RequestError
+from oah.errors import NotFound, OahError, RequestError
+from oah.gateway.protocol.priority_aliases import AmbiguousMessage, PublishedMessage
 from oah.gateway.subscription import ClientConnection
 from oah.ports.clock import Clock, Ids
 from oah.ports.store.messaging.mailboxes import (
@@ -116,9 +117,25 @@ class AsyncMailboxService:
 
     # Messages
 
-    async def send(self, batch: Sequence[OutgoingMessage]) -> Sequence[SendReceipt | RequestError]:
+    async def send(self, batch: Sequence[PublishedMessage]) -> Sequence[SendReceipt | RequestError]:
         """Store a batch of messages in one transaction."""
-        return await self.call(self.service.send, batch)
+        is_unknown = cache(self.is_unknown_address)
+
+        def resolve(message: PublishedMessage) -> OutgoingMessage:
+            if not isinstance(message, AmbiguousMessage):
+                return message
+            literal = message.literal
+            return message.apply_alias() if is_unknown(literal.workspace_id, literal.address) else literal
+
+        return await self.call(lambda: self.service.send([resolve(message) for message in batch]))
+
+    def is_unknown_address(self, workspace_id: WorkspaceId, address: str) -> bool:
+        """Return whether no mailbox has this address, not even an expired one. This blocks, so call it in a thread."""
+        try:
+            self.service.mailbox(workspace_id, address)
+        except NotFound as error:
+            return error.code != "mailbox_expired"
+        return False
 
     async def read(
         self, mailbox_id: MailboxId, watermarks: Watermarks, limit: int, priorities: Sequence[Priority], max_bytes: int

@@ -1,19 +1,21 @@
 """Handle FETCH and ACK, which lease messages to queue group members on request.
 
 Leases are extended while the fetching connection is alive. An unacknowledged message is redelivered when its lease
-expires. Each message is acknowledged individually, because a cumulative acknowledgement would settle messages that
-other members are still processing.
+expires. Each message is acknowledged individually. In the `mq9` mode, an ACK also covers the earlier messages of
+the same fetch. It never covers those that other members are still processing.
 """
 
 from __future__ import annotations
 
 from collections import OrderedDict
+from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 
 from oah.core.model.ids import MailboxId
 from oah.core.model.messaging.mailbox import Mailbox
 from oah.core.model.messaging.message import Message, Priority
 from oah.errors import NotFound
+from oah.gateway.config import AckMode
 from oah.gateway.mailboxes.async_service import FETCH_HOLDER_SUFFIX, AsyncMailboxService
 from oah.gateway.protocol import responses
 from oah.gateway.protocol.request_bodies import FetchRequest
@@ -25,13 +27,23 @@ MAX_TRACKED_LEASES = 100_000
 """Maximum unacknowledged leases tracked across all groups. The oldest are evicted and later redelivered."""
 
 
+@dataclass(slots=True)
+class _Lease:
+    """A fetched message's lease. `earlier` is the one before it that its ACK covers too."""
+
+    id: str
+    earlier: _Lease | None
+    acknowledged: bool = False
+
+
 class FetchHandler:
     """Serves FETCH and ACK requests. Use only on the event loop thread."""
 
-    def __init__(self, mail: AsyncMailboxService, *, max_bytes: int) -> None:
+    def __init__(self, mail: AsyncMailboxService, ack_mode: AckMode, *, max_bytes: int) -> None:
         self._mail = mail
         self._max_item_bytes = max_bytes - responses.ENVELOPE_BYTES
-        self._leases: OrderedDict[tuple[MailboxId, str, int], str] = OrderedDict()
+        self._leases: OrderedDict[tuple[MailboxId, str, int], _Lease] = OrderedDict()
+        self._ack_mode = ack_mode
 
     async def fetch(
         self, connection: ClientConnection, mailbox: Mailbox, request: FetchRequest
@@ -54,11 +66,23 @@ class FetchHandler:
         """Acknowledge a fetched message. Raises `NotFound` if this gateway has no valid lease on it for the group."""
         key = (mailbox.id, group, seq)
         lease = self._leases.get(key)
-        settled = lease is not None and await self._mail.call(self._mail.service.settle, mailbox.id, lease, ack=True)
-        if self._leases.get(key) == lease:  # not reached on a store error, so the ACK can be retried
+        settled = lease is not None and await self._settle(mailbox.id, lease)
+        if self._leases.get(key) is lease:  # not reached on a store error, so the ACK can be retried
             self._leases.pop(key, None)
         if not settled:
             raise NotFound("message not found", hint="its lease has expired or it was already acknowledged")
+
+    async def _settle(self, mailbox_id: MailboxId, last: _Lease) -> bool:
+        """Acknowledge a message after those that it covers. Return whether it is now acknowledged."""
+        pending = []
+        lease: _Lease | None = last
+        while lease is not None and not lease.acknowledged:
+            pending.append(lease)
+            lease = lease.earlier
+        for lease in reversed(pending):
+            if await self._mail.call(self._mail.service.settle, mailbox_id, lease.id, ack=True):
+                lease.acknowledged = True
+        return last.acknowledged
 
     async def _poll(
         self, connection: ClientConnection, mailbox: Mailbox, request: FetchRequest
@@ -76,8 +100,7 @@ class FetchHandler:
             priorities=tuple(Priority),
             max_bytes=max_bytes,
         )
-        for each in leased:
-            self._track_lease(mailbox.id, request.group_name, each)
+        self._track_leases(mailbox.id, request.group_name, leased)
         items = [responses.serialize_message(each.message, attempt=each.attempt) for each in leased]
         fitting, complete = responses.fit_items(items, budget, minimum=1)
         if not complete:
@@ -116,7 +139,10 @@ class FetchHandler:
         current = await self._mail.call(self._mail.service.mailbox, mailbox.workspace_id, mailbox.address)
         return current.last_seq
 
-    def _track_lease(self, mailbox_id: MailboxId, group: str, leased: LeasedMessage) -> None:
-        self._leases[(mailbox_id, group, leased.message.seq)] = leased.lease_id
+    def _track_leases(self, mailbox_id: MailboxId, group: str, batch: list[LeasedMessage]) -> None:
+        lease = None
+        for leased in batch:
+            lease = _Lease(leased.lease_id, earlier=lease if self._ack_mode == "mq9" else None)
+            self._leases[(mailbox_id, group, leased.message.seq)] = lease
         while len(self._leases) > MAX_TRACKED_LEASES:
             self._leases.popitem(last=False)

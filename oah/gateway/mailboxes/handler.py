@@ -17,6 +17,7 @@ from oah.gateway.mailboxes.requests import MailboxRequests
 from oah.gateway.mailboxes.subscriber import MailboxSubscriber
 from oah.gateway.protocol import frames, message_codec, responses, subjects
 from oah.gateway.protocol.commands import Publish
+from oah.gateway.protocol.priority_aliases import AmbiguousMessage, find_alias
 from oah.gateway.protocol.subjects import InvalidSubject, MailboxSelector, ProtocolVersion, RequestSubject, Verb
 from oah.gateway.pubsub.router import SubjectRouter
 from oah.gateway.subscription import ClientConnection, Subscription
@@ -87,7 +88,8 @@ class MailboxHandler:
             connection.finish_send(size)
             self._send_receipt(connection, command, request_subject.era, answer)
 
-        self._writer.submit(message, then)
+        alias = find_alias(command.subject)
+        self._writer.submit(AmbiguousMessage(message, alias) if alias else message, then)
         waiting = connection.begin_send(size)
         return connection.wait_for_sends() if connection.verbose else waiting
 
@@ -167,7 +169,10 @@ class MailboxHandler:
     ) -> None:
         connection = subscription.connection
         await connection.wait_for_sends()
+        alias = find_alias(subscription.subject)
         try:
+            if alias and await self._mail.call(self._mail.is_unknown_address, identity.workspace_id, selector.address):
+                selector = alias.selector
             mailbox = await self._mail.call(self._mail.service.mailbox, identity.workspace_id, selector.address)
         except (RequestError, Unavailable):
             connection.reject_subscription(subscription)
@@ -179,7 +184,7 @@ class MailboxHandler:
             return
         connection.add_subscription(subscription)
         if subscription.queue is None:
-            subscription.source = MailboxSubscriber(self._mail, subscription, mailbox, selector.priorities)
+            subscription.source = MailboxSubscriber(self._mail, subscription, mailbox, selector)
         else:
             key = GroupKey(mailbox.id, subscription.queue, selector.priorities)
             subscription.source = self._groups.join(key, mailbox, subscription)

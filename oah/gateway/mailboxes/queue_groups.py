@@ -4,7 +4,8 @@ One reader per group distributes messages round-robin to this gateway's writable
 it deletes it, disconnects or loses the lease. Leases are extended while the member is responsive. A member that
 unsubscribes keeps its messages for one more lease period, so that a draining client can finish them.
 
-In an `auto_ack` mailbox, the gateway holds the lease itself and acknowledges each message that it has written.
+In an `auto_ack` mailbox, the gateway holds the lease itself and acknowledges each message that it has written. The
+`mq9` mode treats every mailbox that way.
 """
 
 from __future__ import annotations
@@ -18,10 +19,11 @@ from oah.core.model.ids import MailboxId
 from oah.core.model.messaging.mailbox import Mailbox
 from oah.core.model.messaging.message import Priority
 from oah.errors import NotFound, RequestError
+from oah.gateway.config import AckMode
 from oah.gateway.mailboxes.async_service import AsyncMailboxService
 from oah.gateway.mailboxes.subscriber import CoalescingTask
 from oah.gateway.protocol import message_codec
-from oah.gateway.protocol.subjects import message_subject
+from oah.gateway.protocol.priority_aliases import delivery_subject
 from oah.gateway.subscription import Subscription
 from oah.ports.store.messaging.mailboxes import MAX_READ_BYTES, LeasedMessage, MailboxHead
 
@@ -48,12 +50,19 @@ class QueueGroup:
     """The members of one queue group that are connected to this gateway."""
 
     def __init__(
-        self, mail: AsyncMailboxService, key: GroupKey, mailbox: Mailbox, on_end: Callable[[QueueGroup], None]
+        self,
+        mail: AsyncMailboxService,
+        key: GroupKey,
+        mailbox: Mailbox,
+        on_end: Callable[[QueueGroup], None],
+        *,
+        auto_ack: bool,
     ) -> None:
         self._mail = mail
         self._on_end = on_end
         self.key = key
         self._mailbox = mailbox
+        self._auto_ack = auto_ack
         self._members: list[Subscription] = []
         self._next_index = 0
         self._limit = 1
@@ -119,7 +128,7 @@ class QueueGroup:
 
     async def _lease(self, member: Subscription, limit: int) -> list[LeasedMessage]:
         key = self.key
-        if self._mailbox.auto_ack:  # A disconnect must not release these leases before they are acknowledged.
+        if self._auto_ack:  # A disconnect must not release these leases before they are acknowledged.
             receive, holder = self._mail.service.receive, f"{member.holder}.auto"
             return await self._mail.call(
                 receive, key.mailbox_id, key.name, holder, limit=limit, priorities=key.priorities
@@ -146,14 +155,14 @@ class QueueGroup:
     async def _deliver_batch(self, member: Subscription, leased: Sequence[LeasedMessage]) -> None:
         written = 0
         for each in leased:
-            subject = message_subject(self._mailbox.address, each.message.priority)
+            subject = delivery_subject(self._mailbox.address, each.message)
             block = message_codec.build_delivery_headers(each.message, attempt=each.attempt)
             if not member.deliver(subject, each.message.payload, block=block):
                 break
             written += 1
             self._mail.record_push()
         await self._mail.release_undelivered(self._mailbox.id, leased[written:])
-        if self._mailbox.auto_ack:
+        if self._auto_ack:
             for each in leased[:written]:
                 await self._mail.call(self._mail.service.settle, self._mailbox.id, each.lease_id, ack=True)
 
@@ -161,15 +170,17 @@ class QueueGroup:
 class QueueGroups:
     """All queue groups of a gateway. Use only on the event loop thread."""
 
-    def __init__(self, mail: AsyncMailboxService) -> None:
+    def __init__(self, mail: AsyncMailboxService, ack_mode: AckMode) -> None:
         self._mail = mail
+        self._ack_mode = ack_mode
         self._groups: dict[GroupKey, QueueGroup] = {}
 
     def join(self, key: GroupKey, mailbox: Mailbox, subscription: Subscription) -> QueueGroup:
         """Add a subscription to a group, creating the group if needed."""
         group = self._groups.get(key)
         if group is None:
-            group = self._groups[key] = QueueGroup(self._mail, key, mailbox, self._remove)
+            auto_ack = mailbox.auto_ack or self._ack_mode == "mq9"
+            group = self._groups[key] = QueueGroup(self._mail, key, mailbox, self._remove, auto_ack=auto_ack)
         group.join(subscription)
         return group
 

@@ -14,6 +14,7 @@ from oah.core.model.messaging.mailbox import Mailbox
 from oah.core.parsing.validation import validate
 from oah.errors import InvalidRequest, NotFound
 from oah.gateway.auth import Identity
+from oah.gateway.config import AckMode
 from oah.gateway.mailboxes.agent_registry import AgentRegistry
 from oah.gateway.mailboxes.async_service import AsyncMailboxService
 from oah.gateway.mailboxes.fetch_ack import FetchHandler
@@ -28,10 +29,10 @@ LIST_PAGE_SIZE = 1_000
 class MailboxRequests:
     """Dispatches requests by verb. Use only on the event loop thread."""
 
-    def __init__(self, mail: AsyncMailboxService, *, max_bytes: int) -> None:
+    def __init__(self, mail: AsyncMailboxService, ack_mode: AckMode, *, max_bytes: int) -> None:
         self._mail = mail
         self._max_item_bytes = max_bytes - responses.ENVELOPE_BYTES
-        self._fetches = FetchHandler(mail, max_bytes=max_bytes)
+        self._fetches = FetchHandler(mail, ack_mode, max_bytes=max_bytes)
         self._registry = AgentRegistry(mail, max_bytes=max_bytes)
         self._handlers: Mapping[
             Verb, Callable[[Identity, RequestSubject, Mapping[str, Any]], Awaitable[responses.ResponseBody]]

@@ -12,11 +12,12 @@ import logging
 from collections.abc import Awaitable, Callable, Sequence
 
 from oah.core.model.messaging.mailbox import Mailbox
-from oah.core.model.messaging.message import Message, Priority
+from oah.core.model.messaging.message import Message
 from oah.errors import NotFound, OahError
 from oah.gateway.mailboxes.async_service import AsyncMailboxService
 from oah.gateway.protocol import message_codec
-from oah.gateway.protocol.subjects import message_subject
+from oah.gateway.protocol.priority_aliases import delivery_subject, is_selected
+from oah.gateway.protocol.subjects import MailboxSelector
 from oah.gateway.subscription import Subscription
 from oah.ports.store.messaging.mailboxes import MailboxHead, Watermarks
 
@@ -67,12 +68,12 @@ class MailboxSubscriber:
     """Delivers a mailbox's messages to one subscription that is not in a queue group."""
 
     def __init__(
-        self, mail: AsyncMailboxService, subscription: Subscription, mailbox: Mailbox, priorities: Sequence[Priority]
+        self, mail: AsyncMailboxService, subscription: Subscription, mailbox: Mailbox, selector: MailboxSelector
     ) -> None:
         self._mail = mail
         self._subscription = subscription
         self._mailbox = mailbox
-        self._priorities = priorities
+        self._selector = selector
         self._watermarks = Watermarks()
         self._limit = MIN_READ_BATCH
         self._delivery_task = CoalescingTask(mail.loop, self._deliver_pending)
@@ -101,7 +102,7 @@ class MailboxSubscriber:
         while not self._subscription.gone:
             try:
                 messages = await self._mail.read(
-                    self._mailbox.id, self._watermarks, self._limit, self._priorities, READ_BATCH_BYTES
+                    self._mailbox.id, self._watermarks, self._limit, self._selector.priorities, READ_BATCH_BYTES
                 )
             except NotFound:
                 self._on_mailbox_gone()
@@ -122,10 +123,10 @@ class MailboxSubscriber:
         for message in found:
             if connection.buffer_full:
                 return
-            subject = message_subject(self._mailbox.address, message.priority)
-            if not self._subscription.deliver(
-                subject, message.payload, block=message_codec.build_delivery_headers(message)
-            ):
-                return
+            if is_selected(message, self._selector):
+                subject = delivery_subject(self._mailbox.address, message)
+                block = message_codec.build_delivery_headers(message)
+                if not self._subscription.deliver(subject, message.payload, block=block):
+                    return
+                self._mail.record_push()
             self._watermarks = self._watermarks.advance(message)
-            self._mail.record_push()

@@ -24,6 +24,7 @@ from oah.errors import (
     PayloadTooLarge,
     RequestError,
 )
+from oah.gateway.protocol.priority_aliases import priority_name
 from oah.gateway.protocol.subjects import InvalidSubject, ProtocolVersion
 from oah.ports.store.messaging.mailboxes import SendReceipt
 
@@ -87,7 +88,7 @@ def serialize_metadata(message: Message) -> ResponseBody:
     """Build a LIST item, which has no payload."""
     return {
         "msg_id": format_msg_id(ProtocolVersion.MAIL, message.seq),
-        "priority": message.priority.label,
+        "priority": priority_name(message),
         "ts": int(message.sent_at.timestamp()),
     }
 

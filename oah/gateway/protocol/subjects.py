@@ -67,6 +67,8 @@ class MailboxSelector:
 
     address: str
     priorities: tuple[Priority, ...] = tuple(Priority)
+    low: bool = False
+    """Whether it selects the normal messages that were sent as `low`, instead of the others."""
 
 
 @dataclass(frozen=True, slots=True)
