@@ -18,6 +18,7 @@ from oah.core.dialogue.frames import LONGEST_INPUT
 from oah.core.policy.isolation.egress import is_loopback
 from oah.errors import InvalidRequest, Unavailable
 from oah.runtime.component import ThreadComponent
+from oah.runtime.listeners import bind_socket, format_address
 from oah.settings import AuthMode
 
 BACKLOG = 2048
@@ -53,16 +54,10 @@ class Server(ThreadComponent):
         """Bind the port unless it is already bound. Raises `Unavailable` on failure."""
         if self._socket is not None:
             return
-        family = socket.AF_INET6 if ":" in self._host else socket.AF_INET
-        # asyncio sets TCP_NODELAY only if the socket's protocol is explicit. Without it, each response waits 40 ms for
-        # the client's delayed ACK, because headers and body are separate writes.
-        listener = socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
         try:
-            listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            listener.bind((self._host, self._requested_port))
+            listener = bind_socket(self._host, self._requested_port)
             listener.listen(BACKLOG)
         except (OSError, OverflowError) as error:
-            listener.close()
             raise Unavailable(
                 f"cannot listen on {self._host}:{self._requested_port}: {error}",
                 code="port_unavailable",
@@ -81,7 +76,7 @@ class Server(ThreadComponent):
     def url(self) -> str:
         """The base URL for clients on this machine."""
         host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(self._host, self._host)
-        return f"http://[{host}]:{self.port}" if ":" in host else f"http://{host}:{self.port}"
+        return f"http://{format_address(host, self.port)}"
 
     def start(self) -> None:
         """Bind the port and start the server thread. Raises `Unavailable`."""

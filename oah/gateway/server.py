@@ -18,6 +18,7 @@ from oah.gateway.keepalive import Keepalive
 from oah.gateway.protocol import frames
 from oah.gateway.server_state import ServerState
 from oah.runtime.component import ThreadComponent
+from oah.runtime.listeners import bind_socket, format_address
 
 log = logging.getLogger(__name__)
 
@@ -32,13 +33,9 @@ def bind(rules: GatewayConfig) -> socket.socket:
     Raises:
         Unavailable: With code `address_taken`, if binding fails.
     """
-    family = socket.AF_INET6 if ":" in rules.host else socket.AF_INET
-    listener = socket.socket(family)
-    listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
     try:
-        listener.bind((rules.host, rules.port))
+        listener = bind_socket(rules.host, rules.port)
     except OSError as error:
-        listener.close()
         raise Unavailable(
             f"cannot listen on {rules.host}:{rules.port}: {error.strerror or error}",
             code="address_taken",
@@ -102,7 +99,7 @@ class GatewayServer(ThreadComponent):
         keepalive = self._loop.create_task(Keepalive(state).run())
         keepalive.add_done_callback(lambda _task: self._stop.set() if self._stop is not None else None)
         server = await self._loop.create_server(lambda: self._accept(state), sock=self._listener, backlog=BACKLOG)
-        log.info("listening", extra={"url": f"nats://{self.address[0]}:{self.address[1]}"})
+        log.info("listening", extra={"url": f"nats://{format_address(*self.address)}"})
         try:
             if not self.stopping.is_set():
                 self.mark_started()

@@ -14,6 +14,7 @@ from urllib.parse import urlsplit
 
 from oah.errors import OahError, Unavailable
 from oah.runtime.component import ThreadComponent
+from oah.runtime.listeners import bind_socket
 
 log = logging.getLogger(__name__)
 
@@ -104,14 +105,17 @@ class ProbeServer(ThreadComponent):
     def run(self) -> None:
         """Serve requests until stopped. Raises Unavailable if the address cannot be bound."""
         try:
-            server = ThreadingHTTPServer((self._host, self._port), self._build_handler())
+            listener = bind_socket(self._host, self._port)
+            listener.listen()
         except OSError as error:
             raise Unavailable(
                 f"cannot listen on {self._host}:{self._port}: {error.strerror or error}",
                 code="address_taken",
-                hint="the port is in use; choose another port (0 selects a free one)",
+                hint="choose an address of this machine and an unused port (0 selects a free one)",
             ) from error
-        with server:
+        with ThreadingHTTPServer(listener.getsockname(), self._build_handler(), bind_and_activate=False) as server:
+            server.socket.close()
+            server.socket = listener
             server.daemon_threads = True
             server.timeout = STOP_POLL_SECONDS
             self._bound = (self._host, server.server_address[1])

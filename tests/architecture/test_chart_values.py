@@ -199,3 +199,39 @@ def test_disk_size_is_requested_and_reaches_the_guard_of_pods_without_a_volume()
 def test_cluster_can_assign_the_user_ids():
     assert "10001" in str(render(SECRET | {"worker": {"restricted": True}}))
     assert "10001" not in str(render(SECRET | {"worker": {"restricted": True}, "fixedUserIds": False}))
+
+
+def test_every_role_takes_a_sidecar_and_a_variable_from_a_secret():
+    sidecar = {"name": "sql-proxy", "image": "proxy", "restartPolicy": "Always"}
+    source = {"valueFrom": {"secretKeyRef": {"name": "db-app", "key": "uri"}}}
+    role = {"initContainers": [sidecar], "env": {"OAH_DATABASE_URL": source}}
+    values = dict.fromkeys(("api", "controller", "gateway", "migration", "worker"), role)
+    found = list(containers(render(SECRET | values | {"relay": role | {"enabled": True}})))
+    assert {each["name"] for _, _, each in found} == {
+        "api",
+        "controller",
+        "gateway",
+        "migrate",
+        "relay",
+        "test",
+        "worker",
+    }
+    for _, pod, container in found:
+        assert pod["initContainers"] == [sidecar]
+        assert container["env"][-1] == {"name": "OAH_DATABASE_URL", **source}
+    with pytest.raises(helm_python.HelmError, match="valueFrom"):
+        render(SECRET | {"api": {"env": {"OAH_DATABASE_URL": source["valueFrom"]}}})
+
+
+def test_pool_replaces_the_source_of_a_variable():
+    default, own = ({"valueFrom": {kind: {"name": "n", "key": "k"}}} for kind in ("secretKeyRef", "configMapKeyRef"))
+    pools = {"default": {"env": {"A": own, "B": "", "C": own}}}
+    pod = worker_pods(worker={"env": {"A": default, "B": default, "C": "text"}}, pools=pools)["default"]
+    assert pod["containers"][0]["env"][-3:] == [{"name": "A", **own}, {"name": "B", "value": ""}, {"name": "C", **own}]
+
+
+def test_listen_address_applies_to_every_listener():
+    documents = render(SECRET | {"listenAddress": "::", "relay": {"enabled": True}})
+    servers = [str(container) for _, _, container in containers(documents) if "ports" in container]
+    assert len(servers) == 5
+    assert all("'::'" in server and "0.0.0.0" not in server for server in servers)

@@ -1,4 +1,4 @@
-"""The systemd units run by the deployment guide, and reach PostgreSQL over TLS.
+"""The systemd units run by the deployment guide, and reach PostgreSQL over TLS. Their listeners work on IPv6.
 
 A container has no systemd, so bubblewrap and setpriv apply each unit's user, environment and restrictions.
 """
@@ -9,10 +9,12 @@ import re
 import shlex
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 from contextlib import ExitStack, suppress
 from functools import partial
+from itertools import product
 from pathlib import Path
 
 import httpx
@@ -30,6 +32,9 @@ from tests.support.waiting import eventually
 GUIDE = (ROOT / "docs/how-to/deploy.md").read_text()
 UNITS = sorted((ROOT / "deploy/systemd").glob("*.service"))
 PROBE_PORTS = {"oah-api": 8787, "oah-controller": 8788, "oah-gateway": 8222, "oah-relay": 8791}
+WORKER_PORT = 8789
+NATS_PORT = 4222
+HOSTS = ("OAH_API_HOST", "OAH_CONTROLLER__HOST", "OAH_GATEWAY__HOST", "OAH_BUS__HOST", "OAH_WORKER__HOST")
 POSTGRES = "16"  # The wheel's server has no TLS.
 # bubblewrap always sets NoNewPrivileges.
 RESTRICTIONS = {("PrivateTmp", "yes"), ("ProtectHome", "yes"), ("ProtectSystem", "strict"), ("NoNewPrivileges", "yes")}
@@ -141,6 +146,7 @@ def is_ready(port):
 def test_every_unit_works_and_uses_tls(bwrap, database, tmp_path):
     shared = re.search(r"```sh\n(.*?)# With more than one machine", GUIDE, re.S)[1]
     settings = dict(read_assignments(re.sub("(?<=@)db|(?<=//)redis", "127.0.0.1", shared.replace("…", "x" * 44))))
+    settings |= dict.fromkeys(HOSTS, "::") | {"OAH_WORKER__ADVERTISE": "::1"}
     with ExitStack() as stack:
         redis = stack.enter_context(subprocess.Popen([valkey_binary(), "--bind", "127.0.0.1"], cwd=tmp_path))
         stack.callback(redis.kill)
@@ -155,6 +161,8 @@ def test_every_unit_works_and_uses_tls(bwrap, database, tmp_path):
         output = subprocess.check_output(**machine.command(UNITS[0], f"/opt/oah/bin/{create_key}"), text=True)
         client = stack.enter_context(Client("http://127.0.0.1:8787", re.search(r"oahk_\S+", output)[0]))
         eventually(lambda: len(client.workers()) == 2, within=90, every=0.5)
+        for address in product(("::1", "127.0.0.1"), (*PROBE_PORTS.values(), WORKER_PORT, NATS_PORT)):
+            socket.create_connection(address).close()
         run = client.submit(client.create_session("shell")["id"], "true")
         assert client.wait(run["id"], timeout=180)["status"] == "completed"
 

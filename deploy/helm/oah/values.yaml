@@ -1,5 +1,6 @@
-# `api`, `controller`, `gateway` and `worker` all accept resources, nodeSelector, tolerations, affinity, topologySpread,
-# priorityClassName, podAnnotations, podLabels, env (name: value), envFrom, volumes and volumeMounts.
+# `api`, `controller`, `gateway`, `relay` and `worker` all accept resources, nodeSelector, tolerations, affinity,
+# topologySpread, priorityClassName, podAnnotations, podLabels, env, envFrom, initContainers, volumes and volumeMounts.
+# `env` maps a name to a value or to {valueFrom: …}. An init container with `restartPolicy: Always` is a sidecar.
 
 nameOverride: ""
 fullnameOverride: ""
@@ -49,7 +50,7 @@ migration:
   backoffLimit: 3
   deadlineSeconds: 3600
   # As for the API: nodeSelector, tolerations, affinity, priorityClassName, podAnnotations, podLabels, env, envFrom,
-  # volumes and volumeMounts.
+  # initContainers, volumes and volumeMounts.
 
 # A ReadWriteMany volume for recordings, long outputs, session archives and shared homes.
 sharedStorage:
@@ -60,6 +61,9 @@ sharedStorage:
 
 # Run as user and group 10001. Turn this off where the cluster assigns the IDs, as OpenShift does.
 fixedUserIds: true
+
+# The address of every listener. On an IPv6 or dual-stack cluster, use "::", which accepts both families.
+listenAddress: 0.0.0.0
 
 serviceAccount:
   annotations: {} # applied to all service accounts
@@ -95,6 +99,7 @@ api:
   podLabels: {}
   env: {}
   envFrom: []
+  initContainers: []
   volumes: []
   volumeMounts: []
 
@@ -122,6 +127,7 @@ controller:
   podLabels: {}
   env: {}
   envFrom: []
+  initContainers: []
   volumes: []
   volumeMounts: []
 
@@ -141,6 +147,7 @@ gateway:
   podLabels: {}
   env: {}
   envFrom: []
+  initContainers: []
   volumes: []
   volumeMounts: []
 
@@ -160,6 +167,7 @@ relay:
   podLabels: {}
   env: {}
   envFrom: []
+  initContainers: []
   volumes: []
   volumeMounts: []
 
@@ -183,7 +191,6 @@ worker:
   podSecurityContext: {} # merged over the defaults
   securityContext: {} # merged over the worker container's defaults
   runtimeClassName: "" # for example gvisor or kata
-  initContainers: []
   egress: [] # NetworkPolicy egress rules that replace networkPolicy.workerEgress; needs networkPolicy.enabled
   agentUid: 10002
   agentGid: 10002
@@ -217,6 +224,7 @@ worker:
   podLabels: {}
   env: {}
   envFrom: []
+  initContainers: []
   volumes: []
   volumeMounts: []
 

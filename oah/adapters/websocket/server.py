@@ -163,12 +163,12 @@ def open_server(
     """Bind the address and return a server. Raises Unavailable `address_taken`."""
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     try:
-        bound = socket.create_server((host, port), family=family)
-    except (OSError, OverflowError) as error:
+        bound = socket.create_server((host, port), family=family, dualstack_ipv6=host == "::")
+    except (OSError, OverflowError, ValueError) as error:
         raise Unavailable(
             f"cannot listen on {host}:{port}: {error}",
             code="address_taken",
-            hint="the port is in use; choose another port (0 selects a free one)",
+            hint="choose an address of this machine and an unused port (0 selects a free one)",
         ) from error
     return WebSocketServer(bound, page=page, websocket_handler=websocket_handler)
 

@@ -11,6 +11,7 @@ from oah.adapters.agents.terminal.live_view import LiveViewRegistry
 from oah.adapters.websocket.server import open_server
 from oah.bootstrap.resources import ProcessResources
 from oah.bootstrap.storage.workdir import build_host_directories
+from oah.runtime.listeners import format_address
 from oah.runtime.probe import ProbeRoutes
 from oah.worker.attach.files import FileServer
 from oah.worker.attach.server import AttachServer
@@ -52,7 +53,7 @@ class PrivateEndpoint:
         if bound is None:
             return None
         host = self._advertise or (_resolve_local_address() if bound[0] in _WILDCARD_HOSTS else bound[0])
-        return f"[{host}]:{bound[1]}" if ":" in host else f"{host}:{bound[1]}"
+        return format_address(host, bound[1])
 
 
 def _resolve_local_address() -> str:

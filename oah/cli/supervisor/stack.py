@@ -24,6 +24,7 @@ from oah.cli.connection import ADMIN_KEY_FILE
 from oah.cli.supervisor.process import ChildSpec, LineSink, ProcessStarter, SupervisedProcess, spawn_child
 from oah.core.parsing.git_url import URL_SCHEMES
 from oah.errors import Conflict, Unavailable
+from oah.runtime.listeners import bind_socket, format_address
 from oah.runtime.loop import Backoff
 from oah.worker.identity import is_ready
 
@@ -75,7 +76,7 @@ class StackPlan:
     def url(self) -> str:
         """The API's base URL."""
         host = "127.0.0.1" if self.host in ("0.0.0.0", "::") else self.host
-        return f"http://{f'[{host}]' if ':' in host else host}:{self.port}"
+        return f"http://{format_address(host, self.port)}"
 
     def environment(self) -> dict[str, str]:
         """Return the complete environment for a child."""
@@ -91,7 +92,7 @@ class StackPlan:
             overrides["OAH_WORKER__SLOTS"] = str(self.slots)
         if self.gateway_port is not None:
             overrides["OAH_GATEWAY_PORT"] = str(self.gateway_port)
-            overrides["OAH_GATEWAY__URL"] = f"nats://{self.host}:{self.gateway_port}"
+            overrides["OAH_GATEWAY__URL"] = f"nats://{format_address(self.host, self.gateway_port)}"
         if self.clean:
             overrides["OAH_CONFIG"] = os.devnull
         return {**inherited, **overrides, **self.env}
@@ -183,17 +184,10 @@ def free_port(host: str = "127.0.0.1") -> int:
 
 def require_port(host: str, port: int, *, hint: str = "choose another port with --port") -> None:
     """Raise `Conflict` if the port cannot be bound."""
-    family = socket.AF_INET6 if ":" in host else socket.AF_INET
-    with socket.socket(family) as probe:
-        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        try:
-            probe.bind((host, port))
-        except OSError as error:
-            raise Conflict(
-                f"cannot listen on {host}:{port}: {error.strerror}",
-                code="port_in_use",
-                hint=hint,
-            ) from error
+    try:
+        bind_socket(host, port).close()
+    except OSError as error:
+        raise Conflict(f"cannot listen on {host}:{port}: {error.strerror}", code="port_in_use", hint=hint) from error
 
 
 @dataclass(slots=True)

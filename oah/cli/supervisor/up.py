@@ -41,6 +41,7 @@ from oah.cli.supervisor.supervisor import Supervisor
 from oah.cli.supervisor.worker_pool import LocalWorkerPool
 from oah.cli.supervisor.worker_process import WorkerProcess
 from oah.core.policy.sessions.supervision import Ending, Forever
+from oah.runtime.listeners import format_address
 from oah.runtime.running_stack import publish_settings
 
 _MAX_STARTUP_FAILURES = 3
@@ -173,7 +174,7 @@ def _print_ready_banner(stack: LocalStack, lines: LogOutput, bus_url: str) -> No
     lines.log(f"web:   {plan.url}/console (sign in with: oah console)")
     lines.log(f"bus:   {bus_url}")
     if plan.gateway_port is not None:
-        lines.log(f"NATS:  nats://{plan.host}:{plan.gateway_port}")
+        lines.log(f"NATS:  nats://{format_address(plan.host, plan.gateway_port)}")
     lines.log("press Ctrl-C to stop, or twice to stop without waiting for runs")
 
 

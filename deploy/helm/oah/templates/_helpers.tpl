@@ -95,24 +95,9 @@ cannot take the field back and would fail halfway through the upgrade, so a conf
 {{ default (include "oah.fullname" .) .Values.secret.existing }}
 {{- end -}}
 
-{{- define "oah.envFrom" -}}
-- configMapRef: {name: {{ include "oah.fullname" .root }}}
-- secretRef: {name: {{ include "oah.secret" .root }}}
-{{- with .of.envFrom }}
-{{ toYaml . }}
-{{- end }}
-{{- end -}}
-
 {{- /* Format a value as a string, without scientific notation for large integers. */ -}}
 {{- define "oah.text" -}}
 {{- if and (kindIs "float64" .) (eq (floor .) .) }}{{ int64 . }}{{ else }}{{ . }}{{ end -}}
-{{- end -}}
-
-{{- /* Render a map as a sorted env list. */ -}}
-{{- define "oah.env" -}}
-{{- range $name, $value := . }}
-- {name: {{ $name }}, value: {{ include "oah.text" $value | quote }}}
-{{- end }}
 {{- end -}}
 
 {{- /* Labels and annotations of a pod template. The checksums restart pods when their settings change. */ -}}
@@ -205,6 +190,8 @@ spec:
 {{- define "oah.pool" -}}
 {{- $own := get .root.Values.pools .pool | default dict -}}
 {{- $of := mergeOverwrite (deepCopy .root.Values.worker) (deepCopy $own) -}}
+{{- /* A variable has one source, so the pool's is not merged with the default. */ -}}
+{{- range $name, $value := $own.env }}{{ $_ := set $of.env $name $value }}{{ end -}}
 {{- if $of.singleUse -}}
 {{- if has $of.scaling.by (list "keda" "hpa") }}{{ fail (printf "pool %s: singleUse needs scaling.by: controller, because %s could remove a pod with unsaved files" .pool $of.scaling.by) }}{{ end -}}
 {{- if or (dig "persistence" "enabled" false $own) (eq (get $own "kind") "StatefulSet") }}{{ fail (printf "pool %s: singleUse allows neither persistence nor a StatefulSet, because a volume would outlive its session" .pool) }}{{ end -}}

@@ -1,5 +1,15 @@
+{{- define "oah.migrationPod" }}
+restartPolicy: Never
+container:
+  name: migrate
+  args: [oah, db, upgrade]
+  resources: {requests: {cpu: 100m, memory: 128Mi}, limits: {memory: 512Mi}}
+  volumeMounts: [{name: data, mountPath: /var/lib/oah}]
+volumes: [{name: data, emptyDir: {}}]
+{{- end }}
+
 {{- if .Values.migration.enabled }}
-{{- $scope := dict "root" . "component" "migration" "of" .Values.migration }}
+{{- $scope := dict "root" . "component" "migration" "of" .Values.migration "role" "oah.migrationPod" }}
 # The hook runs the new image with the previous release's ConfigMap and Secret.
 apiVersion: batch/v1
 kind: Job
@@ -25,31 +35,5 @@ spec:
       {{- with .Values.migration.podAnnotations }}
       annotations: {{ toYaml . | nindent 8 }}
       {{- end }}
-    spec:
-      restartPolicy: Never
-      serviceAccountName: {{ include "oah.fullname" . }}
-      automountServiceAccountToken: false
-      {{- include "oah.unprivileged" . | nindent 6 }}
-      {{- include "oah.placement" $scope | nindent 6 }}
-      containers:
-        - name: migrate
-          image: {{ include "oah.image" . }}
-          imagePullPolicy: {{ .Values.image.pullPolicy }}
-          args: [oah, db, upgrade]
-          envFrom: {{ include "oah.envFrom" $scope | nindent 12 }}
-          {{- with .Values.migration.env }}
-          env: {{ include "oah.env" . | nindent 12 }}
-          {{- end }}
-          {{- include "oah.confined" . | nindent 10 }}
-          resources: {requests: {cpu: 100m, memory: 128Mi}, limits: {memory: 512Mi}}
-          volumeMounts:
-            - {name: data, mountPath: /var/lib/oah}
-            {{- with .Values.migration.volumeMounts }}
-            {{- toYaml . | nindent 12 }}
-            {{- end }}
-      volumes:
-        - {name: data, emptyDir: {}}
-        {{- with .Values.migration.volumes }}
-        {{- toYaml . | nindent 8 }}
-        {{- end }}
+    spec: {{ include "oah.podSpec" $scope | nindent 6 }}
 {{- end }}
