@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from oah.bootstrap.resources import ProcessResources
-from oah.errors import OahError
+from oah.errors import Conflict, OahError
 from oah.runtime.component import Component
 from oah.runtime.loop import Loop
 from oah.runtime.startup_gate import StartupGate
@@ -20,11 +20,21 @@ def build_startup_gate(
 
     def prepare_and_reserve() -> None:
         prepare()
+        _refuse_incompatible_redis(resources)
         resources.reservation.acquire()
 
     period = resources.settings.period
     renewal = Loop("reservation", resources.reservation.renew, interval=period, clock=resources.clock)
     return StartupGate(name, prepare_and_reserve, lambda: [renewal, *components()], clock=resources.clock)
+
+
+def _refuse_incompatible_redis(resources: ProcessResources) -> None:
+    """End the startup if waiting cannot help. A process starts despite any other failure of Redis."""
+    try:
+        resources.broker.check()
+    except OahError as error:
+        if error.code == "redis_incompatible":
+            raise Conflict(error.message, code=error.code, hint=error.hint) from error
 
 
 def list_store_failures(resources: ProcessResources) -> list[str]:

@@ -115,14 +115,16 @@ class ThreadComponent(ABC):
                 return
         on_end(self)
 
+    def _log_failure(self, error: BaseException) -> None:
+        log.critical("component failed", extra={"component": self._name}, exc_info=error)
+
     def _thread_main(self) -> None:
         try:
             if not self.stopping.is_set():
                 self.run()
-        except BaseException as error:
-            # Catch everything so that the group sees any failure of this thread.
+        except BaseException as error:  # noqa: BLE001 - the group must see any failure of this thread
             self._failure = error
-            log.critical("component failed", extra={"component": self._name}, exc_info=error)
+            self._log_failure(error)
         finally:
             with self._lock:
                 self._ended = True

@@ -10,7 +10,7 @@ import logging
 from collections.abc import Callable, Sequence
 from datetime import timedelta
 
-from oah.errors import OahError
+from oah.errors import OahError, RequestError
 from oah.ports.clock import Clock
 from oah.runtime.component import Component, ThreadComponent
 from oah.runtime.group import ComponentGroup
@@ -62,6 +62,13 @@ class StartupGate(ThreadComponent):
         self.prepared = False
         self._group.stop(self.grace)
         self._group.raise_failure()
+
+    def _log_failure(self, error: BaseException) -> None:
+        """Explain a refused preparation without a traceback, if the operator can correct it."""
+        if self._group is None and isinstance(error, OahError) and (error.hint or isinstance(error, RequestError)):
+            log.critical("cannot start: %s", error, extra={"code": error.code, "hint": error.hint or ""})
+        else:
+            super()._log_failure(error)
 
     def _prepare_with_retry(self) -> bool:
         delay = 0.2

@@ -75,6 +75,7 @@ class Settings(BaseSettings, Section):
     """`redis://` or `rediss://` for a server, `embedded://` for a private local server, or `memory://` for one process.
 
     `redis+sentinel://` and `redis+cluster://` follow the primary of a Sentinel group or a cluster.
+    `redis+sharded://` is for one endpoint in front of several shards.
     """
     jobs_redis_url: SecretStr | None = None
     """Redis URL for the rq job queue. Defaults to `redis_url`. With `memory://`, jobs are read directly from SQL."""
@@ -206,8 +207,10 @@ class Settings(BaseSettings, Section):
 
     @property
     def jobs_inline(self) -> bool:
-        """Whether jobs run in a thread, because rq supports neither the in-process broker nor Redis Cluster."""
-        return self.jobs_url.startswith((MEMORY_URL, "redis+cluster://", "rediss+cluster://"))
+        """Whether jobs run in a thread, because rq supports neither the in-process broker nor shards."""
+        return self.jobs_url.startswith(MEMORY_URL) or self.jobs_url.partition(":")[0].endswith(
+            ("+cluster", "+sharded")
+        )
 
     @property
     def in_process(self) -> bool:

@@ -161,13 +161,21 @@ class S3Blobs:
             existed = self._first_segment(key) is not None
             self._delete_segments(key)
             if existed:
-                self._client.delete_object(Bucket=self._bucket, Key=self._prefix + key)
+                self._delete_object(self._prefix + key)
         return existed
 
     def _delete_segments(self, key: str) -> None:
         if segments := sorted((name for name, _ in self._list(f"{self._prefix}{_SEGMENTS}{key}/")), reverse=True):
             for name in (self._index_name(key), *segments):
-                self._client.delete_object(Bucket=self._bucket, Key=name)
+                self._delete_object(name)
+
+    def _delete_object(self, name: str) -> None:
+        """Delete an object if it exists. Unlike S3, Google Cloud Storage reports a missing one."""
+        try:
+            self._client.delete_object(Bucket=self._bucket, Key=name)
+        except ClientError as error:
+            if error.response["Error"].get("Code") != "NoSuchKey":
+                raise
 
     def _extend(self, key: str, tail: _Tail, data: bytes) -> int:
         body = tail.data + data

@@ -423,8 +423,8 @@ _EXTERNAL_IO = (
     ),
     counter(
         "oah_sql_errors_total",
-        "SQL transactions that failed or whose result is unknown",
-        kind=of("unavailable", "in_doubt", "broken"),
+        "SQL transactions that failed or whose result is unknown, and refused logins",
+        kind=of("unavailable", "in_doubt", "broken", "login_refused"),
     ),
     counter(
         "oah_webhook_deliveries_total",

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from datetime import timedelta
 
-from oah.adapters.redis import keys
+from oah.adapters.redis import errors, keys
 from oah.adapters.redis.codec import chunks, encode_group, maybe_from_ms, split_rows
 from oah.adapters.redis.connection import RedisConnection, ScriptCall
 from oah.adapters.redis.epochs import RedisEpochs
@@ -102,6 +102,7 @@ class RedisBroker(RedisReady, RedisEpochs, RedisNotifications, RedisRegistry, Re
                 code="redis_refused",
                 hint="grant +@all -@dangerous +info",
             )
+        self._check_slots()
 
     def server_info(self) -> dict[str, str]:
         """Return the connection mode and the INFO fields for version, memory, eviction and persistence."""
@@ -115,6 +116,13 @@ class RedisBroker(RedisReady, RedisEpochs, RedisNotifications, RedisRegistry, Re
         """Close all connections. Calls in progress on other threads raise `Unavailable`."""
         self._connection.close()
         RedisNotifications.close(self)
+
+    def _check_slots(self) -> None:
+        """Read a global key together with a shard's, as a waiting worker does. A proxy hides its shards from INFO."""
+        names = [self._connection.keys.name(keys.PROBE, shard=shard) for shard in (0, None)]
+        (reply,) = self._connection.execute([["SINTER", *names]])
+        if errors.is_cross_slot(reply):
+            raise errors.translate(reply, address=self._connection.endpoint.address)
 
     def _parse_lane(self, name: str) -> Lane | None:
         try:

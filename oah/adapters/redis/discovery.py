@@ -1,19 +1,22 @@
 """Follow the primary of a Sentinel group, or of the cluster slot that holds OAH's keys.
 
-redis-py's Sentinel and cluster clients find the primary, but commands do not go through them. The cluster client
-repeats commands, and a Sentinel pool stays on a replaced primary for as long as that accepts writes. Instead, a thread
-polls for the address, and a connection that points elsewhere reconnects before its next command.
+redis-py's cluster client repeats commands, and its Sentinel pool stays on a replaced primary for as long as that
+accepts writes. Instead, a thread polls for the address, and a connection that points elsewhere reconnects before its
+next command.
 """
 
 from __future__ import annotations
 
+import ipaddress
+import ssl
 import threading
+from collections import deque
 from collections.abc import Callable
 from typing import Any
 
 import redis
 from redis.backoff import NoBackoff
-from redis.cluster import ClusterNode, RedisCluster
+from redis.crc import key_slot
 from redis.retry import Retry
 from redis.sentinel import Sentinel
 
@@ -23,6 +26,8 @@ from oah.adapters.redis.urls import Address, UrlEndpoint
 POLL_SECONDS = 1.0
 ANSWER_SECONDS = 1.0
 """Time for one Sentinel or node to answer before the next is asked."""
+_NAME_MISMATCHES = (62, 64)
+"""OpenSSL's codes for a trusted certificate of another host name or IP address."""
 
 
 class PrimaryTracker:
@@ -31,6 +36,9 @@ class PrimaryTracker:
     def __init__(self, endpoint: UrlEndpoint) -> None:
         self._discover = _sentinel_lookup(endpoint) if endpoint.topology == "sentinel" else _cluster_lookup(endpoint)
         self._tls = endpoint.connection_class is redis.SSLConnection
+        self._cluster_names = [host for host, _ in endpoint.seeds] if endpoint.topology == "cluster" else []
+        self.verified_name: str | None = None
+        """The name that the primary's certificate last matched."""
         self._address: Address | None = None
         self._failure = "no answer yet"
         self._started = threading.Lock()
@@ -49,6 +57,14 @@ class PrimaryTracker:
         if self._address is None:
             raise redis.ConnectionError(f"the primary is unknown: {self._failure}")
         return self._address
+
+    def certificate_names(self, host: str) -> list[str]:
+        """Return the names that a node may prove, the likeliest first.
+
+        A managed cluster announces IP addresses, but its certificate has the name in the URL.
+        """
+        others = [name for name in self._cluster_names if _is_ip_address(host) and not _is_ip_address(name)]
+        return sorted([host, *others], key=lambda name: name != self.verified_name)
 
     def close(self) -> None:
         """Stop polling."""
@@ -81,7 +97,40 @@ class _PrimaryConnection(redis.Connection):
 
 
 class _TlsPrimaryConnection(_PrimaryConnection, redis.SSLConnection):
-    pass
+    def _connect(self) -> Any:
+        *earlier, last = self._tracker.certificate_names(self.host)
+        for name in earlier:
+            try:
+                return self._connect_as(name)
+            except ssl.SSLCertVerificationError as error:
+                if error.verify_code not in _NAME_MISMATCHES:
+                    raise
+        return self._connect_as(last)
+
+    def _connect_as(self, name: str) -> Any:
+        base: Any = super()
+        self._certificate_name = name
+        connected = base._connect()
+        self._tracker.verified_name = name
+        return connected
+
+    def _wrap_socket_with_ssl(self, sock: Any) -> Any:
+        """Verify the chosen name. redis-py has no option for that, and always uses `host`."""
+        base: Any = super()
+        address = self.host
+        self.host = self._certificate_name
+        try:
+            return base._wrap_socket_with_ssl(sock)
+        finally:
+            self.host = address
+
+
+def _is_ip_address(host: str) -> bool:
+    try:
+        ipaddress.ip_address(host)
+    except ValueError:
+        return False
+    return True
 
 
 def _client_settings(endpoint: UrlEndpoint) -> dict[str, Any]:
@@ -103,21 +152,27 @@ def _sentinel_lookup(endpoint: UrlEndpoint) -> Callable[[], Address]:
 
 
 def _cluster_lookup(endpoint: UrlEndpoint) -> Callable[[], Address]:
-    client: Any = None
-    create_node: Any = ClusterNode
+    """Ask only the URL's nodes, whose names outlive IP addresses. A node that answers is asked again next time."""
+    seeds = deque((host, redis.Redis(host, port, **_client_settings(endpoint))) for host, port in endpoint.seeds)
 
     def lookup() -> Address:
-        nonlocal client
-        if client is None:
-            client = RedisCluster(
-                startup_nodes=[create_node(*seed) for seed in endpoint.seeds],
-                dynamic_startup_nodes=False,  # keep the URL's names, which outlive the nodes' IP addresses
-                require_full_coverage=False,
-                **_client_settings(endpoint),
-            )
-        else:
-            client.nodes_manager.initialize()
-        node = client.get_node_from_key(keys.EPOCH.build())
-        return node.host, node.port
+        failure = None
+        for _ in endpoint.seeds:
+            host, client = seeds[0]
+            try:
+                return _find_slot_owner(client, host)
+            except redis.RedisError as error:
+                failure = str(error)
+                client.connection_pool.disconnect()  # Its name may lead to another node by now.
+                seeds.rotate(-1)
+        raise redis.ConnectionError(failure)
 
     return lookup
+
+
+def _find_slot_owner(client: Any, own_host: str) -> Address:
+    slot = key_slot(keys.EPOCH.build().encode())
+    for first, last, (host, port, *_), *_ in client.execute_command("CLUSTER", "SLOTS"):
+        if first <= slot <= last:
+            return host.decode() if host else own_host, port
+    raise redis.ResponseError(f"no node serves the hash slot {slot}")

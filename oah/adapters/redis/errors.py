@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 from redis import exceptions as foreign
 
 from oah.errors import Backpressure, Broken, OahError, Unavailable
@@ -41,6 +43,9 @@ _SCRIPT_REFUSALS = {
     "while the cluster is down": "CLUSTERDOWN",
 }
 """Phrases of errors that arise inside a script, where they have no code of their own."""
+_MISSING_SCRIPT_SUPPORT = re.compile(
+    r"command called from script|not allowed from script|undeclared key|unknown command .(eval|script)", re.IGNORECASE
+)
 
 
 class UnsupportedServer(foreign.ConnectionError):
@@ -78,6 +83,13 @@ def is_wrong_type(answer: object) -> bool:
     return isinstance(answer, foreign.ResponseError) and get_error_code(answer) == "WRONGTYPE"
 
 
+def is_cross_slot(answer: object) -> bool:
+    """Return whether a reply refuses keys of different hash slots. Some proxies put `ERR` before the code."""
+    return isinstance(answer, foreign.ClusterCrossSlotError) or (
+        isinstance(answer, foreign.ResponseError) and get_error_code(answer) == "CROSSSLOT"
+    )
+
+
 def translate(error: Exception, *, address: str) -> OahError:
     """Map connection failures to `Unavailable`, OOM to `Backpressure` and script errors to `Broken`."""
     if isinstance(error, OahError):
@@ -94,9 +106,21 @@ def translate(error: Exception, *, address: str) -> OahError:
     if isinstance(error, foreign.TimeoutError):
         return Unavailable(f"Redis at {address} did not answer in time", code="redis_timeout")
     if isinstance(error, foreign.ResponseError):
-        if (code := get_error_code(error)) in _UNAVAILABLE_CODES:
-            return Unavailable(
-                f"Redis at {address}: {code} {str(error).removeprefix(code).strip()}", code="redis_unwell"
-            )
-        return Broken(f"Redis at {address} returned an error: {error}")
+        return _translate_reply(error, address)
     return Unavailable(f"Redis at {address} cannot be reached: {error}", code="redis_unreachable")
+
+
+def _translate_reply(error: foreign.ResponseError, address: str) -> OahError:
+    code = get_error_code(error)
+    if code in _UNAVAILABLE_CODES:
+        return Unavailable(f"Redis at {address}: {code} {str(error).removeprefix(code).strip()}", code="redis_unwell")
+    if is_cross_slot(error):
+        message = f"Redis at {address} spreads its keys over shards: use a redis+sharded:// or rediss+sharded:// URL"
+        return Unavailable(message, code="redis_incompatible")
+    if _MISSING_SCRIPT_SUPPORT.search(str(error)):
+        return Unavailable(
+            f"Redis at {address} cannot run OAH's scripts: {error}",
+            code="redis_incompatible",
+            hint="scripts must be able to call TIME and to use undeclared keys; see docs/reference/stores.md",
+        )
+    return Broken(f"Redis at {address} returned an error: {error}")

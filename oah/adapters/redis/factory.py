@@ -13,7 +13,7 @@ from oah.adapters.redis.broker import RedisBroker
 from oah.adapters.redis.connection import RedisConnection, RedisEndpoint
 from oah.adapters.redis.discovery import PrimaryTracker
 from oah.adapters.redis.keys import KeySpace
-from oah.adapters.redis.urls import UrlEndpoint, parse_endpoint
+from oah.adapters.redis.urls import SHARDED, UrlEndpoint, parse_endpoint
 from oah.ports.broker.protocol import Broker, BrokerOptions
 from oah.ports.telemetry import NullTelemetry, Telemetry
 
@@ -35,7 +35,7 @@ def open_broker(
     """
     endpoint = server if server is not None else parse_endpoint(url)
     options = options or BrokerOptions()
-    keys = KeySpace(options.key_prefix, cluster=isinstance(endpoint, UrlEndpoint) and endpoint.topology == "cluster")
+    keys = KeySpace(options.key_prefix, cluster=isinstance(endpoint, UrlEndpoint) and endpoint.topology in SHARDED)
     return RedisBroker(
         RedisConnection(endpoint, options, telemetry or NullTelemetry(), keys=keys, tracker=_create_tracker(endpoint))
     )

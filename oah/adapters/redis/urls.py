@@ -15,7 +15,9 @@ from oah.core.parsing.masking import mask_url
 from oah.errors import InvalidRequest
 
 Address = tuple[str, int]
-Topology = Literal["single", "sentinel", "cluster"]
+Topology = Literal["single", "sentinel", "cluster", "sharded"]
+SHARDED = ("cluster", "sharded")
+"""Topologies in which a command's keys must share a hash slot. `sharded` has one endpoint in front of its shards."""
 
 _TOPOLOGIES: dict[str, Topology] = {
     "redis": "single",
@@ -25,11 +27,14 @@ _TOPOLOGIES: dict[str, Topology] = {
     "rediss+sentinel": "sentinel",
     "redis+cluster": "cluster",
     "rediss+cluster": "cluster",
+    "redis+sharded": "sharded",
+    "rediss+sharded": "sharded",
 }
 _EXAMPLES = {
     "single": "redis://host:6379/0",
     "sentinel": "redis+sentinel://host1:26379,host2:26379/mymaster/0",
     "cluster": "redis+cluster://host1:6379,host2:6379",
+    "sharded": "redis+sharded://host:6379",
 }
 _IGNORED_OPTIONS = ("decode_responses", "encoding", "encoding_errors", "retry_on_timeout", "retry_on_error")
 """Options that are ignored, so that OAH can share a URL with other applications.
@@ -61,14 +66,14 @@ def parse_endpoint(url: str) -> UrlEndpoint:
         raise InvalidRequest(f"'{address}' is not a valid Redis URL", hint=" or ".join(_EXAMPLES.values()))
     topology = _TOPOLOGIES[scheme]
     try:
-        single, seeds, service = (url, (), "") if topology == "single" else _split_seeds(url, topology)
+        single, seeds, service = _split_seeds(url, topology)
         settings = _parse_single(single)
     except ValueError:
         raise InvalidRequest(
             f"'{address}' has an invalid host, port, path or option value",
             hint=f"write it like {_EXAMPLES[topology]}, and percent-encode special characters in the password",
         ) from None  # the cause may quote part of the password
-    if topology == "cluster" and settings.pop("db", 0):
+    if topology in SHARDED and settings.pop("db", 0):
         raise InvalidRequest(f"'{address}': a cluster has only database 0", hint="use OAH_REDIS__KEY_PREFIX instead")
     names = ("username", "password") if topology == "sentinel" else ()
     credentials = {name: settings.pop(f"sentinel_{name}", None) for name in names}
@@ -86,7 +91,9 @@ def parse_endpoint(url: str) -> UrlEndpoint:
 
 
 def _split_seeds(url: str, topology: Topology) -> tuple[str, tuple[Address, ...], str]:
-    """Return a single-server URL without a host, the seed addresses and the Sentinel service name."""
+    """Return a single-server URL, the seed addresses that replace its host, and the Sentinel service name."""
+    if topology in ("single", "sharded"):
+        return re.sub(r"^(\w+)\+sharded", r"\1", url), (), ""
     parts = re.fullmatch(r"(\w+)\+\w+://([^/?]*@)?([^/?]*)/?([^?@]*)(\?.*)?", url)
     if parts is None:
         raise ValueError("malformed URL")

@@ -184,17 +184,20 @@ def open_store(
         InvalidRequest: If the URL is invalid or unsupported.
     """
     telemetry = telemetry or NullTelemetry()
-    return SqlStore(InstrumentedDatabase(_open_database(url, pool, dispatch_pool, process), telemetry), telemetry)
+    database = _open_database(url, pool, dispatch_pool, process, telemetry)
+    return SqlStore(InstrumentedDatabase(database, telemetry), telemetry)
 
 
-def _open_database(url: str, pool: int, dispatch_pool: int | None, process: str | None) -> Database:
+def _open_database(
+    url: str, pool: int, dispatch_pool: int | None, process: str | None, telemetry: Telemetry
+) -> Database:
     scheme = url.partition(":")[0].partition("+")[0]
     if scheme == "sqlite":
         return SqliteDatabase(url, pool=pool)
     if scheme in ("postgresql", "postgres"):
         from oah.adapters.sql.postgres.database import PostgresDatabase  # noqa: PLC0415 - SQLite needs no psycopg
 
-        return PostgresDatabase(url, pool=pool, dispatch_pool=dispatch_pool, process=process)
+        return PostgresDatabase(url, pool=pool, dispatch_pool=dispatch_pool, process=process, telemetry=telemetry)
     raise InvalidRequest(
         f"unsupported database URL '{mask_url(url)}'", hint="sqlite:///path or postgresql://user@host/name"
     )

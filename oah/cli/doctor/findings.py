@@ -192,7 +192,8 @@ def check_broker(facts: Mapping[str, str]) -> Iterator[Finding]:
     elif policy == "noeviction":
         yield ok("eviction", policy)
     else:
-        yield fail("eviction", f"{policy}: the server may drop queues", "CONFIG SET maxmemory-policy noeviction")
+        hint = "set maxmemory-policy noeviction in redis.conf, ElastiCache's parameter group or Azure's eviction policy"
+        yield fail("eviction", f"{policy}: the server may drop queues", hint)
     if _parse_number(facts.get("evicted_keys")):
         yield fail("evicted", f"{facts['evicted_keys']} keys were evicted", "queues are rebuilt, but set noeviction")
     yield _check_memory(facts)

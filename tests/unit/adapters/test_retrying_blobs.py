@@ -171,3 +171,42 @@ def test_small_s3_upload_does_not_wait_for_permission(monkeypatch):
         threading.Thread(target=server.handle_request, daemon=True).start()
         S3Blobs("bucket", endpoint=f"http://127.0.0.1:{server.server_port}", region="us-east-1").put("a", b"data")
     assert expectations == [None]
+
+
+def test_interrupted_deletion_finishes_on_a_store_that_reports_missing_objects(monkeypatch):
+    objects = {"/bucket/a", "/bucket/segment"}  # The index has been deleted already.
+    missing = "NoSuchKey"
+
+    class Bucket(BaseHTTPRequestHandler):
+        def answer(self, status, body=""):
+            self.send_response(status)
+            self.send_header("Content-Length", str(len(body)))
+            self.end_headers()
+            self.wfile.write(body.encode())
+
+        def do_HEAD(self):
+            self.answer(200)
+
+        def do_GET(self):
+            self.answer(200, "<List><Contents><Key>segment</Key><Size>1</Size></Contents></List>")
+
+        def do_DELETE(self):
+            if self.path in objects:
+                objects.remove(self.path)
+                self.answer(204)
+            else:
+                self.answer(404, f"<Error><Code>{missing}</Code></Error>")
+
+    for name, value in CREDENTIALS.items():
+        monkeypatch.setenv(name, value)
+    with HTTPServer(("127.0.0.1", 0), Bucket) as server:
+        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+        s3 = S3Blobs("bucket", endpoint=f"http://127.0.0.1:{server.server_port}", region="us-east-1")
+        try:
+            assert s3.delete("a")
+            assert not objects
+            missing = "NoSuchBucket"
+            with pytest.raises(Unavailable, match=missing):
+                s3.delete("a")
+        finally:
+            server.shutdown()

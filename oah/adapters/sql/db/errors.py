@@ -60,7 +60,8 @@ def _from_postgres(error: BaseException) -> OahError:
         return Unavailable(message)
     if isinstance(error, psycopg.errors.FeatureNotSupported) and "cached plan" in message:
         return Unavailable(message)  # the schema changed under a prepared statement
-    return Broken(message)
+    is_denied = isinstance(error, psycopg.errors.InsufficientPrivilege)
+    return Broken(message, hint="OAH's role must own its database or schema, and its tables" if is_denied else None)
 
 
 def _from_sqlite(error: sqlite3.Error) -> OahError:

@@ -22,7 +22,6 @@ import psycopg
 from psycopg import generators, sql
 from psycopg.abc import AdaptContext, Buffer, PQGen
 from psycopg.adapt import Loader
-from psycopg.conninfo import conninfo_to_dict
 from psycopg.pq import ExecStatus, TransactionStatus
 from psycopg.types.string import TextLoader
 
@@ -32,8 +31,8 @@ from oah.adapters.sql.db.errors import translate_sql_errors
 from oah.adapters.sql.postgres.diagnostics import CONNECTIONS
 from oah.adapters.sql.postgres.options import TIMEOUTS, list_option_names, split_options, timeout_seconds
 from oah.adapters.sql.postgres.pipeline import Pipeline, Query
-from oah.core.parsing.masking import mask_url
-from oah.errors import InvalidRequest, Unavailable
+from oah.adapters.sql.postgres.url import parse_url, read_password, split_password_file
+from oah.errors import Unavailable
 
 RV = TypeVar("RV")
 
@@ -223,31 +222,14 @@ class ClampingTimestampLoader(Loader):
             return EARLIEST if bytes(data).endswith((b"-infinity", b"BC")) else LATEST
 
 
-def _parse_url(url: str) -> dict[str, Any]:
-    """Parse a URL. libpq's own messages are dropped, because they can quote part of the password."""
-    invalid = InvalidRequest(
-        f"'{mask_url(url)}' is not a valid PostgreSQL URL",
-        hint="write postgresql://user:password@host/database with valid options, and percent-encode special characters",
-    )
-    try:
-        info = conninfo_to_dict(url.replace("postgresql+psycopg://", "postgresql://", 1))
-    except (psycopg.ProgrammingError, UnicodeError):
-        raise invalid from None
-    # An unencoded @ or / in the password moves part of it into the host, the port or the database name.
-    path = url.partition("://")[2].partition("?")[0].partition("/")[2]
-    host, port = str(info.get("host") or ""), str(info.get("port") or "")
-    if "@" in path or ("@" in host[1:] and not host.startswith("/")) or port.strip("0123456789,"):
-        raise invalid
-    return info
-
-
 class Connector:
     """Factory for the different kinds of connection to one server."""
 
     def __init__(self, url: str, *, process: str | None = None) -> None:
         self.generation = 0
         self._application_name = "oah" if process is None else f"oah-{process}"
-        self._info = _parse_url(url)
+        url, self._password_file = split_password_file(url)
+        self._info = parse_url(url)
         options = self._info.get("options")
         self._overrides, self._info["options"] = split_options(str(options or os.environ.get("PGOPTIONS", "")))
         self._environment_search_path = None if options else self._overrides.pop("search_path", None)
@@ -282,6 +264,8 @@ class Connector:
             **self._info,
             "client_encoding": "UTF8",
         }
+        if self._password_file is not None:
+            parameters["password"] = read_password(self._password_file)
         limit = timeout_seconds("statement_timeout", settings["statement_timeout"]) or UNLIMITED_SECONDS
         connection = BoundedConnection.connect(**parameters, autocommit=autocommit, prepare_threshold=prepare)
         connection.connector, connection.generation = self, self.generation
