@@ -25,7 +25,7 @@ pytestmark = pytest.mark.expensive
 
 OWN_SERVERS = {"up", "down", "exec", "worker supervise", "data move", "data delete"}
 """They start, stop or move a server themselves, as does each `ServeCommand`."""
-ELSEWHERE = {"login", "gateway check", "run wait-children", "bus status", "bus trace", "bus redrive"}
+ELSEWHERE = {"login", "gateway check", "run wait-children", "bus status", "bus trace", "bus redrive", "bus setup"}
 """They need another server, a bus or a run of their own."""
 SAMPLES = {"cron": "0 0 1 1 *", "url": "https://example.invalid/a.git", "file": "sample", "source": "sample"}
 ARGUMENTS = {

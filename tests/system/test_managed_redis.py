@@ -4,12 +4,14 @@ import os
 import subprocess
 import sys
 from contextlib import ExitStack, closing, suppress
+from datetime import timedelta
 from pathlib import Path
 
 import pytest
 
 from oah.adapters.redis.factory import open_broker
 from oah.cli.supervisor.stack import free_port
+from oah.core.model.dispatch.lane import Lane
 from oah.errors import Unavailable
 from tests.support.servers.replicated import TcpServer
 from tests.support.servers.servers_redis import PATIENT
@@ -54,6 +56,16 @@ def connect(stack, url):
 
     eventually(knows_primary, within=30)
     return broker
+
+
+def test_hidden_shards_need_the_sharded_url(stack):
+    address = f"127.0.0.1:{start_cluster(stack, *without('INFO', 'HELLO')).port}"
+    with pytest.raises(Unavailable, match="spreads its keys over shards") as refused:
+        connect(stack, f"redis://{address}").check()
+    assert refused.value.code == "redis_incompatible"
+    sharded = connect(stack, f"redis+sharded://{address}")
+    sharded.check()
+    assert sharded.wait("worker", [Lane("default", "shell")], timeout=timedelta(0)) is None
 
 
 def test_endpoint_in_front_of_shards_works_with_the_url_that_its_refusal_names(stack, start_fleet, tmp_path):

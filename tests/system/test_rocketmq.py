@@ -237,8 +237,10 @@ def test_repeats_recover_a_lost_request_with_its_cancellation(broker, url, start
 def test_stream_moves_to_a_second_broker_and_is_read_from_both(tmp_path, stack):
     cluster = Cluster(tmp_path, stack)
     first, second = RocketMqBus(cluster, 0), RocketMqBus(cluster, 1)
+    first.forward(second.port)  # A proxy announces its own port for every broker.
     first.start()
     second.start()
+    eventually(lambda: cluster.run("mqadmin clusterList").count("DefaultCluster") == 2, within=60, every=1)
     create_streams(second, "req")
     transport = stack.enter_context(closing(open_transport(second.url)))
     publish(transport, "req", b"before")

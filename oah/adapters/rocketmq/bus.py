@@ -65,6 +65,7 @@ class RocketMqBusTransport:
         batches = self._poll([(stream, broker) for stream in streams for broker in self._route(stream)])
         done, _ = wait([*batches.values(), self._interrupted], timeout.total_seconds(), FIRST_COMPLETED)
         if self._interrupted in done:
+            self._poll([])  # Leave further messages to the other readers.
             return []
         return self._collect({source: batch for source, batch in batches.items() if batch in done})
 

@@ -169,10 +169,10 @@ class MailboxHandler:
     ) -> None:
         connection = subscription.connection
         await connection.wait_for_sends()
-        alias = find_alias(subscription.subject)
         try:
-            if alias and await self._mail.call(self._mail.is_unknown_address, identity.workspace_id, selector.address):
-                selector = alias.selector
+            if alias := find_alias(subscription.subject):
+                unknown = await self._mail.call(self._mail.is_unknown_address, identity.workspace_id, selector.address)
+                selector = alias.selector if unknown else selector
             mailbox = await self._mail.call(self._mail.service.mailbox, identity.workspace_id, selector.address)
         except (RequestError, Unavailable):
             connection.reject_subscription(subscription)

@@ -56,6 +56,10 @@ MOVED = (
     "contract/bus/*[rocketmq*",
     "system/test_bus_chaos.py::*[rocketmq-*",
     "system/test_rocketmq.py::*",
+    # The SDK below these tools keeps its tests.
+    "integration/gateway/test_mq9_clients.py::test_langchain_*",
+    # A sharded endpoint keeps the broker's test.
+    "system/test_managed_redis.py::test_endpoint_*",
     # Backups keep the guide for `oah up`, and S3 keeps its contract.
     "system/test_routine_operations.py::test_guide_for_postgresql_and_s3",
     "system/test_routine_operations.py::test_suspend_*",

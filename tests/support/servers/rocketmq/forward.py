@@ -1,4 +1,4 @@
-"""Forward the connections of an inherited socket to the same port in this process's network namespace."""
+"""Forward the connections of an inherited socket to a port in this network namespace: `forward.py FD PORT`."""
 
 import socket
 import sys
@@ -16,7 +16,7 @@ def copy(source, target):
 
 
 def serve(client):
-    with client, suppress(OSError), socket.create_connection(client.getsockname()) as server:
+    with client, suppress(OSError), socket.create_connection(("127.0.0.1", int(sys.argv[2]))) as server:
         replies = threading.Thread(target=copy, args=(server, client))
         replies.start()
         copy(client, server)

@@ -16,6 +16,7 @@ from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 
+from oah.cli.supervisor.stack import free_port
 from tests.support.waiting import eventually
 
 HERE = Path(__file__).parent
@@ -65,9 +66,7 @@ class Cluster:
         (directory / "conf").mkdir()
         (directory / "conf/tools.yml").write_text(f"accessKey: {ADMIN[0]}\nsecretKey: {ADMIN[1]}\n")
         self.enter = ["unshare", "--net", "--mount"]
-        # Outgoing connections must not take a forwarded port, which comes from the host's range.
-        ports = "echo 61000 65000 >/proc/sys/net/ipv4/ip_local_port_range"
-        prepare = ["sh", "-ec", f'ip link set lo up; {ports}; mount -t tmpfs tmpfs "$0"; exec "$@"', self.stores]
+        prepare = ["sh", "-ec", 'ip link set lo up; mount -t tmpfs tmpfs "$0"; exec "$@"', self.stores]
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
         self._name_server = self.spawn([*prepare, *self.java("NameServer")], text=True, bufsize=1, **pipes)
         self._read_reply()
@@ -105,13 +104,13 @@ class RocketMqBus:
         self._store = cluster.stores / str(number)
         self._files = cluster.directory / str(number)
         self._files.mkdir()
-        with socket.create_server(("127.0.0.1", 0)) as listener:
-            self.port = listener.getsockname()[1]
-            cluster.spawn([sys.executable, HERE / "forward.py", str(listener.fileno())], pass_fds=[listener.fileno()])
-        self.url = f"rocketmq://127.0.0.1:{self.port}"
+        self._host = f"127.0.0.{number + 1}"
+        self.port = free_port()
+        self.url = f"rocketmq://{self._host}:{self.port}"
+        self.forward(self.port)
         broker = {
             "brokerName": f"broker-{number}",
-            "brokerIP1": "127.0.0.1",
+            "brokerIP1": self._host,
             "brokerIP2": "127.0.0.1",
             "listenPort": 10911 + 10 * number,
             "storePathRootDir": self._store,
@@ -137,6 +136,12 @@ class RocketMqBus:
             }
         (self._files / "broker.conf").write_text("".join(f"{name}={value}\n" for name, value in broker.items()))
         (self._files / "proxy.json").write_text(json.dumps(proxy))
+
+    def forward(self, port: int) -> None:
+        """Make the proxy reachable on this port of its address, outside the namespace."""
+        with socket.create_server((self._host, port)) as listener:
+            command = [sys.executable, HERE / "forward.py", str(listener.fileno()), str(self.port)]
+            self.cluster.spawn(command, pass_fds=[listener.fileno()])
 
     def start(self) -> None:
         log = self._files / "log"
