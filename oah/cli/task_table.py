@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from oah.core import documents
 
 _MIN_TEXT_WIDTH = 5
+_WRAPPED_TEXT_WIDTH = 20
 _WIDE_TERMINAL = 100
 _MAX_TEXT_WIDTH = 60
 _MAX_NAMED = 5
@@ -55,7 +56,7 @@ def _fit_texts(
     room -= sum(width + 2 for title, width in widths.items() if title not in texts)
     for index, title in enumerate(texts):
         share = room // (len(texts) - index) - 2
-        widths[title] = min(widths[title], max(share, _MIN_TEXT_WIDTH), _MAX_TEXT_WIDTH)
+        widths[title] = min(widths[title], share if share >= _MIN_TEXT_WIDTH else _WRAPPED_TEXT_WIDTH, _MAX_TEXT_WIDTH)
         room -= widths[title] + 2
 
     def shorten(column: Column[documents.Task]) -> Column[documents.Task]:
