@@ -52,6 +52,7 @@ SHARED_PARAMETERS = {
     "webhook_id": "ID of the webhook, or a unique prefix or suffix.",
     "worker_id": "ID or name of the worker.",
     "seq": "Sequence number of the message.",
+    "host": "Only include the workers on this host.",
     "pool": "Name of the worker pool.",
     "workspace": "Name or ID of a workspace.",
     "cursor": "The `next_cursor` of the previous page.",
