@@ -7,6 +7,7 @@ from unittest.mock import Mock
 import pytest
 from click.testing import CliRunner
 
+from oah.cli.commands.work import diffs
 from oah.cli.connection import Connection
 from oah.cli.local_checkout import apply_patch
 from oah.cli.local_worktree import LocalWorktree
