@@ -49,7 +49,8 @@ def test_exactly_once_under_faults(kind, database, request, start_fleet, tmp_pat
 
         def wait_for_responses():
             for each in requests:
-                assert caller.wait(each.id, 240).status == "completed", log.read_text()[-3000:]
+                response = caller.wait(each.id, 240)
+                assert response.status == "completed", f"{response}\n{log.read_text()[-3000:]}"
 
         # The broker loses the first round after the outbox recorded ACKED and before any relay has run.
         send_round()
