@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import inspect
 import os
-from collections.abc import AsyncGenerator, Iterator
+import time
+from collections.abc import AsyncGenerator, Awaitable, Iterator
 from contextlib import contextmanager
 from ssl import SSLContext
 from typing import TYPE_CHECKING, Any
@@ -14,6 +15,7 @@ import httpx
 
 from oah.client.bridge import await_, run_bridged
 from oah.client.connections import Connect, ConnectionPool, Pools, SharedTransport
+from oah.client.sse import TIMEOUT_MESSAGE
 from oah.client.transport import Transport, WebSocket
 
 if TYPE_CHECKING:
@@ -38,9 +40,9 @@ class AsyncTransport(Transport):
         """Wait without blocking the event loop."""
         await_(asyncio.sleep(seconds))
 
-    def resolve(self, result: object) -> object:
+    def resolve(self, result: object, deadline: float | None) -> object:
         """Return a callback's result, and await it if necessary."""
-        return await_(result) if inspect.isawaitable(result) else result
+        return await_(_finish_by(result, deadline)) if inspect.isawaitable(result) else result
 
     @contextmanager
     def open_websocket(self, url: str, **options: Any) -> Iterator[WebSocket]:
@@ -122,3 +124,15 @@ class _BridgedWebSocket:
 
     def send(self, message: str | bytes) -> None:
         await_(self._connection.send(message))
+
+
+async def _finish_by(callback: Awaitable[object], deadline: float | None) -> object:
+    """Await a callback, and cancel it at the monotonic deadline."""
+    limit = asyncio.timeout(None if deadline is None else deadline - time.monotonic())
+    try:
+        async with limit:
+            return await callback
+    except TimeoutError:
+        if limit.expired():
+            raise TimeoutError(TIMEOUT_MESSAGE) from None
+        raise

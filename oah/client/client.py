@@ -268,7 +268,8 @@ class Client(
             prompt: Text to send to the agent, or the `Path` of a file that contains it.
             agent: Agent profile for a new session, which is closed afterwards.
             session: Existing session or `KeyedSession` to use instead. It stays open.
-            timeout: Maximum total wait, as seconds or a timedelta. Defaults to no limit.
+            timeout: Maximum total wait, as seconds or a timedelta. Defaults to no limit. It cannot interrupt a
+                synchronous callback, but an answer that comes later is not sent.
             check: Raise an error unless the run completes successfully.
             on_text: Called with each piece of live output. With `AsyncClient`, each callback may be async.
             on_question: Called with each `documents.Question`. It returns an answer such as `"yes"`, a `Refusal`, or
@@ -302,11 +303,12 @@ class Client(
                         on_text=on_text,
                         on_restart=on_restart,
                         on_question=on_question,
+                        deadline=_compute_deadline(timeout),
                         resolve=self._api.resolve,
                         read_run=partial(self.run, run),
                         send_input=partial(self.send_input, run),
                     )
-                    self._follow_with(callbacks, run, timeout)
+                    self._follow_with(callbacks, run)
                 else:
                     self.wait(run, timeout=timeout)
             result = self._read_whole_result(run)
@@ -328,11 +330,11 @@ class Client(
                     and isinstance(error, TimeoutError)
                     and error.args == (TIMEOUT_MESSAGE,)
                 ):
-                    error.args = (f"run {run['id']} did not finish in time, so it was cancelled",)
+                    error.args = (f"run {run['id']} did not finish in time, so its cancellation was requested",)
             raise
 
-    def _follow_with(self, callbacks: Callbacks, run: Ref, timeout: timedelta | float | None) -> None:
-        with closing(self._follow(run, None, _compute_deadline(timeout))) as frames:
+    def _follow_with(self, callbacks: Callbacks, run: Ref) -> None:
+        with closing(self._follow(run, None, callbacks.deadline)) as frames:
             for frame in frames:
                 callbacks.handle(json.loads(frame.data))
 

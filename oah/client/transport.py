@@ -167,7 +167,7 @@ class Transport:
         """Wait. Client methods must use this, so that they do not block an `AsyncClient`'s event loop."""
         time.sleep(seconds)
 
-    def resolve(self, result: object) -> object:
+    def resolve(self, result: object, deadline: float | None) -> object:
         """Return a callback's result. Only an `AsyncClient` can wait for a coroutine."""
         if inspect.iscoroutine(result):
             result.close()

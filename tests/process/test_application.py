@@ -103,7 +103,7 @@ def test_stand_in_fails_on_request(client, prompt, code, message):
 
 
 def test_timeout_says_that_it_cancelled_the_run(client):
-    with pytest.raises(TimeoutError, match="so it was cancelled"):
+    with pytest.raises(TimeoutError, match="so its cancellation was requested"):
         client.execute("[[sleep 600]]", agent=AGENT, timeout=0)
     assert client.wait(client.runs(limit=1)[0])["status"] == "cancelled"
 

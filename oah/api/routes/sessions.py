@@ -130,9 +130,9 @@ def list_sessions(
 ) -> Response:
     """List sessions, newest first."""
     store = api_state.context.store
-    workspace_id = (
-        caller.workspace_id if workspace is None else workspaces.resolve(store.access, workspace, caller.workspace_id)
-    )
+    workspace_id = caller.workspace_id
+    if workspace is not None or key is not None:  # A key names a session in one workspace, as it does in a submit.
+        workspace_id = workspaces.resolve(store.access, workspace, caller.workspace_id)
     found = store.sessions.list_sessions(
         workspace_id, state=state, key=key, file_warnings=file_warnings, matching=matching, cursor=cursor, limit=limit
     )

@@ -66,7 +66,8 @@ def _require_fit(question: Question, text: str, reason: str | None) -> None:
             "the answer is not valid for the agent's question", code="answer_unfit", hint=_format_choices(question)
         )
     if reason is not None and not question.is_refusal(text):
-        raise InvalidRequest(ONLY_REFUSALS, code="answer_unfit", hint="answer `no`, or leave the reason out")
+        hint = "answer `no`, or leave the reason out" if question.is_refusal("no") else _format_choices(question)
+        raise InvalidRequest(ONLY_REFUSALS, code="answer_unfit", hint=hint)
 
 
 def _format_choices(question: Question) -> str:

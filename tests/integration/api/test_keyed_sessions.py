@@ -57,7 +57,8 @@ def test_key_outlives_idempotency_keys_and_belongs_to_one_workspace(shared_api, 
     foreign = shared_api.client("foreigner")
     assert foreign.sessions(key=ticket.key) == []
     assert foreign.submit(ticket, "x")["session_id"] != first["id"]
-    assert len(shared_api.client().sessions(key=ticket.key)) == 2
+    assert [each["workspace_id"] for each in shared_api.client().sessions(key=ticket.key)] == ["default"]
+    assert len(shared_api.client().sessions(key=ticket.key, workspace="foreign")) == 1
     assert client.fork_session(first)["key"] is None
 
 
