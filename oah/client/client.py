@@ -262,7 +262,8 @@ class Client(
         """Run a prompt, wait for it and return its result with the full output.
 
         If the wait times out or is interrupted, or if a callback raises an exception, the run is cancelled. A call
-        that repeats another's `idempotency_key` never cancels it. Use `submit` for work that outlives the caller.
+        that repeats another's `idempotency_key` never cancels it. That includes a call with a key whose first response
+        was lost. Use `submit` for work that outlives the caller.
 
         Args:
             prompt: Text to send to the agent, or the `Path` of a file that contains it.

@@ -80,6 +80,30 @@ def test_script_is_applied_once_after_a_failed_check(world, tmp_path):
     assert (row(world)["state"], shop.read(NAME, "log")) == ("open", "1\n")
 
 
+def test_longer_timeout_does_not_repeat_a_script_that_has_ended(world):
+    shop = world.add("shop")
+    world.forge.forbidden = "/pulls"
+    world.start("echo 1 >> log", pr=True, run={"timeout_seconds": 600})
+    assert row(world)["state"] == "failed"
+    world.execute("UPDATE runs SET status = 'timed_out', error_code = 'run_timeout'")
+    world.forge.forbidden = None
+    world.start("echo 1 >> log", pr=True, run={"timeout_seconds": 900})
+    assert (row(world)["state"], shop.read(NAME, "log")) == ("open", "1\n")
+
+
+def test_requeued_script_does_not_bring_back_a_commit_that_a_person_removed(world, tmp_path):
+    shop = world.add("shop", check=f"test ! -e log || test -e removed || test -e {tmp_path}/passes")
+    world.start(pr=True)
+    world.settle()
+    shop.on(NAME, "echo > removed")
+    force_push = f"git -C {shop.clone} push -qf origin HEAD~:refs/heads/{NAME}"
+    world.start(f"echo 1 >> log; test -e {tmp_path}/passes || {force_push}", pr=True)
+    assert row(world)["note"].startswith("check_failed")
+    (tmp_path / "passes").touch()
+    world.client.requeue_change(NAME)
+    assert (row(world)["state"], shop.files(NAME)) == ("open", {"version", "log"})
+
+
 def test_plain_requeue_does_not_repeat_a_script_that_has_pushed(world):
     shop = world.add("shop")
     world.forge.forbidden = "/pulls"

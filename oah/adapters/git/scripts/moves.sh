@@ -97,8 +97,16 @@ extract_own_changes() (
     g hash-object -t commit -w --stdin
 )
 
+# Copy the refs that say which of the server's commits the branch has taken in, from suffix $1 to suffix $2.
+copy_sync_refs() {
+  for ref in "$BASE_REF" "$SYNCED_REF" "$RETIRED_REF"; do
+    if value=$(g rev-parse -q --verify "$ref$1"); then echo "update $ref$2 $value"; else echo "delete $ref$2"; fi
+  done | g update-ref --stdin
+}
+
 # Record the files as a commit whose parents are the head and the index, as `git stash` does. List the ignored paths.
 mark_script_start() {
+  copy_sync_refs '' -before-script || exit
   files=$(stage_privately && g write-tree) || exit
   index=$(g write-tree 2>/dev/null) || index=$files
   index=$(g commit-tree --no-gpg-sign -m 'The index before a script' -p HEAD "$index") &&
@@ -113,6 +121,7 @@ rewind_script() {
   start=$(g rev-parse --verify refs/oah/script-start) || exit
   rm -rf .git/index.lock .git/HEAD.lock ".git/refs/heads/$1.lock" .git/rebase-merge .git/rebase-apply .git/sequencer
   g update-ref "refs/heads/$1" "$start^1" && g symbolic-ref HEAD "refs/heads/$1" && g reset -q || exit
+  copy_sync_refs -before-script '' || exit
   g read-tree --reset "$start" && now=$(stage_privately && g write-tree) || exit
   g diff-tree -r -z --name-only --diff-filter=a "$start" "$now" | g checkout-index -q -f -u -z --stdin || exit
   g submodule -q update --no-fetch --checkout --recursive >&2

@@ -88,8 +88,12 @@ def plan_start(task: Task | None, request: StartRequest, *, agent: str) -> Start
         return Leave(Result.UNCHANGED, describe(task)) if is_repeated else Start(continues=True)
     if _starts_afresh(task, task.member, request):
         return Start()
-    if is_repeated and not _changes_exceeded_limits(task, task.member, request):
-        return _plan_repetition(task, request)
+    has_new_limits = _changes_exceeded_limits(task, task.member, request)
+    if is_repeated and (not has_new_limits or (is_script(task.work.session) and has_finished_turn(task))):
+        # A script that has ended must not run on its own result. Only its check and its push get the new limits.
+        return (
+            Publish() if has_new_limits and request.run.get("publish") is not None else _plan_repetition(task, request)
+        )
     return _plan_amendment(task, task.work, request, agent=agent)
 
 
