@@ -12,8 +12,8 @@ from starlette.responses import Response
 from oah.api.auth import Caller, Principal, needs_scope
 from oah.api.dependencies.list_filters import ActorFilter
 from oah.api.openapi.responses import returns, returns_page
-from oah.api.schemas.requests import PathId
-from oah.api.schemas.responses import format_timestamp, json_response, page_response
+from oah.api.schemas.requests import Cursor, PathId
+from oah.api.schemas.responses import format_timestamp, json_response, offset_page, page_response
 from oah.api.schemas.results import usage_document
 from oah.api.state import ApiState, ApiStateDep
 from oah.core import documents
@@ -50,18 +50,24 @@ def list_usage(
     state: ApiStateDep,
     caller: Caller,
     since: Annotated[date | None, Query(description="First UTC day to include.")] = None,
+    until: Annotated[date | None, Query(description="Last UTC day to include.")] = None,
+    cursor: Cursor = None,
+    limit: Annotated[int | None, Query(ge=1, le=500)] = None,
 ) -> Response:
     """List the totals of the workspaces that the caller can access and that have usage or a budget."""
+    _check_period(since, until)
     usage = state.context.store.usage
-    return page_response(
+    visible = [each for each in usage.list_metered_workspaces(since=since) if caller.workspace_id in (None, each)]
+    found, next_cursor = offset_page(lambda _: visible, cursor, limit or len(visible))
+    items = (
         {
             "workspace_id": workspace_id,
-            "usage": usage_document(sum_usage(usage.usage_by_agent(workspace_id, since=since).values())),
+            "usage": usage_document(sum_usage(usage.usage_by_agent(workspace_id, since=since, until=until).values())),
             "budget": _budget_status_document(usage.get_budget(workspace_id)),
         }
-        for workspace_id in usage.list_metered_workspaces(since=since)
-        if caller.workspace_id in (None, workspace_id)
+        for workspace_id in found
     )
+    return page_response(items, next_cursor)
 
 
 @router.get("/workspaces/{workspace}/usage", **returns(documents.WorkspaceUsage), **needs_scope(Scope.READ))
@@ -74,8 +80,7 @@ def get_workspace_usage(
     until: Annotated[date | None, Query(description="Last UTC day to include.")] = None,
 ) -> Response:
     """Get a workspace's token usage, cost and budget."""
-    if since is not None and until is not None and since > until:
-        raise InvalidRequest(f"since ({since}) is after until ({until})")
+    _check_period(since, until)
     store = state.context.store
     workspace_id = workspaces.resolve(store.access, workspace, caller.workspace_id)
     by_agent = store.usage.usage_by_agent(workspace_id, since=since, until=until)
@@ -149,3 +154,8 @@ def _budget_status_document(status: BudgetStatus | None) -> documents.Budget | N
         "exhausted": status.exhausted,
         "resets_at": format_timestamp(status.resets_at),
     }
+
+
+def _check_period(since: date | None, until: date | None) -> None:
+    if since is not None and until is not None and since > until:
+        raise InvalidRequest(f"since ({since}) is after until ({until})")

@@ -21,3 +21,5 @@ def test_list_has_only_the_callers_workspaces_with_usage_or_a_budget(api):
     assert read("admin") == [(7, False), (0, True)]
     assert (read("reader"), read("foreigner")) == ([(7, False)], [(0, True)])
     assert read("reader", since=(datetime.now(UTC) + timedelta(days=1)).date()) == []
+    assert read("reader", until="2020-01-01") == [(0, False)]
+    assert (read("admin", limit=1), read("admin", cursor="1")) == ([(7, False)], [(0, True)])
