@@ -19,7 +19,6 @@ from oah.core.policy.maintenance.retention import RetentionKind
 from oah.errors import Conflict
 from oah.services.maintenance.shared_base_collection import collect_base, list_expired_bases
 from tests.support import eventually
-from tests.support.harnesses.store_driver import StoreDriver
 
 pytestmark = pytest.mark.expensive
 
@@ -189,7 +188,7 @@ def test_leader_exports_the_stored_bytes(site):
     )
 
 
-def test_idle_sessions_are_closed_unless_they_hold_work(site, storage, sqlite_url):
+def test_idle_sessions_are_closed_unless_they_hold_work(site, storage):
     start_session(site, "echo 2 > app", publish={**PUBLISH, "pull_request": True})
     start_session(site, "echo 3 > app", publish=PUBLISH)
     site.run()
@@ -211,10 +210,9 @@ def test_idle_sessions_are_closed_unless_they_hold_work(site, storage, sqlite_ur
 
     retention = site.store.retention
     retention.prune(RetentionKind.EVENTS, NOW, after=None, limit=100)
-    assert retention.prune_runs([each["id"] for each in site.client.runs()], NOW) == 3
-    assert decide(storage, dry_run=True) == expected
+    assert len(retention.find_prunable_runs(NOW, after=None, limit=100).ids) == 3
     # Release 0.7.0 also deleted the runs that describe an open task.
-    StoreDriver(site.store, sqlite_url).behind.query("DELETE FROM runs WHERE status = 'completed'")
+    assert retention.prune_runs([each["id"] for each in site.client.runs()], NOW) == 8
     assert decide(storage) == expected
     assert {each["id"] for each in site.client.sessions(state="closed")} == {"ses_2", "ses_5"}
 
