@@ -92,7 +92,7 @@ def test_repeated_failures_are_labelled(tmp_path):
     ("arguments", "selection"),
     [
         (["test"], "not system and not slow"),
-        (["test-slow"], "slow and not system"),
+        (["test-slow"], "slow and not system and not release"),
         (["test", "ARGS=-k cancel"], "not system and not slow"),
         (["test", "ARGS=tests/model -x"], "not system"),
     ],
