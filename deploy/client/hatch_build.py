@@ -8,12 +8,13 @@ from typing import Any
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
 PUBLIC_MODULES = ("oah.client", "oah.errors", "oah.testing.stand_in")
+DATA_FILES = ("oah/py.typed", "oah/testing/stand_in.toml")
 
 
 class ClientModules(BuildHookInterface):
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         root = Path(self.root).resolve().parents[1]
-        for path in (*find_sources(root), root / "oah" / "py.typed"):
+        for path in (*find_sources(root), *(root / name for name in DATA_FILES)):
             build_data["force_include"][str(path)] = path.relative_to(root).as_posix()
 
 

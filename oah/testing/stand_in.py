@@ -9,42 +9,18 @@ import json
 from collections.abc import Mapping
 from pathlib import Path
 
-_PROFILE = """\
-kind = "acp"
-argv = ["{python}", "-I", "-S", "{package}/testing/stand_in_agent.py"]
-steer = true
-
-[options]
-model.config = { model = "{value}" }
-effort.config = { effort = "{value}" }
-instructions.config = { instructions = "{value}" }
-ignore_project.config = { ignores_project = true }
-permissions.read_only.config = { permissions = "read_only" }
-permissions.plan.config = { permissions = "plan" }
-permissions.ask.config = { permissions = "ask" }
-permissions.edit.config = { permissions = "edit" }
-permissions.all.config = { permissions = "all" }
-
-# The agent calls no model. This table lets a session with a key have limits on tokens and cost.
-[proxy]
-keys = ["ANTHROPIC_API_KEY", "OPENAI_API_KEY", "GEMINI_API_KEY"]
-endpoint = "STAND_IN_URL"
-default_url = "https://stand-in.invalid"
-
-[env]
-"""
-
 
 def install_stand_in(data_dir: Path, name: str, *, scripts: Mapping[str, str] | None = None) -> None:
     """Write the agent's profile into a data directory. Call this before the server starts.
 
     Args:
         data_dir: The server's data directory.
-        name: Name of the profile. It replaces a built-in one, such as `claude-code-direct`.
+        name: Name of the profile. It replaces a built-in one of that name.
         scripts: Directives for prompts that have none. The first script whose key occurs in the prompt applies.
     """
     encoded = json.dumps(dict(scripts or {})).encode().hex()  # A profile gives braces a meaning.
     directory = data_dir / "agents.d"
     directory.mkdir(parents=True, exist_ok=True)
-    profile = f'name = {json.dumps(name)}\n{_PROFILE}STAND_IN_SCRIPTS = "{encoded}"\n'
+    template = Path(__file__).with_suffix(".toml").read_text(encoding="utf-8")
+    profile = f'name = {json.dumps(name)}\n{template}STAND_IN_SCRIPTS = "{encoded}"\n'
     (directory / f"{name}.toml").write_text(profile, encoding="utf-8")
