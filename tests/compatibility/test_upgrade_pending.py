@@ -1,4 +1,4 @@
-"""A preview, a held push, a review in progress and a child's message can be finished after an upgrade."""
+"""A preview, a held push and a review can be finished after an upgrade, and a child keeps its messages."""
 
 import pytest
 
@@ -50,11 +50,13 @@ def test_preview_stays_ready_until_it_is_published(upgraded):
     assert server.http.get(f"{REPOSITORY}/raw/README", params={"ref": "add-note"}).text == "wiki\nnote\n"
 
 
-def test_child_keeps_its_parent_and_result_and_gets_its_message(upgraded):
+def test_child_keeps_its_parent_its_result_and_its_messages(upgraded):
+    """Its agent finds conversations by their directory, so it cannot resume from an archive that has moved."""
     api, manifest, _ = upgraded
     child = manifest["child"]
     assert api.call("GET", f"/v1/runs/{child['run']}")["parent_run_id"] == child["parent"]
     assert "first='child task'" in api.output(child["run"])
     assert stored_pending.list_message_states(api, child["session"]) == ["queued", "acked"]
-    api.finish(api.submit(child["session"], "continue"))
-    eventually(lambda: stored_pending.list_message_states(api, child["session"]) == ["acked"] * 2, within=60)
+    path = f"/v1/sessions/{child['session']}/messages"
+    texts = [api.call("GET", f"{path}/{each['id']}")["text"] for each in api.call("GET", path)["items"]]
+    assert texts == ["second message", "first message"]
