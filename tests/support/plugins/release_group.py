@@ -180,6 +180,8 @@ MOVED = (
     "chaos/test_workers_load.py::test_without_faults_*",
     "chaos/test_stores_lost.py::test_an_old_snapshot_*",
     "chaos/test_stores_stopped.py::test_long_redis_outage_*[False]",
+    # test_watched_repository.py takes an issue to its merge, and tests/integration/watches has other base branches.
+    "system/test_watched_issue.py::*",
     # The leak test with busy threads stays.
     "process/terminals/test_terminal_leaks.py::test_thousands_*",
     "process/terminals/test_terminal_leaks.py::test_programs_*",
@@ -229,6 +231,15 @@ POSTGRES_REPEATS = tuple(
     for name in ("api", "cli", "controller", "gateway", "maintenance", "recovery", "scaling", "webhooks")
 )
 """These keep their SQLite variants. PostgreSQL keeps the store's contracts, the models and the tests of its own."""
+SLOW_VARIANTS = (
+    # test_polling.py and test_reviews.py keep watches and reviews on PostgreSQL.
+    "integration/watches/test_automatic_reviews.py::*[*postgresql*",
+    # The first seed stays.
+    "model/test_pull_request_life.py::test_rules_hold_after_each_step[1]",
+    "model/test_shared_bases.py::test_every_live_snapshot_*[1-*",
+    "model/test_shared_bases.py::test_every_live_snapshot_*[2-*",
+)
+"""Further repeats that leave `make test-slow`."""
 
 
 @cache

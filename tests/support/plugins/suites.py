@@ -37,10 +37,12 @@ def _fixture_parameters(item):
 
 
 def _is_late_repeat(item):
-    """Return whether this is a PostgreSQL variant for `make test-release`.
+    """Return whether this is a repeat for `make test-release`.
 
-    A test that chooses its own variants may have no other, so it stays.
+    A test that chooses its own database may have no other variant, so it stays unless it is named.
     """
+    if release_group.matches(item.nodeid, *release_group.SLOW_VARIANTS):
+        return True
     chooses = any(marker.kwargs.get("indirect") for marker in item.iter_markers("parametrize"))
     is_listed = release_group.matches(item.nodeid, *release_group.POSTGRES_REPEATS)
     return is_listed and not chooses and not POSTGRES.isdisjoint(_fixture_parameters(item))
