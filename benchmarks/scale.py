@@ -58,6 +58,7 @@ def measure_fleet(workers: int, source: Path | None) -> FleetResult:
     """Grow a fleet, fill its slots and lose a third of it. `source` holds another release to run."""
     with deploy(source) as deployment:
         env = deployment.env
+        env.store.migrate()  # The simulated workers need this schema, which the previous release can also use.
         controllers = [deployment.pids["Controller"], env.start("controller", "run").pid]
         for number in range(REAL_WORKERS):
             env.start("worker", "run", "--name", f"real-{number}", OAH_WORKER__CHECK_PROFILES="program")
