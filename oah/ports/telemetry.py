@@ -7,7 +7,8 @@ trailing underscore is dropped: `class_="interactive"` sets the label `class`.
 
 from __future__ import annotations
 
-from typing import Protocol
+from collections.abc import Mapping
+from typing import NamedTuple, Protocol
 
 
 class Telemetry(Protocol):
@@ -24,6 +25,21 @@ class Telemetry(Protocol):
 
     def remove_gauge(self, name: str, **labels: str) -> None:
         """Remove a gauge series that would otherwise go stale, such as that of a lane no longer served."""
+
+
+class Series(NamedTuple):
+    """One series of a metric. `labels` has the values in their declared order, followed by a bucket's bound."""
+
+    metric: str
+    labels: tuple[str, ...]
+    suffix: str = ""
+
+
+class TotalsTelemetry(Protocol):
+    """Exposes counters and histograms whose values are kept outside the process."""
+
+    def set_totals(self, values: Mapping[Series, float]) -> None:
+        """Replace all such series at once."""
 
 
 class NullTelemetry:

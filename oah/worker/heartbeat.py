@@ -32,6 +32,7 @@ def send_heartbeat(
     process_stats, telemetry = context.process_usage(), context.telemetry
     for each in WorkerState:
         telemetry.gauge("oah_worker_state", 1 if each is state else 0, state=str(each))
+    telemetry.gauge("oah_worker_info", 1, worker=context.name, pool=context.pool)
     telemetry.gauge("oah_worker_slots", slots.size)
     telemetry.gauge("oah_worker_slots_max", context.rules.slots)
     telemetry.gauge("oah_worker_slots_weight", slots.used)

@@ -17,6 +17,7 @@ from oah.core.model.changes.change import Result
 from oah.core.model.providers.provider_error import ProviderError
 from oah.core.model.runs.question import DialogKind
 from oah.core.policy.maintenance.retention import RetentionKind, StorageKind
+from oah.core.policy.monitoring.totals import WAIT_BOUNDS, RunOutcome
 from oah.core.policy.monitoring.wait_reasons import WaitCode
 from oah.core.policy.runs.retry import ERROR_CODE_LABELS
 
@@ -62,6 +63,21 @@ def histogram(name: str, help_: str, buckets: tuple[float, ...], /, **labels: fr
 
 CLASS = of("interactive", "subagent", "background")
 QUANTILE = of("0.5", "0.95")
+
+TOTALS = (
+    counter("oah_finished_runs_total", "Finished runs, from SQL (leader)", pool=None, outcome=of(*RunOutcome)),
+    counter("oah_finished_runs_quarantined_total", "Runs that ended in quarantine, from SQL (leader)", pool=None),
+    counter("oah_finished_runs_lost_files_total", "Finished runs that had lost files, from SQL (leader)", pool=None),
+    histogram("oah_finished_run_wait_seconds", "Last wait of finished runs, from SQL (leader)", WAIT_BOUNDS, pool=None),
+    counter("oah_usage_cost_usd_total", "Cost in US dollars, from SQL (leader)", workspace=None, agent=None),
+    counter(
+        "oah_usage_tokens_total",
+        "Tokens, from SQL; cached tokens are also counted as input (leader)",
+        workspace=None,
+        agent=None,
+        kind=of("input", "output", "cached"),
+    ),
+)
 
 POOLS = (
     gauge(
@@ -314,6 +330,7 @@ _WORKERS = (
         state=of("starting", "idle", "busy", "stopping"),
     ),
     gauge("oah_worker_state", "1 for the state of this worker", state=of("starting", "idle", "busy", "stopping")),
+    gauge("oah_worker_info", "Always 1. The labels give this worker's name and pool", worker=None, pool=None),
     gauge("oah_worker_cordoned", "1 while this worker takes no new runs"),
     gauge("oah_rollouts_open", "Rolling restarts in progress (leader)"),
     counter("oah_rollouts_total", "Finished rolling restarts", state=of("completed", "failed")),
@@ -646,6 +663,7 @@ _AGENT_WORK = (
 )
 
 METRICS: tuple[Metric, ...] = (
+    *TOTALS,
     *_RUNS,
     *_MAINTENANCE,
     *_DISPATCH,

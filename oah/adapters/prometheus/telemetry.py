@@ -16,8 +16,9 @@ from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, Proc
 from prometheus_client import Metric as MetricFamily
 from prometheus_client.exposition import CONTENT_TYPE_LATEST, generate_latest
 
-from oah.adapters.prometheus.metrics import MAX_OPEN_LABEL_VALUES, METRICS, OTHER, Kind, Metric
+from oah.adapters.prometheus.metrics import MAX_OPEN_LABEL_VALUES, METRICS, OTHER, TOTALS, Kind, Metric
 from oah.errors import Broken
+from oah.ports.telemetry import Series
 
 CONTENT_TYPE = CONTENT_TYPE_LATEST
 
@@ -26,9 +27,12 @@ _MAX_INITIAL_SERIES = 128
 
 
 class _Registry(CollectorRegistry):
-    """Registry that adapts the library's output to the Prometheus text format."""
+    """Registry that adapts the library's output to the Prometheus text format, and adds the totals from SQL."""
+
+    totals: Iterable[MetricFamily] = ()
 
     def collect(self) -> Iterable[MetricFamily]:
+        yield from self.totals
         for family in super().collect():
             # Prometheus would store every creation time as a series of its own.
             created = f"{family.name}_created"
@@ -55,7 +59,8 @@ class PrometheusTelemetry:
         self._exposed_gauges: set[str] = set()
         self._label_values: dict[tuple[str, str], set[str]] = {}
         for metric in metrics:
-            self._add(metric)
+            if metric not in TOTALS:
+                self._add(metric)
         ProcessCollector(registry=self._registry)
         self.gauge("oah_build_info", 1, version=version, process=process)
 
@@ -116,6 +121,15 @@ class PrometheusTelemetry:
             if name in self._exposed_gauges:
                 self._exposed_gauges.discard(name)
                 self._registry.unregister(gauge)
+
+    def set_totals(self, values: Mapping[Series, float]) -> None:
+        """Replace the series of the metrics in `TOTALS`."""
+        families = {each.name: MetricFamily(each.name.removesuffix("_total"), each.help, each.kind) for each in TOTALS}
+        label_names = {each.name: (*each.labels, "le") for each in TOTALS}
+        for series, value in values.items():
+            labels = dict(zip(label_names[series.metric], series.labels, strict=False))
+            families[series.metric].add_sample(series.metric + series.suffix, labels, value)
+        self._registry.totals = [family for family in families.values() if family.samples]
 
     def exposition(self) -> tuple[bytes, str]:
         """Return the serialised metrics and their content type."""

@@ -32,6 +32,7 @@ from oah.adapters.sql.messaging.trace import MessageTraceRepository
 from oah.adapters.sql.migrate import migrate, read_schema_versions
 from oah.adapters.sql.monitoring.activity import ActivityRepository
 from oah.adapters.sql.monitoring.stats import StatsRepository
+from oah.adapters.sql.monitoring.totals import TotalsRepository
 from oah.adapters.sql.monitoring.wait_reasons import WaitReasonRepository
 from oah.adapters.sql.pauses import PauseRepository
 from oah.adapters.sql.recovery.owners import OwnerRepository
@@ -85,6 +86,7 @@ class SqlStore:
         self.steps = StepRepository(database, telemetry)
         self.agent_steps = AgentStepRepository(database, telemetry)
         self.run_history = RunHistoryRepository(database, telemetry)
+        self.totals = TotalsRepository(database, telemetry)
         self.usage = UsageRepository(database, telemetry)
         self.repositories = GitDefinitionRepository(database, telemetry)
         self.watches = WatchRepository(database, telemetry)

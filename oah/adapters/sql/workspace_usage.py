@@ -24,7 +24,7 @@ from oah.core.model.sessions.session import Session
 from oah.core.model.watches.review import ReviewTally
 from oah.core.policy.runs.children import MAX_TREE_DEPTH
 
-_AMOUNTS = ("input_tokens", "output_tokens", "cached_tokens", "cost_usd")
+AMOUNTS = ("input_tokens", "output_tokens", "cached_tokens", "cost_usd")
 _COMPANION = "{}/unpriced"
 
 
@@ -38,7 +38,7 @@ def add_to_today(transaction: Transaction, session: Session, change: UsageChange
     """Add a run's usage to the totals of the database's current day."""
     today = read_today(transaction.connection)
     key = {"workspace_id": session.workspace_id, "day": today, "agent": session.lane.profile}
-    known = {name: value for name, value in asdict(change.added).items() if name in _AMOUNTS and value is not None}
+    known = {name: value for name, value in asdict(change.added).items() if name in AMOUNTS and value is not None}
     _add_to_row(transaction, workspace_usage, key, known)
     if change.unpriced_tokens:
         companion = {**key, "workspace_id": _COMPANION.format(session.workspace_id)}
@@ -92,7 +92,7 @@ def sum_by_actor(
 ) -> dict[str, dict[str, Usage]]:
     """Return each actor's totals per agent profile between two days, both included."""
     c = actor_usage.c
-    sums = [cast(func.sum(c[name]), c[name].type).label(name) for name in (*_AMOUNTS, "unpriced_tokens")]
+    sums = [cast(func.sum(c[name]), c[name].type).label(name) for name in (*AMOUNTS, "unpriced_tokens")]
     statement = select(c.actor, c.agent, *sums).where(c.workspace_id == workspace_id, c.day.between(since, until))
     totals: dict[str, dict[str, Usage]] = {}
     for row in connection.execute(statement.group_by(c.actor, c.agent).order_by(c.actor, c.agent)):
@@ -105,7 +105,7 @@ def sum_by_repository(
 ) -> dict[str, Usage]:
     """Return each repository's totals between two days, both included, for one actor or for all."""
     c = repository_usage.c
-    sums = [cast(func.sum(c[name]), c[name].type).label(name) for name in (*_AMOUNTS, "unpriced_tokens")]
+    sums = [cast(func.sum(c[name]), c[name].type).label(name) for name in (*AMOUNTS, "unpriced_tokens")]
     statement = select(c.repository, *sums).where(c.workspace_id == workspace_id, c.day.between(since, until))
     if actor is not None:
         statement = statement.where(c.actor == actor)
@@ -124,7 +124,7 @@ def sum_by_agent(connection: Connection, workspace_id: WorkspaceId, since: date,
     )
     tokens = func.coalesce(c.input_tokens, 0) + func.coalesce(c.output_tokens, 0)
     unpriced = case((c.cost_usd.is_(None), tokens), else_=func.coalesce(companion.c.input_tokens, 0))
-    sums = [cast(func.sum(c[name]), c[name].type).label(name) for name in _AMOUNTS]
+    sums = [cast(func.sum(c[name]), c[name].type).label(name) for name in AMOUNTS]
     statement = (
         select(c.agent, *sums, cast(func.sum(unpriced), BigInteger).label("unpriced"))
         .select_from(workspace_usage.outerjoin(companion, matches))

@@ -56,6 +56,7 @@ from oah.ports.store.messaging.message_traces import MessageTraceStore
 from oah.ports.store.monitoring.activity import ActivityStore
 from oah.ports.store.monitoring.run_history import RunHistoryStore
 from oah.ports.store.monitoring.stats import RunStatsStore
+from oah.ports.store.monitoring.totals import TotalsStore
 from oah.ports.store.monitoring.wait_reasons import WaitReasonStore
 from oah.ports.store.repositories import RepositoryStore
 from oah.ports.store.runs.cancellation import CancellationStore
@@ -493,6 +494,8 @@ class Store(Protocol):
     def agent_steps(self) -> AgentStepStore: ...
     @property
     def run_history(self) -> RunHistoryStore: ...
+    @property
+    def totals(self) -> TotalsStore: ...
     @property
     def usage(self) -> UsageStore: ...
     @property

@@ -133,10 +133,11 @@ def test_metrics_follow_naming_conventions() -> None:
         assert bool(metric.buckets) == (metric.kind is Kind.HISTOGRAM), metric.name
         assert metric.help and not metric.help.endswith("."), metric.name
         assert not {label for label in metric.labels if label == "id" or label.endswith("_id")}, metric.name
-        assert not {"session", "run", "worker", "host"} & metric.labels.keys(), metric.name
-        assert "workspace" not in metric.labels or metric.name.startswith(("oah_model_", "oah_stored_bytes")), (
-            metric.name
-        )
+        if metric.name != "oah_worker_info":  # A worker names only itself, in one series.
+            assert not {"session", "run", "worker", "host"} & metric.labels.keys(), metric.name
+        assert "workspace" not in metric.labels or metric.name.startswith(
+            ("oah_model_", "oah_usage_", "oah_stored_bytes")
+        ), metric.name
         if "_seconds" not in metric.name and metric.kind is Kind.HISTOGRAM:
             assert metric.name.endswith(("_bytes", "_size")), metric.name
 

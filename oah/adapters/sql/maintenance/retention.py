@@ -20,6 +20,7 @@ from oah.adapters.sql.columns import MICROSECOND, now, now_plus_us
 from oah.adapters.sql.db.rows import decode_description
 from oah.adapters.sql.db.transaction import Repository
 from oah.adapters.sql.maintenance.session_storage import SessionStorageRepository, record_activity
+from oah.adapters.sql.monitoring.endings import keep_uncounted_endings
 from oah.adapters.sql.schema.blobs import SHARED_BASES, deleted_sessions, storage_formats
 from oah.adapters.sql.schema.fleet import OPEN_DECISION, rollouts, scale_decisions
 from oah.adapters.sql.schema.maintenance import DEAD, audit, dead_letters, job_items, jobs, webhook_deliveries
@@ -296,6 +297,7 @@ class RetentionRepository(Repository):
             )
             ids = connection.execute(still_deletable).scalars().all()
             record_activity(connection, free)
+            keep_uncounted_endings(connection, ids)
             for table in (run_steps, run_attempts):
                 connection.execute(delete(table).where(table.c.run_id.in_(ids)))
             connection.execute(delete(runs).where(runs.c.id.in_(ids)))

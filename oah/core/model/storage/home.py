@@ -91,6 +91,9 @@ class FileWarningCode(StrEnum):
     CHECKPOINT_FAILED = "checkpoint_failed"
 
 
+LOSS_CODES = (FileWarningCode.LOST, FileWarningCode.OUTDATED)
+
+
 @dataclass(frozen=True, slots=True)
 class FileWarning:
     """A warning about a session's files. `code` is a `FileWarningCode`, or one from a later release."""
@@ -106,7 +109,7 @@ class FileWarning:
     @property
     def is_loss(self) -> bool:
         """Whether a run started without work that an earlier run had done."""
-        return self.code in (FileWarningCode.LOST, FileWarningCode.OUTDATED)
+        return self.code in LOSS_CODES
 
 
 def warnings_from_list(documents: Iterable[Mapping[str, Any]] | None) -> tuple[FileWarning, ...]:

@@ -35,6 +35,11 @@ _TASK_OUTCOMES = frozenset(
 """Errors that a task or its own limits cause on a healthy deployment."""
 
 
+def is_platform_fault(code: str) -> bool:
+    """Return whether an error code has a cause outside the task."""
+    return code not in _TASK_OUTCOMES
+
+
 @dataclass(frozen=True, slots=True)
 class PoolOutcomes:
     """A pool's recently finished runs, without the cancelled ones. `errors` counts the failed ones by error code."""
@@ -46,5 +51,5 @@ class PoolOutcomes:
     @property
     def is_failing(self) -> bool:
         """Whether many runs failed for a reason outside their tasks."""
-        faults = sum(count for code, count in self.errors.items() if code not in _TASK_OUTCOMES)
+        faults = sum(count for code, count in self.errors.items() if is_platform_fault(code))
         return faults >= max(_MIN_FAULTS, _MIN_SHARE * self.finished)
