@@ -138,7 +138,10 @@ def load_admission_rules(settings: Settings) -> admission.Rules:
     profiles = load_profiles(settings.data_dir / PROFILES_DIR)
     options = {name: profile.supported_options for name, profile in profiles.items()}
     providers = collect_provider_rules(profiles)
-    return admission.Rules(input_bytes=settings.limits.input_bytes, agent_options=options, providers=providers)
+    levels = {name: each.options.default_permissions for name, each in profiles.items() if each.options.permissions.all}
+    return admission.Rules(
+        input_bytes=settings.limits.input_bytes, agent_options=options, providers=providers, default_permissions=levels
+    )
 
 
 def load_slot_weights(directory: Path) -> Callable[[str], int]:

@@ -169,6 +169,12 @@ SESSION_OPTIONS = (
         "Whether a message starts the agent (eager) or waits for the next run (lazy).",
         type=click.Choice(["eager", "lazy"]),
     ),
+    SpecOption(
+        "--messages-from",
+        "messages_from",
+        "Accept messages from every agent of the workspace, or only from the session's parents and children.",
+        type=click.Choice(["workspace", "related"]),
+    ),
 )
 
 RUN_OPTIONS = (

@@ -116,6 +116,7 @@ class SessionOptions(TypedDict):
     max_memory_bytes: NotRequired[Annotated[int, "Limit on the memory of all the session's processes."]]
     max_processes: NotRequired[Annotated[int, "Limit on the number of the session's processes."]]
     allowed_hosts: NotRequired[Annotated[list[str], "The only hosts that the session may reach."]]
+    messages_from: NotRequired[Annotated[Literal["workspace", "related"], "The agents that may message the session."]]
 
 
 class RunOptions(TypedDict):

@@ -10,6 +10,7 @@ from sqlalchemy import Row, delete, func, select, update
 
 from oah.adapters.sql.columns import in_values, now, to_us
 from oah.adapters.sql.db.decoding import decode_readable, row_decoder
+from oah.adapters.sql.db.plan_level import FIELDS_SINCE_0_8
 from oah.adapters.sql.db.rows import to_datetime
 from oah.adapters.sql.db.text import sanitize_json, sanitize_optional_text
 from oah.adapters.sql.db.transaction import Repository, Transaction
@@ -34,7 +35,9 @@ class ChangeRepository(Repository):
 
     def put_change(self, change: Change) -> None:
         """Create a change, or replace its options."""
-        options = sanitize_json({"session": change.session, "run": change.run})
+        session = dict(change.session)
+        newer = {name: session.pop(name) for name in FIELDS_SINCE_0_8 if name in session}  # 0.7.0 would refuse them.
+        options = sanitize_json({"session": session, "newer_session": newer, "run": change.run})
         key = {"workspace_id": change.workspace_id, "name": change.name}
         with self._transaction() as transaction:
             row = transaction.upsert(changes).values(
@@ -175,7 +178,7 @@ def _change_from_row(row: Row[Any]) -> Change:
     return Change(
         workspace_id=row.workspace_id,
         name=row.name,
-        session=row.options["session"],
+        session=row.options["session"] | row.options.get("newer_session", {}),
         run=row.options["run"],
         created_by=row.created_by,
         created_at=to_datetime(row.created_at),

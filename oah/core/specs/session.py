@@ -58,6 +58,10 @@ class SessionSpec(Body):
     allowed_hosts: HostList | None = Field(
         default=None, description="The only hosts that the session may reach, besides its provider and OAH's API."
     )
+    messages_from: Literal["workspace", "related"] | None = Field(
+        default=None,
+        description="`related` refuses agents other than the session's parents and children. Default: `workspace`.",
+    )
     labels: dict[str, str] = Field(default_factory=dict, description="Labels to filter by.")
     metadata: dict[str, Any] = Field(default_factory=dict, description="Any JSON data to store.")
 

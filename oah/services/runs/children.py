@@ -20,6 +20,7 @@ from oah.core.policy.access import admission
 from oah.core.policy.isolation.hosts import require_within
 from oah.core.policy.runs import children
 from oah.core.policy.sessions.agent_options import child_permissions
+from oah.core.policy.sessions.inheritance import inherit_provider, limit_permissions
 from oah.core.policy.sessions.project_config import inherit_source
 from oah.core.specs.run import RunSpec
 from oah.core.specs.session import SessionSpec
@@ -127,6 +128,7 @@ class ParentScope:
         children.validate_child_session(secret_names(session), worktree, self.own, wake=spec.wake)
         if session.worktree is not None and not children.has_repository(session.worktree, self.own):
             session = replace(session, worktree=None)  # drop the workspace's default worktree
+        session = inherit_provider(limit_permissions(session, self.own, rules), self.own, rules)
         agent = session.lane.profile
         with_source = inherit_source(
             session, self.own, rules.agent_options.get(agent), has_model=agent in rules.providers

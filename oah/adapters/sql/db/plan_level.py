@@ -2,7 +2,7 @@
 
 Those releases fail on an unknown level. They ignore an unknown key in a session's options, but refuse one in a
 template for new sessions, so a template has its mark in `metadata`. A mark counts only beside `read_only`, because an
-earlier release keeps it when it changes the level. For the same reason, a template has its `project_config` there.
+earlier release keeps it when it changes the level. For the same reason, a template has its newer fields there.
 """
 
 from __future__ import annotations
@@ -11,7 +11,8 @@ from collections.abc import Mapping
 from typing import Any
 
 _MARK = "oah.plan"
-_SOURCE = "oah.project_config"
+FIELDS_SINCE_0_8 = ("messages_from",)
+_NEWER_FIELDS = {f"oah.{name}": name for name in ("project_config", *FIELDS_SINCE_0_8)}
 
 
 def encode_options(options: Mapping[str, Any]) -> dict[str, Any]:
@@ -30,9 +31,8 @@ def decode_options(stored: Any) -> Any:
 
 def encode_template(fields: Mapping[str, Any]) -> dict[str, Any]:
     """Return the stored form of the fields for new sessions in a workspace, a schedule or a watch."""
-    stored, marks = dict(fields), {}
-    if stored.get("project_config"):
-        marks[_SOURCE] = stored.pop("project_config")
+    stored = {name: value for name, value in fields.items() if name not in _NEWER_FIELDS.values()}
+    marks = {mark: fields[name] for mark, name in _NEWER_FIELDS.items() if fields.get(name)}
     if stored.get("permissions") == "plan":
         stored["permissions"] = "read_only"
         marks[_MARK] = True
@@ -42,11 +42,10 @@ def encode_template(fields: Mapping[str, Any]) -> dict[str, Any]:
 def decode_template(stored: Mapping[str, Any]) -> dict[str, Any]:
     """Reverse `encode_template`."""
     fields = dict(stored)
-    if not isinstance(fields.get("metadata"), dict) or fields["metadata"].keys().isdisjoint((_MARK, _SOURCE)):
+    if not isinstance(fields.get("metadata"), dict) or fields["metadata"].keys().isdisjoint((_MARK, *_NEWER_FIELDS)):
         return fields
     marked = dict(fields.pop("metadata"))
-    if _SOURCE in marked:
-        fields["project_config"] = marked.pop(_SOURCE)
+    fields |= {name: marked.pop(mark) for mark, name in _NEWER_FIELDS.items() if mark in marked}
     if metadata := _without_mark(marked):
         fields["metadata"] = metadata
     return _restore_level(fields) if _MARK in marked else fields

@@ -203,7 +203,7 @@ class AgentMessageRepository(Repository):
             return _read_cursors(transaction.connection, session_id), event_numbers.get(session_id, 0)
 
     def wake_session(self, session_id: SessionId, workspace_id: WorkspaceId | None, *, by: str) -> WakeResult:
-        """Wake a session manually, overriding lazy mode, the wake interval and the failure limit."""
+        """Wake a session manually, overriding lazy mode, held messages, the wake interval and the failure limit."""
         with self._transaction([session_id]) as transaction:
             _require_session(transaction, session_id, workspace_id)
             session = reload_session(transaction, session_id)
@@ -219,13 +219,14 @@ class AgentMessageRepository(Repository):
                 number = transaction.append_event(session_id, EventType.WAKE_RESUMED, data={"by": by})
             session = reload_session(transaction, session_id)
             decision, accepted = wake_if_due(transaction, session, pause=_NO_DELAY)
-            if isinstance(decision, SkipWake) and decision.reason is WakeSkipReason.LAZY:
+            count = select(func.count()).select_from(agent_messages).where(*match_pending_messages(session_id))
+            are_held = decision == SkipWake(WakeSkipReason.NOTHING_WAITS) and transaction.connection.scalar(count)
+            if are_held or decision == SkipWake(WakeSkipReason.LAZY):
                 accepted = create_wake_run(transaction, session, after=_NO_DELAY, pause=_NO_DELAY, by=by)
             if isinstance(decision, Undeliverable):
                 event_numbers = EventNumbers()
                 fail_pending_messages(transaction, session_id, decision.code, event_numbers=event_numbers)
                 number = event_numbers.get(session_id, number)
-            count = select(func.count()).select_from(agent_messages).where(*match_pending_messages(session_id))
             why = None if accepted is not None else decision.code if isinstance(decision, Undeliverable) else None
             return WakeResult(
                 session_id=session_id,

@@ -25,6 +25,7 @@ from oah.adapters.sql.messaging.agent_transitions import (
     requeue_message,
     transition_message,
 )
+from oah.adapters.sql.messaging.relations import admit_sender
 from oah.adapters.sql.messaging.rows import decode_sender
 from oah.adapters.sql.messaging.wakes import (
     CLAIMED_BY_ACTIVE_ATTEMPT,
@@ -87,12 +88,14 @@ def queue_for_agent(
 
     Raises:
         Conflict: With code `session_closed`, if the session is not open.
+        Forbidden: With code `message_refused`, if the sending agent may not reach the session.
         LimitReached: With code `mailbox_full`, if `mailbox.max_messages` messages are unsettled.
         InvalidRequest: If the payload is not valid text.
     """
     assert mailbox.session_id is not None  # only called for session mailboxes
     options = for_agent or AgentDeliveryOptions(mode=MessageMode.WAIT, sender=Sender(by=message.sender or ""))
     session = reload_session(transaction, mailbox.session_id)
+    relation = admit_sender(transaction.connection, options.sender, session)
     _validate_message(session, mailbox, message, options)
     sender = {"by": options.sender.by, "session_id": options.sender.session_id, "run_id": options.sender.run_id}
     values: dict[str, Any] = {
@@ -102,7 +105,7 @@ def queue_for_agent(
         "seq": seq,
         "mode": options.mode.value,
         "delivery_id": new_id("dlv"),
-        "sender": sender,
+        "sender": sender | relation,
         "callback": options.callback,
         "expires_at": None if message.ttl is None else now_plus_us(message.ttl // MICROSECOND),
     }

@@ -29,6 +29,7 @@ from oah.adapters.sql.messaging.agent_transitions import (
     fail_message,
     transition_message,
 )
+from oah.adapters.sql.messaging.relations import NOT_HELD
 from oah.adapters.sql.messaging.wakes import (
     ACTIVE,
     CLAIMED_BY_ACTIVE_ATTEMPT,
@@ -116,6 +117,7 @@ class MessageRecoveryRepository(Repository):
             message_columns.session_id == session_id,
             message_columns.state == QUEUED,
             message_columns.created_at < old,
+            NOT_HELD,
             message_columns.seq.is_not(None),
         )
         unreported = or_(message_columns.reason.is_(None), message_columns.reason != OVERDUE_REPORTED)
@@ -155,6 +157,7 @@ def select_overdue_sessions(longer_than: timedelta, *, stopped: bool) -> Select[
         message_columns.seq.is_not(None),
         NOT_EXPIRED,
         message_columns.created_at < cutoff,
+        NOT_HELD,
     )
     age = func.max(age_us(message_columns.created_at)).label("age")
     return (
@@ -210,7 +213,7 @@ def _build_sweep_queries(limit: int) -> list[Select[Any]]:
             sessions.c.unsettled > 0,
             sessions.c.wake_run_id.is_(None),
             or_(and_(~eligible, or_(owned, _EAGER)), lost),
-            has_pending,
+            has_pending.where(NOT_HELD),
         ),
     )
     return [each.distinct().limit(limit) for each in statements]

@@ -16,6 +16,7 @@ from oah.adapters.sql.columns import MICROSECOND, now, now_plus_us
 from oah.adapters.sql.db.decoding import skip_unreadable
 from oah.adapters.sql.db.transaction import Transaction
 from oah.adapters.sql.dead_letter_writer import upsert_dead_letter
+from oah.adapters.sql.messaging.relations import COVERED_BY
 from oah.adapters.sql.messaging.rows import decode_sender
 from oah.adapters.sql.messaging.wakes import new_id, reload_session
 from oah.adapters.sql.schema.maintenance import webhook_deliveries, webhooks
@@ -178,13 +179,14 @@ def _send_failure_notice(transaction: Transaction, sender: Session, failed: Any,
         "sender": NOTICE_SENDER,
     }
     connection.execute(insert(messages).values(**content, sent_at=now(), due_at=now(), expires_at=expires_at))
+    covering = decode_sender(failed.sender).get(COVERED_BY)
     delivery = {
         "message_id": message_id,
         "workspace_id": sender.workspace_id,
         "session_id": sender.id,
         "mode": MessageMode.WAIT.value,
         "delivery_id": new_id("dlv"),
-        "sender": {"by": NOTICE_SENDER, "notice_for": failed.message_id},
+        "sender": {"by": NOTICE_SENDER, "notice_for": failed.message_id, COVERED_BY: covering},
         "expires_at": expires_at,
     }
     insert_agent_message(transaction, delivery)

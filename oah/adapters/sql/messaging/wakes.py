@@ -17,6 +17,8 @@ from sqlalchemy import ColumnElement, Connection, and_, exists, func, insert, or
 from oah.adapters.sql.columns import MICROSECOND, age_us, now, now_plus_us
 from oah.adapters.sql.db.rows import RUN_COLUMNS, SESSION_COLUMNS, run_from_row, session_from_row
 from oah.adapters.sql.db.transaction import Transaction, pick_columns
+from oah.adapters.sql.messaging.relations import COVERED_BY, HELD, NOT_HELD, has_stopped_waking
+from oah.adapters.sql.messaging.rows import decode_sender
 from oah.adapters.sql.schema.messaging import agent_messages
 from oah.adapters.sql.schema.runs import CLASS_RANKS, run_attempts, runs, session_owners, sessions
 from oah.core.model.access import actor
@@ -67,7 +69,22 @@ def evaluate_wake_policy(transaction: Transaction, session: Session, *, repeated
         live = select(runs.c.id).where(runs.c.id == session.wake_run_id, runs.c.status.in_(LIVE))
         if transaction.connection.execute(live).first() is not None:
             return SkipWake(WakeSkipReason.UNDER_WAY)
+    _hold_messages(transaction.connection, session)
     return decide(replace(_read_policy_inputs(transaction, session), repeated=repeated))
+
+
+def _list_waking_senders(connection: Connection, session_id: SessionId) -> dict[str, dict[str, Any]]:
+    """Return the senders of the messages that call for a wake, by message and oldest first."""
+    c = agent_messages.c
+    statement = select(c.message_id, c.sender).where(*match_pending_messages(session_id), NOT_HELD).order_by(c.seq)
+    return {row.message_id: decode_sender(row.sender) for row in connection.execute(statement)}
+
+
+def _hold_messages(connection: Connection, session: Session) -> None:
+    covering = {name: each.get(COVERED_BY) for name, each in _list_waking_senders(connection, session.id).items()}
+    stopped = {run_id for run_id in set(covering.values()) if run_id and has_stopped_waking(connection, run_id)}
+    if held := [name for name, run_id in covering.items() if run_id in stopped]:
+        connection.execute(update(agent_messages).where(agent_messages.c.message_id.in_(held)).values(reason=HELD))
 
 
 def _read_policy_inputs(transaction: Transaction, session: Session) -> View:
@@ -81,6 +98,8 @@ def _read_policy_inputs(transaction: Transaction, session: Session) -> View:
     age_query = select(age_us(sessions.c.wake_after)).where(sessions.c.id == session.id)
     age = connection.execute(age_query).scalar_one_or_none()
     count = select(func.count()).select_from(agent_messages).where(*match_pending_messages(session.id))
+    if session.state is SessionState.OPEN:
+        count = count.where(NOT_HELD)
     return View(
         waiting=connection.execute(count).scalar_one(),
         mode=session.wake,
@@ -137,8 +156,12 @@ def create_wake_run(
     """Queue a wake run, which starts a session's agent so that it reads its new messages.
 
     The run can start once `after` has passed. The session's next wake must wait for a further `pause`.
-    The run has no input and no retries; the wake policy decides when to try again.
+    The run has no input and no retries; the wake policy decides when to try again. If several messages share the
+    wake, the oldest decides which run covers it.
     """
+    senders = _list_waking_senders(transaction.connection, session.id) if by is None else {}
+    cause = next(iter(senders.values()), {})
+    parent = cause.get(COVERED_BY)
     metadata = {} if by is None else {"by_hand": by}
     accepted = insert_queued_run(
         transaction,
@@ -149,7 +172,8 @@ def create_wake_run(
         run_class=run_class,
         max_retries=0,
         metadata=metadata,
-        by=by,
+        by=by if parent is None else actor.of_run(parent),
+        parent=parent,
     )
     values = {"wake_run_id": accepted.run.id, "wake_after": now_plus_us((after + pause) // MICROSECOND)}
     transaction.connection.execute(update(sessions).where(sessions.c.id == session.id).values(**values))
@@ -167,6 +191,7 @@ def insert_queued_run(
     max_retries: int | None = None,
     metadata: dict[str, Any] | None = None,
     by: str | None = None,
+    parent: RunId | None = None,
 ) -> AcceptedRun:
     """Insert a queued run into a locked session, append its event and update the counters."""
     connection, deferred = transaction.connection, after > timedelta(0)
@@ -185,6 +210,7 @@ def insert_queued_run(
         "due_at": now_plus_us(after // MICROSECOND) if deferred else None,
         "max_retries": max_retries,
         "kind": kind.value,
+        "parent_run_id": parent,
         "actor": by or actor.MESSAGES,
     }
     connection.execute(insert(runs).values(**values, created_at=now(), queued_at=now()))

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
+from dataclasses import replace
 
 from sqlalchemy import ColumnElement, Connection, select
 
@@ -20,7 +21,7 @@ from oah.adapters.sql.runs.runs import cancel_locked_runs, load_runs
 from oah.adapters.sql.runs.session_audit import audit_session, was_open
 from oah.adapters.sql.schema.runs import runs
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
-from oah.core.model.runs.run import StopReason
+from oah.core.model.runs.run import RunKind, StopReason
 from oah.errors import NotFound
 from oah.ports.store.protocol import CancelReply, CancelResult
 
@@ -98,7 +99,34 @@ def _find_tree_sessions(connection: Connection, selected: ColumnElement[bool]) -
 def _cancel_trees(transaction: Transaction, roots: ColumnElement[bool], *, by: str) -> list[CancelReply]:
     replies = _cancel(transaction, roots, by=by, reason=StopReason.CANCEL)
     stopped = [reply.run.id for reply in replies if reply.result is not CancelResult.TOO_LATE]
-    return replies + _cancel_descendants(transaction, stopped)
+    descendants = _cancel_descendants(transaction, stopped)
+    wakes = _find_wakes(transaction.connection, [reply.run.id for reply in replies])
+    for run_id in wakes.keys() - stopped:  # The run has ended, but its messages must cause no further wake.
+        transitions.request_stop(transaction, run_id, by=by, reason=StopReason.CANCEL)
+    if live := [run_id for each in wakes.values() for run_id in each]:
+        selected = in_values(transaction.connection, runs.c.id, live)
+        descendants += _cancel(transaction, selected, by=by, reason=StopReason.PARENT)
+        descendants += _cancel_descendants(transaction, live)
+    still_working = {run_id for run_id in wakes.keys() - stopped if wakes[run_id]}
+    replies = [
+        replace(each, result=CancelResult.SIGNALLED) if each.run.id in still_working else each for each in replies
+    ]
+    return replies + descendants
+
+
+def _find_wakes(connection: Connection, roots: Sequence[RunId]) -> dict[RunId, list[RunId]]:
+    """Return the wakes to cancel for each run that has had any below it. Finished runs may lie between them."""
+    c = runs.c
+    wakes: dict[RunId, list[RunId]] = {}
+    root_of = {run_id: run_id for run_id in roots}
+    while root_of:
+        is_child = in_values(connection, c.parent_run_id, list(root_of)) & c.parent_run_id.is_not(None)
+        level = connection.execute(select(c.id, c.parent_run_id, c.kind, c.status, c.stop_reason).where(is_child)).all()
+        root_of = {row.id: root_of[row.parent_run_id] for row in level}
+        for row in (each for each in level if each.kind == RunKind.WAKE):
+            is_working = row.status in LIVE and row.stop_reason is None
+            wakes.setdefault(root_of[row.id], []).extend([row.id] if is_working else [])
+    return wakes
 
 
 def _cancel_descendants(transaction: Transaction, parents: Sequence[RunId]) -> list[CancelReply]:

@@ -64,7 +64,7 @@ _HELP_SECTIONS = {
     ),
     "Time limits": "--timeout --idle-timeout --step-timeout --model-timeout --start-timeout --deadline",
     "Spending limits": "--max-cost --max-tokens",
-    "Scheduling": "--pool --class --priority --at --delay --on-busy --parent --wake",
+    "Scheduling": "--pool --class --priority --at --delay --on-busy --parent --wake --messages-from",
     "Retries and recovery": (
         "--max-retries --retry-on --retry-initial --retry-factor --retry-max --retry-jitter --order "
         "--recovery-strategy --recovery-max-attempts"

@@ -8,6 +8,7 @@ from typing import Any, Self
 from pydantic import Field, model_validator
 
 from oah.core.dialogue.config.fields import Strings
+from oah.core.options import Permissions
 from oah.core.parsing.validation import Schema
 
 
@@ -120,6 +121,8 @@ class OptionsTable(Schema):
     """`{value}` is the path of an `.mcp.json`, and `{toml}` a table without secrets. ACP needs no entry."""
     permissions: PermissionsTable = Field(default_factory=PermissionsTable)
     """The supported levels."""
+    default_permissions: Permissions = "ask"
+    """The level to which the program's behaviour amounts if a session sets none. It limits the session's children."""
     attachments: str = ""
     """Text that refers the model to the file `{value}`. ACP needs no entry."""
     output_schema: bool = False
@@ -148,7 +151,7 @@ class OptionsTable(Schema):
     def supported(self) -> frozenset[str]:
         """The names of the mapped options, with each permission level as `permissions=LEVEL`."""
         internal = {"permissions", "tool_hook", "deny_rules", "user_rules", "user_environment", "title"}
-        internal |= {"own_permissions", "ignore_project", "ignore_skills", "project_files"}
+        internal |= {"own_permissions", "ignore_project", "ignore_skills", "project_files", "default_permissions"}
         names = {name for name, value in self if value} - internal
         names |= {"project_config"} if self.ignore_project else set()
         return frozenset(names | {f"permissions={level}" for level, value in self.permissions if value})

@@ -16,6 +16,7 @@ from typing import Any
 from oah.core.model.dispatch.lane import NAME_PATTERN
 from oah.core.model.providers.provider_rules import ProviderRules
 from oah.core.model.sessions.session import EnvValue, is_secret_name
+from oah.core.options import Permissions
 from oah.errors import InvalidRequest, PayloadTooLarge
 
 _SURROGATE = re.compile("[\ud800-\udfff]")
@@ -45,6 +46,8 @@ class Rules:
     """For each known profile, the agent options that it supports, such as `model` or `permissions=ask`."""
     providers: Mapping[str, ProviderRules] = field(default_factory=dict)
     """For each known profile that uses a model, how its program reaches the model provider."""
+    default_permissions: Mapping[str, Permissions] = field(default_factory=dict)
+    """For each known profile that has permission levels, the effective level of a session that sets none."""
 
 
 def validate_text(text: str, *, field_name: str, limit: int, empty: bool = True) -> str:

@@ -138,8 +138,8 @@ def validate_child_session(
 ) -> None:
     """Validate the options of a session created by an agent.
 
-    The session may use only the parent's secrets and repository. Eager wakes are forbidden because wake runs have no
-    parent.
+    The session may use only the parent's secrets and repository. Eager wakes are forbidden because no run covers
+    a wake that an unrelated agent causes.
 
     Raises:
         Forbidden: With code `child_secret`, `child_worktree` or `child_wake`.

@@ -1,0 +1,73 @@
+"""Read how a message's sender is related to its recipient. `oah.core.policy.messaging.relations` has the terms.
+
+A covered message has its run in `sender.covered_by`. Once that run is cancelled or has reached its limit, the message
+is *held*: it causes no wake, and waits for the session's next run.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+from sqlalchemy import Connection, select
+
+from oah.adapters.sql.db.rows import SESSION_COLUMNS, session_from_row
+from oah.adapters.sql.db.transaction import pick_columns
+from oah.adapters.sql.runs.children import CASCADING_STOP_REASONS
+from oah.adapters.sql.runs.runs import load_runs
+from oah.adapters.sql.schema.messaging import agent_messages
+from oah.adapters.sql.schema.runs import runs, sessions
+from oah.core.model.messaging.message import Sender
+from oah.core.model.runs.run import Run, RunKind
+from oah.core.model.sessions.session import Session
+from oah.core.policy.messaging.relations import find_covering_run, require_reach
+from oah.core.policy.runs.children import MAX_TREE_DEPTH
+
+COVERED_BY = "covered_by"
+HELD = "held"
+"""Value of `reason` on a held message."""
+NOT_HELD = agent_messages.c.reason.is_distinct_from(HELD)
+
+
+def admit_sender(connection: Connection, sender: Sender, recipient: Session) -> dict[str, Any]:
+    """Return the further fields of a message's stored sender. Raises Forbidden `message_refused`."""
+    origin = None if sender.session_id is None else find_session(connection, sender.session_id)
+    if origin is None:
+        return {}
+    lineage = _read_lineage(connection, recipient)
+    require_reach(_read_lineage(connection, origin), lineage)
+    covering = find_covering_run(_read_line(connection, sender.run_id), lineage)
+    return {} if covering is None else {COVERED_BY: covering}
+
+
+def has_stopped_waking(connection: Connection, run_id: str) -> bool:
+    """Return whether a run or an ancestor was cancelled, or one of its wakes has met a usage limit."""
+    if any(run.stop_reason in CASCADING_STOP_REASONS for run in _read_line(connection, run_id)):
+        return True
+    limited = select(runs.c.id).filter_by(parent_run_id=run_id, kind=RunKind.WAKE.value, error_code="usage_limit")
+    return connection.execute(limited.limit(1)).first() is not None
+
+
+def find_session(connection: Connection, session_id: object) -> Session | None:
+    """Return the session with this ID, which may be a subquery."""
+    statement = select(*pick_columns(sessions, SESSION_COLUMNS)).where(sessions.c.id == session_id)
+    row = connection.execute(statement).first()
+    return None if row is None else session_from_row(row)
+
+
+def _read_lineage(connection: Connection, session: Session) -> list[Session]:
+    lineage = [session]
+    while (run_id := lineage[-1].parent_run_id) is not None:
+        creator = select(runs.c.session_id).where(runs.c.id == run_id).scalar_subquery()
+        if (parent := find_session(connection, creator)) is None:  # Retention has deleted it.
+            break
+        lineage.append(parent)
+    return lineage
+
+
+def _read_line(connection: Connection, run_id: str | None) -> Iterator[Run]:
+    for _ in range(MAX_TREE_DEPTH + 1):
+        if run_id is None or not (found := load_runs(connection, runs.c.id == run_id)):
+            return
+        yield found[0]
+        run_id = found[0].parent_run_id
