@@ -19,6 +19,9 @@ from oah.core.dialogue.user_configuration import OWN_MODE
 STATE_EVENTS_ENV = {"CLAUDE_CODE_EMIT_SESSION_STATE_EVENTS": "1"}
 _NO_STATE_WARNING = "the program does not report when it is idle, so the run may have ended before its subagents"
 _NO_CONVERSATION = "No conversation found"
+_UNAUTHORIZED = 401
+_KEY_RETRIES = 5
+"""The program would retry a rejected key for minutes. These retries take about 20 seconds, enough to renew a login."""
 
 
 class ClaudeClient(DirectClient):
@@ -48,6 +51,9 @@ class ClaudeClient(DirectClient):
         self._ended_tasks: set[str] = set()
         """Old versions send no `task_notification` for a report that joins the parent's next request."""
         self._result: Json | RpcError | None = None
+        self._rejection: RpcError | None = None
+        """The result of a turn that was interrupted because the provider kept rejecting its key."""
+        self._rejections = 0
         self._has_compacted = False
 
     # Messages to the program
@@ -82,7 +88,7 @@ class ClaudeClient(DirectClient):
     def prompt(self, text: str, files: Sequence[Json] = ()) -> Call:
         """See `Client`."""
         self._turn = Call()
-        self._result = None
+        self._result = self._rejection = None
         self._queued_inputs.clear()
         self._send_input([{"type": "text", "text": text}, *map(claude.convert_file, files)])
         return self._turn
@@ -209,12 +215,21 @@ class ClaudeClient(DirectClient):
                 self._introduce(model=get_text(message, "model"), version=get_text(message, "claude_code_version"))
                 for name in claude.list_failed_servers(message):
                     self._warn(f"the MCP server {name} did not start")
+            case {"subtype": "api_retry"}:
+                self._handle_retry(message)
             case {"subtype": "compact_boundary"}:
                 self._has_compacted = True
             case {"subtype": "informational", "content": str(text)}:
                 self._update("notice", {"title": text})
             case _:
                 self._handle_activity(message)
+
+    def _handle_retry(self, retry: Json) -> None:
+        earlier = 0 if retry.get("attempt") == 1 else self._rejections
+        self._rejections = earlier + 1 if retry.get("error_status") == _UNAUTHORIZED else 0
+        if self._rejections > _KEY_RETRIES and self._rejection is None:
+            self._rejection = RpcError(_UNAUTHORIZED, "Failed to authenticate: the provider rejects the API key (401)")
+            self.cancel()
 
     def _handle_activity(self, message: Json) -> None:
         match message:
@@ -258,7 +273,7 @@ class ClaudeClient(DirectClient):
     def _respond_if_idle(self) -> None:
         """Respond with the latest result. That of a turn which a background command starts replaces the earlier one."""
         if not self._is_working and self._result is not None and not self._queued_inputs:
-            self._turn.response = self._result
+            self._turn.response = self._rejection or self._result
 
     def _fail_startup(self, reason: str) -> None:
         """Report a missing conversation as the failure of `load_session`, after which the worker starts a new one."""

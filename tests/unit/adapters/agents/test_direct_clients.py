@@ -233,6 +233,21 @@ def test_cancel_ends_a_turn_that_only_waits_for_a_subagent_and_leaves_nothing_fo
     assert turn.response == {"stopReason": "end_turn"}
 
 
+@pytest.mark.parametrize(
+    ("statuses", "is_ended"), [([401] * 6, True), ([401] * 5, False), ([503] * 10, False), ([503] * 6 + [401], False)]
+)
+def test_only_a_rejected_key_cuts_the_programs_retries_short(claude, statuses, is_ended):
+    turn = claude.client.prompt("work")
+    claude.receive()
+    retry = {"type": "system", "subtype": "api_retry"}
+    claude.send(RUNNING, *(retry | {"attempt": n, "error_status": each} for n, each in enumerate(statuses, 1)))
+    claude.send(*map(acknowledge, claude.receive()), RESULT, IDLE)
+    assert turn.response.code == 401 if is_ended else turn.response == {"stopReason": "end_turn"}
+    turn = claude.client.prompt("next")
+    claude.send(RUNNING, RESULT, IDLE)
+    assert turn.response == {"stopReason": "end_turn"}
+
+
 def test_cancel_forgets_the_input_that_it_removes_from_the_queue(claude):
     turn = claude.client.prompt("work")
     claude.send(RUNNING)
