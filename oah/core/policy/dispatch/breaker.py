@@ -1,0 +1,222 @@
+"""Decide when a circuit breaker opens, which runs it delays and when it closes.
+
+`oah.core.model.dispatch.breaker` defines the terms. A breaker never fails a run. The run either gets a better result,
+or it starts once its delay is over and gets the error that it would have got at once.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass, replace
+from datetime import datetime, timedelta
+from enum import Enum, auto
+
+from oah.core.model.dispatch.breaker import Breaker, Circuit, Counting, Failure, Trying, Waiting
+from oah.core.model.dispatch.lane import Lane
+from oah.core.model.fleet.worker import WorkerReport, WorkerState, WorkerUse
+from oah.core.model.ids import SessionId, WorkerId
+from oah.core.model.runs.run import Run
+from oah.core.policy.dispatch.circuits import covers
+
+FAILED_SESSIONS = 3
+"""A breaker opens once this many sessions have failed, with no success in between."""
+MEMORY = timedelta(minutes=15)
+"""A breaker that delays no run is forgotten this long after its last failure."""
+FIRST_INTERVAL = timedelta(seconds=30)
+MAX_FREE_INTERVAL = timedelta(minutes=2)
+"""The longest wait after a trial whose run has returned to the queue."""
+COSTLY_FACTOR = 4
+"""Multiplies the wait after a trial whose run has failed, so that at most three fail in 30 minutes."""
+TRIAL_PATIENCE = timedelta(minutes=5)
+
+
+def add_failure(breaker: Breaker | None, failure: Failure, now: datetime, *, returns_run: bool) -> Breaker:
+    """Count a failure. `returns_run` is the result of `may_return`."""
+    if breaker is None or not (breaker.is_open or (breaker.code == failure.code and now - breaker.failed_at < MEMORY)):
+        return Breaker(
+            circuit=failure.circuit,
+            state=Counting((failure.session_id,)),
+            code=failure.code,
+            is_general=False,
+            follows_work=failure.follows_work,
+            failures=1,
+            since=now,
+            failed_at=now,
+            tried_at=failure.started_at,
+            max_delay=failure.max_delay,
+        )
+    return replace(
+        breaker,
+        state=_choose_state(breaker, failure, now, returns_run=returns_run),
+        code=failure.code,
+        is_general=breaker.is_general or failure.circuit.scope != breaker.circuit.scope,
+        follows_work=failure.follows_work,
+        failures=breaker.failures + (not returns_run),
+        failed_at=now,
+        tried_at=max(breaker.tried_at, failure.started_at),
+        max_delay=failure.max_delay,
+    )
+
+
+def _choose_state(
+    breaker: Breaker, failure: Failure, now: datetime, *, returns_run: bool
+) -> Counting | Waiting | Trying:
+    state = breaker.state
+    if isinstance(state, Counting):
+        sessions = tuple(dict.fromkeys((*state.sessions, failure.session_id)))
+        return Counting(sessions) if len(sessions) < FAILED_SESSIONS else Waiting(now + FIRST_INTERVAL, FIRST_INTERVAL)
+    if breaker.trial_session != failure.session_id:
+        return state
+    if returns_run:
+        interval = min(2 * state.interval, MAX_FREE_INTERVAL)
+    else:
+        interval = min(COSTLY_FACTOR * state.interval, failure.max_delay)
+    return Waiting(now + interval, interval)
+
+
+def is_disproved(breaker: Breaker, circuit: Circuit, started_at: datetime) -> bool:
+    """Return whether a successful attempt ends a breaker. An older one may have used the circuit before the fault."""
+    return covers(breaker, circuit) and started_at >= breaker.since
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PendingRun:
+    """An unfinished run. `limit` is the earlier of its start timeout and its deadline."""
+
+    arrived_at: datetime
+    limit: datetime | None = None
+
+
+def find_delay_end(runs: Iterable[PendingRun], first_held_at: datetime, max_delay: timedelta) -> datetime:
+    """Return the time until which breakers may hold a session.
+
+    A run with a limit keeps half of its time, because it still has to get a slot and do its work.
+    """
+
+    def find_end(run: PendingRun) -> datetime:
+        start = max(first_held_at, run.arrived_at)
+        return start + (max_delay if run.limit is None else min(max_delay, (run.limit - start) / 2))
+
+    return min(map(find_end, runs), default=first_held_at)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Candidate:
+    """A session that an open breaker covers. `is_alone` means that its run is the only one that would wait."""
+
+    session_id: SessionId
+    delay_end: datetime
+    is_alone: bool
+
+
+class Admission(Enum):
+    """The effect of an open breaker on a session."""
+
+    START = auto()
+    TRY = auto()
+    HOLD = auto()
+
+
+def admit(breaker: Breaker, candidate: Candidate, now: datetime) -> Admission:
+    """Decide whether a session starts."""
+    if breaker.trial_session == candidate.session_id:
+        return Admission.TRY
+    if not breaker.is_open or candidate.delay_end <= now:
+        return Admission.START
+    if isinstance(breaker.state, Waiting) and candidate.is_alone:
+        return Admission.TRY
+    return Admission.HOLD
+
+
+def begin_trial(breaker: Breaker, session_id: SessionId, now: datetime) -> Breaker:
+    """Let one session pass an open breaker."""
+    assert not isinstance(breaker.state, Counting)
+    return replace(breaker, state=Trying(now + TRIAL_PATIENCE, breaker.state.interval, session_id))
+
+
+def may_return(breaker: Breaker, failure: Failure, candidate: Candidate, now: datetime) -> bool:
+    """Return whether a failed trial's run goes back to the queue. A lone run fails, because its caller may wait."""
+    is_trial = breaker.trial_session == failure.session_id
+    return is_trial and failure.is_repeatable and not candidate.is_alone and candidate.delay_end > now
+
+
+class TrialProgress(Enum):
+    """The state of the session that a breaker has let pass."""
+
+    PENDING = auto()
+    WORKING = auto()
+    """Its agent has called a tool, so the checkout and a model request have succeeded."""
+    ENDED = auto()
+    """It has no unfinished run, and gave no result for the breaker. For example, it was cancelled."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Observation:
+    """The leader's reading of a breaker. `next_session` has been held for the longest time without a trial."""
+
+    held_runs: int = 0
+    next_session: SessionId | None = None
+    trial: TrialProgress = TrialProgress.PENDING
+    secret_changed_at: datetime | None = None
+
+
+def advance(breaker: Breaker, seen: Observation, now: datetime) -> Breaker | None:
+    """Close a breaker, which gives None, or start its next trial."""
+    state = breaker.state
+    if seen.secret_changed_at is not None and seen.secret_changed_at > breaker.tried_at:
+        return None
+    if isinstance(state, Trying):
+        if seen.trial is TrialProgress.WORKING:
+            return breaker if breaker.follows_work else None
+        if seen.trial is TrialProgress.ENDED or now >= state.until:
+            return replace(breaker, state=Waiting(now + state.interval, state.interval))
+        return breaker
+    if seen.next_session is None or isinstance(state, Counting):
+        return breaker if now - breaker.failed_at < MEMORY else None
+    return begin_trial(breaker, seen.next_session, now) if now >= state.until or seen.held_runs == 1 else breaker
+
+
+# A worker's own program. Failed runs only raise the suspicion, because their sessions' settings can cause the same
+# errors. The proof is a start without those settings, which also serves as the trial.
+
+START_ERRORS = frozenset({"program_not_found", "spawn_failed", "agent_not_ready"})
+"""Errors of a program that has not got its input."""
+GIT_ERRORS = frozenset({"repository_failed", "worktree_failed"})
+MAX_MOVES = 10
+MAX_SINGLE_USE_MOVES = 3
+"""Lower, because each move uses up a pod, and the next pod may have the same image."""
+MIN_TIME_TO_MOVE = timedelta(minutes=1)
+_PASSING_PRESSURE = frozenset({"load", "memory"})
+
+
+class Withdrawal(Enum):
+    """The sessions of a profile that a broken worker leaves to its peers."""
+
+    NONE = auto()
+    PORTABLE = auto()
+    """All but those whose only files are on this host. They would lose their files, which is worse than a failure."""
+    ALL = auto()
+
+
+def choose_withdrawal(lane: Lane, own_id: WorkerId, place: str | None, workers: Iterable[WorkerReport]) -> Withdrawal:
+    """Decide how much of a lane the healthy workers can take over. `place` identifies the broken worker's disk."""
+    places = {each.storage_id for each in workers if each.id != own_id and _is_healthy(each, lane)}
+    if not places:
+        return Withdrawal.NONE
+    return Withdrawal.ALL if place in places else Withdrawal.PORTABLE
+
+
+def may_move(run: Run, withdrawal: Withdrawal, *, is_pinned: bool, is_single_use: bool) -> bool:
+    """Return whether a run whose agent has not got its input leaves a broken worker instead of failing."""
+    if withdrawal is Withdrawal.NONE or (is_pinned and withdrawal is Withdrawal.PORTABLE):
+        return False
+    if run.deadline_at and run.started_at and run.deadline_at - run.started_at < MIN_TIME_TO_MOVE:
+        return False
+    starts = run.attempt - run.failed_attempts - run.recovery_attempts
+    return starts <= (MAX_SINGLE_USE_MOVES if is_single_use else MAX_MOVES)
+
+
+def _is_healthy(worker: WorkerReport, lane: Lane) -> bool:
+    if worker.cordoned or worker.draining or worker.state is WorkerState.STOPPING or worker.use is WorkerUse.SPENT:
+        return False
+    return worker.serves(lane) and lane.profile not in worker.faults and _PASSING_PRESSURE.issuperset(worker.pressure)

@@ -1,0 +1,92 @@
+"""Find the circuits that a session depends on, and the errors that count against them."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from collections.abc import Sequence
+
+from oah.core.model.dispatch.breaker import Breaker, Circuit, CircuitKind
+from oah.core.model.providers.provider_error import ProviderError
+from oah.core.model.providers.provider_rules import ProviderRules
+from oah.core.model.sessions.session import Session
+from oah.core.policy.providers.resolution import resolve_provider
+from oah.errors import InvalidRequest
+
+CIRCUIT_OF_ERROR: dict[str, CircuitKind] = {
+    ProviderError.AUTHENTICATION: CircuitKind.PROVIDER,
+    ProviderError.QUOTA: CircuitKind.PROVIDER,
+    ProviderError.UNAVAILABLE: CircuitKind.PROVIDER,
+    "repository_authentication": CircuitKind.REPOSITORY,
+}
+"""The only errors that a breaker counts. A rate limit has its own wait, and any other error may be the task's."""
+
+
+def find_provider_circuit(session: Session, rules: ProviderRules) -> Circuit:
+    """Return the circuit of the session's model provider."""
+    provider = resolve_provider(rules, session.env)
+    names = (*provider.credential_names, *provider.destination_names, *rules.selectors, rules.settings_variable)
+    credentials = (session.env.get(name, "") for name in provider.credential_names)
+    secrets = [value["secret"] for value in credentials if not isinstance(value, str)]
+    return _build_provider_circuit(session, sorted(set(filter(None, names))), secrets)
+
+
+def find_repository_circuit(session: Session) -> Circuit | None:
+    """Return the circuit of the session's git server, unless its runs can complete without that server."""
+    repository = session.repository
+    if repository is None or not (session.checkout is None or session.options.get("auto_publish")):
+        return None
+    try:
+        address = repository.address.host if repository.secret else repository.url
+    except InvalidRequest:
+        return None
+    return Circuit(
+        id=_digest(CircuitKind.REPOSITORY, session.workspace_id, address, repository.secret),
+        kind=CircuitKind.REPOSITORY,
+        workspace_id=session.workspace_id,
+        subject=repository.name or repository.url,
+        scope=f"{session.lane.pool} {repository.url}",
+        secrets=tuple(dict.fromkeys(filter(None, (repository.secret, repository.api_secret)))),
+    )
+
+
+def covers(breaker: Breaker, circuit: Circuit) -> bool:
+    """Return whether a breaker's failures predict that of a session's circuit."""
+    return circuit.id == breaker.circuit.id and (breaker.is_general or circuit.scope == breaker.circuit.scope)
+
+
+def covers_session(breaker: Breaker, session: Session) -> bool:
+    """Return whether a session depends on a breaker's circuit."""
+    if breaker.circuit.kind is CircuitKind.PROVIDER:
+        return covers(breaker, _build_provider_circuit(session, breaker.circuit.variables, ()))
+    circuit = find_repository_circuit(session)
+    return circuit is not None and covers(breaker, circuit)
+
+
+def describe_fault(breaker: Breaker) -> str:
+    """Return a clause that names a breaker's cause."""
+    circuit = breaker.circuit
+    credential = f"the secret {' or '.join(circuit.secrets)}" if circuit.secrets else "the sessions' credential"
+    if circuit.kind is CircuitKind.REPOSITORY:
+        return f"the git server of {circuit.subject} rejects {credential}"
+    if breaker.code == ProviderError.UNAVAILABLE:
+        return f"the model provider of {circuit.subject} is unavailable"
+    verb = "has no quota left for" if breaker.code == ProviderError.QUOTA else "rejects"
+    return f"the model provider of {circuit.subject} {verb} {credential}"
+
+
+def _build_provider_circuit(session: Session, variables: Sequence[str], secrets: Sequence[str]) -> Circuit:
+    values = {name: session.env[name] for name in variables if name in session.env}
+    return Circuit(
+        id=_digest(CircuitKind.PROVIDER, session.workspace_id, session.lane.profile, values),
+        kind=CircuitKind.PROVIDER,
+        workspace_id=session.workspace_id,
+        subject=session.lane.profile,
+        scope=f"{session.lane.pool} {session.options.get('model', '')}",
+        secrets=tuple(dict.fromkeys(secrets)),
+        variables=tuple(variables),
+    )
+
+
+def _digest(*parts: object) -> str:
+    return "brk_" + hashlib.sha256(json.dumps(parts, sort_keys=True).encode()).hexdigest()[:20]

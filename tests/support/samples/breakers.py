@@ -1,0 +1,32 @@
+"""Sessions, failures and workers for tests of circuit breakers and problems."""
+
+from datetime import timedelta
+
+from oah.core.model.dispatch.breaker import Failure
+from oah.core.model.dispatch.lane import Lane
+from oah.core.model.fleet.worker import WorkerReport, WorkerState
+from oah.core.model.providers.provider_rules import ProviderRules
+from oah.core.model.sessions.session import Session, SessionState
+from oah.core.policy.dispatch.circuits import find_provider_circuit
+from tests.support.samples.run_values import at
+
+LANE = Lane("default", "coder")
+RULES = ProviderRules(keys=("KEY",), endpoint="BASE_URL")
+DELAY = timedelta(minutes=30)
+
+
+def session_value(name="s", **fields):
+    defaults = {"workspace_id": "default", "lane": LANE, "env": {"KEY": {"secret": "model-key"}}}
+    return Session(id=name, state=SessionState.OPEN, created_at=at(0), **defaults | fields)
+
+
+def failure_of(session, started_at, **fields):
+    defaults = {"code": "provider_authentication", "is_repeatable": True, "follows_work": False, "max_delay": DELAY}
+    circuit = find_provider_circuit(session, RULES)
+    return Failure(circuit=circuit, session_id=session.id, started_at=started_at, **defaults | fields)
+
+
+def worker_value(name="peer", **fields):
+    defaults = {"id": f"{name}.1", "pool": LANE.pool, "profiles": (LANE.profile,), "state": WorkerState.IDLE}
+    defaults |= {"slots": 4, "busy": 0, "parked": 0, "cordoned": False, "draining": False, "storage_id": name}
+    return WorkerReport(name=name, host="host", pid=1, version="0", started_at=at(0), **defaults | fields)

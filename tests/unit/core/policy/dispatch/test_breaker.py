@@ -1,0 +1,220 @@
+"""Test the rules of the circuit breaker."""
+
+import random
+from dataclasses import replace
+
+import pytest
+
+from oah.core.model.dispatch.breaker import Counting, Trying, Waiting, WorkerFault
+from oah.core.model.dispatch.lane import Lane
+from oah.core.model.fleet.worker import WorkerState, WorkerUse
+from oah.core.policy.dispatch import breaker as policy
+from oah.core.policy.dispatch.breaker import Admission, Candidate, Observation, PendingRun, TrialProgress, Withdrawal
+from oah.core.policy.dispatch.circuits import (
+    CIRCUIT_OF_ERROR,
+    covers_session,
+    find_provider_circuit,
+    find_repository_circuit,
+)
+from tests.support.samples.breakers import DELAY, LANE, RULES, failure_of, session_value, worker_value
+from tests.support.samples.run_values import at, run_value
+
+
+def fail(*names, breaker=None, second=0, returns_run=False, session=None, **fields):
+    for name in names:
+        failure = failure_of(session_value(name, **session or {}), at(second), **fields)
+        breaker = policy.add_failure(breaker, failure, at(second), returns_run=returns_run)
+    return breaker
+
+
+OPEN = fail("a", "b", "c")
+TRYING = policy.begin_trial(OPEN, "trial", at(30))
+
+
+@pytest.mark.parametrize(
+    ("breaker", "is_open"),
+    [
+        (fail("a", "b"), False),
+        (OPEN, True),
+        (fail("a", "a", "a", "b"), False),
+        (fail("c", breaker=fail("a", "b"), code="provider_unavailable"), False),
+        (fail("c", breaker=fail("a", "b"), second=899), True),
+        (fail("c", breaker=fail("a", "b"), second=900), False),
+        (fail("d", breaker=OPEN, second=900, code="provider_unavailable"), True),
+    ],
+)
+def test_three_recent_sessions_with_one_cause_open_a_breaker(breaker, is_open):
+    assert breaker.is_open is is_open
+
+
+@pytest.mark.parametrize(
+    ("fields", "in_scope", "in_general"),
+    [
+        ({}, True, True),
+        ({"env": {"KEY": {"secret": "model-key"}, "TICKET": "7"}}, True, True),
+        ({"options": {"model": "other"}}, False, True),
+        ({"lane": Lane("gpu", LANE.profile)}, False, True),
+        ({"lane": Lane(LANE.pool, "shell")}, False, False),
+        ({"workspace_id": "shop"}, False, False),
+        ({"env": {"KEY": {"secret": "other"}}}, False, False),
+        ({"env": {"KEY": {"secret": "model-key"}, "BASE_URL": "https://gateway.example"}}, False, False),
+    ],
+)
+def test_breaker_covers_only_what_has_failed(fields, in_scope, in_general):
+    general = fail("d", breaker=OPEN, session={"options": {"model": "second"}})
+    session = session_value("x", **fields)
+    assert (covers_session(OPEN, session), covers_session(general, session)) == (in_scope, in_general)
+
+
+def test_repository_circuit_joins_one_tokens_repositories_and_spares_finished_clones():
+    def circuit(path, secret="token", checkout=None, workspace_id="default", **options):
+        options["repository"] = {"url": f"https://git.example/{path}", "secret": secret}
+        return find_repository_circuit(session_value(options=options, checkout=checkout, workspace_id=workspace_id))
+
+    assert circuit("a").id == circuit("b").id != circuit("a", secret="other").id
+    assert circuit("a").id != circuit("a", workspace_id="shop").id
+    assert circuit("a").scope != circuit("b").scope
+    assert circuit("a", secret=None).id != circuit("b", secret=None).id
+    assert circuit("a", checkout=object()) is None
+    assert circuit("a", checkout=object(), auto_publish="branch") == circuit("a")
+
+
+def test_only_a_later_success_in_its_scope_ends_a_breaker():
+    other_model = find_provider_circuit(session_value(options={"model": "other"}), RULES)
+    assert policy.is_disproved(OPEN, OPEN.circuit, at(0))
+    assert not policy.is_disproved(OPEN, OPEN.circuit, at(-1))
+    assert not policy.is_disproved(OPEN, other_model, at(1))
+
+
+@pytest.mark.parametrize(
+    ("runs", "end"),
+    [
+        ([(-5000, None)], 1800),
+        ([(100, None)], 1900),
+        ([(0, None), (100, None)], 1800),
+        ([(0, 600)], 300),
+        ([(0, 86400)], 1800),
+        ([(0, None), (100, 120)], 110),
+    ],
+)
+def test_delay_ends_with_the_most_urgent_run_of_a_session(runs, end):
+    pending = [PendingRun(arrived_at=at(arrival), limit=limit and at(limit)) for arrival, limit in runs]
+    assert policy.find_delay_end(pending, at(0), DELAY) == at(end)
+
+
+@pytest.mark.parametrize(
+    ("breaker", "session", "end", "is_alone", "admission", "returns"),
+    [
+        (fail("a"), "x", 99, False, Admission.START, False),
+        (OPEN, "x", 99, False, Admission.HOLD, False),
+        (OPEN, "x", 40, False, Admission.START, False),
+        (OPEN, "x", 99, True, Admission.TRY, False),
+        (TRYING, "x", 99, True, Admission.HOLD, False),
+        (TRYING, "trial", 99, False, Admission.TRY, True),
+        (TRYING, "trial", 99, True, Admission.TRY, False),
+        (TRYING, "trial", 40, False, Admission.TRY, False),
+    ],
+)
+def test_admission_and_return(breaker, session, end, is_alone, admission, returns):
+    candidate = Candidate(session_id=session, delay_end=at(end), is_alone=is_alone)
+    failure = failure_of(session_value(session), at(40))
+    assert policy.admit(breaker, candidate, at(40)) is admission
+    assert policy.may_return(breaker, failure, candidate, at(40)) is returns
+    assert not policy.may_return(breaker, replace(failure, is_repeatable=False), candidate, at(40))
+
+
+BACKLOG = {"held_runs": 9, "next_session": "next"}
+
+
+@pytest.mark.parametrize(
+    ("breaker", "seen", "second", "state"),
+    [
+        (OPEN, BACKLOG, 29, Waiting),
+        (OPEN, BACKLOG, 30, Trying),
+        (OPEN, BACKLOG, 1000, Trying),
+        (OPEN, {**BACKLOG, "held_runs": 1}, 1, Trying),
+        (OPEN, {**BACKLOG, "secret_changed_at": at(-1)}, 1, Waiting),
+        (OPEN, {**BACKLOG, "secret_changed_at": at(1)}, 1, None),
+        (fail("d", breaker=OPEN, second=2), {"secret_changed_at": at(1)}, 3, Waiting),
+        (OPEN, {}, 899, Waiting),
+        (OPEN, {}, 900, None),
+        (fail("a"), {}, 1, Counting),
+        (TRYING, {}, 329, Trying),
+        (TRYING, {}, 330, Waiting),
+        (TRYING, {"trial": TrialProgress.ENDED}, 31, Waiting),
+        (TRYING, {"trial": TrialProgress.WORKING}, 31, None),
+        (replace(TRYING, follows_work=True), {"trial": TrialProgress.WORKING}, 999, Trying),
+    ],
+)
+def test_leader_advances_a_breaker(breaker, seen, second, state):
+    after = policy.advance(breaker, Observation(**seen), at(second))
+    assert (after and type(after.state)) is state
+
+
+def test_failure_of_another_run_leaves_the_trial_alone():
+    assert fail("late", breaker=TRYING, second=31).state == TRYING.state
+
+
+@pytest.mark.parametrize(("returns_run", "trials"), [(False, 3), (True, 16)])
+def test_trials_that_cost_a_run_are_rare(returns_run, trials):
+    breaker, count = OPEN, 0
+    for second in range(1800):
+        breaker = policy.advance(breaker, Observation(**BACKLOG), at(second))
+        if breaker.trial_session:
+            breaker, count = fail("next", breaker=breaker, second=second, returns_run=returns_run), count + 1
+    assert count == trials
+
+
+def test_healthy_day_with_a_third_of_the_tasks_failing_opens_no_breaker():
+    own = ["exit_nonzero", "check_failed", "run_timeout", "provider_context_too_long", "provider_error", "setup_failed"]
+    codes = random.Random(1).choices([None, "provider_unavailable", *own], [665, 2, *[55.5] * 6], k=8640)
+    breaker = None
+    for number, code in enumerate(codes):
+        if code in CIRCUIT_OF_ERROR:
+            breaker = fail(f"s{number}", breaker=breaker, second=10 * number, code=code)
+        elif code is None and breaker and policy.is_disproved(breaker, breaker.circuit, at(10 * number - 120)):
+            breaker = None
+        assert not (breaker and breaker.is_open)
+    assert "provider_unavailable" in codes
+
+
+FAULT = WorkerFault(code="spawn_failed", reason="gone", since=at(0), runs=1)
+
+
+@pytest.mark.parametrize(
+    ("peer", "withdrawal"),
+    [
+        ({}, Withdrawal.PORTABLE),
+        ({"storage_id": "here"}, Withdrawal.ALL),
+        ({"pressure": ("load",), "use": WorkerUse.SERVING}, Withdrawal.PORTABLE),
+        ({"id": "me.1"}, Withdrawal.NONE),
+        ({"pool": "gpu"}, Withdrawal.NONE),
+        ({"profiles": ("shell",)}, Withdrawal.NONE),
+        ({"cordoned": True}, Withdrawal.NONE),
+        ({"draining": True}, Withdrawal.NONE),
+        ({"state": WorkerState.STOPPING}, Withdrawal.NONE),
+        ({"use": WorkerUse.SPENT}, Withdrawal.NONE),
+        ({"pressure": ("disk",)}, Withdrawal.NONE),
+        ({"faults": {LANE.profile: FAULT}}, Withdrawal.NONE),
+    ],
+)
+def test_worker_withdraws_only_for_a_healthy_peer(peer, withdrawal):
+    assert policy.choose_withdrawal(LANE, "me.1", "here", [worker_value(**peer)]) is withdrawal
+
+
+@pytest.mark.parametrize(
+    ("run", "withdrawal", "is_pinned", "is_single_use", "moves"),
+    [
+        ({}, Withdrawal.NONE, False, False, False),
+        ({}, Withdrawal.PORTABLE, False, False, True),
+        ({}, Withdrawal.PORTABLE, True, False, False),
+        ({}, Withdrawal.ALL, True, False, True),
+        ({"attempt": 10}, Withdrawal.ALL, False, False, True),
+        ({"attempt": 11}, Withdrawal.ALL, False, False, False),
+        ({"attempt": 4}, Withdrawal.PORTABLE, False, True, False),
+        ({"attempt": 5, "failed_attempts": 1, "recovery_attempts": 1}, Withdrawal.PORTABLE, False, True, True),
+        ({"started_at": at(0), "deadline_at": at(59)}, Withdrawal.ALL, False, False, False),
+    ],
+)
+def test_run_moves_only_where_it_loses_nothing(run, withdrawal, is_pinned, is_single_use, moves):
+    assert policy.may_move(run_value(**run), withdrawal, is_pinned=is_pinned, is_single_use=is_single_use) is moves
