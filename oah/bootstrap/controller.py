@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from datetime import timedelta
 
 from oah.bootstrap.fleet.duties import declare_fleet_duties
+from oah.bootstrap.fleet.problems import declare_problem_duties
 from oah.bootstrap.maintenance.indexes import declare_index_duties
 from oah.bootstrap.maintenance.jobs import build_job_runners, create_job_queue, declare_job_duties
 from oah.bootstrap.maintenance.retention import declare_retention_duties
@@ -63,6 +64,7 @@ def declare_feature_duties(resources: ProcessResources, rules: ControllerConfig,
     """Collect the leader's duties from the features around the queue."""
     return [
         *declare_fleet_duties(resources, rules),
+        *declare_problem_duties(resources, rules),
         *declare_message_duties(resources, rules),
         *declare_job_duties(resources, rules, jobs),
         *declare_retention_duties(resources, rules),

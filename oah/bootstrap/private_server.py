@@ -29,7 +29,8 @@ class EmbeddedServer:
         self._name = name
         self._starting = threading.Lock()
         self._find_caller_keys = find_caller_keys
-        self._resources = open_resources(settings.model_copy(update={"embedded_workers": 0}), process="api")
+        own_settings = settings.model_copy(update={"embedded_workers": 0, "breaker_seconds": 0})
+        self._resources = open_resources(own_settings, process="api")
         server, self._gate = build_api_service(self._resources, api_only=False)
         self._api = ComponentGroup([server, self._gate], clock=self._resources.clock)
         self._failure: OahError | None = None

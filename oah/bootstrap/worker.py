@@ -46,6 +46,7 @@ from oah.bootstrap.resources import (
 from oah.bootstrap.sessions.agent_path import agent_path
 from oah.bootstrap.sessions.auto_answer import WorkspaceRuleCache, compile_profile_rules
 from oah.bootstrap.sessions.program_gate import ProgramGate
+from oah.bootstrap.sessions.start_check import StartCheck
 from oah.bootstrap.startup import build_startup_gate, list_store_failures
 from oah.bootstrap.storage.homes import build_disk_eviction, build_home_directories, build_local_home_cleanup
 from oah.bootstrap.storage.spare_directories import build_spares, may_keep_spares
@@ -232,6 +233,7 @@ def build_worker_context(
         lanes=tuple(Lane(section.pool, profile) for profile in profiles if profile not in withdrawn),
         withdrawn=withdrawn,
         profile_checks=build_profile_checks(settings, [catalogue[name] for name in profiles if name not in withdrawn]),
+        find_start_fault=StartCheck({} if section.check_profiles == "off" else catalogue, agent_path(settings)),
         rules=WorkerRules(
             slots=slots,
             slots_min=section.slots_min,
@@ -249,6 +251,8 @@ def build_worker_context(
             cleanup=timedelta(seconds=settings.retention.every_seconds),
             checkpoint=timedelta(seconds=section.checkpoint_seconds),
             sleep=timedelta(seconds=section.sleep_seconds),
+            # A session worker uses its callers' own keys and programs, which a breaker cannot tell apart.
+            breaker_delay=timedelta(seconds=settings.breaker_seconds if served_pools is None else 0),
             expects_isolation=section.isolation != "off",
             agent_uid=section.agent_uid,
             agent_gid=section.agent_gid,

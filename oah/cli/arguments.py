@@ -151,11 +151,11 @@ actor_option = click.option("--actor", help="Filter by actor, such as person:EMA
 file_option = click.option("--file", "-f", type=INPUT_FILE, help="Read the text from this file.")
 
 
-def selection_options(command: _F) -> _F:
-    """Add the filters that runs and sessions share."""
+def selection_options(command: _F, *, event: str = "created") -> _F:
+    """Add the filters that runs and sessions share. The times apply to `event`."""
     for option in (
-        click.option("--until", type=PAST_TIME, help="Only those created before this date or duration ago."),
-        click.option("--since", type=PAST_TIME, help="Only those created since this date or duration, such as 2h."),
+        click.option("--until", type=PAST_TIME, help=f"Only those {event} before this date or duration ago."),
+        click.option("--since", type=PAST_TIME, help=f"Only those {event} since this date or duration, such as 2h."),
         click.option("--label", metavar="NAME[=VALUE]", multiple=True, help="Filter by session label. Repeatable."),
         click.option("--agent", help="Filter by agent."),
         actor_option,

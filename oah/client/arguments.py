@@ -26,6 +26,8 @@ class RunFilters(TypedDict, total=False):
     recovery_state: str | None
     run_class: str | None
     agent: str | None
+    pool: str | None
+    worker: str | None
     cwd: str | None
     label: str | Sequence[str] | Mapping[str, str] | None
     created_after: datetime | str | None

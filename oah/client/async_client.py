@@ -84,6 +84,8 @@ class AsyncClient:
     attempts = awaitable(Client.attempts)
     recording = awaitable(Client.recording)
     recovery = awaitable(Client.recovery)
+    problems = awaitable(Client.problems)
+    close_breaker = awaitable(Client.close_breaker)
     diagnosis = awaitable(Client.diagnosis)
     controller = awaitable(Client.controller)
     agents = awaitable(Client.agents)

@@ -383,8 +383,8 @@ class Client(
         Args:
             limit: Maximum number of results. Defaults to all.
             **filters: Any of `status`, `workspace`, `session`, `parent`, `error_code`, `recovery_state`, `run_class`,
-                `created_after`, `actor` and the session's `cwd`, or `agent`, `label`, `since` and `until` as in
-                `sessions`. An unknown filter is ignored with an `ApiWarning`.
+                `created_after`, `actor`, `pool`, `worker` and the session's `cwd`, or `agent`, `label`, `since` and
+                `until` as in `sessions`. An unknown filter is ignored with an `ApiWarning`.
 
         Returns:
             The runs, newest first.
@@ -586,6 +586,14 @@ class Client(
             Counts, quarantined runs, the latest recovery times and the most common reasons.
         """
         return self._fetch(documents.RecoveryOverview, "GET", "/v1/recovery")
+
+    def problems(self) -> list[documents.CurrentProblem]:
+        """List the current problems.
+
+        Returns:
+            The problems that this key may see, the most urgent first. Each has the commands that cure it.
+        """
+        return self._list("/v1/problems", {})
 
     def diagnosis(self, *, waiting_seconds: float | None = None, limit: int | None = None) -> documents.Diagnosis:
         """Find stalled work.

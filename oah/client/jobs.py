@@ -80,8 +80,9 @@ class JobCalls(ClientBase):
         """Requeue finished runs by ID or by filter.
 
         The filter accepts `status` (one or several; by default `failed` and `timed_out`), `error_code`,
-        `recovery_state`, `workspace`, `agent`, `session`, `created_after`, `since` and `until`. The last two apply to
-        the end time. Times are aware datetimes or RFC 3339 strings.
+        `recovery_state`, `workspace`, `agent`, `session`, `pool`, `worker`, `actor`, `label` (a list), `parent`,
+        `run_class`, `q`, `created_after`, `since` and `until`. The last two apply to the end time. Times are
+        aware datetimes or RFC 3339 strings.
 
         Args:
             run_ids: IDs of the runs.
@@ -95,7 +96,7 @@ class JobCalls(ClientBase):
         Raises:
             InvalidRequest: If the filter is invalid, or both or neither of `run_ids` and `filter` are given.
         """
-        encoded_filter = None if filter is None else with_ids(filter, "session")
+        encoded_filter = None if filter is None else with_ids(filter, "session", "parent")
         ids = None if run_ids is None else list(map(id_of, run_ids))
         body = omit_none(run_ids=ids, filter=encoded_filter, dry_run=dry_run or None, reason=reason)
         return self._fetch(documents.RequeueResult, "POST", "/v1/runs/requeue", body=body, once=True)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from oah.client.base import ClientBase, omit_none
+from oah.client.base import ClientBase, omit_none, quote_id
 from oah.core import documents
 
 
@@ -45,6 +45,20 @@ class PauseCalls(ClientBase):
             The group's `kind` and `name`, and whether it `was_paused`.
         """
         return self._fetch(documents.Resumption, "POST", "/v1/pauses/resume", body=omit_none(kind=kind, name=name))
+
+    def close_breaker(self, breaker_id: str) -> documents.ClosedBreaker:
+        """Close a circuit breaker, so that its runs start without waiting for a trial.
+
+        Args:
+            breaker_id: The ID from a problem, or from a run's wait reason.
+
+        Returns:
+            The breaker's `id`.
+
+        Raises:
+            NotFound: If the breaker is not open.
+        """
+        return self._fetch(documents.ClosedBreaker, "DELETE", f"/v1/breakers/{quote_id(breaker_id)}")
 
     def caps(self) -> list[documents.Cap]:
         """List concurrency caps.

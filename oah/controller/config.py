@@ -33,6 +33,7 @@ class ControllerConfig:
     relay_every: timedelta = timedelta(seconds=1)
     relay_older_than: timedelta = timedelta(seconds=2)
     home_wait: timedelta = timedelta(minutes=1)
+    has_breakers: bool = True
     wakes_everyone: bool = False
     """Whether sleeping is turned off. If so, runs that fell asleep earlier are woken even without an answer."""
     measure_every: timedelta = timedelta(seconds=5)
@@ -118,6 +119,7 @@ def build_controller_config(settings: Settings, profiles: Mapping[str, Override]
         overdue=timedelta(seconds=settings.mail.overdue_seconds),
         wake=wake.Rules(timedelta(seconds=settings.mail.wake_pause_seconds), settings.mail.wake_failures),
         home_wait=timedelta(seconds=settings.home_wait_seconds),
+        has_breakers=bool(settings.breaker_seconds),
         wakes_everyone=not settings.worker.sleep_seconds,
         dead_letters=settings.limits.dead_letters,
         retention=build_retention_rules(settings),

@@ -7,6 +7,7 @@ from functools import partial
 
 from oah.controller.context import ControllerContext
 from oah.runtime.duties import UPKEEP, Duty, DutyThread
+from oah.services.dispatch.breakers import AdvanceBreakers
 from oah.services.dispatch.caps import LimitSync, RecomputeCaps
 from oah.services.dispatch.host_affinity import HostAffinity
 from oah.services.dispatch.placement import SessionPlacement
@@ -109,7 +110,11 @@ class QueueDuties:
         store, rules, epoch = self._context.store, self._context.rules, self._context.epochs.current
         affinity = HostAffinity(store.conversations, self._context.broker, rules.home_wait)
         promote = PromoteRuns(store.queues, self._places, affinity)
+        breakers = AdvanceBreakers(store.breakers, self._places, is_enabled=rules.has_breakers)
         return [
+            Duty(
+                "advance_breakers", lambda progress: breakers(epoch(), progress), every=rules.tick_every, thread=UPKEEP
+            ),
             Duty(
                 "enqueue_missed_runs",
                 lambda _: timedelta(0) if self.relay(epoch()) >= self.relay.limit else None,

@@ -138,6 +138,11 @@ class Settings(BaseSettings, Section):
     """Action for a run whose worker is lost. Defaults to `fail` with `memory://`, and `requeue_running` otherwise."""
     stale_run_recovery_max_attempts: int = Field(default=3, ge=0)
     """Recoveries of one run before it is quarantined. Use 0 to never requeue."""
+    breaker_seconds: float = Field(default=1800, ge=0, le=604_800)
+    """Longest time for which a circuit breaker delays a run. Use 0 to turn the breakers off.
+
+    Set it for the workers and the controller. A private server has no breakers.
+    """
     embedded_workers: int = Field(default=1, ge=0)
     """Number of workers inside `oah-api`. Ignored with `--api-only`."""
     prices: dict[str, PriceSettings] = Field(default_factory=dict)

@@ -124,6 +124,7 @@ class Fleet:
                 "OAH_DATABASE_URL": database_url or f"sqlite:///{data_dir / 'oah.db'}",
                 "OAH_LEASE_SECONDS": f"{lease_seconds:g}",
                 **({} if recovery is None else {"OAH_STALE_RUN_RECOVERY_STRATEGY": recovery}),
+                "OAH_BREAKER_SECONDS": "0",  # A test that provokes failures expects them at once.
                 "OAH_WORKER__DRAIN_GRACE_SECONDS": "5",
                 "OAH_WORKER__CHECK_PROFILES": "program",  # Do not start the agents that a developer has installed.
                 "OAH_WORKER__PORT": "0",

@@ -19,6 +19,7 @@ from oah.core.model.sessions.session import Session
 from oah.core.model.sessions.settings_layout import SettingsLayout
 from oah.core.model.storage.home import HomeMode, HomeRules
 from oah.core.policy.dispatch import claim_order
+from oah.core.policy.dispatch.breaker import Withdrawal
 from oah.core.policy.fleet import pressure
 from oah.core.policy.fleet.pressure import Usage
 from oah.core.policy.isolation.protection import list_run_warnings
@@ -43,6 +44,7 @@ from oah.ports.telemetry import Telemetry
 from oah.ports.terminal import AgentHost
 from oah.ports.workdir import ChangeTracker, LocalDirectories
 from oah.services.recovery.recover import RecoverOwners
+from oah.worker.broken_profiles import BrokenProfiles
 from oah.worker.preflight import Preflight
 from oah.worker.profile_checks import ProfileChecks
 from oah.worker.served_pools import ServedPools
@@ -82,6 +84,8 @@ class WorkerRules:
     """Interval between the checkpoints of a turn, or zero for none."""
     sleep: timedelta = timedelta(minutes=10)
     """Wait for an approval after which a run falls asleep, or zero for never."""
+    breaker_delay: timedelta = timedelta(0)
+    """The longest time for which a circuit breaker may delay a run, or zero for no breakers."""
     expects_isolation: bool = True
     """False if the operator has turned isolation off."""
     agent_uid: int | None = None
@@ -181,6 +185,9 @@ class WorkerContext:
     withdrawn: Mapping[str, str] = field(default_factory=dict)
     """Profiles that this worker does not serve, each with the reason."""
     profile_checks: ProfileChecks = field(default_factory=ProfileChecks)
+    broken_profiles: BrokenProfiles = field(default_factory=BrokenProfiles)
+    find_start_fault: Callable[[str, str], str | None]
+    """Given a profile and an error code, returns why that profile also fails without any session's settings."""
     rules: WorkerRules
     profile: Callable[[str], ProfileRules]
     """Returns the rules of a profile by its name."""
@@ -294,18 +301,26 @@ class WorkerContext:
 
     @property
     def served_lanes(self) -> tuple[Lane, ...]:
-        """The lanes whose profile has no pending or failed check."""
+        """The lanes whose profile has no pending or failed check, and has not been left to healthy peers."""
+        return self._list_lanes(Withdrawal.NONE)
+
+    def _list_lanes(self, *withdrawals: Withdrawal) -> tuple[Lane, ...]:
         if self.served_pools is not None:
             return self.served_pools.lanes
         unserved = self.profile_checks.unserved
-        return tuple(lane for lane in self.lanes if lane.profile not in unserved) if unserved else self.lanes
+        broken = self.broken_profiles
+        if not (unserved or broken.entries):
+            return self.lanes
+        checked = (lane for lane in self.lanes if lane.profile not in unserved)
+        return tuple(lane for lane in checked if broken.get_withdrawal(lane.profile) in withdrawals)
 
     @property
     def home_lanes(self) -> tuple[Lane, ...]:
         """Host-specific lanes for sessions whose home is on this host."""
         if self.place is None or self.use is WorkerUse.SPENT:
             return ()
-        rules = ((lane, self.profile(lane.profile).home) for lane in self.served_lanes)
+        lanes = self._list_lanes(Withdrawal.NONE, Withdrawal.PORTABLE)
+        rules = ((lane, self.profile(lane.profile).home) for lane in lanes)
         return tuple(
             lane.with_host(self.place) for lane, each in rules if each is not None and each.mode != HomeMode.SHARED
         )

@@ -24,7 +24,7 @@ import threading
 from collections.abc import Callable, Sequence
 from datetime import datetime, timedelta
 
-from oah.core.model.fleet.worker import WorkerFilter, WorkerState, describe_pressure
+from oah.core.model.fleet.worker import WorkerFilter, WorkerState, WorkerUse, describe_pressure
 from oah.core.model.ids import SessionId, WorkerId
 from oah.core.policy.fleet.pressure import Resource
 from oah.errors import Unavailable
@@ -56,9 +56,11 @@ from oah.worker.dispatch.notifier import Notifier
 from oah.worker.dispatch.settler import Settler
 from oah.worker.dispatch.warm_agent_evictor import WarmAgentEvictor
 from oah.worker.dispatch_loop import DispatchLoop
+from oah.worker.execution.breakers import Breakers
 from oah.worker.execution.checkpoints import export_checkpoint_age
 from oah.worker.execution.executor import AttemptExecutor
 from oah.worker.execution.hooks import HookRunner
+from oah.worker.execution.program_breaker import ProgramBreaker
 from oah.worker.execution.provider_access import ProviderAccess
 from oah.worker.heartbeat import send_heartbeat
 from oah.worker.leases.loss_handler import LeaseLossHandler
@@ -220,6 +222,7 @@ class Worker(ThreadComponent):
         self._providers = ProviderAccess(context, self.table)
         container = context.container
         self._guard = None if container is None else ContainerGuard(context, container, self.table, self._warm_agents)
+        self._program_breaker = ProgramBreaker(context, on_change=self._on_profile_checked)
         self._executor = AttemptExecutor(
             context,
             self.table,
@@ -232,6 +235,7 @@ class Worker(ThreadComponent):
             guard=self._guard,
             spares=self._spare_keeper,
             providers=self._providers,
+            breakers=Breakers(context, self._program_breaker),
             on_unsaved=self._unsaved.add,
             on_events=self._notifier.notify_events,
         )
@@ -292,6 +296,7 @@ class Worker(ThreadComponent):
             self._shutdown.drains,
             self._run_commands,
             rollout=self._rollout,
+            on_uncordon=self._program_breaker.request_check,
             stopping=lambda: self._phase is WorkerState.STOPPING,
         )
 
@@ -307,8 +312,8 @@ class Worker(ThreadComponent):
             self.table,
             self._slots,
             unsaved=self._unsaved,
-            is_accepting=lambda: self._claimer.accepting and not self._draining,
-            is_leaving=lambda: self._draining or self._claim_gate.cordoned,
+            is_accepting=lambda: self._claimer.accepting and not self._draining and not self._is_replaceable,
+            is_leaving=lambda: self._draining or self._claim_gate.cordoned or self._is_replaceable,
             on_change=self._claim_gate.on_lanes_changed,
         )
         self._retirement_loops = [self._build_loop("retirement", self._retirement, timedelta(seconds=1))]
@@ -340,6 +345,7 @@ class Worker(ThreadComponent):
             self._build_loop("disk", self._evictor.free_disk_space, second),
             self._build_loop("tidy", self._clean_homes, rules.cleanup),
             self._build_loop("unsaved", self._unsaved.retry, rules.heartbeat),
+            self._build_loop("programs", self._program_breaker, second),
             *self._build_check_loops(),
             *self._build_guard_loops(),
             *self._retirement_loops,
@@ -390,6 +396,11 @@ class Worker(ThreadComponent):
     @property
     def _draining(self) -> bool:
         return self._shutdown.drains.active or self._phase is WorkerState.STOPPING
+
+    @property
+    def _is_replaceable(self) -> bool:
+        """Whether a broken single-use worker can leave its session to a new one."""
+        return bool(self._context.broken_profiles.withdrawn) and self._context.use is not WorkerUse.UNSAVED
 
     def failed_checks(self) -> list[str]:
         """Return the error message of each failed preflight check."""

@@ -120,6 +120,24 @@ class VersionProbe:
             write_atomic(self._cache_file, json.dumps(known), durable=False)
 
 
+def explain_failed_start(program: str, path: str) -> str | None:
+    """Return why `program --version` fails, or None if it succeeds or is only slow."""
+    try:
+        done = subprocess.run(
+            (program, "--version"),
+            env=_env(path),
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            timeout=VERSION_TIMEOUT.total_seconds(),
+            check=False,
+        )
+    except subprocess.TimeoutExpired:
+        return None
+    except OSError as error:
+        return f"cannot execute {program}: {error.strerror}"
+    return f"`{program} --version` exits with status {done.returncode}" if done.returncode else None
+
+
 def _version_argv(profile: Profile) -> tuple[str, ...]:
     version = profile.tables.get("version", {})
     return tuple(version.get("argv", ())) if isinstance(version, Mapping) else ()

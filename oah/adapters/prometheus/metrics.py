@@ -14,8 +14,11 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 
 from oah.core.model.changes.change import Result
+from oah.core.model.fleet.problem import ProblemKind
 from oah.core.model.providers.provider_error import ProviderError
 from oah.core.model.runs.question import DialogKind
+from oah.core.policy.dispatch.breaker import GIT_ERRORS, START_ERRORS
+from oah.core.policy.dispatch.circuits import CIRCUIT_OF_ERROR
 from oah.core.policy.maintenance.retention import RetentionKind, StorageKind
 from oah.core.policy.monitoring.totals import WAIT_BOUNDS, RunOutcome
 from oah.core.policy.monitoring.wait_reasons import WaitCode
@@ -195,6 +198,11 @@ _RUNS = (
         "oah_retries_total",
         "Failed attempts that will be retried, by error code",
         reason=ERROR_CODE_LABELS,
+    ),
+    counter(
+        "oah_runs_returned_total",
+        "Failed attempts whose run a circuit breaker returned to the queue, by error code",
+        cause=of(*map(str, CIRCUIT_OF_ERROR), *START_ERRORS, *GIT_ERRORS),
     ),
     histogram(
         "oah_run_wait_seconds", "Time from a run becoming eligible to its start", _WAIT_BUCKETS, class_=_READY_CLASS
@@ -611,6 +619,16 @@ _AGENT_WORK = (
     gauge(
         "oah_pool_failing",
         "1 if 25% of a pool's recent runs, and at least five, failed for a reason outside their tasks (leader)",
+        pool=None,
+    ),
+    gauge("oah_problems", "Entries in the list of problems (leader)"),
+    gauge(
+        "oah_problem_runs",
+        "Runs that a problem affects. Each problem has one series while it lasts (leader)",
+        kind=of(*map(str, ProblemKind)),
+        cause=None,
+        culprit=None,
+        workspace=None,
         pool=None,
     ),
     gauge("oah_unsaved_sessions", "Open sessions whose last snapshot or checkpoint has failed (leader)"),

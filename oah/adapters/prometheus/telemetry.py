@@ -118,6 +118,8 @@ class PrometheusTelemetry:
                 return
             if definition.labels:
                 gauge.clear()
+            for key in definition.labels:
+                self._label_values.pop((name, key), None)
             if name in self._exposed_gauges:
                 self._exposed_gauges.discard(name)
                 self._registry.unregister(gauge)

@@ -13,6 +13,7 @@ from oah.adapters.redis.codec import as_ms, maybe_from_ms
 from oah.adapters.redis.connection import RedisConnection, ScriptCall
 from oah.adapters.redis.recent_reports import RecentReports
 from oah.adapters.redis.scripts import Value
+from oah.core.model.dispatch.breaker import WorkerFault
 from oah.core.model.dispatch.lane import Lane
 from oah.core.model.fleet.capacity import Limit, Room
 from oah.core.model.fleet.cordon import Cordon
@@ -167,6 +168,7 @@ def _encode(worker: WorkerReport) -> dict[str, Any]:
         "suspects": worker.suspects,
         "use": worker.use,
         **({} if worker.pools is None else {"pools": list(worker.pools)}),
+        "faults": {name: asdict(each) | {"since": each.since.isoformat()} for name, each in worker.faults.items()},
         "protection": None if worker.protection is None else asdict(worker.protection),
         **({} if worker.cordon is None else {"cordon": _encode_cordon(worker.cordon)}),
     }
@@ -221,7 +223,17 @@ def _decode(data: dict[str, Any], *, seen_ms: int) -> WorkerReport:
         suspects=int(data.get("suspects", 0)),
         use=next((each for each in WorkerUse if each == data.get("use")), None),
         pools=tuple(map(str, data["pools"])) if "pools" in data else None,
+        faults={str(profile): _decode_fault(each) for profile, each in data.get("faults", {}).items()},
         protection=_decode_protection(data.get("protection")),
+    )
+
+
+def _decode_fault(document: dict[str, Any]) -> WorkerFault:
+    return WorkerFault(
+        code=str(document["code"]),
+        reason=str(document["reason"]),
+        since=datetime.fromisoformat(document["since"]),
+        runs=int(document["runs"]),
     )
 
 

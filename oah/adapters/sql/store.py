@@ -7,6 +7,7 @@ from sqlalchemy import select
 from oah.adapters.sql.access import AccessRepository
 from oah.adapters.sql.audit_log import AuditRepository
 from oah.adapters.sql.blobs import SqlBlobs
+from oah.adapters.sql.breakers.repository import BreakerRepository
 from oah.adapters.sql.bus.repository import BusRepository
 from oah.adapters.sql.changes import ChangeRepository
 from oah.adapters.sql.columns import now, to_us
@@ -31,6 +32,7 @@ from oah.adapters.sql.messaging.send import MessageSendRepository
 from oah.adapters.sql.messaging.trace import MessageTraceRepository
 from oah.adapters.sql.migrate import migrate, read_schema_versions
 from oah.adapters.sql.monitoring.activity import ActivityRepository
+from oah.adapters.sql.monitoring.problems import ProblemRepository
 from oah.adapters.sql.monitoring.stats import StatsRepository
 from oah.adapters.sql.monitoring.totals import TotalsRepository
 from oah.adapters.sql.monitoring.wait_reasons import WaitReasonRepository
@@ -114,6 +116,8 @@ class SqlStore:
         self.rollouts = RolloutRepository(database, telemetry)
         self.scaling = ScalingRepository(database, telemetry)
         self.pauses = PauseRepository(database, telemetry)
+        self.breakers = BreakerRepository(database, telemetry)
+        self.problems = ProblemRepository(database, telemetry)
         self.jobs = JobRepository(database, telemetry)
         self.requeues = RequeueRepository(database, telemetry)
         self.dead_letters = DeadLetterRepository(database, telemetry)

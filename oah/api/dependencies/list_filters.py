@@ -12,6 +12,7 @@ from oah.api.schemas.requests import Filter
 from oah.api.state import ApiStateDep
 from oah.core.model.access.actor import CALLER
 from oah.core.parsing.values import parse_timestamp
+from oah.core.policy.access.admission import parse_label_filter
 from oah.core.policy.access.sign_in import normalize_actor
 from oah.errors import InvalidRequest
 from oah.ports.store.types import ListFilter
@@ -61,17 +62,10 @@ async def parse_list_filter(
         agent=agent,
         cwd=cwd,
         actor=actor,
-        labels=tuple(map(_parse_label, label or ())),
+        labels=tuple(map(parse_label_filter, label or ())),
         since=_parse_time("since", since, now),
         until=_parse_time("until", until, now),
     )
-
-
-def _parse_label(text: str) -> tuple[str, str | None]:
-    key, equals, value = text.partition("=")
-    if not key.strip() or "\0" in text:
-        raise InvalidRequest(f"invalid label filter {text[:80]!r}", hint="use KEY=VALUE or KEY")
-    return key.strip(), value if equals else None
 
 
 def _parse_time(name: str, text: str | None, now: datetime) -> datetime | None:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any, Literal
+from dataclasses import asdict
+from typing import Annotated, Literal
 
 from fastapi import APIRouter
 from pydantic import AwareDatetime, Field
@@ -17,8 +18,8 @@ from oah.api.schemas.responses import json_response, receipt_document, run_docum
 from oah.api.state import ApiState, ApiStateDep
 from oah.core import documents
 from oah.core.model.access.workspace import Scope
-from oah.core.model.ids import RunId, SessionId
-from oah.core.model.runs.run import RecoveryState, RunStatus
+from oah.core.model.ids import RunId
+from oah.core.model.runs.run import RecoveryState, RunClass, RunStatus
 from oah.core.policy.access import admission
 from oah.core.policy.maintenance.requeue import describe_current_files
 from oah.core.specs.base import Body
@@ -55,6 +56,13 @@ class RequeueFilterBody(Body):
     workspace: str | None = Field(default=None, description="Workspace name or ID. Defaults to the key's workspace.")
     agent: str | None = Field(default=None, description="Name of the agent profile.")
     session: str | None = Field(default=None, description="Only include this session.")
+    parent: str | None = Field(default=None, description="Only include children of this run.")
+    run_class: RunClass | None = Field(default=None, description="Only include this scheduling class.")
+    pool: str | None = Field(default=None, description="Only include this pool.")
+    worker: str | None = Field(default=None, description="Name or ID of the worker of the last attempt.")
+    actor: str | None = Field(default=None, description="An actor, such as `person:EMAIL`, `key:ID` or `me`.")
+    label: list[str] = Field(default=[], max_length=20, description="Session labels, as `KEY=VALUE` or `KEY`.")
+    q: str | None = Field(default=None, max_length=200, description="Text in a prompt, title or ID.")
     created_after: AwareDatetime | None = Field(default=None, description="Only include runs created after this time.")
     since: AwareDatetime | None = Field(default=None, description="Earliest end time.")
     until: AwareDatetime | None = Field(default=None, description="Latest end time.")
@@ -146,29 +154,19 @@ def requeue_runs(body: RequeueBody, state: ApiStateDep, caller: Caller) -> Respo
             items[0]["files"] = describe_current_files(run, context.store.sessions.get_session(run.session_id, None))
         return json_response({"dry_run": body.dry_run, "total": total, "items": items, "job": None})
     sample = [run_document(run, excerpt=True) for run in result.sample]
-    return json_response({"dry_run": True, "total": result.total, "items": [], "sample": sample, "job": None})
+    preview = {"total": result.total, "sample": sample, "causes": [asdict(each) for each in result.causes]}
+    return json_response({"dry_run": True, "items": [], **preview, "job": None})
 
 
 def _build_filter(state: ApiState, caller: Principal, selection: RequeueFilterBody) -> RequeueFilter:
-    fields: dict[str, Any] = {}
-    if selection.status is not None:
-        fields["status"] = tuple(selection.status) if isinstance(selection.status, list) else (selection.status,)
+    fields = selection.model_dump(exclude_none=True)
     workspace_id = caller.workspace_id
     if selection.workspace is not None:
         workspace_id = workspaces.resolve(state.context.store.access, selection.workspace, caller.workspace_id)
-    return RequeueFilter(
-        workspace_id=workspace_id,
-        session_id=None
-        if selection.session is None
-        else SessionId(state.expand_id(caller, IdKind.SESSION, selection.session)),
-        agent=selection.agent,
-        error_code=selection.error_code,
-        recovery_state=selection.recovery_state,
-        created_after=selection.created_after,
-        since=selection.since,
-        until=selection.until,
-        **fields,
-    )
+    for name, kind in (("session", IdKind.SESSION), ("parent", IdKind.RUN)):
+        if name in fields:
+            fields[name] = state.expand_id(caller, kind, fields[name])
+    return requeue.build_filter(fields, workspace_id, caller=caller.actor)
 
 
 def _job_response(job: documents.Job) -> Response:

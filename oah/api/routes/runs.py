@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Annotated, Literal
 
 from fastapi import APIRouter, Query, Request
@@ -27,6 +28,7 @@ from oah.api.schemas.requests import (
 from oah.api.schemas.responses import (
     attempt_document,
     error_document,
+    format_timestamp,
     json_response,
     page_response,
     question_document,
@@ -69,6 +71,8 @@ def list_runs(
         list[RunStatus] | None, Query(description="Only include these statuses."), BeforeValidator(split_names)
     ] = None,
     error_code: Annotated[Filter, Query(description="Only include this error code.")] = None,
+    pool: Annotated[Filter, Query(description="Only include this pool.")] = None,
+    worker: Annotated[Filter, Query(description="Name or ID of the worker of the last attempt.")] = None,
     recovery_state: Annotated[RecoveryState | None, Query(description="Only include this recovery state.")] = None,
     run_class: Annotated[RunClass | None, Query(alias="class", description="Only include this class.")] = None,
     created_after: Annotated[AwareDatetime | None, Query(description="Created strictly after this time.")] = None,
@@ -92,7 +96,7 @@ def list_runs(
             recovery_state=recovery_state,
             run_class=run_class,
             created_after=created_after,
-            matching=matching,
+            matching=replace(matching, pool=pool, worker=worker),
             cursor=cursor,
             limit=limit,
         )
@@ -114,9 +118,17 @@ async def get_run(run_id: PathId, request: Request, wait_seconds: WaitSeconds = 
     """Get a run with its wait reason and pending question."""
     state, caller = get_state_and_caller(request)
     run = await state.streams.completion.wait(lambda: get_visible_run(state, caller, run_id), wait_seconds)
+    if run.status in (RunStatus.FAILED, RunStatus.TIMED_OUT):
+        return await run_in_threadpool(_describe_failed_run, state, run)
     if run.status.terminal:
         return json_response({**run_document(run), "question": None})
     return await run_in_threadpool(_describe_unfinished_run, state, run)
+
+
+def _describe_failed_run(state: ApiState, run: Run) -> Response:
+    attempts = state.context.store.runs.list_attempts(run.id)
+    worker = {"last_worker_id": attempts[-1].worker_id} if attempts else {}
+    return json_response({**run_document(run), "question": None, **worker})
 
 
 def _describe_unfinished_run(state: ApiState, run: Run) -> Response:
@@ -124,7 +136,9 @@ def _describe_unfinished_run(state: ApiState, run: Run) -> Response:
         state.context.store.wait_reasons, state.context.store.steps, state.read_dispatch_state, [run]
     )
     question = question_document(explain.get_open_question(state.context.store.steps, run))
-    return json_response({**run_document(run, wait_reason=reasons.get(run.id)), "question": question})
+    progress_at = state.context.store.problems.get_last_progress(run.id) if run.status.active else None
+    progress = {} if progress_at is None else {"progress_at": format_timestamp(progress_at)}
+    return json_response({**run_document(run, wait_reason=reasons.get(run.id)), "question": question, **progress})
 
 
 @router.get("/runs/{run_id}/result", **returns(documents.RunResult), **needs_scope_or_parent(Scope.READ))

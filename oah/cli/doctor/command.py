@@ -38,6 +38,7 @@ from oah.cli.doctor.findings import (
 )
 from oah.cli.doctor.kubernetes import check_cluster, check_election
 from oah.cli.doctor.probe import probe_deployment
+from oah.cli.doctor.problems import check_problems
 from oah.cli.doctor.protection import check_protection
 from oah.cli.doctor.scaling import check_scaling, is_scaled_to_zero, omit_removed_pools
 from oah.cli.doctor.secrets import examine_secrets, examine_stored_secrets
@@ -185,6 +186,8 @@ def _examine_key(client: Client) -> list[Finding]:
 def _examine_diagnosis(client: Client) -> Iterator[Finding]:
     diagnosis = client.diagnosis()
     yield from check_diagnosis(diagnosis)
+    with suppress(NotFound):  # Releases before 0.8.0 have no such list.
+        yield from check_problems(client.problems())
     if health := diagnosis.get("health"):  # Releases before 0.5.0 do not report it.
         yield from check_work_health(health)
         if health["connections"]:
@@ -333,7 +336,7 @@ def _check_schema(store: Store) -> Iterator[Finding]:
 
 
 def _examine_broker(settings: Settings, store: Store) -> Iterator[Finding]:
-    from oah.services.monitoring import wait_reasons, work_health
+    from oah.services.monitoring import problems, wait_reasons, work_health
 
     try:
         with direct_broker(settings) as broker:
@@ -356,6 +359,8 @@ def _examine_broker(settings: Settings, store: Store) -> Iterator[Finding]:
             yield from check_consistency(store, broker, lease=settings.lease, pause=time.sleep).findings()
             diagnosis = wait_reasons.diagnose(store.wait_reasons, store.recovery, broker, None, lease=settings.lease)
             yield from check_diagnosis(cast("documents.Diagnosis", wait_reasons.serialize_diagnosis(diagnosis)))
+            found = problems.list_problems(store, broker, None, lease=settings.lease)
+            yield from check_problems(map(problems.serialize_problem, found))
     except InvalidRequest as error:
         yield (warn if settings.in_process else fail)("broker", error.message, error.hint)
 

@@ -12,7 +12,10 @@ if TYPE_CHECKING:
     from oah.core import documents
 
 _PROVIDER_PROBLEMS = {
-    ProviderError.AUTHENTICATION: ("refused their key", "replace the key with oah secret set"),
+    ProviderError.AUTHENTICATION: (
+        "refused their key",
+        "find the workspace with oah run show RUN, then use oah secret set NAME --workspace WORKSPACE",
+    ),
     ProviderError.QUOTA: ("reported an exhausted quota or budget", "raise it at the provider or gateway"),
     ProviderError.UNAVAILABLE: ("was unavailable", "check the provider's status and the workers' network"),
 }

@@ -52,6 +52,7 @@ from oah.core.documents.maintenance import (
     JobDetail,
     JobItem,
     JobSummary,
+    RequeueCause,
     RequeueEntry,
     RequeueResult,
 )
@@ -80,7 +81,9 @@ from oah.core.documents.messaging import (
     WakeResult,
 )
 from oah.core.documents.monitoring import (
+    ClosedBreaker,
     ConnectionSlots,
+    CurrentProblem,
     Diagnosis,
     LaneDepth,
     PoolOutcomes,
@@ -197,7 +200,11 @@ __all__ = [
     "DeadLetterEntry",
     "DeadLetterResult",
     "Deletion",
+    "ClosedBreaker",
     "Diagnosis",
+    "CurrentProblem",
+    "RequeueCause",
+    "Problem",
     "DiffSummary",
     "ChangedFile",
     "Checkout",
@@ -251,7 +258,6 @@ __all__ = [
     "PoolLoad",
     "PoolMetric",
     "PoolReservation",
-    "Problem",
     "ProgressReceipt",
     "Question",
     "QueueHealth",

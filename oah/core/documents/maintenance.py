@@ -61,6 +61,16 @@ class RequeueEntry(TypedDict):
     files: NotRequired[Annotated[str, "Description of the files from which the run starts, in a preview of one run."]]
 
 
+class RequeueCause(TypedDict):
+    """The matches of a filter that have one cause, workspace and lane."""
+
+    cause: Annotated[str, "Error code, or the status of runs without one."]
+    workspace: Annotated[str, "Name of the workspace."]
+    pool: Annotated[str, "Name of the pool."]
+    agent: Annotated[str, "Name of the agent profile."]
+    runs: Annotated[int, "Number of runs."]
+
+
 class RequeueResult(TypedDict):
     """The result of a bulk requeue."""
 
@@ -69,6 +79,7 @@ class RequeueResult(TypedDict):
     total: NotRequired[Annotated[int, "Number of runs requeued, or matched in a preview."]]
     items: NotRequired[Annotated[list[RequeueEntry], "Outcome for each given ID."]]
     sample: NotRequired[Annotated[list[Run], "Some matches of a previewed filter."]]
+    causes: NotRequired[Annotated[list[RequeueCause], "All matches of a previewed filter, the largest group first."]]
 
 
 class DeadLetter(TypedDict):

@@ -176,6 +176,26 @@ class Diagnosis(TypedDict):
     health: NotRequired[Annotated[WorkHealth, "Recent failures and database connections."]]
 
 
+class CurrentProblem(TypedDict):
+    """A current fault that needs a person."""
+
+    kind: Annotated[str, "Kind of problem, such as `rejected_key`. Later releases may add kinds."]
+    cause: Annotated[str | None, "The error code, wait reason or resource behind it."]
+    culprit: Annotated[str | None, "Name of the worker, workspace, secret, repository, profile, pool or session."]
+    workspace: Annotated[str | None, "Name of the workspace, if only one is affected."]
+    pool: Annotated[str | None, "Name of the pool, if only one is affected."]
+    since: Annotated[Timestamp | None, "Start of the problem, if it is known."]
+    runs: Annotated[int, "Number of runs that have failed or are waiting because of it."]
+    summary: Annotated[str, "One sentence for a person."]
+    commands: Annotated[list[str], "Commands that cure it and requeue its runs, in order."]
+
+
+class ClosedBreaker(TypedDict):
+    """A circuit breaker that an operator has closed."""
+
+    id: Annotated[str, "ID of the breaker."]
+
+
 class ReasonCount(TypedDict):
     """The frequency of a recovery reason."""
 

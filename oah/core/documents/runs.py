@@ -174,6 +174,8 @@ class RunDetail(Run):
     """A run with its pending question."""
 
     question: Annotated[Question | None, "The question that the agent is waiting on."]
+    last_worker_id: NotRequired[Annotated[str, "Worker of the last attempt, if the run has failed or timed out."]]
+    progress_at: NotRequired[Annotated[Timestamp, "An active run's last output, step or progress report."]]
 
 
 class RunResult(RunReport):

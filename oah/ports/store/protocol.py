@@ -33,6 +33,7 @@ from oah.ports.store.access.audit import AuditStore
 from oah.ports.store.access.logins import LoginStore
 from oah.ports.store.access.secrets import SecretStore
 from oah.ports.store.changes import ChangeStore, TaskStore
+from oah.ports.store.dispatch.breakers import BreakerStore
 from oah.ports.store.dispatch.pauses import PauseStore
 from oah.ports.store.dispatch.recovery import OwnerRow, QueuedSession, RecoveryAction, RecoveryWrite
 from oah.ports.store.fleet.commands import CommandKind, CommandStore, WorkerCommand
@@ -54,6 +55,7 @@ from oah.ports.store.messaging.mailboxes import (
 )
 from oah.ports.store.messaging.message_traces import MessageTraceStore
 from oah.ports.store.monitoring.activity import ActivityStore
+from oah.ports.store.monitoring.problems import ProblemStore
 from oah.ports.store.monitoring.run_history import RunHistoryStore
 from oah.ports.store.monitoring.stats import RunStatsStore
 from oah.ports.store.monitoring.totals import TotalsStore
@@ -552,6 +554,10 @@ class Store(Protocol):
     def scaling(self) -> ScalingStore: ...
     @property
     def pauses(self) -> PauseStore: ...
+    @property
+    def breakers(self) -> BreakerStore: ...
+    @property
+    def problems(self) -> ProblemStore: ...
     @property
     def jobs(self) -> JobStore: ...
     @property

@@ -309,6 +309,9 @@ class ListFilter:
     search: str | None = None
     """Text that a prompt, the session's title or an ID must contain, ignoring case."""
     actor: str | None = None
+    pool: str | None = None
+    worker: str | None = None
+    """The name or ID of the worker of a run's last attempt. Only for runs."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -74,6 +74,12 @@ class SessionPlacement:
         if ensures:
             self.notify_owners(self.broker.ensure(epoch, ensures))
 
+    def follow_holds(self, epoch: EpochId, session_ids: Sequence[SessionId]) -> None:
+        """Read the holds of sessions from SQL again. Those without one become ready, in the given order."""
+        if session_ids:
+            found = {each.session_id: each for each in self.store.queues.get_queued_sessions(session_ids, epoch)}
+            self.put(epoch, [force_ready_if_unheld(found[each]) for each in session_ids if each in found])
+
     def put_and_mark_enqueued(
         self, epoch: EpochId, sessions: Sequence[QueuedSession], scores: Mapping[SessionId, float] | None = None
     ) -> None:

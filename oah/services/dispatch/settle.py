@@ -18,7 +18,7 @@ from oah.ports.broker.protocol import Broker, EnqueueRequest, FreeRequest, Targe
 from oah.ports.store.protocol import DeferredRun, OutputChunk, RunFence, RunTransitionResult, Settlement, Store
 from oah.ports.store.runs.questions import NewQuestion, RecordedQuestion
 from oah.ports.telemetry import Telemetry
-from oah.services.dispatch.placement import SessionPlacement, force_ready_if_unheld
+from oah.services.dispatch.placement import SessionPlacement
 
 log = logging.getLogger(__name__)
 ItemT = TypeVar("ItemT")
@@ -146,7 +146,9 @@ class SettleRuns:
         epoch = self.epochs.current()
         freed = self.broker.free(epoch, [self._build_free_request(item) for item in ended])
         self._enqueue_retries(epoch, [item.after.due for item in ended if item.after.due is not None])
-        self._recheck_holds(epoch, [item.session_id for item in ended if HoldReason.BACKOFF in item.after.held])
+        # A backoff hold may have been cleared between the commit and the Redis update.
+        if held := [item.session_id for item in ended if HoldReason.BACKOFF in item.after.held]:
+            SessionPlacement(self.store, self.broker).follow_holds(epoch, held)
         return any(item.parked and answer.owner is not None for item, answer in zip(ended, freed, strict=True))
 
     def _enqueue_retries(self, epoch: EpochId, due: Sequence[DeferredRun]) -> None:
@@ -160,14 +162,6 @@ class SettleRuns:
             self.broker.enqueue(epoch, entries)
         except (Unavailable, Backpressure):
             self.telemetry.count("oah_redis_errors_total", kind="other")
-
-    def _recheck_holds(self, epoch: EpochId, sessions: Sequence[SessionId]) -> None:
-        """Read SQL again, in case a backoff hold was cleared between the commit and the Redis update."""
-        if sessions:
-            places = SessionPlacement(self.store, self.broker)
-            places.put(
-                epoch, [force_ready_if_unheld(each) for each in self.store.queues.get_queued_sessions(sessions, epoch)]
-            )
 
     @staticmethod
     def _build_free_request(item: SettledSession) -> FreeRequest:

@@ -3,7 +3,7 @@
 The correction depends on why SQL refused the start:
 
 - The session already has an owner: that owner gets its lease back.
-- The session is held: Redis holds it too.
+- The session is held, also by a circuit breaker: Redis holds it too.
 - Dispatch is paused: the pause is copied to Redis, and the session is released.
 - The run is a suspect that this worker cannot take: the session moves to the suspect class.
 - The session's home is on another host: the session moves to that host's lane.
@@ -23,6 +23,7 @@ from datetime import timedelta
 
 from oah.core.model.ids import ClaimToken, SessionId, WorkerId
 from oah.core.model.runs.run import ReadyClass
+from oah.core.model.sessions.session import HoldReason
 from oah.errors import LeaseError, Unavailable
 from oah.ports.broker.epochs import EpochSource
 from oah.ports.broker.protocol import (
@@ -48,6 +49,7 @@ from oah.ports.store.protocol import (
 from oah.ports.telemetry import Telemetry
 from oah.services.dispatch import caps
 from oah.services.dispatch.host_affinity import HostAffinity
+from oah.services.dispatch.placement import SessionPlacement
 
 _RESULT_LABELS: dict[type, str] = {
     StartedRun: "started",
@@ -140,6 +142,9 @@ class StartRuns:
                 self.broker.free(epoch, frees)
             if releases:
                 self.broker.release(epoch, releases)
+            # A circuit breaker may have closed between the commit and the Redis update.
+            timed = [free.session_id for free in frees if HoldReason.BACKOFF in free.reasons and free.until_in]
+            SessionPlacement(self.store, self.broker).follow_holds(epoch, timed)
         except (Unavailable, LeaseError):
             self.telemetry.count("oah_redis_errors_total", kind="other")
             return False

@@ -11,8 +11,11 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
 
+from oah.core.model.access.actor import CALLER
 from oah.core.model.ids import EpochId, RunId, SessionId, WorkspaceId
 from oah.core.model.runs.run import RecoveryState, RunStatus
+from oah.core.policy.access.admission import parse_label_filter
+from oah.core.policy.access.sign_in import normalize_actor
 from oah.errors import InvalidRequest, LeaseError, Unavailable
 from oah.ports.broker.protocol import Broker
 from oah.ports.clock import Ids
@@ -29,6 +32,9 @@ REQUEUE_BATCH_SIZE = 100
 """Maximum runs requeued inline, and per transaction."""
 MAX_REQUEUE_IDS = 10_000
 """Maximum run IDs per request. Filters have no limit."""
+_TIMES = ("created_after", "since", "until")
+_LATER_FILTERS = ("parent_run_id", "run_class", "pool", "worker", "actor", "search", "labels")
+"""Releases before 0.8.0 would ignore these and requeue too much, so a job stores them where those releases fail."""
 
 
 def requeue(
@@ -118,8 +124,28 @@ def create_requeue_job(
     if where is None:
         arguments["run_ids"] = list(run_ids)
     else:
-        arguments["filter"] = serialize_filter(validate_filter(where))
+        stored = serialize_filter(validate_filter(where))
+        arguments["selection" if stored.keys() & _LATER_FILTERS else "filter"] = stored
     return ask(store, queue, ids, KIND, workspace_id=workspace_id, arguments=arguments, by=by)
+
+
+def build_filter(fields: Mapping[str, Any], workspace_id: WorkspaceId | None, *, caller: str) -> RequeueFilter:
+    """Convert a request's filter, whose IDs are complete. Raises `InvalidRequest`."""
+    if empty := [name for name in ("q", "actor", "pool", "worker") if not fields.get(name, name).strip()]:
+        raise InvalidRequest(f"the filter {empty[0]} is empty")
+    actor = fields.get("actor")
+    status = fields.get("status", RequeueFilter().status)
+    return RequeueFilter(
+        workspace_id=workspace_id,
+        session_id=fields.get("session"),
+        parent_run_id=fields.get("parent"),
+        status=tuple(map(RunStatus, [status] if isinstance(status, str) else status)),
+        recovery_state=RecoveryState(fields["recovery_state"]) if "recovery_state" in fields else None,
+        labels=tuple(map(parse_label_filter, fields.get("label", ()))),
+        actor=caller if actor == CALLER else actor and normalize_actor(actor),
+        search=fields.get("q", "").strip() or None,
+        **{name: fields.get(name) for name in ("agent", "error_code", "run_class", "pool", "worker", *_TIMES)},
+    )
 
 
 def validate_filter(where: RequeueFilter) -> RequeueFilter:
@@ -139,7 +165,7 @@ def validate_filter(where: RequeueFilter) -> RequeueFilter:
 
 def serialize_filter(where: RequeueFilter) -> dict[str, Any]:
     """Serialize a filter for a job's arguments."""
-    timestamps = {name: getattr(where, name) for name in ("created_after", "since", "until")}
+    timestamps = {name: getattr(where, name) for name in _TIMES}
     return {
         "workspace_id": where.workspace_id,
         "session_id": where.session_id,
@@ -148,6 +174,7 @@ def serialize_filter(where: RequeueFilter) -> dict[str, Any]:
         "error_code": where.error_code,
         "recovery_state": where.recovery_state and where.recovery_state.value,
         **{name: timestamp and timestamp.isoformat() for name, timestamp in timestamps.items()},
+        **{name: value for name in _LATER_FILTERS if (value := getattr(where, name))},
     }
 
 
@@ -168,6 +195,8 @@ def parse_filter(kept: Mapping[str, Any]) -> RequeueFilter:
         created_after=timestamp("created_after"),
         since=timestamp("since"),
         until=timestamp("until"),
+        **{name: kept.get(name) for name in _LATER_FILTERS if name != "labels"},
+        labels=tuple((key, value) for key, value in kept.get("labels", ())),
     )
 
 
@@ -201,7 +230,7 @@ class RequeueJobHandler:
         return False
 
     def _store_selection(self, job: Job, fence: JobFence) -> None:
-        if (stored := job.arguments.get("filter")) is not None:
+        if (stored := job.arguments.get("filter") or job.arguments.get("selection")) is not None:
             self.store.requeues.stage_requeue_by_filter(fence, parse_filter(stored), last=LISTED)
             return
         run_ids = [RunId(run_id) for run_id in job.arguments["run_ids"]]

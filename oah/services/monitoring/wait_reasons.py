@@ -127,6 +127,7 @@ def _explain_waits(runs: Mapping[RunId, WaitDetails], at: DispatchState) -> dict
             home=facts.home,
             new_workers=facts.new_workers,
             holds=facts.holds,
+            breaker=facts.breaker,
             before=facts.before,
             pause=facts.pause,
             over_budget_until=facts.over_budget_until,
@@ -153,6 +154,8 @@ class QueueDiagnosis:
     broker_unavailable: bool
     withdrawn: Mapping[Lane, Mapping[str, int]] = field(default_factory=dict)
     """For each unserved lane, the number of workers that withdrew its profile, by reason."""
+    details: Mapping[RunId, WaitDetails] = field(default_factory=dict)
+    """The facts behind `reasons`."""
     unplaced: tuple[SessionId, ...] = ()
     """Sessions with waiting runs that are missing from Redis although nothing blocks them."""
 
@@ -194,6 +197,7 @@ def diagnose(
     return QueueDiagnosis(
         found=replace(found, waiting=still_waiting),
         reasons=reasons,
+        details=waits,
         unserved=unserved,
         withdrawn={lane: waiting.count_withdrawals(at.workers, lane) for lane in unserved},
         leader=at.leader,
@@ -202,7 +206,7 @@ def diagnose(
     )
 
 
-_NOT_READY_CODES = frozenset({WaitCode.SESSION_HELD, WaitCode.BEHIND_RUN, WaitCode.REBUILDING})
+_NOT_READY_CODES = frozenset({WaitCode.SESSION_HELD, WaitCode.CIRCUIT_OPEN, WaitCode.BEHIND_RUN, WaitCode.REBUILDING})
 """Wait reasons that explain a session's absence from the ready sets."""
 
 

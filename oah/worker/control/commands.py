@@ -35,6 +35,7 @@ class CommandHandler:
         run_commands: RunCommandHandler,
         *,
         rollout: RolloutMembership,
+        on_uncordon: Callable[[], None],
         stopping: Callable[[], bool],
     ) -> None:
         self._context = context
@@ -43,6 +44,7 @@ class CommandHandler:
         self._drains = drains
         self._run_commands = run_commands
         self._rollout = rollout
+        self._on_uncordon = on_uncordon
         self._stopping = stopping
         self._lock = threading.Lock()
 
@@ -71,6 +73,7 @@ class CommandHandler:
                 self._drains.end()
                 if not self._stopping():  # shutdown controls this flag itself
                     self._claimer.stopped = False
+                self._on_uncordon()
                 self._cordons.end()
             case CommandKind.DRAIN:
                 self._drains.begin(parse_drain_options(command.data))

@@ -16,10 +16,12 @@ from oah.core.model.fleet.drain import AtDeadline
 from oah.core.model.fleet.worker import WorkerCheck
 from oah.core.model.runs.run import Outcome, Run, RunError, RunStatus
 from oah.core.model.runs.timeout import TimeoutReason
+from oah.core.policy.monitoring.failure_rates import is_platform_fault
 from oah.errors import AgentError, LeaseError, OahError, Unavailable
 from oah.ports.agent import TurnResult, TurnStatus
 from oah.ports.homes import FILES_MISSING
 from oah.ports.store.runs.questions import QuestionStore
+from oah.ports.store.types import StartedRun
 from oah.ports.telemetry import Telemetry
 from oah.worker.key_check import KEY_ERRORS
 from oah.worker.preflight import Preflight
@@ -210,6 +212,24 @@ def find_passed_limit(run: Run) -> TimeoutReason | None:
 def describe_error(error: OahError) -> str:
     """Return an error's message together with its hint."""
     return f"{error.message}; {error.hint}" if error.hint else error.message
+
+
+def log_failure(started: StartedRun, code: str, message: str, *, is_returned: bool) -> None:
+    """Log a failed attempt. A task's own failure omits the message, which may quote its output."""
+    run = started.run
+    is_own = not is_platform_fault(code)
+    log.log(
+        logging.INFO if is_own else logging.WARNING,
+        "run %s, attempt %d, failed with %s%s (session %s, workspace %s, lane %s)%s",
+        run.id,
+        run.attempt,
+        code,
+        " and returns to the queue" if is_returned else "",
+        run.session_id,
+        run.workspace_id,
+        started.session.lane,
+        "" if is_own else f": {message[:300]!r}",
+    )
 
 
 def _fail(error: RunError, kind: str) -> Outcome:

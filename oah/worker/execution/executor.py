@@ -19,6 +19,7 @@ from oah.worker.dispatch.settler import Settler
 from oah.worker.execution.access import SessionAccess
 from oah.worker.execution.agent_launcher import AgentLauncher
 from oah.worker.execution.attempt import Attempt, AttemptServices
+from oah.worker.execution.breakers import Breakers
 from oah.worker.execution.callers import Callers
 from oah.worker.execution.continuation import Continuations
 from oah.worker.execution.endings import Endings
@@ -48,6 +49,7 @@ class AttemptExecutor:
         settler: Settler,
         *,
         providers: ProviderAccess,
+        breakers: Breakers,
         hooks: HookRunner,
         guard: ContainerGuard | None,
         spares: SpareKeeper | None,
@@ -121,6 +123,7 @@ class AttemptExecutor:
                 telemetry=context.telemetry,
             ),
             endings=Endings(store.questions, context.preflight, context.telemetry, cordon),
+            breakers=breakers,
             retries=RetryPlanner(lambda name: context.profile(name).retry, context.ids.random_fraction),
             leases=leases,
             clock=context.clock,

@@ -66,6 +66,7 @@ class AttemptControl:
         self.budget = TimeBudget(assignment, clock)
         self.access = Access(assignment.started.session, assignment.fence)
         """The latest result of the access phase."""
+        self.has_called_tool = False
         self._settler = settler
         self._clock = clock
         self._output_bytes_left = output_limit
@@ -173,6 +174,7 @@ class AttemptControl:
 
     def on_step(self, report: StepReport) -> None:
         """Queue the start or end of a step for recording."""
+        self.has_called_tool |= report.kind is StepKind.TOOL
         report = replace(report, name=self.access.mask.text(report.name), data=self.access.mask.data(report.data))
         self._settler.queue_steps(self.assignment.fence, self._steps.report(report, self._clock.boottime()))
 

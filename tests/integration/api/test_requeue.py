@@ -285,3 +285,32 @@ def test_dismissed_run_leaves_quarantine_and_can_still_be_requeued(api, sqlite_u
     with pytest.raises(Conflict, match="not in quarantine"):
         client.dismiss("q00000")
     assert client.requeue("q00000")["status"] == "queued"
+
+
+def test_list_and_requeue_select_the_same_runs(system):
+    client = system.client()
+    runs = {}
+    for pool in ("default", "gpu"):
+        session = client.create_session("shell", pool=pool, labels={"batch": pool})["id"]
+        runs[pool] = client.submit(session, f"work for {pool}")["id"]
+        system.work(session, error=f"{pool}_broke")
+    worker = client.run(runs["gpu"])["last_worker_id"]
+    name = worker.rpartition(".")[0]
+    for selection, pools in (
+        ({"pool": "gpu"}, ["gpu"]),
+        ({"label": ["batch=default"]}, ["default"]),
+        ({"q": "for GPU", "actor": "me"}, ["gpu"]),
+        ({"worker": worker}, runs),
+        ({"worker": name, "pool": "gpu"}, ["gpu"]),
+        ({"worker": name + "0"}, []),
+        ({"run_class": "background"}, []),
+        ({"parent": runs["gpu"]}, []),
+    ):
+        preview = client.requeue_many(filter=selection, dry_run=True)
+        assert {run["id"] for run in client.runs(**selection)} == {runs[pool] for pool in pools}, selection
+        assert [(each["cause"], each["runs"]) for each in preview["causes"]] == [(f"{p}_broke", 1) for p in pools]
+    with pytest.raises(InvalidRequest, match="empty"):
+        client.requeue_many(filter={"q": " ", "agent": "shell"})
+    job = client.requeue_many(filter={"worker": name, "label": ["batch=gpu"]})["job"]
+    assert client.wait_job(job["id"], timeout=60)["outcomes"] == {"requeued": 1}
+    assert [run["id"] for run in client.runs(status="queued")] == [runs["gpu"]]

@@ -118,6 +118,10 @@ class Session:
     def respond(self, response: dict[str, Any]) -> dict[str, Any]:
         return response
 
+    def call_provider(self, outage: str) -> dict[str, Any] | None:
+        """Fail as a model provider does, while the file `outage` holds its error."""
+        return {"error": {"code": -32603, "message": Path(outage).read_text()}} if Path(outage).exists() else None
+
     def exit(self, code: int) -> None:
         os._exit(code)
 

@@ -157,6 +157,7 @@ def context(store: Any, broker: Any, *, clock: ManualClock | None = None, **rest
         "start_proxy": None,
         "hook_caller": NullHookCaller(),
         "workspace_answers": lambda workspace: (),
+        "find_start_fault": lambda profile, code: None,
         "on_ready": lambda: None,
         **NO_PROCESS,
     }

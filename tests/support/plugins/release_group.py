@@ -176,6 +176,7 @@ MOVED = (
     "system/test_redis_operation.py::test_second_deployment_*",
     "system/test_postgres_operation.py::test_first_calls_*",
     # One seed on separate hosts stays, as do the failovers of each store and a flush and random kills under load.
+    "chaos/test_breakers.py::*",
     "chaos/test_seeds.py::*",
     "chaos/test_workers_load.py::test_without_faults_*",
     "chaos/test_stores_lost.py::test_an_old_snapshot_*",

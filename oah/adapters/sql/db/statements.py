@@ -294,6 +294,10 @@ class Statements(Protocol):
         """Lock sessions as `lock` does. Also return the runs that were started without a check by the caller."""
         ...
 
+    def read_open_breakers(self) -> set[str]:
+        """Return the workspaces that have an open circuit breaker."""
+        ...
+
     def read_pauses(self) -> list[tuple[str, str]]:
         """Return the kind and subject of every pause."""
         ...

@@ -23,9 +23,10 @@ from oah.adapters.sql.dead_letter_writer import mark_redriven
 from oah.adapters.sql.maintenance.jobs import record_job_progress
 from oah.adapters.sql.monitoring.endings import keep_uncounted_endings
 from oah.adapters.sql.runs import transitions
+from oah.adapters.sql.runs.list_filters import list_conditions
 from oah.adapters.sql.runs.runs import EXCERPT_COLUMNS
 from oah.adapters.sql.schema.maintenance import job_items, jobs
-from oah.adapters.sql.schema.runs import run_steps, runs, sessions
+from oah.adapters.sql.schema.runs import run_steps, runs, sessions, workspaces
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.runs.event import EventType
 from oah.core.model.runs.run import ReadyClass, RecoveryState, Run, RunStatus, StartReason
@@ -33,8 +34,9 @@ from oah.core.model.sessions.session import HoldReason, SessionState
 from oah.core.policy.runs.continuation import CONTINUED_TURN, turn_key
 from oah.errors import Conflict, NotFound
 from oah.ports.store.maintenance.jobs import JobFence
-from oah.ports.store.maintenance.requeue import RequeueCount, RequeueFilter, RequeueOutcome, RequeueResult
+from oah.ports.store.maintenance.requeue import RequeueCause, RequeueCount, RequeueFilter, RequeueOutcome, RequeueResult
 from oah.ports.store.protocol import AcceptedRun
+from oah.ports.store.types import ListFilter
 
 
 @dataclass(frozen=True, slots=True)
@@ -268,19 +270,21 @@ class RequeueRepository(Repository):
     def count_requeue(self, where: RequeueFilter, *, sample: int = 20) -> RequeueCount:
         """Count the matching runs and return a sample in requeue order."""
         with self._database.read() as connection:
-            total = connection.execute(_apply_filter(select(func.count()), where)).scalar_one()
+            causes = _count_causes(connection, where)
             first = (
-                _apply_filter(select(*EXCERPT_COLUMNS), where)
+                _apply_filter(connection, select(*EXCERPT_COLUMNS), where)
                 .order_by(runs.c.session_id, runs.c.position)
                 .limit(sample)
             )
-            return RequeueCount(int(total), decode_readable(run_from_row, connection.execute(first)))
+            return RequeueCount(
+                sum(each.runs for each in causes), decode_readable(run_from_row, connection.execute(first)), causes
+            )
 
     def stage_requeue_by_filter(self, fence: JobFence, where: RequeueFilter, *, last: str, limit: int = 5_000) -> None:
         """Add the next page of matching runs to the job's items, paginating by session and position."""
         with self._database.write() as connection:
             job = connection.execute(select(jobs).where(jobs.c.id == fence.job_id)).one()
-            statement = _apply_filter(select(runs.c.id, runs.c.session_id, runs.c.position), where).where(
+            statement = _apply_filter(connection, select(runs.c.id, runs.c.session_id, runs.c.position), where).where(
                 runs.c.ended_at <= job.created_at
             )
             if job.cursor:
@@ -363,13 +367,15 @@ def _write_items(connection: Connection, job_id: str, before: int, subjects: Seq
         connection.execute(insert(job_items), rows)
 
 
-def _apply_filter(statement: Select[Any], where: RequeueFilter) -> Select[Any]:
+def _apply_filter(connection: Connection, statement: Select[Any], where: RequeueFilter) -> Select[Any]:
     statement = statement.select_from(runs).where(
         runs.c.status.in_([status.value for status in where.status if status.terminal])
     )
     for column, value in (
         (runs.c.workspace_id, where.workspace_id),
         (runs.c.session_id, where.session_id),
+        (runs.c.parent_run_id, where.parent_run_id),
+        (runs.c["class"], where.run_class),
         (runs.c.error_code, where.error_code),
         (runs.c.recovery_state, where.recovery_state),
     ):
@@ -381,10 +387,24 @@ def _apply_filter(statement: Select[Any], where: RequeueFilter) -> Select[Any]:
         statement = statement.where(runs.c.ended_at >= where.since)
     if where.until is not None:
         statement = statement.where(runs.c.ended_at <= where.until)
-    if where.agent is not None:
-        session_query = select(sessions.c.id).where(sessions.c.id == runs.c.session_id, sessions.c.agent == where.agent)
-        statement = statement.where(session_query.exists())
-    return statement
+    shared = ListFilter(
+        agent=where.agent,
+        pool=where.pool,
+        worker=where.worker,
+        actor=where.actor,
+        search=where.search,
+        labels=where.labels,
+    )
+    return statement.where(*list_conditions(connection, runs, shared, where.workspace_id, ()))
+
+
+def _count_causes(connection: Connection, where: RequeueFilter) -> list[RequeueCause]:
+    cause = func.coalesce(runs.c.error_code, runs.c.status).label("cause")
+    found = _apply_filter(connection, select(cause, runs.c.session_id), where).subquery()
+    keys = (found.c.cause, workspaces.c.name, sessions.c.pool, sessions.c.agent)
+    joined = found.join(sessions, sessions.c.id == found.c.session_id).join(workspaces)
+    query = select(*keys, func.count()).select_from(joined).group_by(*keys).order_by(func.count().desc(), *keys)
+    return [RequeueCause(*row) for row in connection.execute(query)]
 
 
 def _load_runs(connection: Connection, run_ids: Sequence[str], workspace_id: WorkspaceId | None) -> dict[RunId, Run]:

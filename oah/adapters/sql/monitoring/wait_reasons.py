@@ -8,6 +8,7 @@ from typing import Any
 
 from sqlalchemy import ColumnElement, Connection, Text, and_, func, literal, select, text, union_all
 
+from oah.adapters.sql.breakers.rows import find_holding_breakers
 from oah.adapters.sql.columns import MICROSECOND, age_us, now
 from oah.adapters.sql.db.decoding import decode_readable, row_decoder
 from oah.adapters.sql.db.rows import decode_description, decode_holds, decode_object, to_optional_datetime
@@ -19,6 +20,7 @@ from oah.adapters.sql.schema.fleet import scale_decisions
 from oah.adapters.sql.schema.results import budgets
 from oah.adapters.sql.schema.runs import dispatch_epochs, run_attempts, runs, session_owners, sessions, workspaces
 from oah.adapters.sql.usage import HOLD_MESSAGE
+from oah.core.model.dispatch.breaker import Breaker
 from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import RunId, SessionId, WorkerId, WorkspaceId
 from oah.core.model.runs.run import RunClass, RunStatus, StartReason
@@ -46,7 +48,12 @@ class WaitReasonRepository(Repository):
             rows = connection.execute(_select_wait_state(runs)).all()
             active = _count_running(connection, {row.workspace_id for row in rows if row.max_active_runs is not None})
             restrictions = read_pauses_and_caps(connection)
-        return dict(decode_readable(lambda row: (RunId(row.id), _wait_state_from_row(row, active, restrictions)), rows))
+            breakers = find_holding_breakers(connection, {row.session_id for row in rows if row.holds})
+        return dict(
+            decode_readable(
+                lambda row: (RunId(row.id), _wait_state_from_row(row, active, restrictions, breakers)), rows
+            )
+        )
 
     def get_provider_waits(self, runs: Sequence[RunId]) -> dict[RunId, ProviderWait]:
         """Return the wait of each given run whose current attempt waits for a provider's rate limit."""
@@ -127,6 +134,7 @@ def _select_wait_state(ids: Sequence[RunId]) -> Any:
     return (
         select(
             runs.c.id,
+            runs.c.session_id,
             runs.c.workspace_id,
             runs.c.deferred,
             runs.c.due_at,
@@ -168,7 +176,9 @@ def _count_running(connection: Connection, names: set[str]) -> dict[str, int]:
 
 
 @row_decoder
-def _wait_state_from_row(row: Any, active: dict[str, int], restrictions: PausesAndCaps) -> WaitDetails:
+def _wait_state_from_row(
+    row: Any, active: dict[str, int], restrictions: PausesAndCaps, breakers: dict[str, Breaker]
+) -> WaitDetails:
     before: BlockingRun | None = None
     if row.ahead is not None:
         before = BlockingRun(RunId(row.ahead), RunStatus.QUEUED)
@@ -180,6 +190,7 @@ def _wait_state_from_row(row: Any, active: dict[str, int], restrictions: PausesA
         home=session_home_from_dict(decode_object(row.home)),
         new_workers=pod_start.read_detail(decode_description(row.scaling or {})),
         lane=lane,
+        workspace_id=row.workspace_id,
         deferred=bool(row.deferred),
         due_at=to_optional_datetime(row.due_at),
         retried=row.queued_reason == StartReason.RETRIED,
@@ -187,6 +198,7 @@ def _wait_state_from_row(row: Any, active: dict[str, int], restrictions: PausesA
         suspect=is_suspect(row.recovery_attempts, row.recovery),
         subagent=row.run_class == RunClass.SUBAGENT,
         holds=decode_holds(row.holds),
+        breaker=breakers.get(row.session_id),
         before=before,
         over_budget_until=to_optional_datetime(row.over_budget_until),
         caps=(*of_workspace, *restrictions.find_caps(lane)),

@@ -32,6 +32,7 @@ from oah.core.policy.recovery.lost_runs import SUSPECT_AFTER_LOSSES
 
 LOCK_ONLY = "SELECT id FROM sessions WHERE id = ANY(%(sessions)s) ORDER BY id FOR NO KEY UPDATE"
 _ANY_PAUSE = "EXISTS (SELECT FROM pauses) OR EXISTS (SELECT FROM budgets WHERE exhausted_until > now())"
+_OPEN_BREAKERS = "SELECT workspace_id FROM breakers WHERE next_trial_at IS NOT NULL"
 LOCK = f"""
 SELECT {join_columns(SESSION_COLUMNS)} FROM sessions WHERE id = ANY(%(sessions)s) ORDER BY id FOR NO KEY UPDATE
 """
@@ -51,10 +52,11 @@ _ACTIVE_RUN = "FROM runs WHERE session_id = c.session_id AND status IN ('running
 # If one claim needs the caller's check, nothing starts. Two statements that both wrote counters could deadlock.
 START = f"""
 WITH c AS MATERIALIZED (SELECT c.*, s.event_seq + 1 AS number,
-    c.held IS NULL AND (s.holds <> '{{}}' OR s.home ->> 'place' <> c.place OR {_ANY_PAUSE}) AS needs_check
+    c.held IS NULL AND (s.holds <> '{{}}' OR s.home ->> 'place' <> c.place OR {_ANY_PAUSE}
+      OR s.workspace_id = ANY(ARRAY({_OPEN_BREAKERS}))) AS needs_check
   FROM unnest(%(session_id)s::text[], %(token)s::text[], %(suspect_place)s::bool[], %(held)s::bool[],
     %(place)s::text[]) AS c(session_id, token, suspect_place, held, place)
-  CROSS JOIN LATERAL (SELECT event_seq, holds, home FROM sessions WHERE id = c.session_id LIMIT 1) s),
+  CROSS JOIN LATERAL (SELECT event_seq, holds, home, workspace_id FROM sessions WHERE id = c.session_id LIMIT 1) s),
 p AS MATERIALIZED (SELECT c.token, c.number, q.id, q.status, q.deferred FROM c CROSS JOIN LATERAL {_FIRST_ELIGIBLE} q
   WHERE NOT EXISTS (SELECT FROM c WHERE needs_check) AND c.held IS NOT TRUE
     AND (NOT q.suspect OR c.suspect_place) AND (SELECT true {_ACTIVE_RUN}) IS NULL
@@ -213,6 +215,10 @@ class PostgresExecution:
     def read_pauses(self) -> list[tuple[str, str]]:
         """Return all pauses."""
         return self._cursor.fetch(PAUSES)
+
+    def read_open_breakers(self) -> set[str]:
+        """Return the workspaces that have an open circuit breaker."""
+        return {row[0] for row in self._cursor.fetch(_OPEN_BREAKERS)}
 
     def lock_only(self, sessions: Sequence[str]) -> None:
         """Lock sessions in ID order without reading them."""

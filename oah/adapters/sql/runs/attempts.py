@@ -11,6 +11,7 @@ from typing import Any
 
 from sqlalchemy import delete, select, update
 
+from oah.adapters.sql.breakers.holds import apply_breakers
 from oah.adapters.sql.columns import now
 from oah.adapters.sql.db.database import RunSignal
 from oah.adapters.sql.db.decoding import row_decoder
@@ -67,6 +68,7 @@ from oah.ports.store.runs.questions import TERMINAL_ACTOR
 
 log = logging.getLogger(__name__)
 HOLDS_INDEX = SESSION_COLUMNS.index("holds")
+WORKSPACE_INDEX = SESSION_COLUMNS.index("workspace_id")
 HOME_INDEX = SESSION_COLUMNS.index("home")
 EVENT_SEQ_INDEX = SESSION_COLUMNS.index("event_seq")
 QUEUED_COUNT_INDEX = SESSION_COLUMNS.index("queued_count")
@@ -100,8 +102,15 @@ class AttemptRepository(Repository):
             replies: dict[str, StartReply] = {
                 row.session_id: _build_started_run(locked.pop(row.session_id), row) for row in started
             }
-            if locked:
+            # The batch must commit as a whole, so it can move to another transaction only if nothing has started.
+            meets_breaker = not started and _has_open_breaker(sql, locked)
+            if locked and not meets_breaker:
                 replies |= _check_and_start(sql, worker_id, epoch, locked, claims_by_session)
+        if meets_breaker:
+            with self._transaction(map(SessionId, locked)) as transaction:
+                held = apply_breakers(transaction)
+                locked = {**transaction.sessions, **transaction.hot.lock(held)}
+                replies = _check_and_start(transaction.hot, worker_id, epoch, locked, claims_by_session)
         return [replies.get(claim.session_id, NothingEligible(claim.session_id)) for claim in claims]
 
     def resolve_in_doubt_start(self, worker_id: WorkerId, claims: Sequence[StartClaim]) -> list[StartReply]:
@@ -268,6 +277,11 @@ class AttemptRepository(Repository):
                 if signal.idle_us is not None
             },
         )
+
+
+def _has_open_breaker(sql: Statements, locked: Mapping[str, Sequence[Any]]) -> bool:
+    workspaces = sql.read_open_breakers()
+    return bool(workspaces) and any(row[WORKSPACE_INDEX] in workspaces for row in locked.values())
 
 
 def _check_and_start(

@@ -9,13 +9,19 @@ from typing import Any
 from sqlalchemy import Column, ColumnElement, Connection, Select, Table, Text, exists, func, literal, select
 
 from oah.adapters.sql.lookup_indexes import CWD_SUFFIX_LENGTH, read_first_matches
-from oah.adapters.sql.schema.runs import runs, sessions
+from oah.adapters.sql.schema.runs import run_attempts, runs, sessions
 from oah.core.model.ids import WorkspaceId
 from oah.ports.store.types import ListFilter
 
 RARE_MATCHES = 200
 _ID_PART = re.compile(r"(?:[a-z]*_)?[0-9a-hjkmnp-tv-z]*")
 """An optional prefix and Crockford base 32."""
+LAST_WORKER = (
+    select(run_attempts.c.worker_id)
+    .where(run_attempts.c.run_id == runs.c.id, run_attempts.c.attempt == runs.c.attempt)
+    .correlate(runs)
+    .scalar_subquery()
+)
 
 
 def list_conditions(
@@ -28,6 +34,10 @@ def list_conditions(
     conditions = _match_session(connection, table, where)
     if where.actor is not None:
         conditions.append(table.c.actor == where.actor)
+    if where.worker is not None:  # A worker's ID is its name, a dot and a nonce.
+        name = func.substr(LAST_WORKER, 1, len(where.worker) + 1)
+        has_name = (name == f"{where.worker}.") & ~func.substr(LAST_WORKER, len(where.worker) + 2).contains(".")
+        conditions.append(has_name | LAST_WORKER.is_not_distinct_from(where.worker))
     if where.since is not None:
         conditions.append(table.c.created_at >= where.since)
     if where.until is not None:
@@ -41,6 +51,8 @@ def _match_session(connection: Connection, table: Table, where: ListFilter) -> l
     conditions = [_has_label(connection, key, value) for key, value in where.labels]
     if where.agent is not None:
         conditions.append(sessions.c.agent == where.agent)
+    if where.pool is not None:
+        conditions.append(sessions.c.pool == where.pool)
     in_directory = None if where.cwd is None else _find_few_sessions(connection, where.cwd)
     if where.cwd is not None and in_directory is None:
         conditions.append(_has_cwd(connection, where.cwd))

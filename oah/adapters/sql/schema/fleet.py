@@ -1,4 +1,4 @@
-"""Tables for scaling decisions, rollouts, pauses, cordons, caps, rate limits and schedules."""
+"""Tables for scaling decisions, rollouts, pauses, circuit breakers, cordons, caps, rate limits and schedules."""
 
 from __future__ import annotations
 
@@ -150,4 +150,42 @@ schedule_firings = Table(
     Column("detail", Text),
     PrimaryKeyConstraint("schedule_id", "fire_at"),
     Index("ix_schedule_firings_at", "at"),
+)
+
+# See `oah.core.model.dispatch.breaker`. A breaker is open while it has `next_trial_at`.
+breakers = Table(
+    "breakers",
+    metadata,
+    Column("id", Text, primary_key=True),
+    Column("workspace_id", Text, nullable=False),
+    Column("circuit", Json, nullable=False),
+    Column("code", Text, nullable=False),
+    Column("is_general", Boolean, nullable=False),
+    Column("follows_work", Boolean, nullable=False),
+    Column("failures", Integer, nullable=False),
+    Column("since", Timestamp, nullable=False),
+    Column("failed_at", Timestamp, nullable=False),
+    Column("tried_at", Timestamp, nullable=False),
+    Column("max_delay_us", BigInteger, nullable=False),
+    Column("failed_sessions", Json, nullable=False),
+    Column("next_trial_at", Timestamp),
+    Column("interval_us", BigInteger),
+    Column("trial_session_id", Text),
+    Index("ix_breakers_workspace_id", "workspace_id"),
+)
+
+# The sessions that a breaker has delayed. The delay itself is a `backoff` hold that ends at `held_until`, so it needs
+# no leader and earlier releases end it too. A lifted hold keeps its row, without `held_until`, until the session's runs
+# have ended. `event_seq` is the session's at the decision.
+breaker_holds = Table(
+    "breaker_holds",
+    metadata,
+    Column("session_id", Text, primary_key=True),
+    Column("breaker_id", Text, nullable=False),
+    Column("arrived_at", Timestamp, nullable=False),
+    Column("first_held_at", Timestamp, nullable=False),
+    Column("held_at", Timestamp, nullable=False),
+    Column("held_until", Timestamp),
+    Column("event_seq", BigInteger, nullable=False),
+    Index("ix_breaker_holds_breaker_id", "breaker_id", "held_until"),
 )

@@ -92,6 +92,7 @@ PAUSES = """
 SELECT kind, subject FROM pauses
 UNION ALL SELECT 'workspace', workspace_id FROM budgets WHERE exhausted_until > now_us()
 """
+OPEN_BREAKERS = "SELECT workspace_id FROM breakers WHERE next_trial_at IS NOT NULL"
 HOLD = "UPDATE sessions SET holds = ?, held = ? WHERE id = ?"
 READ_RUN = f"SELECT {join_columns(RUN_COLUMNS)} FROM runs WHERE id = ?"
 DROP_OWNER = """
@@ -128,6 +129,10 @@ class SqliteExecution:
     def read_pauses(self) -> list[tuple[str, str]]:
         """Return the kind and subject of every pause."""
         return self._cursor.execute(PAUSES).fetchall()
+
+    def read_open_breakers(self) -> set[str]:
+        """Return the workspaces that have an open circuit breaker."""
+        return {row[0] for row in self._cursor.execute(OPEN_BREAKERS).fetchall()}
 
     def lock_only(self, sessions: Sequence[str]) -> None:
         """Do nothing; the transaction already holds the write lock."""

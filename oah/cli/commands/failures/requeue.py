@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 import click
 
-from oah.cli.arguments import PAST_TIME, omit_unset, workspace_option
+from oah.cli.arguments import omit_unset
 from oah.cli.commands.failures.jobs import follow_job, job_progress_bar, report_job_result
 from oah.cli.confirmation import confirm
 from oah.cli.connection import Connection, get_cli_actor, pass_connection
@@ -15,6 +15,7 @@ from oah.cli.direct import direct_option, direct_store
 from oah.cli.errors import Exit, get_error_code, print_error, print_start_files
 from oah.cli.needs import Need, needs
 from oah.cli.output import Column, emit_json, field, format_age, format_cell, json_option, print_table, to_jsonable
+from oah.cli.run_filters import run_filter_options
 
 if TYPE_CHECKING:
     from oah.core import documents
@@ -35,28 +36,13 @@ _SAMPLE_COLUMNS: Sequence[Column[documents.Run]] = (
 
 @click.command()
 @click.argument("run_ids", metavar="[RUN]...", nargs=-1)
-@click.option(
-    "--status",
-    type=click.Choice(_REQUEUEABLE_STATUSES),
-    multiple=True,
-    help="Filter by status. Repeatable. Default: failed and timed_out.",
-)
-@click.option("--error-code", help="Filter by error code.")
-@click.option(
-    "--recovery-state", type=click.Choice(["requeued", "failed", "quarantined"]), help="Filter by recovery state."
-)
-@click.option("--agent", help="Filter by agent.")
-@click.option("--session", help="Filter by session.")
-@click.option(
-    "--since", type=PAST_TIME, help="Only runs that ended since this date or duration, such as 2026-01-31 or 2h."
-)
-@workspace_option
+@run_filter_options(_REQUEUEABLE_STATUSES, default="failed and timed_out", event="that ended")
 @click.option(
     "--start",
     type=click.Choice(["repeat", "continue", "original"]),
     help="For one run: send its input again (default), continue its turn, or start from its original files in a fork.",
 )
-@click.option("--dry-run", is_flag=True, help="Show the matching runs without requeuing them.")
+@click.option("--dry-run", is_flag=True, help="Show the matching runs and their causes, without requeuing them.")
 @click.option("--yes", is_flag=True, help="Skip the confirmation prompt.")
 @click.option("--reason", help="Reason to record in the audit log.")
 @click.option("--wait", is_flag=True, help="Show progress and wait until all runs have been requeued.")
@@ -170,6 +156,11 @@ def _requeue_by_id(
 
 def _print_preview(found: documents.RequeueResult) -> None:
     print_table(found["sample"], _SAMPLE_COLUMNS)
+    if causes := found.get("causes"):  # Releases before 0.8.0 report none.
+        click.echo("By cause:", err=True)
+        for cause in causes:
+            where = f"workspace {cause['workspace']}, lane {cause['pool']}/{cause['agent']}"
+            click.echo(f"{cause['runs']:>7}  {format_cell(cause['cause'])} ({where})", err=True)
     click.echo(f"{found['total']} would be requeued" + _format_sample_note(found))
 
 
@@ -274,7 +265,8 @@ class _DirectBackend:
             found = store.requeues.count_requeue(_build_store_filter(store, selection))
         sample = [to_jsonable(run) for run in found.sample]
         # A preview has no `job`, which the command does not read.
-        return cast("documents.RequeueResult", {"dry_run": True, "total": found.total, "items": [], "sample": sample})
+        preview = {"total": found.total, "sample": sample, "causes": [to_jsonable(each) for each in found.causes]}
+        return cast("documents.RequeueResult", {"dry_run": True, "items": [], **preview})
 
     def requeue_matching(self, selection: dict[str, Any], *, reason: str | None, wait: bool, as_json: bool) -> Exit:
         """Requeue the matching runs synchronously, regardless of `wait`."""
@@ -293,21 +285,12 @@ class _DirectBackend:
 
 
 def _build_store_filter(store: Store, selection: dict[str, Any]) -> Any:
-    from oah.core.model.ids import SessionId
-    from oah.core.model.runs.run import RecoveryState, RunStatus
-    from oah.ports.store.maintenance.requeue import RequeueFilter
+    from oah.services.maintenance.requeue import build_filter
 
-    workspace, session, state = selection.get("workspace"), selection.get("session"), selection.get("recovery_state")
-    fields = omit_unset(
-        workspace_id=None if workspace is None else store.access.get_workspace(workspace).id,
-        session_id=None if session is None else SessionId(session),
-        recovery_state=None if state is None else RecoveryState(state),
-        status=tuple(RunStatus(status) for status in selection.get("status", ())),
-        agent=selection.get("agent"),
-        error_code=selection.get("error_code"),
-        since=selection.get("since"),
-    )
-    return RequeueFilter(**fields)
+    fields = dict(selection)
+    workspace = fields.pop("workspace", None)
+    workspace_id = None if workspace is None else store.access.get_workspace(workspace).id
+    return build_filter(fields, workspace_id, caller=get_cli_actor())
 
 
 def _job_document(job: Job) -> documents.Job:

@@ -58,17 +58,20 @@ def pause(connection: Connection, /, kind: str, name: str | None, *, reason: str
 
 
 @click.command()
-@click.argument("kind", metavar="KIND", type=_KINDS)
+@click.argument("kind", metavar="KIND", type=click.Choice([*_KINDS.choices, "breaker"]))
 @click.argument("name", required=False)
 @json_option
 @pass_connection
 def resume(connection: Connection, /, kind: str, name: str | None, *, as_json: bool) -> None:
     """Start runs again after a pause.
 
-    KIND and NAME are the same as for `oah pause`.
+    KIND and NAME are the same as for `oah pause`. `oah resume breaker ID` closes a circuit breaker.
     """
     _validate_target(kind, name)
     client = connection.client
+    if kind == "breaker":
+        _print_result(client.close_breaker(name or ""), f"breaker {name} closed", as_json=as_json)
+        return
     result = client.resume_session(name or "") if kind == "session" else client.resume(kind, name)
     was_paused = result.get("was_paused", True)
     summary = "resumed" if was_paused else "was not paused"

@@ -20,7 +20,7 @@ from oah.cli.needs import Need, needs
 from oah.cli.output import STATUS_COLOURS, format_age, format_cell, pressure_cell, slots_cell
 from oah.cli.waiting import get_wait_code
 from oah.core.model.ids import WorkerId, worker_name
-from oah.errors import Unavailable
+from oah.errors import NotFound, Unavailable
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from oah.core import documents
 
 _MAX_RUNS = 15
+_MAX_PROBLEMS = 5
 _MAX_WORKERS = 20
 """A larger fleet is summarized by pool."""
 _MIN_REFRESH_SECONDS = 0.2
@@ -110,10 +111,21 @@ def render_dashboard(client: Client) -> RenderableType:
     )
     return Group(
         head,
+        *_render_problems(client),
         _render_pools(queue.get("pools") or []),
         _render_workers(workers) if len(workers) <= _MAX_WORKERS else _summarize_workers(queue.get("pools") or []),
         _render_runs(client.runs(limit=_MAX_RUNS)),
     )
+
+
+def _render_problems(client: Client) -> Iterator[RenderableType]:
+    from rich.text import Text
+
+    with suppress(NotFound):  # Releases before 0.8.0 have no such list.
+        problems = client.problems()
+        yield from (Text(f"! {format_cell(each['summary'])}", style="red") for each in problems[:_MAX_PROBLEMS])
+        if problems:
+            yield Text(f"{len(problems)} problem(s); oah doctor prints the commands that cure them")
 
 
 def _format_milliseconds(value: Any) -> str:

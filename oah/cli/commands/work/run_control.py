@@ -8,12 +8,14 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from oah.cli.arguments import DURATION, omit_unset, read_text, selection_options, workspace_option
+from oah.cli.arguments import DURATION, omit_unset, read_text
 from oah.cli.confirmation import confirm
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.errors import Exit, exit_code, print_error
 from oah.cli.needs import Need, needs
 from oah.cli.output import emit_json, field, format_cell, json_option, print_list
+from oah.cli.run_filters import reject_empty_filters, run_filter_options
+from oah.core.dialogue.config.versions import is_older
 from oah.errors import Forbidden, InvalidRequest, OahError
 
 if TYPE_CHECKING:
@@ -29,10 +31,7 @@ _FULL_ID_LENGTH = 30
 
 @click.command()
 @click.argument("run_ids", metavar="[RUN]...", nargs=-1)
-@click.option("--session", help="Filter by session.")
-@click.option("--status", type=click.Choice(_CANCELLABLE), multiple=True, help="Filter by status. Repeatable.")
-@selection_options
-@workspace_option
+@run_filter_options(_CANCELLABLE)
 @click.option("--dry-run", is_flag=True, help="List the selected runs without cancelling them.")
 @click.option("--yes", is_flag=True, help="Skip the confirmation prompt for filters.")
 @click.option("--force", is_flag=True, help="Kill the agent immediately instead of interrupting it first.")
@@ -78,8 +77,9 @@ def cancel(
 
 def _find_cancellable(client: Client, filters: dict[str, Any]) -> Sequence[documents.ListedRun]:
     """Return unfinished runs, newest first, so that cancelling an active run does not start the one behind it."""
-    if "" in (*filters.values(), *filters.get("label", ())):
-        raise click.UsageError("a filter is empty")  # Usually an unset shell variable.
+    reject_empty_filters(filters)
+    if filters.keys() & {"pool", "worker", "q"} and is_older(client.health()["version"], "0.8.0"):
+        raise InvalidRequest("the API is too old to filter by pool, worker or text", hint="upgrade it, or pass run IDs")
     runs = client.runs(**{"status": _CANCELLABLE, **filters})
     # Version 0.1.0, whose runs have no agent field, ignores these filters and returns every run.
     if filters.keys() & {"agent", "label", "since", "until"} and any("agent" not in run for run in runs):

@@ -14,8 +14,6 @@ from oah.cli.arguments import (
     limit_option,
     omit_unset,
     read_input,
-    search_option,
-    selection_options,
     workspace_option,
 )
 from oah.cli.commands.work.attach import attach_run
@@ -47,8 +45,8 @@ from oah.cli.output import (
     print_list,
     write_text,
 )
+from oah.cli.run_filters import run_filter_options
 from oah.cli.spec_options import (
-    CLASSES,
     Spec,
     reject_session_options,
     run_options,
@@ -191,17 +189,7 @@ def _print_output(events: Iterable[Event]) -> None:
 
 
 @run.command("list")
-@search_option
-@click.option("--session", help="Filter by session.")
-@click.option("--parent", metavar="RUN", help="Filter by parent run.")
-@click.option("--status", type=click.Choice(STATUSES), multiple=True, help="Filter by status. Repeatable.")
-@click.option("--error-code", help="Filter by error code.")
-@click.option(
-    "--recovery-state", type=click.Choice(["requeued", "failed", "quarantined"]), help="Filter by recovery state."
-)
-@click.option("--class", "run_class", type=click.Choice(CLASSES), help="Filter by scheduling class.")
-@selection_options
-@workspace_option
+@run_filter_options(STATUSES)
 @limit_option
 @json_option
 @pass_connection
@@ -222,6 +210,11 @@ def show(connection: Connection, /, run_id: str, *, as_json: bool) -> None:
     found: dict[str, Any] = dict(connection.client.run(run_id))
     if not as_json and found.get("next_attempt_at"):
         found["retry"] = f"{found['failed_attempts']} of {found['max_retries']} at {found['next_attempt_at']}"
+    if not as_json and found["status"] in TERMINAL and found.get("attempt") and "last_worker_id" not in found:
+        workers = (each["worker_id"] for each in reversed(connection.client.attempts(found["id"])))
+        found["last_worker_id"] = next(workers, None)
+    if not as_json and found.get("progress_at"):
+        found["progress_at"] += f" ({format_age(found['progress_at'])} ago)"
     question = found.get("question")
     if not as_json and question:
         found["question"] = f"{question['number']} ({question['kind']}); see: oah run input {run_id}"

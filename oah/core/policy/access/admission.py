@@ -211,3 +211,11 @@ def validate_timestamp(value: datetime | None, *, field_name: str, now: datetime
     if distance > rules.furthest:
         raise InvalidRequest(f"{field_name} is more than {rules.furthest.days} days from now")
     return value
+
+
+def parse_label_filter(text: str) -> tuple[str, str | None]:
+    """Parse `KEY=VALUE`, or `KEY` for any value. Raises InvalidRequest."""
+    key, equals, value = text.partition("=")
+    if not key.strip() or "\0" in text:
+        raise InvalidRequest(f"invalid label filter {text[:80]!r}", hint="use KEY=VALUE or KEY")
+    return key.strip(), value if equals else None

@@ -13,6 +13,7 @@ from datetime import datetime
 from enum import StrEnum
 from typing import Any
 
+from oah.core.model.dispatch.breaker import Breaker
 from oah.core.model.dispatch.group import GroupKind, Pause
 from oah.core.model.dispatch.lane import Lane
 from oah.core.model.fleet.capacity import Limit
@@ -22,6 +23,7 @@ from oah.core.model.runs.run import RunStatus
 from oah.core.model.scaling.pods import NewWorkers
 from oah.core.model.sessions.session import HoldReason
 from oah.core.model.storage.home import SessionHome
+from oah.core.policy.dispatch.circuits import describe_fault
 
 MAX_WITHDRAWAL_REASONS = 5
 """Maximum number of distinct profile withdrawal reasons to report."""
@@ -45,6 +47,8 @@ class WaitCode(StrEnum):
     """The run is waiting to be retried. Data: `until`, `failed_attempts`."""
     SESSION_HELD = "session_held"
     """The session is held. Data: `reasons` (expiry by reason), `until` (null if a manual release is needed)."""
+    CIRCUIT_OPEN = "circuit_open"
+    """A circuit breaker holds the session. Data: `breaker`, `cause`, `since`, `until` (the latest end of the hold)."""
     BEHIND_RUN = "behind_run"
     """An earlier run in the session must finish first. Data: `run_id`, `status`."""
     BROKER_AWAY = "broker_away"
@@ -120,6 +124,7 @@ class View:
     subagent: bool = False
     home: SessionHome | None = None
     holds: Mapping[HoldReason, datetime | None] = field(default_factory=dict)
+    breaker: Breaker | None = None
     before: BlockingRun | None = None
     pause: Pause | None = None
     over_budget_until: datetime | None = None
@@ -197,6 +202,8 @@ def _check_run(view: View) -> WaitReason | None:
             data = {"until": view.due_at, "failed_attempts": view.failed_attempts}
             return WaitReason(WaitCode.RETRY_BACKOFF, f"retry scheduled for {until}", data)
         return WaitReason(WaitCode.DELAYED, f"delayed until {until}", {"until": view.due_at})
+    if view.breaker is not None and view.holds.keys() == {HoldReason.BACKOFF}:
+        return _build_breaker_reason(view.breaker, view.holds[HoldReason.BACKOFF])
     behind_sleeper = view.before is not None and view.holds == {HoldReason.BACKOFF: None}
     if view.holds and not behind_sleeper:
         held = sorted(view.holds.items())
@@ -210,6 +217,12 @@ def _check_run(view: View) -> WaitReason | None:
         data = {"run_id": run_id, "status": status}
         return WaitReason(WaitCode.BEHIND_RUN, f"behind run {run_id} ({status})", data)
     return None
+
+
+def _build_breaker_reason(breaker: Breaker, until: datetime | None) -> WaitReason:
+    data = {"breaker": breaker.circuit.id, "cause": breaker.code, "since": breaker.since, "until": until}
+    text = f"a circuit breaker holds the run, because {describe_fault(breaker)}; oah doctor names the cure"
+    return WaitReason(WaitCode.CIRCUIT_OPEN, text, data)
 
 
 def _check_pause(view: View) -> WaitReason | None:

@@ -48,6 +48,24 @@ class RequeueFilter:
     created_after: datetime | None = None
     since: datetime | None = None
     until: datetime | None = None
+    parent_run_id: RunId | None = None
+    run_class: str | None = None
+    pool: str | None = None
+    worker: str | None = None
+    actor: str | None = None
+    search: str | None = None
+    labels: tuple[tuple[str, str | None], ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class RequeueCause:
+    """The matching runs of one workspace and lane that have the same error code, or else the same status."""
+
+    cause: str
+    workspace: str
+    pool: str
+    agent: str
+    runs: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,6 +74,7 @@ class RequeueCount:
 
     total: int
     sample: Sequence[Run]
+    causes: Sequence[RequeueCause] = ()
 
 
 class RequeueStore(Protocol):

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Protocol
 
+from oah.core.model.dispatch.breaker import Breaker
 from oah.core.model.dispatch.group import Pause
 from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import RunId, SessionId, WorkerId, WorkspaceId
@@ -36,6 +37,8 @@ class WaitDetails:
     subagent: bool = False
     home: SessionHome | None = None
     new_workers: NewWorkers | None = None
+    breaker: Breaker | None = None
+    workspace_id: WorkspaceId | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,7 +7,7 @@ import { RUN_COLUMNS } from "../components/run-columns.js";
 import { Table } from "../components/table.js";
 import { get } from "../lib/api.js";
 import { can, workspaceName } from "../lib/auth.js";
-import { cost, count, duration, number, shortId, sum, tokens, words } from "../lib/format.js";
+import { cost, count, duration, number, sum, tokens } from "../lib/format.js";
 import { useApi, useResource } from "../lib/hooks.js";
 import { html } from "../lib/preact.js";
 import { href, navigate, withQuery } from "../lib/router.js";
@@ -18,11 +18,15 @@ const THROUGHPUT = [
   { label: "Failed", field: "failed", tone: "bad" },
 ];
 const WAIT = [{ label: "Mean wait", field: "mean_wait_seconds", tone: "accent" }];
-const STALLED = {
-  silent: "has an unresponsive worker",
-  unheeded: "has an overdue cancellation",
-  unkillable: "has a process that could not be killed",
-  undelivered: "has undelivered messages",
+const QUEUED = "runs?status=queued";
+const PROBLEM_PAGES = {
+  broken_worker: "fleet",
+  worker_pressure: "fleet",
+  no_workers: "fleet",
+  failing_pool: "runs?status=failed,timed_out",
+  silent_runs: "runs?status=running",
+  quarantine: "recovery",
+  dead_letters: "recovery?tab=dead_letters",
 };
 
 function Slots() {
@@ -54,45 +58,35 @@ function Activity(/** @type {Props} */ { activity: { queued, running, waiting, b
     </div>`;
 }
 
-/** Return `[tone, text, link]` for each problem. */
+function describeProblem({ kind, culprit, summary, commands }) {
+  const page = PROBLEM_PAGES[kind] ?? (culprit?.startsWith("ses_") ? `sessions/${culprit}` : QUEUED);
+  return ["bad", summary[0].toUpperCase() + summary.slice(1), page, commands];
+}
+
+/** Return `[tone, text, link, commands]` for the server's problems, the open questions and the pauses. */
 async function findProblems() {
-  const [diagnosis, recovery, waiting, letters, pauses] = await Promise.all([
-    get("diagnosis"),
-    get("recovery"),
+  const [problems, waiting, pauses] = await Promise.all([
+    get("problems"),
     get("runs", { status: "waiting_tool" }),
-    get("dead-letters", { state: "dead" }),
     can("operate") ? get("pauses") : { items: [] },
   ]);
   const approvals = waiting.items.filter(needsAnswer).length;
-  const over = (page) => (page.next_cursor ? "At least " : "");
-  const queued = "runs?status=queued";
+  const atLeast = waiting.next_cursor ? "At least " : "";
   return [
-    diagnosis.broker_away && ["bad", "Redis is unavailable, so no run can start", queued],
-    !diagnosis.leader && ["bad", "No leader is elected, so recovery and schedules are stopped", queued],
-    approvals && ["warn", `${over(waiting)}${count(approvals, "run")} waiting for an answer`, "approvals"],
-    recovery.counts.quarantined && ["bad", `${count(recovery.counts.quarantined, "run")} in quarantine`, "recovery"],
-    letters.items.length && [
-      "bad",
-      over(letters) + count(letters.items.length, "dead letter"),
-      "recovery?tab=dead_letters",
-    ],
+    ...problems.items.map(describeProblem),
+    approvals && ["warn", `${atLeast}${count(approvals, "run")} waiting for an answer`, "approvals"],
     ...pauses.items.map(({ kind, name }) => [
       "warn",
       `Paused: ${name ? `${kind} ${workspaceName(name)}` : "all runs"}`,
-      queued,
+      QUEUED,
     ]),
-    ...diagnosis.unserved_lanes.map(({ lane }) => ["warn", `No worker serves ${lane}`, "fleet"]),
-    ...Object.entries(diagnosis.waiting_reasons)
-      .filter(([reason]) => reason !== "behind_run")
-      .map(([reason, runs]) => ["warn", `${words(reason)}: ${count(runs, "run")} overdue`, queued]),
-    ...Object.entries(STALLED).flatMap(([kind, text]) =>
-      diagnosis[kind].map(({ session_id: id }) => ["bad", `Session ${shortId(id)} ${text}`, `sessions/${id}`]),
-    ),
   ].filter(Boolean);
 }
 
 function Attention() {
-  const item = ([tone, text, path]) => html`<a class="problem" href=${href(path)}><i class=${tone}></i>${text}</a>`;
+  const item = ([tone, text, path, commands = []]) => html`
+    <a class="problem" href=${href(path)}><i class=${tone}></i>${text}</a>
+    ${commands.length > 0 && html`<pre class="cure">${commands.join("\n")}</pre>`}`;
   return html`<${Card} title="Needs attention">
     <${Loaded} resource=${useResource("problems", findProblems, 5000)}>
       ${(problems) => (problems.length ? problems.map(item) : html`<${Empty} title="Nothing needs attention" />`)}

@@ -1,0 +1,143 @@
+"""Hold the sessions that an open breaker covers, and release them again."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any
+
+from sqlalchemy import Connection, Select, exists, select, text, union_all, update
+
+from oah.adapters.sql.breakers.rows import (
+    IS_HELD,
+    IS_OPEN,
+    read_breakers,
+    update_breaker,
+)
+from oah.adapters.sql.columns import now, to_us
+from oah.adapters.sql.db.decoding import decode_readable
+from oah.adapters.sql.db.rows import SESSION_COLUMNS, session_from_row
+from oah.adapters.sql.db.transaction import Transaction, pick_columns
+from oah.adapters.sql.schema.fleet import breaker_holds, breakers
+from oah.adapters.sql.schema.runs import ACTIVE, ELIGIBLE, QUEUED, runs, sessions
+from oah.core.model.dispatch.breaker import Breaker
+from oah.core.model.ids import SessionId
+from oah.core.model.sessions.session import HoldReason, Session
+from oah.core.policy.dispatch import breaker as policy
+from oah.core.policy.dispatch.circuits import covers_session
+
+_SAMPLED_SESSIONS = 1_000
+
+
+@dataclass(frozen=True, slots=True)
+class SessionWait:
+    """A session's unfinished runs, and the time at which a breaker first held it."""
+
+    session_id: SessionId
+    runs: Sequence[policy.PendingRun]
+    first_held_at: datetime
+
+
+def read_wait(connection: Connection, session_id: SessionId, timestamp: datetime) -> SessionWait:
+    """Read a session's wait. If it has not been held, the wait would begin at `timestamp`."""
+    names = ("created_at", "queued_at", "due_at", "deferred", "attempt", "failed_attempts", "start_by", "deadline_at")
+    of_session = select(*pick_columns(runs, names)).where(runs.c.session_id == session_id)
+    rows = connection.execute(union_all(of_session.where(text(QUEUED)), of_session.where(text(ACTIVE)))).all()
+    first = connection.scalar(select(breaker_holds.c.first_held_at).filter_by(session_id=session_id))
+    return SessionWait(session_id, [_pending_run_from_row(row) for row in rows], first or timestamp)
+
+
+def describe_candidate(connection: Connection, breaker: Breaker, wait: SessionWait) -> policy.Candidate:
+    """Collect the facts on which a locked breaker decides about a session."""
+    return policy.Candidate(
+        session_id=wait.session_id,
+        delay_end=policy.find_delay_end(wait.runs, wait.first_held_at, breaker.max_delay),
+        is_alone=len(wait.runs) == 1 and not _has_other_sessions(connection, breaker, wait.session_id),
+    )
+
+
+def select_unheld_sessions(workspace_ids: Collection[str]) -> Select[Any]:
+    """Build a query for the sessions that have an eligible run and no hold."""
+    queued = select(runs.c.session_id).where(text(ELIGIBLE), runs.c.workspace_id.in_(workspace_ids))
+    return select(*pick_columns(sessions, SESSION_COLUMNS)).where(sessions.c.id.in_(queued), sessions.c.held == 0)
+
+
+def apply_breakers(transaction: Transaction) -> list[SessionId]:
+    """Hold those of the locked sessions that must wait, and return them."""
+    connection = transaction.connection
+    active = transaction.hot.active_sessions(list(transaction.sessions))
+    locked = decode_readable(session_from_row, transaction.sessions.values())
+    ready = [each for each in locked if each.queued_count and not each.holds and each.id not in active]
+    found = read_breakers(connection, IS_OPEN, breakers.c.workspace_id.in_({each.workspace_id for each in ready}))
+    ids = [each.circuit.id for each in found if any(covers_session(each, session) for session in ready)]
+    if not ids:
+        return []
+    by_id = {each.circuit.id: each for each in read_breakers(connection, IS_OPEN, breakers.c.id.in_(ids), lock=True)}
+    timestamp = connection.execute(select(now())).scalar_one()
+    return [session.id for session in ready if _apply_to_session(transaction, session, by_id, timestamp)]
+
+
+def lift_locked_holds(transaction: Transaction) -> None:
+    """Remove the breakers' holds from the locked sessions. A retry's hold has another end, and stays."""
+    connection = transaction.connection
+    ids = list(transaction.sessions)
+    states = transaction.hot.read_queue_states(ids)
+    of_sessions = (breaker_holds.c.session_id.in_(ids), breaker_holds.c.held_until.is_not(None))
+    for row in connection.execute(select(breaker_holds).where(*of_sessions)).all():
+        holds = dict(states[row.session_id].holds)
+        if holds.pop(HoldReason.BACKOFF.value, None) == to_us(row.held_until):
+            transaction.hot.set_holds(row.session_id, holds)
+    connection.execute(update(breaker_holds).where(*of_sessions).values(held_until=None))
+
+
+def _has_other_sessions(connection: Connection, breaker: Breaker, session_id: SessionId) -> bool:
+    """Return whether the breaker holds another session, or will at that session's claim."""
+    c = breaker_holds.c
+    held = exists().where(c.breaker_id == breaker.circuit.id, IS_HELD, c.session_id != session_id)
+    if connection.scalar(select(held)):
+        return True
+    others = select_unheld_sessions([breaker.circuit.workspace_id]).where(sessions.c.id != session_id)
+    sample = decode_readable(session_from_row, connection.execute(others.limit(_SAMPLED_SESSIONS)))
+    return any(covers_session(breaker, each) for each in sample)
+
+
+def _apply_to_session(
+    transaction: Transaction, session: Session, by_id: dict[str, Breaker], timestamp: datetime
+) -> bool:
+    """Return whether the session is held. A trial passes all its breakers, or two could block each other's trials."""
+    connection = transaction.connection
+    covering = [each for each in by_id.values() if covers_session(each, session)]
+    if not covering:
+        return False
+    wait = read_wait(connection, session.id, timestamp)
+    candidates = [(each, describe_candidate(connection, each, wait)) for each in covering]
+    verdicts = [policy.admit(each, candidate, timestamp) for each, candidate in candidates]
+    is_trial = any(each.trial_session == session.id for each in covering)
+    if policy.Admission.HOLD in verdicts and not is_trial:
+        breaker, candidate = candidates[verdicts.index(policy.Admission.HOLD)]
+        values = {
+            "breaker_id": breaker.circuit.id,
+            "arrived_at": min(run.arrived_at for run in wait.runs),
+            "held_at": timestamp,
+            "held_until": candidate.delay_end,
+            "event_seq": session.event_seq,
+        }
+        insert = transaction.upsert(breaker_holds).values(session_id=session.id, first_held_at=timestamp, **values)
+        connection.execute(insert.on_conflict_do_update(index_elements=["session_id"], set_=values))
+        transaction.hot.set_holds(session.id, {HoldReason.BACKOFF.value: to_us(candidate.delay_end)})
+        return True
+    if policy.Admission.TRY in verdicts:
+        for breaker in (each for each in covering if each.trial_session != session.id):
+            by_id[breaker.circuit.id] = policy.begin_trial(breaker, session.id, timestamp)
+            update_breaker(connection, by_id[breaker.circuit.id])
+    return False
+
+
+def _pending_run_from_row(row: Any) -> policy.PendingRun:
+    if row.failed_attempts:  # A retry resets `queued_at`, but the delays of all attempts add up.
+        arrived_at = row.created_at
+    else:
+        arrived_at = row.due_at if row.deferred else row.queued_at
+    limits = (row.deadline_at, None if row.attempt else row.start_by)
+    return policy.PendingRun(arrived_at=arrived_at, limit=min(filter(None, limits), default=None))

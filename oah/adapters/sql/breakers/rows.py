@@ -1,0 +1,86 @@
+"""Read and write the rows of circuit breakers."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from dataclasses import asdict
+from typing import Any
+
+from sqlalchemy import ColumnElement, Connection, func, select, update
+
+from oah.adapters.sql.columns import MICROSECOND, now
+from oah.adapters.sql.db.decoding import decode_readable, row_decoder
+from oah.adapters.sql.schema.fleet import breaker_holds, breakers
+from oah.adapters.sql.schema.runs import sessions
+from oah.core.model.dispatch.breaker import Breaker, Circuit, CircuitKind, Counting, Trying, Waiting
+
+IS_OPEN = breakers.c.next_trial_at.is_not(None)
+IS_HELD = breaker_holds.c.held_until > select(now()).scalar_subquery()
+_PLAIN_FIELDS = ("code", "is_general", "follows_work", "failures", "since", "failed_at", "tried_at")
+
+
+def read_breakers(connection: Connection, *conditions: ColumnElement[bool], lock: bool = False) -> list[Breaker]:
+    """Read the matching breakers in ID order."""
+    query = select(breakers).where(*conditions).order_by(breakers.c.id)
+    return decode_readable(_breaker_from_row, connection.execute(query.with_for_update() if lock else query))
+
+
+def update_breaker(connection: Connection, breaker: Breaker) -> None:
+    """Replace a locked breaker."""
+    connection.execute(update(breakers).filter_by(id=breaker.circuit.id).values(encode_breaker(breaker)))
+
+
+def count_held_runs(connection: Connection, breaker_id: str) -> int:
+    """Count the queued runs of the sessions that a breaker holds."""
+    queued = select(sessions.c.queued_count).where(sessions.c.id == breaker_holds.c.session_id).label("queued")
+    held = select(queued).select_from(breaker_holds).where(breaker_holds.c.breaker_id == breaker_id, IS_HELD).subquery()
+    return int(connection.scalar(select(func.sum(held.c.queued))) or 0)
+
+
+def find_holding_breakers(connection: Connection, session_ids: Collection[str]) -> dict[str, Breaker]:
+    """Return the breaker of each given session that one holds."""
+    if not session_ids:
+        return {}
+    holds = connection.execute(select(breaker_holds).where(breaker_holds.c.session_id.in_(session_ids), IS_HELD)).all()
+    found = read_breakers(connection, breakers.c.id.in_({row.breaker_id for row in holds})) if holds else []
+    by_id = {each.circuit.id: each for each in found}
+    return {row.session_id: by_id[row.breaker_id] for row in holds if row.breaker_id in by_id}
+
+
+def encode_breaker(breaker: Breaker) -> dict[str, Any]:
+    """Return a breaker's columns."""
+    state = breaker.state
+    circuit = asdict(breaker.circuit)
+    return {
+        "id": circuit.pop("id"),
+        "workspace_id": circuit.pop("workspace_id"),
+        "circuit": circuit,
+        "max_delay_us": breaker.max_delay // MICROSECOND,
+        "failed_sessions": state.sessions if isinstance(state, Counting) else (),
+        "next_trial_at": None if isinstance(state, Counting) else state.until,
+        "interval_us": None if isinstance(state, Counting) else state.interval // MICROSECOND,
+        "trial_session_id": breaker.trial_session,
+        **{name: getattr(breaker, name) for name in _PLAIN_FIELDS},
+    }
+
+
+@row_decoder
+def _breaker_from_row(row: Any) -> Breaker:
+    state: Counting | Waiting | Trying
+    if row.next_trial_at is None:
+        state = Counting(tuple(row.failed_sessions))
+    elif row.trial_session_id is None:
+        state = Waiting(row.next_trial_at, row.interval_us * MICROSECOND)
+    else:
+        state = Trying(row.next_trial_at, row.interval_us * MICROSECOND, row.trial_session_id)
+    circuit = Circuit(
+        id=row.id,
+        kind=CircuitKind(row.circuit["kind"]),
+        workspace_id=row.workspace_id,
+        subject=row.circuit["subject"],
+        scope=row.circuit["scope"],
+        secrets=tuple(row.circuit["secrets"]),
+        variables=tuple(row.circuit["variables"]),
+    )
+    fields = {name: getattr(row, name) for name in _PLAIN_FIELDS}
+    return Breaker(circuit=circuit, state=state, max_delay=row.max_delay_us * MICROSECOND, **fields)

@@ -1,0 +1,186 @@
+"""Read the facts behind the list of problems."""
+
+from __future__ import annotations
+
+from collections import Counter
+from datetime import datetime
+from typing import Any
+
+from sqlalchemy import ColumnElement, Connection, Select, Table, case, exists, func, select, text, true
+
+from oah.adapters.sql.breakers.rows import IS_OPEN, count_held_runs, read_breakers
+from oah.adapters.sql.columns import now
+from oah.adapters.sql.db.transaction import Repository
+from oah.adapters.sql.runs.list_filters import LAST_WORKER
+from oah.adapters.sql.schema.fleet import breakers
+from oah.adapters.sql.schema.maintenance import DEAD, dead_letters
+from oah.adapters.sql.schema.runs import (
+    ACTIVE,
+    ENDED,
+    RECOVERED,
+    run_attempts,
+    run_events,
+    runs,
+    session_owners,
+    sessions,
+    workspace_counters,
+    workspaces,
+)
+from oah.core.model.dispatch.lane import Lane
+from oah.core.model.ids import RunId, WorkerId, WorkspaceId, worker_name
+from oah.core.model.runs.run import RecoveryState, RunStatus
+from oah.core.policy.monitoring.failure_rates import MAX_RUNS, WINDOW
+from oah.core.policy.monitoring.problems import SILENCE, Backlog, Endings, OpenBreaker, SilentRun, Tally
+from oah.ports.store.monitoring.problems import ProblemFacts
+
+_MAX_INCIDENT_RUNS = 10 * MAX_RUNS
+_CANNOT_RUN = (126, 127)
+_POOL = select(sessions.c.pool).where(sessions.c.id == runs.c.session_id).label("pool")
+_AGENT = select(sessions.c.agent).where(sessions.c.id == runs.c.session_id).label("agent")
+
+
+class ProblemRepository(Repository):
+    """Implements `ProblemStore`."""
+
+    def read_facts(self, workspace_id: WorkspaceId | None) -> ProblemFacts:
+        """Read the current facts."""
+        is_quarantined = runs.c.recovery_state == RecoveryState.QUARANTINED
+        quarantined = _select_tally(runs, runs.c.ended_at, workspace_id).where(text(RECOVERED), is_quarantined)
+        # A run's dead letter repeats its quarantine.
+        letters = _select_tally(dead_letters, dead_letters.c.first_at, workspace_id).where(
+            text(DEAD), dead_letters.c.kind != "run"
+        )
+        with self._database.read() as connection:
+            self._database.prefer_index_scans(connection)
+            timestamp = connection.execute(select(now())).scalar_one()
+            return ProblemFacts(
+                now=timestamp,
+                breakers=_read_open_breakers(connection, workspace_id),
+                endings=_read_endings(connection, workspace_id, timestamp - WINDOW),
+                silent_runs=_read_silent_runs(connection, workspace_id, timestamp - SILENCE),
+                quarantined=[Tally(**row) for row in connection.execute(quarantined).mappings()],
+                dead_letters=[Tally(**row) for row in connection.execute(letters).mappings()],
+                backlog=_read_backlog(connection, workspace_id),
+            )
+
+    def list_failure_times(self, workspace_id: WorkspaceId | None, pool: str, code: str) -> list[datetime]:
+        """Return when the latest runs of a pool failed with an error code, newest first."""
+        recent = select(runs.c.ended_at, runs.c.error_code, runs.c.workspace_id, runs.c.session_id).where(text(ENDED))
+        latest = recent.order_by(runs.c.ended_at.desc()).limit(_MAX_INCIDENT_RUNS).subquery().c
+        query = select(latest.ended_at).where(
+            latest.error_code == code,
+            _is_in(latest.workspace_id, workspace_id),
+            select(sessions.c.pool).where(sessions.c.id == latest.session_id).scalar_subquery() == pool,
+        )
+        with self._database.read() as connection:
+            return sorted(connection.scalars(query), reverse=True)
+
+    def get_last_progress(self, run_id: RunId) -> datetime | None:
+        """Return the time of an active run's start, or of its last output, step or progress report."""
+        with self._database.read() as connection:
+            row = connection.execute(_select_progress().where(runs.c.id == run_id)).first()
+        return None if row is None else _find_last_progress(row)
+
+
+def _is_in(column: ColumnElement[Any], workspace_id: WorkspaceId | None) -> ColumnElement[bool]:
+    return true() if workspace_id is None else column == workspace_id
+
+
+def _name_workspace(workspace_id: ColumnElement[Any] | str) -> ColumnElement[str]:
+    name = select(workspaces.c.name).where(workspaces.c.id == workspace_id).scalar_subquery()
+    return func.coalesce(name, workspace_id).label("workspace")
+
+
+def _select_tally(table: Table, at: ColumnElement[Any], workspace_id: WorkspaceId | None) -> Select[str, int, Any]:
+    query = select(_name_workspace(table.c.workspace_id), func.count().label("count"), func.min(at).label("since"))
+    return query.where(_is_in(table.c.workspace_id, workspace_id)).group_by(table.c.workspace_id)
+
+
+def _read_open_breakers(connection: Connection, workspace_id: WorkspaceId | None) -> list[OpenBreaker]:
+    return [
+        OpenBreaker(
+            breaker=each,
+            workspace=connection.execute(select(_name_workspace(each.circuit.workspace_id))).scalar_one(),
+            held_runs=count_held_runs(connection, each.circuit.id),
+        )
+        for each in read_breakers(connection, IS_OPEN, _is_in(breakers.c.workspace_id, workspace_id))
+    ]
+
+
+def _read_endings(connection: Connection, workspace_id: WorkspaceId | None, since: datetime) -> list[Endings]:
+    recent = select(
+        runs.c.workspace_id,
+        runs.c.status,
+        runs.c.ended_at,
+        _POOL,
+        LAST_WORKER.label("worker"),
+        case((runs.c.status != RunStatus.COMPLETED, runs.c.error_code)).label("code"),
+        runs.c.exit_code.in_(_CANNOT_RUN).label("lacked_command"),
+    ).where(text(ENDED), runs.c.ended_at >= since)
+    latest = recent.order_by(runs.c.ended_at.desc()).limit(MAX_RUNS).subquery().c
+    keys = (latest.pool, latest.worker, latest.code, latest.lacked_command)
+    query = select(_name_workspace(latest.workspace_id), *keys, func.count(), func.min(latest.ended_at)).where(
+        latest.status != RunStatus.CANCELLED, _is_in(latest.workspace_id, workspace_id)
+    )
+    rows = connection.execute(query.group_by(latest.workspace_id, *keys))
+    return [
+        Endings(
+            workspace=workspace,
+            pool=pool,
+            worker=worker_name(WorkerId(worker or "")),
+            code=code,
+            lacked_command=bool(lacked_command),
+            runs=count,
+            since=first,
+        )
+        for workspace, pool, worker, code, lacked_command, count, first in rows
+    ]
+
+
+def _select_progress() -> Select[Any]:
+    """Build a query for the times at which each active run has shown progress."""
+    of_run = (run_events.c.session_id == runs.c.session_id, run_events.c.run_id == runs.c.id)
+    event = select(run_events.c.at).where(*of_run).order_by(run_events.c.number.desc()).limit(1)
+    report = select(session_owners.c.heard_at).where(session_owners.c.session_id == runs.c.session_id)
+    return select(runs.c.started_at, event.label("event_at"), report.label("report_at")).where(text(ACTIVE))
+
+
+def _find_last_progress(row: Any) -> datetime | None:
+    return max(filter(None, (row.started_at, row.event_at, row.report_at)), default=None)
+
+
+def _read_silent_runs(connection: Connection, workspace_id: WorkspaceId | None, before: datetime) -> list[SilentRun]:
+    attempt = run_attempts.c
+    held_until = select(attempt.held_until).where(attempt.run_id == runs.c.id, attempt.attempt == runs.c.attempt)
+    query = _select_progress().add_columns(runs.c.id, _name_workspace(runs.c.workspace_id), _POOL, _AGENT)
+    query = query.where(
+        runs.c.status == RunStatus.RUNNING,
+        runs.c.started_at < before,
+        func.coalesce(held_until.scalar_subquery(), runs.c.started_at) < before,  # A rate limit explains the silence.
+        _is_in(runs.c.workspace_id, workspace_id),
+    )
+    return [
+        SilentRun(id=row.id, workspace=row.workspace, lane=Lane(row.pool, row.agent), since=since)
+        for row in connection.execute(query)
+        if (since := _find_last_progress(row)) is not None and since < before
+    ]
+
+
+def _read_backlog(connection: Connection, workspace_id: WorkspaceId | None) -> Backlog | None:
+    counter = workspace_counters.c
+    rows = connection.execute(select(counter.workspace_id, func.sum(counter.queued)).group_by(counter.workspace_id))
+    queued = Counter({name: int(count) for name, count in rows if count})
+    largest = max(queued, key=queued.__getitem__, default=None)
+    if largest is None or workspace_id not in (None, largest):
+        return None
+    others = workspaces.alias()
+    query = select(workspaces.c.name, workspaces.c.max_active_runs, exists().where(others.c.id != largest))
+    name, cap, has_neighbours = connection.execute(query.where(workspaces.c.id == largest)).one()
+    return Backlog(
+        workspace_id=largest,
+        workspace=name,
+        runs=queued[largest],
+        total=queued.total(),
+        is_capped=cap is not None,
+        has_neighbours=has_neighbours,
+    )

@@ -1,0 +1,19 @@
+"""Declare the leader's duty that exports the list of problems."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from oah.bootstrap.resources import ProcessResources
+from oah.controller.config import ControllerConfig
+from oah.runtime.duties import GAUGES, Duty
+from oah.services.monitoring.problems import ProblemGauges, list_problems
+
+
+def declare_problem_duties(resources: ProcessResources, rules: ControllerConfig) -> list[Duty]:
+    """Declare the duty that measures the deployment's problems."""
+    read = partial(list_problems, resources.store, resources.broker, None, lease=rules.lease)
+    gauges = ProblemGauges(resources.telemetry, read)
+    return [
+        Duty("measure_problems", lambda _: gauges(), every=rules.measure_every, thread=GAUGES, on_loss=gauges.clear)
+    ]

@@ -1,0 +1,44 @@
+"""The filters with which `oah run list`, `oah run cancel` and `oah requeue` select runs."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, TypeVar
+
+import click
+
+from oah.cli.arguments import search_option, selection_options, workspace_option
+from oah.cli.spec_options import CLASSES
+
+_F = TypeVar("_F", bound=Callable[..., Any])
+_RECOVERY_STATES = ("requeued", "failed", "quarantined")
+
+
+def run_filter_options(statuses: Sequence[str], *, default: str = "", event: str = "created") -> Callable[[_F], _F]:
+    """Add the filters. `default` describes the statuses without `--status`, and the times apply to `event`."""
+    status_help = "Filter by status. Repeatable." + (f" Default: {default}." if default else "")
+    options = (
+        search_option,
+        click.option("--session", help="Filter by session."),
+        click.option("--parent", metavar="RUN", help="Filter by parent run."),
+        click.option("--status", type=click.Choice(statuses), multiple=True, help=status_help),
+        click.option("--error-code", help="Filter by error code."),
+        click.option("--recovery-state", type=click.Choice(_RECOVERY_STATES), help="Filter by recovery state."),
+        click.option("--class", "run_class", type=click.Choice(CLASSES), help="Filter by scheduling class."),
+        click.option("--pool", help="Filter by pool."),
+        click.option("--worker", help="Filter by the name or ID of the last attempt's worker."),
+    )
+
+    def add(command: _F) -> _F:
+        command = selection_options(workspace_option(command), event=event)
+        for option in reversed(options):
+            command = option(command)
+        return command
+
+    return add
+
+
+def reject_empty_filters(filters: Mapping[str, Any]) -> None:
+    """Refuse an empty value, which is usually an unset shell variable and could select too much."""
+    if any(isinstance(value, str) and not value.strip() for value in (*filters.values(), *filters.get("label", ()))):
+        raise click.UsageError("a filter is empty")

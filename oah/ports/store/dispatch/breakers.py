@@ -1,0 +1,45 @@
+"""Store interface for circuit breakers. `AttemptStore.start` applies the open ones."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import datetime
+from typing import Protocol
+
+from oah.core.model.dispatch.breaker import Circuit, Failure
+from oah.core.model.ids import SessionId, WorkspaceId
+
+
+class BreakerStore(Protocol):
+    """Applies the decisions of `oah.core.policy.dispatch.breaker` under each breaker's lock."""
+
+    def record_failure(self, failure: Failure) -> bool:
+        """Count an active attempt's failure, and return whether its run should go back to the queue."""
+        ...
+
+    def record_success(self, circuits: Sequence[Circuit], started_at: datetime) -> None:
+        """End the breakers that an attempt has disproved. Without one, this only reads."""
+        ...
+
+    def close_breaker(self, breaker_id: str, workspace_id: WorkspaceId | None, *, by: str) -> None:
+        """End a breaker for an operator. Raises `NotFound`."""
+        ...
+
+    def is_in_use(self) -> bool:
+        """Return whether any breaker, or any record of a hold, exists."""
+        ...
+
+    def advance_breakers(self, *, is_enabled: bool) -> None:
+        """Close the breakers whose fault has ended, and choose the due trials. Unless enabled, close all."""
+        ...
+
+    def lift_holds(self, *, limit: int) -> list[SessionId]:
+        """Release the sessions that need a new decision, in the order of their runs' arrival.
+
+        That is the case if the breaker has closed, the session is its trial, or the session's queue has changed.
+        """
+        ...
+
+    def hold_sessions(self, *, after: SessionId | None, limit: int) -> tuple[list[SessionId], SessionId | None]:
+        """Apply the open breakers to a page of queued sessions. Return the held ones and the next page's `after`."""
+        ...

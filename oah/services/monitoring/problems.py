@@ -1,0 +1,172 @@
+"""Compute the one list of problems that the API, `oah doctor`, `oah top`, the console and a metric show."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterator, Sequence
+from datetime import UTC, datetime, timedelta
+from functools import partial
+
+from oah.core import documents
+from oah.core.model.fleet.problem import Problem, ProblemKind
+from oah.core.model.ids import RunId, WorkspaceId
+from oah.core.policy.monitoring import problems as policy
+from oah.core.policy.monitoring.problems import format_command
+from oah.core.policy.monitoring.wait_reasons import WaitCode, format_withdrawals
+from oah.ports.broker.protocol import Broker
+from oah.ports.store.monitoring.problems import ProblemFacts
+from oah.ports.store.protocol import Store
+from oah.ports.telemetry import Telemetry
+from oah.services.monitoring.wait_reasons import DispatchState, QueueDiagnosis, diagnose, read_dispatch_state
+
+_EXAMINED_RUNS = 100
+_RANKS = {kind: rank for rank, kind in enumerate(ProblemKind)}
+_CAUSES_OF_WAITS: dict[ProblemKind, str] = {
+    ProblemKind.SILENT_RUNS: WaitCode.NO_FREE_SLOT,
+    ProblemKind.NO_WORKERS: WaitCode.NO_WORKER,
+    ProblemKind.WORKER_PRESSURE: WaitCode.PRESSURE,
+}
+_SHORTAGES = frozenset(_CAUSES_OF_WAITS.values())
+"""The reasons for a long wait that nobody has asked for, unlike a cap, a pause or an earlier run."""
+
+
+def list_problems(store: Store, broker: Broker, workspace_id: WorkspaceId | None, *, lease: timedelta) -> list[Problem]:
+    """Return the problems of the deployment, or those of one workspace, which name no worker. Raises `Unavailable`."""
+    facts = store.problems.read_facts(workspace_id)
+    state = read_dispatch_state(broker)
+    queues = diagnose(
+        store.wait_reasons, store.recovery, broker, workspace_id, lease=lease, limit=_EXAMINED_RUNS, at=state
+    )
+    workers = state.workers if workspace_id is None else ()
+    list_failure_times = partial(store.problems.list_failure_times, workspace_id)
+    found = [
+        *_find_outages(state),
+        *map(policy.describe_breaker, facts.breakers),
+        *policy.find_worker_problems(workers),
+        *policy.find_failures(facts.endings, facts.breakers, workers, list_failure_times),
+        *policy.find_silence(facts.silent_runs),
+        *map(policy.describe_quarantine, facts.quarantined),
+        *map(policy.describe_dead_letters, facts.dead_letters),
+        *_find_stalls(queues, facts.now),
+        *(_find_unserved_lanes(queues, facts.now) if workspace_id is None else ()),
+    ]
+    explained = {(each.pool, _CAUSES_OF_WAITS.get(each.kind)) for each in found}
+    found += [each for each in _find_long_waits(queues, facts, state) if (each.pool, each.cause) not in explained]
+    return sorted(found, key=lambda each: (_RANKS[each.kind], -each.runs, each.culprit))
+
+
+def _find_outages(state: DispatchState) -> Iterator[Problem]:
+    if state.unavailable:
+        summary = "Redis is unavailable, so no run can start"
+        yield Problem(kind=ProblemKind.BROKER_UNAVAILABLE, summary=summary, commands=("oah doctor --direct",))
+    elif not state.leader:
+        summary = "no leader is elected, so recovery and schedules are stopped"
+        yield Problem(kind=ProblemKind.NO_LEADER, summary=summary, commands=("oah controller run",))
+
+
+def _find_stalls(queues: QueueDiagnosis, now: datetime) -> Iterator[Problem]:
+    found = queues.found
+    for cause, items, text, command in (
+        ("silent", found.silent, "an unresponsive worker", ("session", "show")),
+        ("unheeded", found.unheeded, "an overdue cancellation", ("session", "show")),
+        ("unkillable", found.unkillable, "a process that could not be killed", ("session", "resume", "--unkillable")),
+        ("undelivered", found.undelivered, "undelivered messages", ("session", "wake")),
+    ):
+        if items:
+            oldest = items[0]
+            yield Problem(
+                kind=ProblemKind.STALLED_SESSION,
+                cause=cause,
+                culprit=oldest.session_id,
+                since=now - oldest.age if oldest.age else None,
+                runs=sum(each.run_id is not None for each in items),
+                summary=f"{len(items)} session(s) have {text}, starting with {oldest.session_id}",
+                commands=(format_command(*command, oldest.session_id),),
+            )
+
+
+def _find_unserved_lanes(queues: QueueDiagnosis, now: datetime) -> Iterator[Problem]:
+    for lane, sessions in queues.unserved.items():
+        ages = [each.age for each in queues.found.waiting if each.run_id and queues.details[each.run_id].lane == lane]
+        reasons = format_withdrawals(queues.withdrawn[lane])
+        yield Problem(
+            kind=ProblemKind.NO_WORKERS,
+            culprit=lane.pool,
+            pool=lane.pool,
+            since=now - max(ages) if ages else None,
+            runs=sessions,
+            summary=f"no worker serves {lane}, where {sessions} session(s) wait{reasons}",
+            commands=(format_command("worker", "run", "--pool", lane.pool),),
+        )
+
+
+def _find_long_waits(queues: QueueDiagnosis, facts: ProblemFacts, state: DispatchState) -> Iterator[Problem]:
+    """Yield one problem for each pool and shortage. It is a flood if one workspace causes the lack of slots."""
+    groups: dict[tuple[str, WaitCode], dict[RunId, timedelta]] = defaultdict(dict)
+    for each in queues.found.waiting:
+        if each.run_id is not None and (code := queues.reasons[each.run_id].code) in _SHORTAGES:
+            groups[queues.details[each.run_id].lane.pool, code][each.run_id] = each.age
+    flood = facts.backlog if facts.backlog and facts.backlog.is_flood else None
+    for (pool, code), ages in groups.items():
+        oldest = max(ages, key=ages.__getitem__)
+        since = facts.now - ages[oldest]
+        waiting_workspaces = {queues.details[run_id].workspace_id for run_id in ages}
+        if flood and code is WaitCode.NO_FREE_SLOT and flood.workspace_id in waiting_workspaces:
+            slots = sum(each.capacity for each in state.workers if each.pool == pool)
+            yield policy.describe_flood(flood, pool, since, slots)
+            continue
+        count = f"at least {len(ages)}" if "waiting" in queues.found.truncated else len(ages)
+        yield Problem(
+            kind=ProblemKind.LONG_WAITS,
+            cause=code.value,
+            culprit=pool,
+            pool=pool,
+            since=since,
+            runs=len(ages),
+            summary=f"{count} run(s) of pool {pool} have waited for over a minute: {queues.reasons[oldest].message}",
+            commands=(format_command("run", "show", oldest),),
+        )
+
+
+def serialize_problem(problem: Problem) -> documents.CurrentProblem:
+    """Return a problem's document."""
+    since = problem.since and problem.since.astimezone(UTC)
+    return {
+        "kind": problem.kind.value,
+        "cause": problem.cause or None,
+        "culprit": problem.culprit or None,
+        "workspace": problem.workspace or None,
+        "pool": problem.pool or None,
+        "since": None if since is None else documents.Timestamp(since.strftime("%Y-%m-%dT%H:%M:%S.%fZ")),
+        "runs": problem.runs,
+        "summary": problem.summary,
+        "commands": list(problem.commands),
+    }
+
+
+class ProblemGauges:
+    """Exports the deployment's problems. On `Unavailable`, the old values remain."""
+
+    def __init__(self, telemetry: Telemetry, read: Callable[[], Sequence[Problem]]) -> None:
+        self._telemetry = telemetry
+        self._read = read
+        self._series: set[tuple[str, ...]] = set()
+
+    def __call__(self) -> None:
+        """Update the gauges."""
+        problems = self._read()
+        runs: Counter[tuple[str, ...]] = Counter()
+        for each in problems:
+            runs[each.kind.value, each.cause, each.culprit, each.workspace, each.pool] += each.runs
+        if self._series - runs.keys():  # Removing all series also frees their label values, whose number is limited.
+            self.clear()
+        for (kind, cause, culprit, workspace, pool), count in runs.items():
+            labels = {"kind": kind, "cause": cause, "culprit": culprit, "workspace": workspace, "pool": pool}
+            self._telemetry.gauge("oah_problem_runs", count, **labels)
+        self._series = set(runs)
+        self._telemetry.gauge("oah_problems", len(problems))
+
+    def clear(self) -> None:
+        """Remove the gauges. `oah_problems` goes first, because the alert rules keep their state without it."""
+        self._telemetry.remove_gauge("oah_problems")
+        self._telemetry.remove_gauge("oah_problem_runs")

@@ -1,0 +1,156 @@
+"""Test how the store opens circuit breakers, holds their sessions and releases them."""
+
+from datetime import timedelta
+
+import pytest
+
+from oah.core.model.runs.run import RunStatus
+from oah.core.model.sessions.session import HoldReason
+from oah.errors import NotFound
+from oah.ports.store.types import SessionHeld, StartedRun
+from tests.support.harnesses.store_driver import fence_of
+from tests.support.samples.breakers import DELAY, failure_of, session_value
+
+
+class Incident:
+    """Three sessions have failed, and the session `trial` is active."""
+
+    def __init__(self, driver):
+        self.driver = driver
+        self.breakers = driver.store.breakers
+        for name in "abc":
+            self.queue(name)
+            assert not self.fail(driver.start(name))
+        self.queue("trial")
+        self.trial = driver.start("trial")
+        self.circuit = failure_of(self.trial.session, None).circuit
+
+    def queue(self, name, session=None, **run):
+        self.driver.store.sessions.create_session(session_value(name, **session or {}))
+        return self.driver.submit(name, **run)
+
+    def fail(self, started):
+        is_returned = self.breakers.record_failure(failure_of(started.session, started.run.started_at))
+        if is_returned:
+            self.driver.store.attempts.release([fence_of(started)])
+        else:
+            self.driver.settle(started, RunStatus.FAILED)
+        return is_returned
+
+    def claim(self, *names):
+        return self.driver.try_start(*map(self.driver.claim, names))
+
+    def hold(self, *names):
+        runs = [self.queue(name) for name in names]
+        assert all(isinstance(reply, SessionHeld) for reply in self.claim(*names))
+        return runs
+
+    def advance(self, *, is_enabled=True):
+        self.breakers.advance_breakers(is_enabled=is_enabled)
+        return self.breakers.lift_holds(limit=100)
+
+
+@pytest.fixture
+def driver(store_driver):
+    return store_driver
+
+
+@pytest.fixture
+def incident(driver):
+    return Incident(driver)
+
+
+def test_one_batch_holds_the_covered_session_and_starts_the_others(incident, driver):
+    run = incident.queue("same")
+    incident.queue("other", {"env": {"KEY": {"secret": "other"}}})
+    held, other = incident.claim("same", "other")
+    assert isinstance(other, StartedRun)
+    assert (held.reasons, driver.run(run.id).attempt) == ((HoldReason.BACKOFF,), 0)
+    assert DELAY / 2 < held.until_in <= DELAY
+    assert driver.store.wait_reasons.get_wait_details([run.id])[run.id].breaker.circuit == incident.circuit
+    assert [each.held_runs for each in driver.store.problems.read_facts(None).breakers] == [1]
+    assert not driver.store.problems.read_facts("shop").breakers
+    assert incident.advance() == []
+
+
+def test_success_releases_the_sessions_in_order_and_leaves_no_record(incident, driver):
+    incident.hold("z", "m", "x")
+    incident.breakers.record_success([incident.circuit], incident.trial.run.started_at)
+    assert incident.advance() == ["z", "m", "x"]
+    for name in "zmx":
+        driver.settle(driver.start(name))
+    incident.advance()
+    assert not incident.breakers.is_in_use()
+
+
+def test_lone_runs_fail_at_once(incident, driver):
+    assert not incident.fail(incident.trial)
+    incident.queue("next")
+    assert not incident.fail(driver.start("next"))
+
+
+def test_runs_of_one_session_are_a_backlog(incident, driver):
+    driver.submit("trial")
+    assert incident.fail(incident.trial)
+    assert isinstance(incident.claim("trial")[0], SessionHeld)
+
+
+def test_trials_rotate_and_do_not_extend_the_delay(incident, driver):
+    incident.hold("x")
+    holds = driver.store.sessions.get_session("x", None).holds
+    assert incident.fail(incident.trial)
+    for returned, following in (("trial", "x"), ("x", "trial")):
+        assert isinstance(incident.claim(returned)[0], SessionHeld)
+        driver.behind.query("UPDATE breakers SET next_trial_at = since")
+        assert incident.advance() == [following]
+        started = driver.start(following)
+        assert incident.advance() == []
+        assert incident.fail(started)
+    assert driver.store.sessions.get_session("x", None).holds == holds
+
+
+def test_run_starts_once_its_delay_is_over(incident, driver):
+    incident.hold("x", "y")
+    driver.behind.query("UPDATE breakers SET max_delay_us = 0")
+    driver.submit("x")
+    assert incident.advance() == ["x"]
+    assert not incident.fail(driver.start("x"))
+
+
+def test_later_run_with_a_start_timeout_shortens_the_hold(incident, driver):
+    incident.hold("x")
+    driver.submit("x", start_timeout=timedelta(minutes=10))
+    assert incident.advance() == ["x"]
+    assert incident.claim("x")[0].until_in <= timedelta(minutes=5, seconds=1)
+
+
+def test_cancelled_trial_gives_way_to_the_only_held_run(incident, driver):
+    incident.hold("x")
+    driver.settle(incident.trial, RunStatus.CANCELLED)
+    assert [incident.advance(), incident.advance()] == [[], ["x"]]
+
+
+def test_leader_holds_sessions_that_no_worker_has_claimed(incident, driver):
+    driver.submit("trial")
+    incident.queue("x")
+    incident.queue("y", {"env": {}})
+    incident.queue("z")
+    assert incident.breakers.hold_sessions(after=None, limit=3) == (["x"], "y")
+    assert incident.breakers.hold_sessions(after="y", limit=3) == (["z"], None)
+
+
+def test_closing_keeps_other_holds_and_needs_the_workspace(incident, driver):
+    incident.hold("paused", "retried")
+    driver.store.sessions.hold_session("paused", None, HoldReason.PAUSED, until_in=None)
+    driver.store.sessions.hold_session("retried", None, HoldReason.BACKOFF, until_in=timedelta(hours=2))
+    with pytest.raises(NotFound):
+        incident.breakers.close_breaker(incident.circuit.id, "shop", by="test")
+    incident.breakers.close_breaker(incident.circuit.id, "default", by="test")
+    incident.advance()
+    reasons = [each.reasons for each in incident.claim("paused", "retried")]
+    assert reasons == [(HoldReason.PAUSED,), (HoldReason.BACKOFF,)]
+
+
+def test_turning_breakers_off_releases_their_sessions(incident):
+    incident.hold("x", "y")
+    assert incident.advance(is_enabled=False) == ["x", "y"]

@@ -1,0 +1,232 @@
+"""Test circuit breakers with real workers, from the failures to the commands that cure them."""
+
+import logging
+import shlex
+
+import pytest
+from click.testing import CliRunner
+
+from oah.cli.main import oah
+from oah.client import Client
+from oah.errors import AgentError
+from oah.services.dispatch.breakers import AdvanceBreakers
+from oah.services.dispatch.placement import SessionPlacement
+from tests.support import eventually
+from tests.support.agents.scripted_agent import Agent, Script, failure, hold
+from tests.support.harnesses.attempts import AGENT, ENDED
+from tests.support.harnesses.store_driver import EPOCH, RawDatabase
+
+KEY = {"ANTHROPIC_API_KEY": {"secret": "model-key"}}
+ONE_SLOT = {"worker": {"slots": 1}}
+REJECTED = failure("provider_authentication", error_message="401")
+
+
+def check_key(turn):
+    return None if turn.env["ANTHROPIC_API_KEY"] == "good-dummy-key" else REJECTED
+
+
+def queue(site, count, run=None, **fields):
+    sessions = [site.client.create_session(AGENT, **fields)["id"] for _ in range(count)]
+    return [site.client.submit(session, "Work.", **run or {})["id"] for session in sessions]
+
+
+def advance(site):
+    AdvanceBreakers(site.store.breakers, SessionPlacement(site.store, site.resources.broker), is_enabled=True)(EPOCH)
+
+
+def await_held(site, runs):
+    """Wait until each run has ended or is held, and return the held ones."""
+
+    def is_settled(run):
+        found = site.client.run(run)
+        return found["status"] in ENDED or (found["wait_reason"] or {}).get("code") == "circuit_open"
+
+    for run in runs:
+        eventually(lambda run=run: is_settled(run))
+    return [run for run in runs if site.status(run) == "queued"]
+
+
+def find_problems(client):
+    return [each for each in client.problems() if each["kind"] != "no_leader"]
+
+
+def invoke(site, command, text=None):
+    return CliRunner().invoke(oah, shlex.split(command)[1:], env=site.command_env, input=text)
+
+
+def start_trial(site):
+    RawDatabase(site.database_url).query("UPDATE breakers SET next_trial_at = since")
+    advance(site)
+
+
+def test_rejected_key_holds_only_its_workspace_until_the_secret_changes(site, caplog):
+    caplog.set_level(logging.INFO)
+    site.client.create_workspace("shop")
+    site.client.set_secret("model-key", "bad-dummy-key", workspace="shop")
+    site.client.set_secret("model-key", "good-dummy-key")
+    site.agent.default = check_key
+    runs = queue(site, 6, workspace="shop", env=KEY)
+    site.start_worker(settings=ONE_SLOT)
+    held = await_held(site, runs)
+    assert held == runs[3:]
+    assert site.result(queue(site, 1, env=KEY)[0])["status"] == "completed"
+    assert f"run {runs[0]}, attempt 1, failed with provider_authentication" in caplog.text
+    assert site.worker.id in invoke(site, f"oah run show {runs[0]}").stdout
+
+    [problem] = find_problems(site.client)
+    assert [problem[name] for name in ("kind", "culprit", "workspace", "runs")] == [
+        "rejected_key",
+        "model-key",
+        "shop",
+        6,
+    ]
+    with Client(site.command_env["OAH_API_URL"], site.client.create_key("app", workspace="default")["secret"]) as other:
+        assert find_problems(other) == []
+    cure, requeue = problem["commands"]
+    assert cure in invoke(site, "oah doctor").stdout
+    assert "model-key" in invoke(site, "oah top --once").stdout
+    assert "3  provider_authentication (workspace shop" in invoke(site, f"{requeue} --dry-run").stderr
+
+    assert invoke(site, cure, "good-dummy-key").exit_code == 0
+    advance(site)
+    assert [site.result(run)["status"] for run in held] == ["completed"] * 3
+    assert [turn.request.run_id for turn in site.agent.turns[-3:]] == held
+    assert find_problems(site.client) == []
+
+
+@pytest.mark.parametrize(
+    ("options", "action", "status"),
+    [
+        ({}, REJECTED, "queued"),
+        ({}, ["true", REJECTED], "failed"),
+        ({"recovery": {"strategy": "fail"}}, REJECTED, "failed"),
+    ],
+    ids=["without effects", "after a tool call", "at most once"],
+)
+def test_failed_trial_returns_only_if_its_input_may_be_repeated(site, options, action, status):
+    site.agent.default = REJECTED
+    runs = queue(site, 6, options)
+    site.start_worker(settings=ONE_SLOT)
+    trial, *rest = await_held(site, runs)
+    site.agent.will(action)
+    start_trial(site)
+    await_held(site, [trial])
+    found = site.client.run(trial)
+    assert (found["status"], found["attempt"], found["failed_attempts"]) == (status, 1, int(status == "failed"))
+    site.agent.default = []
+    assert invoke(site, find_problems(site.client)[0]["commands"][0]).exit_code == 0
+    advance(site)
+    assert {site.result(run)["status"] for run in (rest if status == "failed" else [trial, *rest])} == {"completed"}
+
+
+def test_first_tool_call_of_a_long_trial_closes_the_breaker(site):
+    site.agent.default = failure("provider_unavailable")
+    runs = queue(site, 5)
+    site.start_worker(settings=ONE_SLOT)
+    trial, other = await_held(site, runs)
+    assert find_problems(site.client)[0]["kind"] == "provider_outage"
+    site.agent.default = []
+    site.agent.will(["true", hold])
+    start_trial(site)
+    site.await_steps(trial)
+    assert site.client.run(trial)["progress_at"] > site.client.run(trial)["started_at"]
+    advance(site)
+    site.start_worker()
+    assert site.result(other)["status"] == "completed"
+
+
+def test_refused_clones_wait_for_a_successful_trial(site):
+    ssh = site.root / "bin/ssh"
+    working = ssh.read_text()
+    ssh.write_text("#!/bin/sh\necho 'Permission denied (publickey).' >&2; exit 255")
+    runs = queue(site, 5, {"recovery": {"strategy": "fail"}}, repository=site.repository())
+    site.start_worker(settings=ONE_SLOT)
+    held = await_held(site, runs)
+    assert find_problems(site.client)[0]["kind"] == "repository_credential"
+    start_trial(site)
+    assert await_held(site, held) == runs[3:]
+    ssh.write_text(working)
+    start_trial(site)
+    assert site.result(held[1])["status"] == "completed"
+    advance(site)
+    assert site.result(held[0])["status"] == "completed"
+
+
+@pytest.mark.parametrize(
+    ("settings", "actions"),
+    [
+        ({}, [failure("exit_nonzero")] * 5),
+        ({}, [REJECTED, REJECTED, [], REJECTED]),
+        ({"breaker_seconds": 0}, [REJECTED] * 5),
+    ],
+    ids=["own failures", "a success between", "turned off"],
+)
+def test_no_breaker_opens(site, settings, actions):
+    site.agent.will(*actions)
+    runs = queue(site, len(actions))
+    site.start_worker(settings=ONE_SLOT | settings)
+    assert await_held(site, runs) == []
+    assert not site.store.problems.read_facts(None).breakers
+
+
+class Installation(Script):
+    """A worker's own copy of the program, which exits at once while it has a `fault`."""
+
+    def __init__(self):
+        super().__init__(Agent)
+        self.fault = "exit status 127"
+
+    def open(self, spec):
+        if self.fault or "BAD_FLAG" in spec.env:
+            raise AgentError("the program exited", code="program_not_found")
+        return super().open(spec)
+
+
+def start_pair(site, **options):
+    """Start a healthy worker that claims nothing yet, and a broken one."""
+    peer = site.start_worker()
+    peer.broker.broken |= {"claim", "wait"}
+    program = Installation()
+    worker = site.start_worker(agents=program, find_start_fault=lambda *_: program.fault, **options)
+    eventually(lambda: len(site.resources.broker.list_recent_workers()) == 2)
+    return peer, worker, program
+
+
+def test_broken_worker_leaves_its_runs_to_a_peer_until_it_is_repaired(site):
+    peer, worker, program = start_pair(site)
+    runs = queue(site, 5, {"recovery": {"strategy": "fail"}})
+    eventually(lambda: site.client.worker(worker.id)["withdrawn"] == {AGENT: program.fault})
+    peer.broker.on()
+    assert {(site.result(run)["status"], site.client.run(run)["failed_attempts"]) for run in runs} == {("completed", 0)}
+    [problem] = find_problems(site.client)
+    assert (problem["kind"], problem["culprit"]) == ("broken_worker", worker.context.name)
+    program.fault = None
+    assert invoke(site, problem["commands"][0]).exit_code == 0
+    peer.stop()
+    assert site.run()["status"] == "completed"
+
+
+def test_last_worker_fails_its_runs_instead_of_leaving_them_queued(site):
+    peer, worker, _ = start_pair(site)
+    [run] = queue(site, 1)
+    eventually(lambda: site.client.worker(worker.id)["withdrawn"])
+    site.client.cordon(peer.id)
+    eventually(lambda: any(each.cordoned for each in site.resources.broker.list_recent_workers()))
+    eventually(lambda: worker.skip(5) or AGENT in [lane.profile for lane in worker.context.served_lanes], every=0.3)
+    assert site.result(run)["code"] == "program_not_found"
+
+
+def test_sessions_with_bad_settings_do_not_withdraw_a_worker(site):
+    _, worker, program = start_pair(site)
+    program.fault = None
+    assert {site.result(run)["code"] for run in queue(site, 4, env={"BAD_FLAG": "1"})} == {"program_not_found"}
+    assert site.run()["status"] == "completed"
+    assert not site.client.worker(worker.id)["withdrawn"]
+
+
+def test_broken_single_use_worker_is_spent_and_its_run_moves(site):
+    peer, worker, _ = start_pair(site, settings={"worker": {"single_use": True}})
+    [run] = queue(site, 1)
+    eventually(lambda: worker.context.use == "spent")
+    peer.broker.on()
+    assert site.result(run)["status"] == "completed"

@@ -1,0 +1,71 @@
+"""Test which facts become problems."""
+
+import pytest
+
+from oah.core.policy.dispatch.breaker import add_failure
+from oah.core.policy.monitoring import problems
+from tests.support.samples.breakers import failure_of, session_value, worker_value
+from tests.support.samples.run_values import at
+
+WORKERS = [worker_value("a"), worker_value("b")]
+KEY = "provider_authentication"
+BREAKER = add_failure(None, failure_of(session_value(), at(0)), at(0), returns_run=False)
+
+
+def ended(worker, runs, code=None, **fields):
+    defaults = {"workspace": "default", "pool": "default", "lacked_command": False, "since": at(0)}
+    return problems.Endings(worker=worker, runs=runs, code=code, **defaults | fields)
+
+
+@pytest.mark.parametrize(
+    ("endings", "expected"),
+    [
+        ([ended("a", 66), ended("a", 34, "exit_nonzero")], []),
+        ([ended("a", 19, "exit_nonzero")], []),
+        ([ended("a", 20, "exit_nonzero"), ended("b", 2)], [("failing_pool", "default")]),
+        ([ended("a", 9, "exit_nonzero"), ended("b", 9)], []),
+        ([ended("a", 9, "exit_nonzero", lacked_command=True), ended("b", 9)], [("broken_worker", "a")]),
+        ([ended("a", 9, "setup_failed"), ended("b", 9, workspace="lab")], [("failing_pool", "default")]),
+        ([ended("a", 9, "setup_failed"), ended("b", 9, "setup_failed")], [("failing_pool", "default")]),
+        ([ended("a", 9, KEY, workspace="shop")], []),
+        ([ended("a", 9, KEY)], [("failing_pool", "default")]),
+    ],
+)
+def test_failures_name_one_culprit(endings, expected):
+    breakers = [problems.OpenBreaker(breaker=BREAKER, workspace="shop", held_runs=1)]
+    found = problems.find_failures(endings, breakers, WORKERS, lambda pool, code: [])
+    assert [(each.kind, each.culprit) for each in found] == expected
+
+
+def test_incident_of_a_pool_reaches_back_to_the_last_pause():
+    times = [at(0), at(-800), at(-1600), at(-2600)]
+    [found] = problems.find_failures([ended("a", 9, KEY)], [], WORKERS, lambda pool, code: times)
+    assert found.since == at(-1600)
+
+
+@pytest.mark.parametrize(
+    ("fields", "is_flood"),
+    [
+        ({}, True),
+        ({"runs": 49}, False),
+        ({"total": 90}, False),
+        ({"is_capped": True}, False),
+        ({"has_neighbours": False}, False),
+    ],
+)
+def test_flood_is_most_of_a_shared_queue(fields, is_flood):
+    defaults = {"runs": 60, "total": 60, "is_capped": False, "has_neighbours": True}
+    assert problems.Backlog(workspace_id="ws", workspace="shop", **defaults | fields).is_flood is is_flood
+
+
+@pytest.mark.parametrize(
+    ("fields", "causes"),
+    [
+        ({"pressure": ("disk", "load"), "busy": 1}, ["disk"]),
+        ({"pressure": ("memory",), "busy": 1}, []),
+        ({"pressure": ("memory",)}, ["memory"]),
+        ({"pressure": ("disk",), "cordoned": True}, []),
+    ],
+)
+def test_pressure_is_a_problem_unless_work_or_a_cordon_explains_it(fields, causes):
+    assert [each.cause for each in problems.find_worker_problems([worker_value(**fields)])] == causes
