@@ -42,6 +42,7 @@ from oah.client.pools import PoolCalls
 from oah.client.repositories import RepositoryCalls
 from oah.client.results import ResultCalls
 from oah.client.schedules import ScheduleCalls
+from oah.client.sent_requests import SentRequests
 from oah.client.sessions import SessionCalls
 from oah.client.sse import RUN_END_EVENTS, TIMEOUT_MESSAGE, Event, SseFrame, decode_event, follow_frames
 from oah.client.steps import StepCalls
@@ -262,8 +263,8 @@ class Client(
         """Run a prompt, wait for it and return its result with the full output.
 
         If the wait times out or is interrupted, or if a callback raises an exception, the run is cancelled. A call
-        that repeats another's `idempotency_key` never cancels it. That includes a call with a key whose first response
-        was lost. Use `submit` for work that outlives the caller.
+        that repeats another's `idempotency_key` leaves that call's run alone. Use `submit` for work that outlives the
+        caller.
 
         Args:
             prompt: Text to send to the agent, or the `Path` of a file that contains it.
@@ -296,7 +297,12 @@ class Client(
             if session is None:
                 session = created = self.create_session(agent, idempotency_key=key, **pop_session_arguments(arguments))
                 cleanup.callback(lambda: _try_cleanup(self.close_session, created, cancel=owns_run))
-            run = self.submit(session, prompt, **arguments)
+            sent = SentRequests()
+            try:
+                with sent.track():
+                    run = self.submit(session, prompt, **arguments)
+            finally:
+                owns_run = owns_run or sent.in_doubt > 0  # A try without a response may have created the run.
             owns_run = owns_run or not run["replayed"]
             with self._cancel_on_error(run) if owns_run else nullcontext():
                 if on_text or on_question or on_restart:

@@ -25,6 +25,7 @@ import httpx
 from oah.client.connections import Connect, Pools, ProcessPools, SharedTransport
 from oah.client.encoding import encode_body, encode_query
 from oah.client.endpoint import is_loopback, resolve_endpoint
+from oah.client.sent_requests import get_sent_requests
 from oah.core.parsing.masking import mask_text, mask_url
 from oah.core.parsing.retry_after import parse_retry_after
 from oah.errors import (
@@ -208,11 +209,13 @@ class Transport:
         url = self._build_url(path, params or {})
         content, own_headers = _encode_request(body, headers or {})
         all_headers = {**self._headers, **own_headers}
+        sent = get_sent_requests()
         tries = 0
         while True:
             tries += 1
             failure: OahError
             wait: float | None = None
+            sent.in_doubt += 1
             try:
                 with self._pools.current().borrow() as http:
                     response = http.request(
@@ -220,21 +223,27 @@ class Transport:
                     )
             except httpx.TransportError as error:
                 failure = self.connection_error(error)
-                if once and not isinstance(error, NEVER_SENT):
+                had_no_effect = isinstance(error, NEVER_SENT)
+                if once and not had_no_effect:
                     raise failure from error
             else:
-                if response.is_success:
-                    _issue_warnings(response)
-                    return response
-                failure = self._explain(error_from_response(response))
-                if response.status_code not in RETRYABLE_STATUSES or (
-                    once and not _was_not_processed(response, failure)
-                ):
-                    raise failure
+                if response.status_code not in RETRYABLE_STATUSES:
+                    sent.in_doubt -= 1
+                    return self._require_success(response)
+                failure = error_from_response(response)
+                had_no_effect = _was_not_processed(response, failure)
                 wait = _read_wait(response)
-            if tries > self._retries:
+            if had_no_effect:
+                sent.in_doubt -= 1
+            if tries > self._retries or (once and not had_no_effect):
                 raise failure
             self.sleep(compute_retry_delay(tries, retry_after=wait))
+
+    def _require_success(self, response: httpx.Response) -> httpx.Response:
+        if not response.is_success:
+            raise self._explain(error_from_response(response))
+        _issue_warnings(response)
+        return response
 
     def _explain(self, failure: OahError) -> OahError:
         base, _, last = self.url.partition("#")[0].rstrip("/").rpartition("/")

@@ -1,0 +1,36 @@
+"""Tell whether a request may have taken effect although its response never arrived.
+
+The server answers a retry of such a request as a replay, exactly as it answers another caller with the same
+idempotency key. Only the client can tell the two apart.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from dataclasses import dataclass
+
+
+@dataclass(slots=True)
+class SentRequests:
+    """Counts the tries whose outcome is unknown, including one that was interrupted."""
+
+    in_doubt: int = 0
+
+    @contextmanager
+    def track(self) -> Iterator[None]:
+        """Count the requests that the current thread or task sends within the block."""
+        token = _tracked.set(self)
+        try:
+            yield
+        finally:
+            _tracked.reset(token)
+
+
+_tracked: ContextVar[SentRequests | None] = ContextVar("sent_requests", default=None)
+
+
+def get_sent_requests() -> SentRequests:
+    """Return the counter of the enclosing `track` block, or a new one outside such a block."""
+    return _tracked.get() or SentRequests()
