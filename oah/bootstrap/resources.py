@@ -100,7 +100,7 @@ class ProcessResources:
             rules,
             self.decisions,
             profiles,
-            is_attended=ExecRecords(self.settings.data_dir).is_typed if has_default else None,
+            is_attended=ExecRecords(self.settings.data_dir).is_attended if has_default else None,
         )
 
     def recovery_overrides(self) -> dict[str, lost_runs.Override]:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import os
+from contextlib import suppress
 from dataclasses import asdict
 from pathlib import Path
 
@@ -61,8 +62,19 @@ class ExecRecords:
         self._directory.mkdir(mode=0o700, exist_ok=True)
         (self._directory / f"{run_id}.typed").touch()
 
-    def is_typed(self, run_id: str) -> bool:
-        """Return whether a person has typed a run's command in a terminal."""
+    def mark_attended(self, session_id: str) -> None:
+        """Record for a rollback to 0.7.0 that a person has started a session. Raises OSError."""
+        self._directory.mkdir(mode=0o700, exist_ok=True)
+        write_atomic(self._directory / f"{session_id}.attended", "each typed run has its own record\n")
+
+    def is_attended(self, session_id: str, run_id: str) -> bool:
+        """Return whether a person has typed a run's command in a terminal.
+
+        Release 0.7.0 recorded only the session, with an empty file. That record counts for all of the session's runs.
+        """
+        with suppress(OSError):
+            if (self._directory / f"{session_id}.attended").stat().st_size == 0:
+                return True
         return os.path.exists(self._directory / f"{run_id}.typed")
 
     def exist(self) -> bool:

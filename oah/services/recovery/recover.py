@@ -10,7 +10,7 @@ import logging
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
-from oah.core.model.ids import RunId, WorkerId
+from oah.core.model.ids import RunId, SessionId, WorkerId
 from oah.core.model.runs.run import RunError
 from oah.core.policy.recovery import lost_runs
 from oah.core.policy.recovery.lost_runs import Cancel, DropOwner, Fail, Quarantine, Requeue
@@ -74,7 +74,7 @@ class RecoverOwners:
     rules: lost_runs.Rules
     decisions: DecisionLog
     profiles: Mapping[str, lost_runs.Override] = field(default_factory=dict)
-    is_attended: Callable[[RunId], bool] | None = None
+    is_attended: Callable[[SessionId, RunId], bool] | None = None
 
     def __call__(self, orphans: Sequence[OwnerRow], *, cause: str, by: str) -> list[RecoveryResult]:
         """Recover the sessions and release their leases. `cause` is a reason such as `worker_lost`."""
@@ -119,7 +119,7 @@ class RecoverOwners:
             run=owner.run_policy,
             profile=self.profiles.get(owner.lane.profile, lost_runs.NO_OVERRIDE),
             workspace=owner.workspace_policy,
-            is_attended=bool(owner.run_id and self.is_attended and self.is_attended(owner.run_id)),
+            is_attended=bool(owner.run_id and self.is_attended and self.is_attended(owner.session_id, owner.run_id)),
         )
 
     def _find_workers_to_isolate(self, workers: Collection[WorkerId], draining: Collection[WorkerId]) -> set[WorkerId]:

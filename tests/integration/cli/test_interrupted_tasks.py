@@ -1,6 +1,7 @@
 """The state of tasks that their private server no longer serves, and the runs that count as typed."""
 
 import os
+import subprocess
 from types import SimpleNamespace
 
 import pytest
@@ -37,14 +38,33 @@ def test_task_needs_the_user_unless_it_is_served(shared_api, is_served, question
 
 
 @pytest.mark.parametrize(
-    ("in_terminal", "leads_session", "is_typed"), [(True, False, True), (True, True, False), (False, False, False)]
+    ("in_terminal", "leads_session", "parent", "is_typed"),
+    [
+        (True, False, "other", True),
+        (True, True, "other", True),  # as with `ssh -t`
+        (True, True, "hidden", True),  # as with `docker exec -it`
+        (True, True, "python", False),
+        (False, False, "other", False),
+    ],
 )
-def test_only_a_run_from_a_persons_shell_counts_as_typed(
-    shared_api, tmp_path, monkeypatch, in_terminal, leads_session, is_typed
+def test_only_a_run_from_a_person_counts_as_typed(
+    shared_api, tmp_path, monkeypatch, in_terminal, leads_session, parent, is_typed
 ):
-    monkeypatch.setattr("os.getsid", lambda _: os.getpid() if leads_session else 0)
     client, records = shared_api.client(), ExecRecords(tmp_path)
     server = SimpleNamespace(client=client, mark_typed=records.mark_typed)
     session = client.create_session("shell")["id"]
-    run = execute._submit(server, session, "x", {}, ExecOptions(is_typed=in_terminal))
-    assert (records.is_typed(run["id"]), records.is_typed(client.submit(session, "y")["id"])) == (is_typed, False)
+    records.mark_attended(session)
+    with subprocess.Popen("cat", stdin=subprocess.PIPE) as other:
+        monkeypatch.setattr("os.getsid", lambda _: os.getpid() if leads_session else 0)
+        monkeypatch.setattr("os.getppid", lambda: {"other": other.pid, "hidden": 0, "python": os.getpid()}[parent])
+        run = execute._submit(server, session, "x", {}, ExecOptions(is_typed=in_terminal))
+    runs = (run, client.submit(session, "y"))
+    assert [records.is_attended(session, each["id"]) for each in runs] == [is_typed, False]
+
+
+def test_attended_session_is_recognized_across_an_upgrade_and_a_rollback(shared_api, tmp_path):
+    records = ExecRecords(tmp_path)
+    records.mark_attended("ses_new")
+    (tmp_path / "exec-sessions/ses_old.attended").touch()
+    assert records.is_attended("ses_old", "run_1")
+    assert (tmp_path / "exec-sessions/ses_new.attended").exists()

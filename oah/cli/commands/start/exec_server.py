@@ -126,6 +126,9 @@ class ExecServer(ABC):
     def forget_owner(self, session: documents.Session) -> None:  # noqa: B027 - only the user's servers have records
         """Record that the session has another level than `own`, so that an earlier release sees that too."""
 
+    def mark_attended(self, session: documents.Session) -> None:  # noqa: B027 - only the user's servers have records
+        """Record that a person has started the session, so that an earlier release sees that too."""
+
     def mark_typed(self, run_id: str) -> None:  # noqa: B027 - only the user's servers have records
         """Record that a person has typed the run's command, so that its questions come back after a crash."""
 
@@ -255,6 +258,9 @@ class _UsersServer(ExecServer):
         """See `ExecServer`."""
         if (choice := self._records.get_environment(session["id"])).owner:
             self._records.set_environment(session["id"], replace(choice, owner=""))
+
+    def mark_attended(self, session: documents.Session) -> None:
+        self._records.mark_attended(session["id"])
 
     def mark_typed(self, run_id: str) -> None:
         """See `ExecServer`."""

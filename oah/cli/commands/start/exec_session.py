@@ -61,6 +61,8 @@ def _begin(server: ExecServer, options: ExecOptions) -> documents.Session:
         undo.callback(_close_again, server.client, session["id"])
         server.choose_environment(session, options, is_new=True)
         session = _choose_permissions(server, session, options)
+        if options.is_typed:
+            server.mark_attended(session)
         undo.pop_all()
     return session
 

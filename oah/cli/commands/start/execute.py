@@ -17,7 +17,7 @@ import click
 from oah.cli.arguments import file_option, read_input, workspace_option
 from oah.cli.commands.start.exec_options import ATTACH_OPTION, PERMISSIONS_OPTION, ExecOptions
 from oah.cli.commands.start.exec_session import find_session, open_session
-from oah.cli.commands.start.private_server import is_shell_job, leads_terminal
+from oah.cli.commands.start.private_server import is_in_scripted_terminal, leads_terminal
 from oah.cli.commands.start.run_follower import RunFollower
 from oah.cli.commands.start.server_choice import choose_server
 from oah.cli.commands.start.standard_input import StandardInput
@@ -183,7 +183,7 @@ def _submit(
     server: ExecServer, session_id: str, prompt: str, spec: Spec, options: ExecOptions
 ) -> documents.SubmitReceipt:
     run = server.client.submit(session_id, prompt, **to_submit_arguments(spec))
-    if options.is_typed and is_shell_job():
+    if options.is_typed and not is_in_scripted_terminal():
         server.mark_typed(run["id"])
     return run
 

@@ -7,6 +7,7 @@ with the last of them, unless one has asked it to stay for the next prompt, as a
 from __future__ import annotations
 
 import os
+import re
 import threading
 from collections.abc import Callable
 from contextlib import ExitStack, nullcontext, suppress
@@ -39,6 +40,7 @@ if TYPE_CHECKING:
 
 _MAX_RESTARTS = 3
 _WATCH_SECONDS = 0.5
+_INTERPRETER = re.compile(r"(python|pypy|node|nodejs|bun|deno|ruby|perl|php|expect|tclsh)[\d.]*t?")
 
 
 def finds_server(connection: Connection) -> bool:
@@ -121,9 +123,16 @@ def leads_terminal() -> bool:
     return False
 
 
-def is_shell_job() -> bool:
-    """Return whether a shell has started this command. A program that opens a terminal for it makes it the leader."""
-    return os.getsid(0) != os.getpid()
+def is_in_scripted_terminal() -> bool:
+    """Return whether a script has opened a terminal for this command, as pexpect and node-pty do.
+
+    The command then leads its session. So does one that a person starts with `ssh -t`, `docker exec -it` or tmux, so
+    the parent's program decides.
+    """
+    with suppress(OSError):
+        parent = Path(f"/proc/{os.getppid()}/exe").readlink().name
+        return os.getsid(0) == os.getpid() and _INTERPRETER.fullmatch(parent) is not None
+    return False
 
 
 class PrivateHost:
