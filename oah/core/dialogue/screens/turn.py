@@ -12,6 +12,9 @@ from typing import assert_never
 
 from oah.core.dialogue.screens.classify import Dialog, ScreenClassification, ScreenState, is_same_dialog
 
+_WORKING_INSPECTION_SECONDS = 0.5
+_FRAME_GAP_SECONDS = 0.15
+"""A longer silence means that an animation has stopped."""
 _FINAL_SETTLE_RATIO = 0.25
 
 
@@ -118,6 +121,18 @@ def record_keystroke(turn: TurnState, now: float) -> TurnState:
 def record_answer(turn: TurnState, dialog: Dialog | None, now: float) -> TurnState:
     """Record that an answer to the dialog was typed."""
     return replace(record_keystroke(turn, now), answered=dialog)
+
+
+def needs_inspection(*, since_working: float, quiet: float) -> bool:
+    """Return whether to classify the screen again. Doing so for each frame of a spinner would cost more than the agent.
+
+    A dialog or the end of a turn stays on the screen, so skipping frames can only delay its detection.
+
+    Args:
+        since_working: Seconds since an inspection last found the program working.
+        quiet: Seconds since the last terminal output or keystroke.
+    """
+    return since_working >= _WORKING_INSPECTION_SECONDS or quiet >= _FRAME_GAP_SECONDS
 
 
 def evaluate_turn(
