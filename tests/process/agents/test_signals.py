@@ -100,6 +100,19 @@ def test_program_that_looks_idle_before_its_reply_gets_more_time(tmp_path: Path)
     assert (result.status, result.output) == ("completed", "Late.")
 
 
+@pytest.mark.parametrize(("change", "source"), [("pass", "transcript"), ("record = {}; print('Yes.')", "screen")])
+def test_log_is_read_in_the_sessions_own_home_or_reported_missing(tmp_path: Path, change: str, source: str) -> None:
+    install(tmp_path, change)
+    (tmp_path / "logger.toml").write_text(PROFILE)
+    (tmp_path / "own").mkdir()
+    with bench(tmp_path, profiles=tmp_path) as harness, mock_model() as model:
+        env = {"PATH": str(tmp_path), "MODEL_URL": model.url, "HOME": str(tmp_path / "own")}
+        result = harness.turn(harness.open("logger", env=env), "hi [[say:Yes.]]")
+        harness.close_agents()
+    assert (result.output, result.source) == ("Yes.", source)
+    assert ("no record of this turn" in str(result.warnings)) == (source == "screen")
+
+
 def test_pending_check_delays_only_the_runs_of_its_profile(tmp_path: Path) -> None:
     install(tmp_path)
     data = tmp_path / "d"

@@ -29,6 +29,10 @@ from oah.core.parsing.structured_output import format_instruction
 from oah.errors import AgentError
 from oah.ports.agent import AgentSpec, TurnRequest, TurnResult, TurnStatus
 
+_MISSING_LOG_WARNING = (
+    "the program's log has no record of this turn, so its steps and tokens are missing; "
+    "check that logging is on, and that no variable of the session moves the log"
+)
 _MCP_FILE = "mcp.json"
 _UNSET_FILE = "unset.sh"
 BACKGROUND_WARNING = (
@@ -170,3 +174,12 @@ def warn_of_replaced_rules(spec: AgentSpec, profile: Profile) -> tuple[str, ...]
     return tuple(
         f"your deny and ask rules do not apply, because OAH_AGENT_ARGS sets {each}" for each in sorted(repeated)
     )
+
+
+def warn_of_missing_log(result: TurnResult, signals: SignalReader | None, request: TurnRequest) -> tuple[str, ...]:
+    """Return a warning if a prompt was answered, but the log that the profile describes has no record of it."""
+    if signals is None or request.command or result.status is not TurnStatus.COMPLETED:
+        return ()
+    if signals.log.started or signals.log.ended or signals.log.reply:
+        return ()
+    return (_MISSING_LOG_WARNING,)

@@ -15,7 +15,7 @@ from oah.adapters.agents.confined_files import ConfinedFile
 from oah.adapters.agents.drivers.agent_files import session_arguments, write_start_files
 from oah.adapters.agents.drivers.attachments import load_attachments
 from oah.adapters.agents.drivers.base import DriverContext
-from oah.adapters.agents.drivers.coding_agent import CodingAgent
+from oah.adapters.agents.drivers.coding_agent import CodingAgent, warn_of_missing_log
 from oah.adapters.agents.drivers.output_collector import OutputCollector
 from oah.adapters.agents.drivers.turn_monitor import TurnMonitor
 from oah.adapters.agents.logs.files import STDOUT_FILE
@@ -165,6 +165,7 @@ class HeadlessAgent(CodingAgent):
             log.error = "prompt_blocked", "the program refused the prompt, as it does for a UserPromptSubmit hook"
         warnings = self.collect_warnings(signals, used_tools=log.used_tools or not log.started)
         result = self._build_result(monitor, collector, facts, log, (stdout, stderr.text()), command=request.command)
+        warnings += warn_of_missing_log(result, signals, request)
         return self.conclude_turn(replace(result, warnings=warnings), signals)
 
     def _build_argv(self, text: str, answer: Path) -> tuple[str, ...]:

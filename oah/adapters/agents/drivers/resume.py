@@ -22,6 +22,7 @@ from pathlib import Path
 from typing import Any
 
 from oah.adapters.agents.logs.checkpoint import Checkpoint, Rewind
+from oah.adapters.agents.logs.locations import locate_records
 from oah.adapters.agents.terminal.matching import compile_re2
 from oah.core.dialogue.config.conversation import parse_resume_rules
 from oah.core.dialogue.config.signals import SignalRules
@@ -108,7 +109,7 @@ class Conversation:
 
     def _is_shared(self) -> bool:
         """Return whether transcripts are outside the home, where the newest may belong to another session."""
-        return self.rules is not None and self._transcript_location(self.rules, "")[0] != self._home
+        return self.rules is not None and self._transcript_location(self.rules, self.rules.record)[0] != self._home
 
     def _select(self, rules: ResumeRules, records: dict[str, Path]) -> tuple[str, ...]:
         ref = self._spec.session_ref or (None if self._is_shared() else _newest(records))
@@ -211,12 +212,12 @@ class Conversation:
         name, beginning = rules.root
         override = self._spec.env.get(name) if name else None
         if not override or not os.path.isabs(override):
-            return self._home, record
+            return locate_records(self._spec, record)
         return Path(override), record.removeprefix(beginning + "/")
 
     def _latest_ref(self, known: str | None) -> str | None:
         """Return the newest transcript's reference, unless it is another conversation that predates this agent."""
-        if self._has_signals and self._is_shared():
+        if (self._has_signals or self._spec.moved_directories) and self._is_shared():
             return None
         newest = _newest(self._find_transcripts())
         return None if newest is None or (newest in self._existing_refs and newest != known) else newest

@@ -16,7 +16,7 @@ from datetime import timedelta
 from oah.adapters.agents.drivers.agent_files import session_arguments, write_start_files
 from oah.adapters.agents.drivers.attachments import load_attachments
 from oah.adapters.agents.drivers.base import DRAIN_SECONDS, DriverContext
-from oah.adapters.agents.drivers.coding_agent import CodingAgent
+from oah.adapters.agents.drivers.coding_agent import CodingAgent, warn_of_missing_log
 from oah.adapters.agents.drivers.recorded_reply import read_recorded_reply
 from oah.adapters.agents.drivers.screen_turn import InputRefused, ScreenTurn, summarize_screen
 from oah.adapters.agents.drivers.turn_monitor import TurnMonitor
@@ -292,6 +292,7 @@ class ScreenAgent(CodingAgent):
         result = self.finish_turn(screen_turn.monitor, screen_turn.collector, facts)
         if result.status is TurnStatus.COMPLETED and signals and signals.log.stopped_at_refusal:
             warnings += (REFUSAL_WARNING,)
+        warnings += warn_of_missing_log(result, signals, screen_turn.request)
         usage = self.measure_usage(signals.log) if signals else result.usage
         result = self.conclude_turn(replace(result, warnings=warnings, source=screen_turn.source, usage=usage), signals)
         result = replace(result, delivery=screen_turn.delivery, output_cut=screen_turn.truncated)

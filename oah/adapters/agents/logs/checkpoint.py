@@ -128,7 +128,13 @@ class Checkpoint:
         return Rewind.START_OVER if first else Rewind.TRUNCATED
 
     def _transcripts(self, ref: str | None) -> dict[ConfinedFile, int]:
-        return {} if ref is None and self._logs.shared else self._logs.find(self._patterns, ref)
+        """Return the sizes of the files that certainly belong to this conversation."""
+        found = {} if ref is None and self._logs.shared else self._logs.find(self._patterns, ref)
+        return {
+            file: size
+            for file, size in found.items()
+            if not self._logs.is_moved(file) or (ref is not None and self._logs.ref_of(file, self._patterns) == ref)
+        }
 
     def _is_unanswered(self, files: dict[ConfinedFile, tuple[int, Any]]) -> bool:
         """Return whether the turn holds only its prompt. Any work that it did is useful to the next attempt."""

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from oah.adapters.agents.confined_files import ConfinedFile
+from oah.adapters.agents.logs.locations import locate_records
 from oah.core.dialogue.transcripts.resume_rules import REF_PLACEHOLDER, extract_ref_from_path
 from oah.core.dialogue.transcripts.validation import parse_transcript_line
 from oah.ports.agent import AgentSpec
@@ -46,6 +47,10 @@ class LogFiles:
                         sizes[file] = path.lstat().st_size
         return sizes
 
+    def is_moved(self, file: ConfinedFile) -> bool:
+        """Return whether a file is below the session's own `HOME` or XDG directory, which others may share."""
+        return file.root != Path(self._spec.home) and str(file.root) in self._spec.moved_directories.values()
+
     def ref_of(self, file: ConfinedFile, patterns: Iterable[str]) -> str | None:
         """Return the conversation reference in a file's path, if it has one."""
         refs = (extract_ref_from_path(self._resolve(pattern)[1], file.name) for pattern in patterns)
@@ -56,7 +61,7 @@ class LogFiles:
         for prefix, root in self._roots.items():
             if pattern.startswith(prefix):
                 return root, pattern.removeprefix(prefix)
-        return Path(self._spec.home), pattern
+        return locate_records(self._spec, pattern)
 
 
 class FileTail:

@@ -110,7 +110,8 @@ class TranscriptSource:
             if size == self._initial_sizes.get(file):
                 continue
             ref = self._files.ref_of(file, self._rules.files)
-            is_own = not self._files.shared or (ref is not None and ref == self.ref)
+            is_shared = self._files.shared or self._files.is_moved(file)
+            is_own = not is_shared or (ref is not None and ref == self.ref)
             if not is_own and (self.ref is not None or file in self._initial_sizes):
                 continue
             signals = self._unclaimed[file]
