@@ -22,9 +22,9 @@ def main() -> None:
     code = 0
     try:
         with pause_gc():
-            from oah.cli.supervisor.private_process import serve  # The command also gets an error in an import.
+            from oah.cli.supervisor.private_start import start  # The command also gets an error in an import.
 
-            serve(connection)
+            start(connection)
     except Exception as error:  # noqa: BLE001 - the command has to report any failure
         traceback.print_exc()
         message, hint = (error.message, error.hint) if isinstance(error, OahError) else (repr(error), None)

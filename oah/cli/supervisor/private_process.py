@@ -2,17 +2,14 @@
 
 from __future__ import annotations
 
-import json
 import os
 import socket
-import sys
 from collections.abc import Mapping
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any
 
 from oah.adapters.embedded.private import leave
-from oah.bootstrap.isolation.hardening import hide_process
 from oah.bootstrap.private_server import EmbeddedServer
 from oah.cli.supervisor.caller_key_cache import CallerKeyCache, CallerKeyReader
 from oah.cli.supervisor.control import listen
@@ -27,26 +24,11 @@ from oah.core.policy.sessions.supervision import Ending, WithCommand
 from oah.errors import OahError
 from oah.runtime.running_stack import read_published_settings
 from oah.settings import Settings
-from oah.settings.loading import load
 
 
-def serve(connection: socket.socket) -> None:
-    """Read the configuration from the command that has started this process, and serve. Raises OahError."""
-    hide_process()
-    with connection.makefile("rb") as lines:  # The command sends nothing else until it has been greeted.
-        config = json.loads(lines.readline())
-    os.environ.update(config["variables"])
-    data_dir = Path(os.environ["OAH_DATA_DIR"])
-    name, log_lock = lock_free_name(data_dir, "exec-{}.log")
-    os.dup(log_lock.fileno())  # The lock lasts until the exit, which `oah data` waits for.
-    log_lock.close()
-    with (data_dir / f"{name}.log").open("wb") as log:
-        for descriptor in (sys.stdout.fileno(), sys.stderr.fileno()):
-            os.dup2(log.fileno(), descriptor)
-    _run(load({}), config, connection)
+def serve(settings: Settings, config: Mapping[str, Any], connection: socket.socket) -> None:
+    """Serve the command that has started this process, and later ones. Raises OahError."""
 
-
-def _run(settings: Settings, config: Mapping[str, Any], connection: socket.socket) -> None:
     def find_caller_keys(session_id: str) -> CallerKeys | None:
         return supervisor.find_caller_keys(session_id)
 
