@@ -1,4 +1,10 @@
-"""Storage for named changes, for the tasks that their table shows, and for the pace of requests to forges."""
+"""Storage ports for `oah change`, which applies one prompt or script to many repositories.
+
+A *change* has a name and one *member* for each repository. A *firing* is one execution of a change by a schedule.
+`ChangeStore` keeps these records, and the reservations that limit the rate of requests to each forge.
+
+A *task* is the work of one session. `TaskStore` provides the runs and the pull request from which its state is derived.
+"""
 
 from __future__ import annotations
 
@@ -50,7 +56,7 @@ class ChangeStore(Protocol):
         """
 
     def record_refusal(self, key: MemberKey, reason: str) -> None:
-        """Record why a start was not accepted. This creates the member if it is missing."""
+        """Record why a member's run could not be submitted. This creates the member if it is missing."""
 
     def set_stopped(self, key: MemberKey, *, is_stopped: bool) -> None:
         """Turn a member's automatic repairs off or on."""
@@ -59,23 +65,26 @@ class ChangeStore(Protocol):
         """Record that the change is about to close its own pull request."""
 
     def attach_repair(self, key: MemberKey, session_id: SessionId, *, earlier_usage: Usage) -> None:
-        """Record the session that the watch is about to create for a member."""
+        """Record the session in which the repository's watch will repair a member's pull request."""
 
     def list_firings(self, schedule_id: str | None = None) -> list[PendingFiring]:
         """List the unfinished firings of all schedules, or of one."""
 
     def advance_firing(self, firing: PendingFiring, done: Collection[str]) -> None:
-        """Remove repositories from a firing, unless a later one has replaced it."""
+        """Remove the `done` repositories from a firing's pending ones, unless a later firing has replaced it."""
 
     def reserve_request(self, forge: str, kind: RequestKind, window: Window, *, patience: float) -> float:
-        """Reserve a request to the forge at an origin and return the wait, as `pacing.reserve` does."""
+        """Reserve a request within a forge's rate limit, and return the seconds to wait before sending it.
+
+        `forge` is the forge's origin. `pacing.reserve` makes the decision and explains `patience`.
+        """
 
 
 class TaskStore(Protocol):
     """Reads the facts of many tasks. Each method makes a fixed number of queries."""
 
     def read_work(self, session_ids: Collection[SessionId]) -> dict[SessionId, Work]:
-        """Describe the sessions that exist."""
+        """Return a summary of each session's work. Sessions that no longer exist are omitted."""
 
     def read_pull_requests(self, keys: Collection[PullRequestKey]) -> dict[PullRequestKey, PullRequestRecord]:
         """Return the last known state of each pull request."""

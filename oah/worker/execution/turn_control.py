@@ -94,16 +94,19 @@ class AttemptControl:
             raise StepFailed(TurnStatus.TIMED_OUT, reason.error.code, reason.error.message)
 
     def pause(self, seconds: float) -> None:
-        """Wait. Raises StepFailed."""
+        """Wait for `seconds`. Raises StepFailed if the run is stopped, cancelled or timed out meanwhile."""
         until = self._clock.monotonic() + seconds
         while self._clock.monotonic() < until:
             self.raise_if_stopped()
             threading.Event().wait(_POLL_SECONDS)
 
     def outlast_outage(self, operation: Callable[[], T]) -> T:
-        """Repeat an operation until the database answers. A single call can use `store` instead. Raises StepFailed.
+        """Call `operation` and return its result, retrying every second while the database is unavailable.
 
-        Ending the attempt would need the database too, and would lose an approval, which only one attempt may use.
+        Failing the attempt would not help, because recording the failure needs the database too. It would also lose a
+        user's approval, which only one attempt may use. For a single call, `self.store` already retries in this way.
+
+        Raises StepFailed if the run is stopped, cancelled or timed out meanwhile.
         """
         while True:
             try:

@@ -19,10 +19,13 @@ _MAX_SETTINGS_BYTES = 4 * 1024 * 1024
 
 
 def isolate_from_settings(launch: Launch, profile: Profile, spec: AgentSpec) -> None:
-    """Apply `proxy.isolate` if the session uses the proxy and the settings that its program loads may have a key.
+    """Make the program ignore the provider variables in its settings files, if those may contain an API key.
 
-    Such a key would hide the placeholder, or reach the session's provider although it is meant for another.
-    `proxy.pin` cannot override it, because the placeholder would then be on a command line.
+    A session that uses OAH's proxy gives the program a placeholder key. A key in a settings file would override that
+    placeholder, and could reach a provider that it is not meant for. This function then adds the profile's
+    `proxy.isolate` to `launch`, with a warning that names the other variables that no longer apply.
+
+    The profile's `proxy.pin` cannot override the key instead, because that would put the placeholder on a command line.
     """
     if spec.proxy_url is None or profile.proxy is None or profile.proxy.isolate is None:
         return
@@ -59,7 +62,7 @@ def _list_files(profile: Profile, spec: AgentSpec) -> Iterator[ConfinedFile]:
 
 
 def _read_variables(file: ConfinedFile) -> Json | None:
-    """Return the file's `env`, or None if the program may read a file that the worker must not, such as a link."""
+    """Return the `env` table of a settings file. Return None if the worker cannot safely open it, as with a link."""
     try:
         # An agent with the worker's own user can read the same files, so a link reveals nothing.
         readable = file if file.uid is not None else _follow_links(file.path)

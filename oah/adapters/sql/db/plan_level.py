@@ -1,8 +1,11 @@
-"""Store the permission level `plan` in a form that releases up to 0.5.0 read as `read_only`.
+"""Store newer session options in a form that older releases can still read.
 
-Those releases fail on an unknown level. They ignore an unknown key in a session's options, but refuse one in a
-template for new sessions, so a template has its mark in `metadata`. A mark counts only beside `read_only`, because an
-earlier release keeps it when it changes the level. For the same reason, a template has its newer fields there.
+Releases up to 0.5.0 fail on the permission level `plan`. It is therefore stored as `read_only` plus a marker key. An
+older release keeps the marker when it changes the level, so the marker counts only beside `read_only`.
+
+A *template* holds the fields for the new sessions of a workspace, a schedule or a watch. Older releases ignore an
+unknown key in a session's options, but refuse one in a template. A template therefore stores the marker and its
+newer fields inside `metadata`.
 """
 
 from __future__ import annotations
@@ -16,21 +19,21 @@ _NEWER_FIELDS = {f"oah.{name}": name for name in ("project_config", *FIELDS_SINC
 
 
 def encode_options(options: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the stored form of a session's options."""
+    """Return a session's options for storage, with `plan` replaced by `read_only` and the marker."""
     if options.get("permissions") != "plan":
         return dict(options)
     return {**options, "permissions": "read_only", _MARK: True}
 
 
 def decode_options(stored: Any) -> Any:
-    """Reverse `encode_options`."""
+    """Return a session's stored options with the level `plan` restored and the marker removed."""
     if _MARK not in stored:
         return stored
     return _restore_level(_without_mark(stored))
 
 
 def encode_template(fields: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the stored form of the fields for new sessions in a workspace, a schedule or a watch."""
+    """Return a template for storage, with its newer fields and the marker for `plan` inside `metadata`."""
     stored = {name: value for name, value in fields.items() if name not in _NEWER_FIELDS.values()}
     marks = {mark: fields[name] for mark, name in _NEWER_FIELDS.items() if fields.get(name)}
     if stored.get("permissions") == "plan":
@@ -40,7 +43,10 @@ def encode_template(fields: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def decode_template(stored: Mapping[str, Any]) -> dict[str, Any]:
-    """Reverse `encode_template`."""
+    """Return a stored template as its author wrote it.
+
+    This restores the newer fields and the level `plan` from their keys in `metadata`, and removes those keys.
+    """
     fields = dict(stored)
     if not isinstance(fields.get("metadata"), dict) or fields["metadata"].keys().isdisjoint((_MARK, *_NEWER_FIELDS)):
         return fields

@@ -247,67 +247,79 @@ class Thread:
         created: Whether watching created the session, and so must close it.
         own: Whether OAH opened the pull request, so that reviews, checks and conflicts start runs.
         labelled: Whether the label started work, so that its removal stops the work.
-        reports: Whether it has a status comment.
+        ended: Why OAH no longer follows it.
+        linked: The number of an issue's pull request, or of a pull request's issue. It outlives the session.
+        base: The branch of a writer's last `/oah base` on an issue. It outlives the session too.
         handled: The keys of the events that were acted on or dismissed.
+        stopped_at: The forge's time of the last `/oah stop`.
+        lifted_stop: The value of `stopped_at` when a writer last asked for work.
         run_id: The run whose result is not yet in the outbox.
+        omissions: The texts and files that the run's agent did not get, which its reply names.
+        reply_in: The review thread in which the run's reply belongs.
+        discussions: The review thread of each line comment that the run answers, by the comment's number.
         automatic_turns: Runs for checks and conflicts since a writer's last request.
         review_turns: Runs for reviews since the last `/oah`, plus one once OAH has said that none is left.
         stalled: Whether OAH has said that no automatic turn is left.
         conflict: The head commit that was seen to conflict, and when it was first seen.
-        ended: Why OAH no longer follows it.
+        reports: Whether it has a status comment.
+        reviewer: The login of the person whose review OAH still has to request.
         posting_until: The time until which one poll has the sole right to post a comment.
         refused_since: When the forge began to refuse its comments.
         refused_status: The digest of a status text that OAH has given up on.
         dropped_comments: Whether OAH has given up on a comment in the outbox.
-        linked: The number of an issue's pull request, or of a pull request's issue. It outlives the session.
-        base: The branch of a writer's last `/oah base` on an issue. It outlives the session too.
-        omissions: The texts and files that the run's agent did not get, which its reply names.
-        reply_in: The review thread in which the run's reply belongs.
-        discussions: The review thread of each line comment that the run answers, by the comment's number.
-        stopped_at: The forge's time of the last `/oah stop`.
-        lifted_stop: The value of `stopped_at` when a writer last asked for work.
         verdict: The status comment's Markdown about the last automatic review, if that has posted nothing.
         resolving: The IDs of the fixed findings' comments whose threads OAH still has to resolve.
-        reviewer: The login of the person whose review OAH still has to request.
     """
 
     ref: ItemRef
     version: int = 0
     active: bool = False
+    seen: Seen | None = None
+
+    # The session
     session_id: SessionId | None = None
     created: bool = False
     own: bool = False
     labelled: bool = False
-    reports: bool = False
+    ended: str | None = None
+    linked: int | None = None
+    base: str | None = None
+
+    # Requests from the forge
     handled: tuple[str, ...] = ()
+    orders: tuple[Order, ...] = ()
+    approved: Description | None = None
+    unfinished: Unfinished | None = None
+    stopped_at: datetime | None = None
+    lifted_stop: datetime | None = None
+
+    # The current run
     run_id: RunId | None = None
+    omissions: tuple[str, ...] = ()
+    reply_in: str | None = None
+    discussions: Mapping[str, str] = field(default_factory=dict)
+
+    # Turns that start without a command
     automatic_turns: int = 0
     review_turns: int = 0
     stalled: bool = False
     conflict: tuple[str, datetime] | None = None
-    ended: str | None = None
+
+    # Posting to the forge
+    reports: bool = False
     outbox: tuple[Note, ...] = ()
+    reviewer: str | None = None
     posting_until: datetime | None = None
     refused_since: datetime | None = None
     refused_status: str | None = None
     dropped_comments: bool = False
-    linked: int | None = None
-    base: str | None = None
-    approved: Description | None = None
-    omissions: tuple[str, ...] = ()
-    reply_in: str | None = None
-    discussions: Mapping[str, str] = field(default_factory=dict)
-    unfinished: Unfinished | None = None
-    orders: tuple[Order, ...] = ()
-    stopped_at: datetime | None = None
-    lifted_stop: datetime | None = None
+
+    # OAH's reviews
     review: Review | None = None
     automatic: AutomaticReview | None = None
     past_reviews: PastReviews | None = None
     verdict: str = ""
     resolving: tuple[int, ...] = ()
-    reviewer: str | None = None
-    seen: Seen | None = None
 
     @property
     def linked_ref(self) -> ItemRef | None:

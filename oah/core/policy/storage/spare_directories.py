@@ -16,13 +16,13 @@ from oah.core.policy.storage.setup_cache import choose_entry
 from oah.core.policy.storage.snapshots import needs_disk_space
 
 SeedUse = Literal["used", "missing", "outdated", "failed"]
-"""What became of a spare's checkout in a new session."""
+"""Whether a new session used a spare's checkout, or else the reason why it did not."""
 
 MAX_SPARES = 4
 MAX_IDLE = timedelta(hours=24)
 """A repository without a new session for this long loses its spare."""
 _DISK_MARGIN = 0.05
-"""Spares go this much earlier than the directories of idle sessions, so that they never cause an eviction."""
+"""Spares are deleted this fraction below the disk threshold, so that they never cause an idle session's eviction."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,14 +36,23 @@ class SpareKey:
 
 @dataclass(frozen=True, slots=True)
 class SetupChoice:
-    """A cache entry, or None for no cached setup, with all entries that its repository had when it was chosen."""
+    """The cached setup that a session or a spare uses.
+
+    `entry` is its name, or None if it uses none. `known` names all of the repository's entries at that time.
+    """
 
     entry: str | None = None
     known: frozenset[str] = frozenset()
 
 
 def guess_entry(entries: Collection[str], last: SetupChoice, *, now: float) -> str | None:
-    """Return the entry that a repository's next session probably needs: a new one, or else that of its last session."""
+    """Predict which cached setup a repository's next session will need, so that a spare can unpack it in advance.
+
+    An entry that was saved since the last session comes first, then the entry that this session used, and then the
+    newest one. The result is None if no entry is usable, or if none is new and the last session used none.
+
+    `entries` names the repository's cached setups, and `last` is the last session's choice among them.
+    """
     if newest := choose_entry(set(entries) - last.known, now=now):
         return newest
     if last.entry is None:
@@ -52,15 +61,18 @@ def guess_entry(entries: Collection[str], last: SetupChoice, *, now: float) -> s
 
 
 def is_outdated(held: SetupChoice, entries: Collection[str]) -> bool:
-    """Return whether a setup was saved after a spare was built.
+    """Return whether a setup was cached after a spare was built.
 
-    Its output would be newer than the spare's sources, so build tools would take it for the result of those.
+    That setup's output is newer than the spare's source files, so build tools would wrongly consider it up to date.
     """
     return not held.known.issuperset(entries)
 
 
 def classify_claim(seed_use: SeedUse, *, held: str | None, needed: str | None, is_restored: bool) -> str:
-    """Return a claim's outcome. `held` is the spare's cache entry, and `needed` that of the session."""
+    """Return how much of a spare a new session could use.
+
+    `held` is the cached setup in the spare, and `needed` is the one that the session requires.
+    """
     has_setup = held == needed and (needed is None or is_restored)
     return "checkout_only" if seed_use == "used" and not has_setup else seed_use
 
