@@ -67,11 +67,9 @@ class PtyAgentFactory:
         self._context.scratch_root.mkdir(parents=True, mode=0o700)
 
     def profiles(self) -> tuple[str, ...]:
-        """See ports.agent.AgentFactory."""
         return tuple(sorted(self._profiles))
 
     def open(self, spec: AgentSpec) -> PtyDriver:
-        """See ports.agent.AgentFactory."""
         profile = self._profiles.get(spec.profile)
         if profile is None:
             raise NotFound(

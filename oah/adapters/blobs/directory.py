@@ -26,7 +26,6 @@ class DirectoryBlobs:
         self._max_bytes = max_bytes
 
     def put(self, key: str, data: bytes) -> None:
-        """See ports.blobs.Blobs."""
         path = self._path(key)
         check_size(key, len(data), self._max_bytes)
         with _translate_errors(key):
@@ -34,7 +33,6 @@ class DirectoryBlobs:
             write_atomic(path, data, mode=0o600, durable=False, prepare=lambda file: _share(file, root, 0o660))
 
     def append(self, key: str, data: bytes) -> int:
-        """See ports.blobs.Blobs."""
         path = self._path(key)
         before = self.size(key)
         size = (before or 0) + len(data)
@@ -48,7 +46,6 @@ class DirectoryBlobs:
         return size
 
     def get(self, key: str, *, limit: int | None = None) -> bytes | None:
-        """See ports.blobs.Blobs."""
         with _translate_errors(key):
             try:
                 with self._path(key).open("rb") as file:
@@ -57,7 +54,6 @@ class DirectoryBlobs:
                 return None
 
     def chunks(self, key: str, *, offset: int = 0, size: int = 65536) -> Iterator[bytes]:
-        """See ports.blobs.Blobs."""
         with _translate_errors(key):
             try:
                 file = self._path(key).open("rb")
@@ -69,7 +65,6 @@ class DirectoryBlobs:
                     yield data
 
     def size(self, key: str) -> int | None:
-        """See ports.blobs.Blobs."""
         with _translate_errors(key):
             try:
                 return self._path(key).stat().st_size
@@ -77,7 +72,6 @@ class DirectoryBlobs:
                 return None
 
     def keys(self, prefix: str = "") -> Iterator[str]:
-        """See ports.blobs.Blobs."""
         start = self._root / prefix.rpartition("/")[0] if prefix else self._root
         for directory, _, names in os.walk(start, onerror=_refuse_partial_listing if prefix else None):
             for name in names:
@@ -86,11 +80,9 @@ class DirectoryBlobs:
                     yield key
 
     def sizes(self, prefix: str) -> Iterator[tuple[str, int]]:
-        """See ports.blobs.Blobs."""
         return ((key, size) for key in self.keys(prefix) if (size := self.size(key)) is not None)
 
     def delete(self, key: str) -> bool:
-        """See ports.blobs.Blobs."""
         with _translate_errors(key):
             try:
                 path = self._path(key)

@@ -52,7 +52,6 @@ class RetryingBlobs:
         self._outage_started = self._last_failure = -math.inf
 
     def put(self, key: str, data: bytes) -> None:
-        """See ports.blobs.Blobs."""
         self._take_size(key)
         self._retry(lambda: self._blobs.put(key, data))
         self._record_write(key, len(data))
@@ -70,11 +69,9 @@ class RetryingBlobs:
         return size
 
     def keys(self, prefix: str = "") -> Iterator[str]:
-        """See ports.blobs.Blobs."""
         return iter(self._retry(lambda: list(self._blobs.keys(prefix))))
 
     def sizes(self, prefix: str) -> Iterator[tuple[str, int]]:
-        """See ports.blobs.Blobs."""
         return iter(self._retry(lambda: list(self._blobs.sizes(prefix))))
 
     def get(self, key: str, *, limit: int | None = None) -> bytes | None:
@@ -82,15 +79,12 @@ class RetryingBlobs:
         return self._retry(lambda: self._blobs.get(key, limit=limit))
 
     def chunks(self, key: str, *, offset: int = 0, size: int = 65536) -> Iterator[bytes]:
-        """See ports.blobs.Blobs."""
         return self._blobs.chunks(key, offset=offset, size=size)
 
     def size(self, key: str) -> int | None:
-        """See ports.blobs.Blobs."""
         return self._retry(lambda: self._blobs.size(key))
 
     def delete(self, key: str) -> bool:
-        """See ports.blobs.Blobs."""
         self._take_size(key)
         return self._blobs.delete(key)
 
@@ -156,7 +150,6 @@ class StartingBlobs(RetryingBlobs):
         self._is_down = is_down
 
     def get(self, key: str, *, limit: int | None = None) -> bytes | None:
-        """See ports.blobs.Blobs."""
         return self._try(lambda: self._blobs.get(key, limit=limit), None, lambda tries: tries < _DOWNLOAD_ATTEMPTS)
 
     def _retry(self, operation: Callable[[], T], *, retry_operation: Callable[[], T] | None = None) -> T:

@@ -106,7 +106,6 @@ class S3Blobs:
         return client
 
     def put(self, key: str, data: bytes) -> None:
-        """See ports.blobs.Blobs."""
         with self._access(key):
             self._take_tail(key)
             self._extend(key, _Tail(secrets.token_hex(8)), data)
@@ -114,16 +113,13 @@ class S3Blobs:
                 self._delete_segments(key)
 
     def append(self, key: str, data: bytes) -> int:
-        """See ports.blobs.Blobs."""
         with self._access(key):
             return self._extend(key, self._take_tail(key) or self._download_tail(key), data)
 
     def get(self, key: str, *, limit: int | None = None) -> bytes | None:
-        """See ports.blobs.Blobs."""
         return read_up_to(self, key, limit)
 
     def chunks(self, key: str, *, offset: int = 0, size: int = 65536) -> Iterator[bytes]:
-        """See ports.blobs.Blobs."""
         with self._access(key):
             for segment in self._segments(key):
                 skip = max(offset - segment.offset, 0)
@@ -137,17 +133,14 @@ class S3Blobs:
                     return  # the blob was just replaced, and that object was all of the new one
 
     def size(self, key: str) -> int | None:
-        """See ports.blobs.Blobs."""
         with self._access(key):
             segments = self._segments(key)
         return segments[-1].offset + segments[-1].size if segments else None
 
     def keys(self, prefix: str = "") -> Iterator[str]:
-        """See ports.blobs.Blobs."""
         return (key for key, _ in self.sizes(prefix))
 
     def sizes(self, prefix: str) -> Iterator[tuple[str, int]]:
-        """See ports.blobs.Blobs."""
         with self._translated(prefix):
             for name, size in self._list(self._prefix + prefix):
                 key = name.removeprefix(self._prefix)

@@ -32,9 +32,7 @@ class GitCheckoutSource:
     base_commit: str | None
 
     def clone(self, into: Path, commit: str | None) -> None:
-        """See ports.homes.CheckoutSource."""
         self.connect(into.resolve()).copy_checkout(commit or self.base_commit)
 
     def verify_history(self, top: Path) -> None:
-        """See ports.homes.CheckoutSource."""
         self.connect(top.resolve()).clone.shell(_VERIFY_HISTORY)

@@ -70,7 +70,6 @@ class GitWorktrees:
     sandbox: Sandbox | None = None
 
     def read_metadata(self, at: Path) -> WorktreeMetadata | None:
-        """See ports.worktrees.Worktrees."""
         try:
             found = json.loads(_metadata_path(at).read_text(encoding="utf-8"))
             made, offline = bool(found["made"]), bool(found.get("offline"))
@@ -79,11 +78,9 @@ class GitWorktrees:
             return None
 
     def state_directory(self, at: Path) -> Path:
-        """See ports.worktrees.Worktrees."""
         return sidecar(at, "git")
 
     def ensure(self, at: Path, session_id: str, worktree: Worktree) -> list[str]:
-        """See ports.worktrees.Worktrees."""
         repo = self._resolve_repository(worktree.repo)
         common = self._find_common_dir(repo)
         metadata, branch = self.read_metadata(at), BRANCH.format(session=session_id)
@@ -112,12 +109,10 @@ class GitWorktrees:
         return warnings
 
     def take_offline(self, at: Path) -> None:
-        """See ports.worktrees.Worktrees."""
         if (metadata := self.read_metadata(at)) is not None and not metadata.offline:
             write_metadata(at, replace(metadata, offline=True))
 
     def export(self, at: Path, *, with_history: bool) -> None:
-        """See ports.worktrees.Worktrees."""
         metadata, state = self.read_metadata(at), self.state_directory(at)
         if metadata is None:
             raise AgentError(f"{at} is not a worktree", code="worktree_failed")
@@ -126,7 +121,6 @@ class GitWorktrees:
         self._run_script(at, "export_git", str(state.resolve()), metadata.branch, metadata.base or "", history)
 
     def adopt(self, at: Path, files: Path, session_id: str, worktree: Worktree) -> list[str]:
-        """See ports.worktrees.Worktrees."""
         state = self.state_directory(at)
         if not state.is_dir():
             self.ensure(at, session_id, worktree)
@@ -151,14 +145,12 @@ class GitWorktrees:
         return warnings
 
     def is_committed(self, at: Path) -> bool:
-        """See ports.worktrees.Worktrees."""
         try:
             return self._find_unsaved_work(at) is None
         except _GitFailed:
             return False
 
     def remove(self, at: Path) -> str | None:
-        """See ports.worktrees.Worktrees."""
         metadata = self.read_metadata(at)
         if metadata is None or not metadata.made:
             return self._remove_partial(at, metadata)

@@ -88,11 +88,9 @@ class DirectoryHomes:
         return self._storage_id(self._directories.own)
 
     def pin(self, session_id: SessionId) -> contextlib.AbstractContextManager[None]:
-        """See ports.homes.Homes."""
         return pinned(self._directories.own, session_id)
 
     def prepare(self, session: Session, rules: HomeRules, source: CheckoutSource | None = None) -> PreparedHome:
-        """See ports.homes.Homes."""
         config, previous = self._directories, session.home
         trees = SessionTrees(config, self._starting_blobs, session, rules)
         if session.cwd is not None and config.sandbox is not None:
@@ -143,7 +141,6 @@ class DirectoryHomes:
     def finish_setup(
         self, place: PreparedHome, session: Session, rules: HomeRules, *, failure: str | None
     ) -> PreparedHome:
-        """See ports.homes.Homes."""
         trees, state = SessionTrees(self._directories, self._blobs, session, rules), place.state
         pending = {name: PendingSetup(path) for name, path in trees.paths.items()}
         try:
@@ -205,7 +202,6 @@ class DirectoryHomes:
         url: str,
         compare: CompareCommits | None,
     ) -> int | None:
-        """See ports.homes.Homes."""
         trees = SessionTrees(self._directories, self._blobs, session, rules)
         if WORK not in trees.paths or trees.worktree is not None:
             return None
@@ -217,7 +213,6 @@ class DirectoryHomes:
             raise AgentError(str(error), code="home_unavailable") from error
 
     def copy_history(self, session: Session, url: str, into: Path) -> str:
-        """See ports.homes.Homes."""
         try:
             return self._checkouts.copy_history(into, workspace_id=session.workspace_id, url=url)
         except _FAILURES as error:
@@ -225,7 +220,6 @@ class DirectoryHomes:
             return ""
 
     def save(self, place: PreparedHome, session: Session, rules: HomeRules) -> SessionHome:
-        """See ports.homes.Homes."""
         state = replace(place.state, pending_warnings=())  # An agent has had the files, and its run the warnings.
         if session.cwd is not None and rules.mode is not HomeMode.ARCHIVED:  # it can neither move nor be forked
             return replace(state, snapshot=None, archive=None, unsaved=False)
@@ -240,7 +234,6 @@ class DirectoryHomes:
     def save_again(
         self, session: Session, rules: HomeRules, *, is_idle: Callable[[], bool], record: Callable[[SessionHome], bool]
     ) -> bool:
-        """See ports.homes.Homes."""
         with self.pin(session.id):
             return self._save_again(session, rules, is_idle, record)
 
@@ -271,7 +264,6 @@ class DirectoryHomes:
     def checkpoint(
         self, place: PreparedHome, session: Session, rules: HomeRules, position: TurnPosition, *, live: bool
     ) -> SessionHome | None:
-        """See ports.homes.Homes."""
         config, state = self._directories, place.state
         if not (config.work_limit if session.cwd is None else rules.mode is HomeMode.ARCHIVED):
             return None
@@ -284,12 +276,10 @@ class DirectoryHomes:
         return replace(state, snapshot=key, generation=blob_generation(key), archive=None, work=(), unsaved=False)
 
     def keep_restored(self, place: PreparedHome, session: Session, rules: HomeRules) -> None:
-        """See ports.homes.Homes."""
         if (key := place.state.snapshot) is not None:
             SessionTrees(self._directories, self._blobs, session, rules).mark_checkpoint(key, key)
 
     def resume(self, place: PreparedHome, session: Session, rules: HomeRules, turn: str) -> TurnPosition | None:
-        """See ports.homes.Homes."""
         trees = SessionTrees(self._directories, self._blobs, session, rules)
         try:
             return Checkpoints(self._directories, trees, session.id).resume(place.state.snapshot or "", turn)
@@ -356,17 +346,14 @@ class DirectoryHomes:
         )
 
     def has_directories(self, session: Session, rules: HomeRules) -> bool:
-        """See ports.homes.Homes."""
         trees = SessionTrees(self._directories, self._blobs, session, rules)
         return all(map(trees.exists, trees.paths))
 
     def least_recently_used(self) -> list[SessionId]:
-        """See ports.homes.Homes."""
         used = {home.name: modified_at(sidecar(home, "archive")) for home in list_homes(self._directories.own)}
         return [SessionId(name) for name in sorted(used, key=used.__getitem__)]
 
     def disk_usage(self, session_id: SessionId) -> int:
-        """See ports.homes.Homes."""
         config, total = self._directories, 0
         for path in (
             *config.own.glob(f"*/{session_id}"),
@@ -378,7 +365,6 @@ class DirectoryHomes:
         return total
 
     def evict(self, session: Session, rules: HomeRules, *, is_idle: Callable[[], bool]) -> bool:
-        """See ports.homes.Homes."""
         home = session.home
         if home is None or home.snapshot is None or home.unsaved or rules.mode is HomeMode.SHARED:
             return False

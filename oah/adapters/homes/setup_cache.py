@@ -142,7 +142,6 @@ class BlobSetupCache:
         return None
 
     def find(self) -> str | None:
-        """See ports.repositories.SetupCache."""
         if self.repository.fresh_setup:
             return None
         try:
@@ -155,7 +154,6 @@ class BlobSetupCache:
         return None
 
     def restore(self, entry: str, unpacked: Mapping[str, Path] | None, report_additions: ReportAdditions) -> bool:
-        """See ports.repositories.SetupCache."""
         try:
             self._restore(entry, unpacked, report_additions)
         except _FAILURES as error:
@@ -164,7 +162,6 @@ class BlobSetupCache:
         return True
 
     def run(self, setup: Callable[[], tuple[bool, str]]) -> tuple[bool, str]:
-        """See ports.repositories.SetupCache."""
         before = None
         try:
             if self.repository.reads:

@@ -104,7 +104,6 @@ class LocalSpareDirectories:
 
     @contextlib.contextmanager
     def claim(self, key: SpareKey, *, may_cache: bool) -> Iterator[SpareClaim]:
-        """See ports.spare_directories.SpareDirectories."""
         with contextlib.ExitStack() as cleanup:
             claim = SpareClaim(self, key)
             try:
@@ -114,7 +113,6 @@ class LocalSpareDirectories:
             yield claim
 
     def build(self, key: SpareKey, proceed: Proceed) -> BuildOutcome:
-        """See ports.spare_directories.SpareDirectories."""
         outcome: BuildOutcome
         try:
             outcome = self._build(key, proceed)
@@ -130,7 +128,6 @@ class LocalSpareDirectories:
         return outcome
 
     def keep_only(self, keys: Collection[SpareKey]) -> bool:
-        """See ports.spare_directories.SpareDirectories."""
         with self._lock:
             others = self._ready.keys() - keys
         for key in others:
@@ -138,7 +135,6 @@ class LocalSpareDirectories:
         return self._sweep()
 
     def release_space(self, *, force: bool = False) -> bool:
-        """See ports.spare_directories.SpareDirectories."""
         if force:
             self._must_free.set()  # A build notices a full disk itself, but not a pod's limit.
         if not self._ready or (not force and self._limits.has_room(0)):
@@ -357,17 +353,14 @@ class SpareClaim:
 
     @property
     def seed(self) -> Seed | None:
-        """See ports.spare_directories.Claim."""
         return Seed(self._spare.files.checkout, self._spare.commit) if self._spare else None
 
     def move_index(self, top: Path) -> None:
-        """See ports.spare_directories.Claim."""
         if (seed := self.seed) is not None:
             with contextlib.suppress(OSError):
                 index_path(seed.path).rename(index_path(top))
 
     def find_setup(self, entry: str, proceed: Proceed) -> Mapping[str, Path] | None:
-        """See ports.spare_directories.Claim."""
         if self._prefetch is not None:
             return self._prefetch.wait_for(entry, proceed)
         if self._spare is None or self._spare.setup.entry != entry:
@@ -378,7 +371,6 @@ class SpareClaim:
         return None
 
     def record(self, seed_use: SeedUse, entry: str | None, *, is_restored: bool) -> None:
-        """See ports.spare_directories.Claim."""
         held = self._spare.setup.entry if self._spare else None
         outcome = policy.classify_claim(self._fault or seed_use, held=held, needed=entry, is_restored=is_restored)
         self._spares.record_claim(self._key, outcome, None if self._known is None else SetupChoice(entry, self._known))

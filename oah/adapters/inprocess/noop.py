@@ -63,15 +63,12 @@ class NoopAgent:
         raise Conflict("the agent has no waiting turn", code="not_waiting")
 
     def has_pending_question(self) -> bool:
-        """See ports.agent.Agent."""
         return True
 
     def identify_only_call(self) -> str | None:
-        """See ports.agent.Agent."""
         return None
 
     def is_question_untouched(self) -> bool:
-        """See ports.agent.Agent."""
         return True
 
     def steer(self, text: str, timeout: timedelta, *, is_answer: bool = False) -> InputDelivery:

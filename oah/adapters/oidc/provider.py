@@ -51,7 +51,6 @@ class OidcProvider:
         self._calls = threading.BoundedSemaphore(MAX_CONCURRENT_CALLS)
 
     def build_authorization_url(self, request: AuthorizationRequest, *, choose_account: bool) -> str:
-        """See ports.identity.IdentityProvider."""
         with self._connect() as client:
             authorization = client.create_authorization_url(
                 request.redirect_uri,
@@ -64,7 +63,6 @@ class OidcProvider:
         return str(authorization["url"])
 
     def fetch_claims(self, request: AuthorizationRequest, code: str) -> Mapping[str, object]:
-        """See ports.identity.IdentityProvider."""
         with self._connect() as client:
             if not client.fetch_jwk_set().get("keys"):
                 hint = "give its client for OAH a key pair, so that it signs ID tokens with RS256 or ES256"

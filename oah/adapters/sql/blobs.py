@@ -27,7 +27,6 @@ class SqlBlobs:
         self._max_bytes = max_bytes
 
     def put(self, key: str, data: bytes) -> None:
-        """See ports.blobs.Blobs."""
         check_key(key)
         check_size(key, len(data), self._max_bytes)
         with _translated(key), self._database.write() as connection:
@@ -35,7 +34,6 @@ class SqlBlobs:
             _insert(connection, key, secrets.randbits(31), 0, data)
 
     def append(self, key: str, data: bytes) -> int:
-        """See ports.blobs.Blobs."""
         check_key(key)
         with _translated(key), self._database.write() as connection:
             version, size = _stat(connection, key) or (secrets.randbits(31), 0)
@@ -47,11 +45,9 @@ class SqlBlobs:
         return size + len(data)
 
     def get(self, key: str, *, limit: int | None = None) -> bytes | None:
-        """See ports.blobs.Blobs."""
         return read_up_to(self, key, limit)
 
     def chunks(self, key: str, *, offset: int = 0, size: int = 65536) -> Iterator[bytes]:
-        """See ports.blobs.Blobs."""
         check_key(key)
         with _translated(key), self._database.read() as connection:
             version, end = _stat(connection, key) or (0, 0)
@@ -66,7 +62,6 @@ class SqlBlobs:
                     data = _read(connection, key, version, offset)
 
     def size(self, key: str) -> int | None:
-        """See ports.blobs.Blobs."""
         check_key(key)
         with _translated(key), self._database.read() as connection:
             stat = _stat(connection, key)
@@ -86,7 +81,6 @@ class SqlBlobs:
             after = page[-1]
 
     def sizes(self, prefix: str) -> Iterator[tuple[str, int]]:
-        """See ports.blobs.Blobs."""
         query = select(_chunk.key, func.sum(func.length(_chunk.data)))
         query = query.where(_chunk.key >= prefix, _chunk.key < f"{prefix}~")
         query = query.group_by(_chunk.key).order_by(_chunk.key).limit(_KEYS_PER_QUERY)
@@ -100,7 +94,6 @@ class SqlBlobs:
             after = page[-1][0]
 
     def delete(self, key: str) -> bool:
-        """See ports.blobs.Blobs."""
         check_key(key)
         with _translated(key), self._database.write() as connection:
             return connection.execute(delete(blob_chunks).where(_chunk.key == key)).rowcount > 0

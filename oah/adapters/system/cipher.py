@@ -58,7 +58,6 @@ class AesCipher:
             raise Conflict(message, code="secret_damaged", hint="delete the secret and set it again") from None
 
     def key_ids(self) -> frozenset[str]:
-        """See ports.secrets.SecretCipher."""
         try:
             return frozenset(self._load_keys())
         except Conflict:

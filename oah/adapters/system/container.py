@@ -63,7 +63,6 @@ class CgroupContainer:
         return disk if disk is None or self._quota is None else self._quota.narrow(disk)
 
     def count_oom_kills(self) -> int:
-        """See ports.resources.Container."""
         for cgroup in self._memory_cgroups:
             for name in ("memory.events", "memory.oom_control"):
                 with contextlib.suppress(OSError, ValueError):

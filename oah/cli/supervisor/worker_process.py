@@ -56,7 +56,6 @@ class WorkerProcess:
         self._closed = False
 
     def assign(self, duty: Duty) -> None:
-        """See `WorkerHost`."""
         with self._lock:
             self._duty = duty
             if self._closed or not duty.pools:
@@ -73,7 +72,6 @@ class WorkerProcess:
             self._active.process.send(json.dumps(asdict(duty)).encode() + b"\n")
 
     def wait_ready(self) -> None:
-        """See `WorkerHost`."""
         if (child := self._active) is None:
             raise Unavailable("the server is stopping", hint="run the command again")
         process = child.process

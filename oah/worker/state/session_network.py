@@ -26,26 +26,21 @@ class SessionNetwork:
 
     @property
     def ports(self) -> Sequence[int]:
-        """See ports.network.PrivateNetwork."""
         own = int(self.proxy.url.rpartition(":")[2])
         return [own, *sorted(port for host, port in self.endpoints if host == LOCALHOST and port != own)]
 
     @property
     def env(self) -> Mapping[str, str]:
-        """See ports.network.PrivateNetwork."""
         variables = {**dict.fromkeys(_PROXY_VARIABLES, self.proxy.url), "NO_PROXY": _OWN_HOSTS}
         return {**variables, **{name.lower(): value for name, value in variables.items()}, "NODE_USE_ENV_PROXY": "1"}
 
     def serve(self, listeners: Sequence[int]) -> Callable[[], None]:
-        """See ports.network.PrivateNetwork."""
         return self.proxy.adopt(listeners, self)
 
     def allows(self, host: str, port: int) -> bool:
-        """See ports.network.Gate."""
         return hosts.allows(self.endpoints, host, port)
 
     def record_refusal(self, host: str, port: int, reason: str) -> None:
-        """See ports.network.Gate."""
         if len(self.refusals) < _MAX_REFUSALS:
             self.refusals[format_host(host, None if port in hosts.WEB_PORTS else port)] = reason
 

@@ -98,7 +98,6 @@ class PtyAgent:
 
     @property
     def resume_info(self) -> ResumeInfo:
-        """See ports.agent.Agent."""
         return self.conversation.opening
 
     @property
@@ -267,7 +266,6 @@ class PtyAgent:
         return self.context.writer.finish(recording)
 
     def finish_attempt(self) -> str | None:
-        """See ports.agent.Agent."""
         return self.finish_recording()
 
     # Turn monitoring and results
@@ -392,19 +390,15 @@ class PtyAgent:
         raise Conflict("the agent has no waiting turn", code="not_waiting")
 
     def has_pending_question(self) -> bool:
-        """See ports.agent.Agent."""
         return True
 
     def identify_only_call(self) -> str | None:
-        """See ports.agent.Agent."""
         return None
 
     def is_question_untouched(self) -> bool:
-        """See ports.agent.Agent."""
         return True
 
     def steer(self, text: str, timeout: timedelta, *, is_answer: bool = False) -> InputDelivery:
-        """See ports.agent.Agent."""
         return self.steering.send(text, timeout) if self.profile.steer or is_answer else InputDelivery.UNSUPPORTED
 
     # Lifecycle
@@ -416,11 +410,9 @@ class PtyAgent:
             self.recording.record_resize(rows=rows, cols=columns)
 
     def is_alive(self) -> bool:
-        """See ports.agent.Agent."""
         return self.process is not None and self.process.poll() is None and not self._closed
 
     def close(self, grace: timedelta) -> bool:
-        """See ports.agent.Agent."""
         process = self.process
         empty = True
         if process is not None:

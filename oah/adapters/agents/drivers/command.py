@@ -30,7 +30,6 @@ class CommandAgent(PtyAgent):
         self.begin_recording()
 
     def run_turn(self, request: TurnRequest, control: TurnControl) -> TurnResult:
-        """See ports.agent.Agent."""
         fault = find_input_error(request.input, limit=MAX_RESULT_BYTES)
         if fault is not None:
             return self.fail_turn(AgentError(fault[1], code=fault[0]))

@@ -89,7 +89,6 @@ class HeadlessAgent(CodingAgent):
             raise
 
     def run_turn(self, request: TurnRequest, control: TurnControl) -> TurnResult:
-        """See ports.agent.Agent."""
         try:
             request = self.extend_prompt(self.conversation.mark_repeat(request), load_attachments(self.spec, request))
         except AgentError as error:

@@ -64,7 +64,6 @@ class MarkerAgent(PtyAgent):
 
     @property
     def warm(self) -> bool:
-        """See ports.agent.Agent."""
         return self._idle and self.is_alive()
 
     def start(self) -> None:
@@ -119,7 +118,6 @@ class MarkerAgent(PtyAgent):
         return f"the program ended before it was ready (exit status {notice.exit_code})"
 
     def run_turn(self, request: TurnRequest, control: TurnControl) -> TurnResult:
-        """See ports.agent.Agent."""
         fault = find_input_error(request.input, limit=MAX_INPUT_BYTES)
         process = self.process
         if fault is not None or process is None:

@@ -96,7 +96,6 @@ class Conversation:
             self._checkpoint.save(run_id, self.opening.session_ref, first=not self.is_resuming and not self._turns)
 
     def has_checkpoint_for(self, request: TurnRequest) -> bool:
-        """See `Checkpoint.covers`."""
         return self._checkpoint is not None and self._checkpoint.covers(request)
 
     def mark_repeat(self, request: TurnRequest) -> TurnRequest:

@@ -60,7 +60,6 @@ class ScreenAgent(CodingAgent):
 
     @property
     def warm(self) -> bool:
-        """See ports.agent.Agent."""
         return self._idle and self.is_alive()
 
     @property
@@ -69,12 +68,10 @@ class ScreenAgent(CodingAgent):
         return self._current_turn is not None and self.is_alive()
 
     def has_pending_question(self) -> bool:
-        """See ports.agent.Agent."""
         screen_turn = self._current_turn
         return screen_turn is None or screen_turn.is_question_pending()
 
     def is_question_untouched(self) -> bool:
-        """See ports.agent.Agent."""
         return self.has_pending_question() and time.monotonic() - self.screen.terminal.pressed_at >= _REPAINT_SECONDS
 
     @property
@@ -180,7 +177,6 @@ class ScreenAgent(CodingAgent):
     # Turns
 
     def run_turn(self, request: TurnRequest, control: TurnControl) -> TurnResult:
-        """See ports.agent.Agent."""
         fault = find_input_error(request.input, limit=MAX_RESULT_BYTES)
         if fault is not None or self.process is None:
             code, reason = fault or ("agent_lost", "the agent is not running")
@@ -215,7 +211,6 @@ class ScreenAgent(CodingAgent):
         return self._drive(self._current_turn, monitor, control, None)
 
     def resume(self, request: TurnRequest, answer: str | None, control: TurnControl) -> TurnResult:
-        """See ports.agent.Agent."""
         if self._current_turn is None:
             raise Conflict("the agent has no waiting turn", code="not_waiting")
         if answer is not None:
@@ -343,7 +338,6 @@ class ScreenAgent(CodingAgent):
                     self.screen.press(self.profile.interrupt_key.encode())
 
     def close(self, grace: timedelta) -> bool:
-        """See ports.agent.Agent."""
         self.context.idle_pump.unregister(self)
         return super().close(grace)
 

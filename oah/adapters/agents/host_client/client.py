@@ -81,7 +81,6 @@ class PtyHostClient:
     # Lifecycle
 
     def sweep(self) -> SweepReport:
-        """See ports.terminal.AgentHost."""
         return orphan_cleanup.sweep(self._state_dir, limit_seconds=UNKILLABLE_AFTER.total_seconds())
 
     def start(
@@ -89,7 +88,6 @@ class PtyHostClient:
         on_lost: Callable[[HostLost], None] | None = None,
         on_frozen: Callable[[], None] | None = None,
     ) -> None:
-        """See ports.terminal.AgentHost."""
         self._on_lost = on_lost or self._on_lost
         self._on_frozen = on_frozen or self._on_frozen
         libc.prctl(libc.PR_SET_CHILD_SUBREAPER, 1)
@@ -114,7 +112,6 @@ class PtyHostClient:
             _log.critical("THE DEADMAN IS OFF: agents can outlive their leases; use this only in tests")
 
     def stop(self) -> bool:
-        """See ports.terminal.AgentHost."""
         first = not self._stopping.is_set()
         self._stopping.set()
         with self._connecting:
@@ -138,7 +135,6 @@ class PtyHostClient:
         return empty
 
     def abandon(self, reason: str) -> None:
-        """See ports.terminal.AgentHost."""
         connection = self._connection
         if connection is not None:
             connection.mark_lost(reason)
@@ -152,7 +148,6 @@ class PtyHostClient:
     # Spawning
 
     def spawn(self, spec: SpawnSpec) -> PtyProcess:
-        """See ports.terminal.AgentHost."""
         with self._lock:
             if spec.agent_id in self._processes:
                 raise AgentError(f"agent {spec.agent_id} already exists", code="spawn_failed")
@@ -232,7 +227,6 @@ class PtyHostClient:
     # Deadlines
 
     def extend(self, deadlines_boottime: Mapping[str, float]) -> None:
-        """See ports.terminal.AgentHost."""
         self._cache_deadlines(deadlines_boottime)
         connection = self._connection
         if connection is not None:
@@ -250,20 +244,17 @@ class PtyHostClient:
             self._deadlines = kept
 
     def confirm_mark(self, *, begun_boottime: float) -> None:
-        """See ports.terminal.AgentHost."""
         connection = self._connection
         if connection is not None:
             connection.send_best_effort("mark", begun_boottime)
 
     def responded_at(self) -> float:
-        """See ports.terminal.AgentHost."""
         connection = self._connection
         return 0.0 if connection is None else connection.responded_at()
 
     # Signals and exits
 
     def signal(self, agent_id: str, signum: int) -> bool:
-        """See ports.terminal.AgentHost."""
         process = self._processes.get(agent_id)
         if process is None or process.poll() is not None:
             return False
@@ -277,7 +268,6 @@ class PtyHostClient:
             return False
 
     def kill(self, agent_id: str, *, timeout: timedelta = UNKILLABLE_AFTER) -> bool:
-        """See ports.terminal.AgentHost."""
         process = self._processes.get(agent_id)
         if process is None:
             return True
@@ -288,7 +278,6 @@ class PtyHostClient:
         return process.wait_empty(timeout)
 
     def live_agent_ids(self) -> tuple[str, ...]:
-        """See ports.terminal.AgentHost."""
         with self._lock:
             return (*self._processes, *(self._pending_spawns - self._processes.keys()))
 

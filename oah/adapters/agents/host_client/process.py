@@ -39,11 +39,9 @@ class PtyProcess:
         return self._empty
 
     def poll(self) -> ExitNotice | None:
-        """See ports.terminal.AgentProcess."""
         return self._notice
 
     def wait(self, timeout: timedelta | None) -> ExitNotice | None:
-        """See ports.terminal.AgentProcess."""
         with self._changed:
             seconds = None if timeout is None else timeout.total_seconds()
             self._changed.wait_for(lambda: self._notice is not None, seconds)

@@ -97,7 +97,6 @@ class ProcResourceMonitor:
         self._meters: WeakValueDictionary[str, AttemptMeter] = WeakValueDictionary()
 
     def begin(self, session_id: str, limits: ResourceLimits) -> AttemptMeter:
-        """See ports.resources.ResourceMonitor."""
         meter = AttemptMeter(limits.within(self._limits))
         with self._lock:
             self._sample_session(session_id)  # Use between two runs belongs to neither.
@@ -105,18 +104,15 @@ class ProcResourceMonitor:
         return meter
 
     def end(self, session_id: str) -> None:
-        """See ports.resources.ResourceMonitor."""
         with self._lock:
             self._sample_session(session_id)
             self._meters.pop(session_id, None)
 
     def loads(self) -> Mapping[str, SessionLoad]:
-        """See ports.resources.ResourceMonitor."""
         with self._lock:
             return {session_id: self._estimate_load(session_id) for session_id in self._accounts}
 
     def measure(self) -> Mapping[str, SessionLoad]:
-        """See ports.resources.ResourceMonitor."""
         self._find_members()
         with self._lock:
             for session_id in self._accounts:
@@ -124,12 +120,10 @@ class ProcResourceMonitor:
         return self.loads()
 
     def meters(self) -> Mapping[str, AttemptMeter]:
-        """See ports.resources.ResourceMonitor."""
         with self._lock:
             return dict(self._meters.items())
 
     def kill(self, session_id: str, violation: RunError | None = None) -> None:
-        """See ports.resources.ResourceMonitor."""
         with self._lock:
             agent_ids = list(self._accounts.get(session_id, ()))
             meter = self._meters.get(session_id)

@@ -97,7 +97,6 @@ class PtyTerminal:
     # Consumer
 
     def read(self, size: int, timeout: timedelta | None) -> bytes | None:
-        """See ports.terminal.Terminal."""
         end = None if timeout is None else time.monotonic() + timeout.total_seconds()
         with self._filled:
             while not self._chunks and not self._ended:
@@ -262,22 +261,18 @@ class PtyTerminal:
     # Terminal control
 
     def resize(self, *, rows: int, cols: int) -> None:
-        """See ports.terminal.Terminal."""
         with self._lock:
             if not self._closed:
                 fcntl.ioctl(self.fd, termios.TIOCSWINSZ, struct.pack("HHHH", rows, cols, 0, 0))
 
     def set_output_sink(self, sink: OutputSink | None) -> None:
-        """See ports.terminal.Terminal."""
         with self._lock:
             self._sink = sink
 
     def is_canonical(self) -> bool:
-        """See ports.terminal.Terminal."""
         return bool(self._local_modes() & termios.ICANON)
 
     def is_echo_enabled(self) -> bool:
-        """See ports.terminal.Terminal."""
         return bool(self._local_modes() & termios.ECHO)
 
     def set_echo(self, *, on: bool) -> None:
@@ -341,7 +336,6 @@ class PtyTerminal:
                 return 0
 
     def close(self) -> None:
-        """See ports.terminal.Terminal."""
         with self._filled:
             if self._closed:
                 return
@@ -353,12 +347,10 @@ class PtyTerminal:
 
     @property
     def dropped(self) -> int:
-        """See ports.terminal.Terminal."""
         return self._dropped
 
     @property
     def closed(self) -> bool:
-        """See ports.terminal.Terminal."""
         return self._closed or (self._ended and not self._chunks)
 
     # Reader thread

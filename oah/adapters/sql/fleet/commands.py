@@ -106,7 +106,6 @@ class CommandRepository(Repository):
         )
 
     def take_owed_hooks(self, lanes: Sequence[Lane], *, limit: int) -> list[OwedHooks]:
-        """See ports.store.commands.CommandStore."""
         with self._database.read() as connection:
             ids = connection.execute(owed_hooks.select_waiting(lanes).limit(limit)).scalars().all()
         if not ids:

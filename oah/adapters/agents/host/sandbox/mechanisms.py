@@ -51,7 +51,6 @@ class KernelSandbox:
         return self.mechanism in ("root namespaces", "user namespaces")
 
     def authorize_cwd(self, cwd: str, workspace_id: str, session_id: str) -> Path:
-        """See ports.sandbox.Sandbox."""
         path = Path(session_roots.resolve(cwd))
         homes = [root / workspace_id for root in self.homes]
         for root in (*self.work, *homes):
@@ -71,7 +70,6 @@ class KernelSandbox:
         return Path("/")  # already accessible, so nothing is added
 
     def confinement(self, own: Sequence[Path]) -> Confinement | None:
-        """See ports.sandbox.Sandbox."""
         policy = self._read_policy()
         if self.project in own:
             policy = policy.exposing(str(self.project))
