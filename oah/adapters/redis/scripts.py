@@ -150,12 +150,6 @@ def load(name: str) -> Script:
     )
 
 
-def list_script_names() -> list[str]:
-    """Return the names of all scripts."""
-    folder = resources.files("oah.adapters.redis").joinpath("lua")
-    return sorted(entry.name.removesuffix(".lua") for entry in folder.iterdir() if entry.name.endswith(".lua"))
-
-
 @dataclass(frozen=True, slots=True)
 class _Source:
     args: tuple[Argument, ...]

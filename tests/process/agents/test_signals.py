@@ -10,11 +10,12 @@ import pytest
 from oah.adapters.mock_model import mock_model
 from oah.bootstrap.sessions.agent_check import AgentCheckOptions, run_agent_check
 from oah.bootstrap.sessions.program_gate import ProgramGate
-from oah.core.dialogue.config.profile import Profile, parse_profile
+from oah.core.dialogue.config.profile import Profile
 from oah.testing.fleet import Fleet
 from oah.worker.profile_checks import PENDING
 from tests.support.harnesses.terminals import bench
 from tests.support.plugins.warm import warm
+from tests.support.samples.profiles import parse_profile
 
 pytestmark = pytest.mark.expensive
 

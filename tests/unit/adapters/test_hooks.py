@@ -12,7 +12,6 @@ import pytest
 
 from oah.adapters.hooks.caller import HookExecutor
 from oah.core.dialogue.config.hooks import parse_hooks
-from oah.core.dialogue.config.profile import parse_profile
 from oah.core.model.runs.hook import Hook, HookTrigger
 from oah.core.model.runs.run import RunStatus
 from oah.errors import InvalidRequest
@@ -21,6 +20,7 @@ from oah.ports.http import HttpFailure, HttpFault, HttpRequest, HttpResponse
 from oah.testing import processes
 from tests.support import eventually
 from tests.support.harnesses.terminals import sleep_argument, sleeping_pids
+from tests.support.samples.profiles import parse_profile
 
 SECOND = timedelta(seconds=1)
 

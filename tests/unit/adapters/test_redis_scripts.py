@@ -7,9 +7,10 @@ import pytest
 from oah.adapters.redis import keys, scripts
 from oah.adapters.redis.scripts import Argument, load
 from oah.errors import Broken
+from tests.support.source import PACKAGE
 
 
-@pytest.mark.parametrize("name", scripts.list_script_names())
+@pytest.mark.parametrize("name", sorted(each.stem for each in (PACKAGE / "adapters/redis/lua").glob("*.lua")))
 def test_every_script_loads_for_both_kinds_of_server(name: str) -> None:
     script = load(name)
     assert script.text(shebang=False) in script.text(shebang=True)

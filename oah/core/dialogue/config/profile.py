@@ -5,7 +5,6 @@ docs/reference/profiles.md is generated from `ProfileTable` and the tables that 
 
 from __future__ import annotations
 
-import tomllib
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
@@ -28,7 +27,6 @@ from oah.core.model.sessions.drivers import Drivers
 from oah.core.model.sessions.settings_layout import SettingsLayout
 from oah.core.options import Permissions
 from oah.core.parsing.validation import Schema, validate
-from oah.errors import InvalidRequest
 
 HEADLESS_SUFFIX = "-headless"
 """Name suffix of a profile's headless variant."""
@@ -233,19 +231,6 @@ class ProfileTable(Schema):
         if self.kind is Kind.MARKER and "{turn}" not in self.inject:
             raise ValueError("inject must contain {turn}, which identifies the turn in the end marker")
         return self
-
-
-def parse_profile(text: str, *, source: str) -> Profile:
-    """Parse a profile from TOML text.
-
-    Raises:
-        InvalidRequest: With code `invalid_profile`, naming the file and key.
-    """
-    try:
-        table = tomllib.loads(text)
-    except tomllib.TOMLDecodeError as error:
-        raise InvalidRequest(f"profile {source}: {error}", code="invalid_profile") from None
-    return profile_from_table(table, source=source)
 
 
 def profile_from_table(table: Mapping[str, Any], *, source: str) -> Profile:

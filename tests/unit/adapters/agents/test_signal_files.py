@@ -12,11 +12,11 @@ from oah.adapters.agents.drivers.resume import Conversation
 from oah.adapters.agents.logs.checkpoint import REPEAT_NOTE
 from oah.adapters.agents.logs.expressions import compile_signal_rules
 from oah.adapters.agents.logs.reader import SignalReader
-from oah.core.dialogue.config.profile import parse_profile
 from oah.core.dialogue.config.program import StartFile
 from oah.errors import InvalidRequest
 from oah.ports.agent import AgentSpec, TurnRequest
 from oah.testing.turns import HeldTurn
+from tests.support.samples.profiles import parse_profile
 
 TEXT = """
 name = "tool"

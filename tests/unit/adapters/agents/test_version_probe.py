@@ -6,9 +6,10 @@ from pathlib import Path
 
 from oah.adapters.agents.version_probe import VersionProbe
 from oah.bootstrap.worker import build_profile_checks, find_unusable_profiles
-from oah.core.dialogue.config.profile import Profile, parse_profile
+from oah.core.dialogue.config.profile import Profile
 from oah.settings import Settings
 from oah.worker.profile_checks import PENDING
+from tests.support.samples.profiles import parse_profile
 from tests.support.waiting import eventually
 
 SHORT = timedelta(seconds=1)

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from oah.core.dialogue.config.home_and_limits import parse_home_rules, parse_resource_limits
-from oah.core.dialogue.config.profile import parse_profile
 from oah.core.model.storage.home import HomeMode, HomeRules
 from oah.errors import InvalidRequest
+from tests.support.samples.profiles import parse_profile
 
 PLAIN = 'name = "x"\nkind = "command"\nargv = ["true"]\n'
 

@@ -5,12 +5,13 @@ from pathlib import Path
 
 import pytest
 
-from oah.adapters.agents.profiles import load_profiles
-from oah.core.dialogue.config.profile import Kind, parse_profile
+from oah.adapters.agents.profiles import load_profiles, read_profile
+from oah.core.dialogue.config.profile import Kind
 from oah.core.model.runs.retry import RetryOptions
 from oah.core.model.runs.run import RecoveryStrategy
 from oah.errors import InvalidRequest
 from tests.support.harnesses.terminals import TESTING_AGENTS
+from tests.support.samples.profiles import parse_profile
 
 GOOD = 'name = "x"\nkind = "marker"\nargv = ["x"]\ninject = "{turn}"\n'
 
@@ -24,7 +25,6 @@ def test_profile_fields_are_parsed() -> None:
 @pytest.mark.parametrize(
     ("text", "words"),
     [
-        ("name = ", "x.toml"),
         ('name = "X"\nkind = "noop"', "lower case"),
         ('name = "x"\nkind = "magic"', "one of marker, command, noop"),
         ('name = "x"\nkind = "command"', "argv is missing"),
@@ -80,3 +80,10 @@ def test_a_later_profile_replaces_an_earlier(tmp_path: Path) -> None:
     assert profiles["shell"].argv[0] == "zsh"
     assert profiles["exec"].kind is Kind.NOOP
     assert {"scripted", "ledger"} <= set(profiles)
+
+
+def test_invalid_toml_is_refused_with_its_file(tmp_path) -> None:
+    (tmp_path / "x.toml").write_text("name = ")
+    with pytest.raises(InvalidRequest, match=r"x\.toml") as caught:
+        read_profile(tmp_path / "x.toml")
+    assert caught.value.code == "invalid_profile"
