@@ -8,7 +8,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.support.source import PACKAGE, ROOT, name, pyproject, python, tree
+from tests.support.source import PACKAGE, ROOT, name, nodes, pyproject, python, tree
 
 LINT = Path(sys.executable).parent / "lint-imports"
 
@@ -53,7 +53,7 @@ def test_contracts_detect_injected_violations(tmp_path: Path) -> None:
 
 def _imported(path: Path) -> set[str]:
     found = set()
-    for node in ast.walk(tree(path)):
+    for node in nodes(tree(path)):
         if isinstance(node, ast.Import):
             found |= {alias.name.split(".")[0] for alias in node.names}
         elif isinstance(node, ast.ImportFrom) and node.module and not node.level:
@@ -78,7 +78,7 @@ BY_NAME = {"oah/testing/forker.py": "a warm process has what others need at once
 
 def test_imports_are_absolute_and_static() -> None:
     for path in python():
-        for node in ast.walk(tree(path)):
+        for node in nodes(tree(path)):
             assert not (isinstance(node, ast.ImportFrom) and node.level), f"{name(path)}:{node.lineno} relative import"
         by_name = re.search(r"\b(__import__|importlib\.import_module)\(", path.read_text()) is not None
         assert by_name == (name(path) in BY_NAME), f"{name(path)} hides an import"
@@ -87,7 +87,7 @@ def test_imports_are_absolute_and_static() -> None:
 def test_core_uses_no_clock_or_io() -> None:
     forbidden = {"now", "today", "utcnow", "open", "print", "input", "exec", "eval", "urandom"}
     for path in python(PACKAGE / "core"):
-        for node in ast.walk(tree(path)):
+        for node in nodes(tree(path)):
             if isinstance(node, ast.Call):
                 called = node.func.attr if isinstance(node.func, ast.Attribute) else getattr(node.func, "id", "")
                 assert called not in forbidden, f"{name(path)}:{node.lineno} calls {called}()"

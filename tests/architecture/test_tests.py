@@ -3,7 +3,7 @@
 import ast
 from pathlib import Path
 
-from tests.support.source import ROOT, calls, dotted, name, python, tree
+from tests.support.source import ROOT, calls, dotted, name, nodes, python, tree
 
 # Files allowed to sleep, with the reason.
 ALLOWED_SLEEPS = {
@@ -23,7 +23,7 @@ def _test_files() -> list[Path]:
 def _sleeps(path: Path) -> list[int]:
     names = {
         alias.asname or alias.name
-        for node in ast.walk(tree(path))
+        for node in nodes(tree(path))
         if isinstance(node, ast.ImportFrom) and node.module in ("time", "asyncio", "anyio")
         for alias in node.names
         if alias.name == "sleep"
@@ -61,31 +61,29 @@ def test_no_test_is_skipped_or_expected_to_fail() -> None:
     banned = {"pytest.skip", "pytest.xfail", "pytest.importorskip", "pytest.mark.skip", "pytest.mark.skipif"}
     banned |= {"pytest.mark.xfail", "pytest.mark.flaky", "unittest.skip"}
     for path in _test_files():
-        for node in ast.walk(tree(path)):
+        for node in nodes(tree(path)):
             if isinstance(node, ast.Attribute):
                 assert dotted(node) not in banned, f"{name(path)}:{node.lineno}"
 
 
 def test_no_test_module_is_imported() -> None:
     """Shared helpers belong in tests/support."""
-    imports = (
-        (path, node) for path in _test_files() for node in ast.walk(tree(path)) if isinstance(node, ast.ImportFrom)
-    )
+    imports = ((path, node) for path in _test_files() for node in nodes(tree(path)) if isinstance(node, ast.ImportFrom))
     assert not [name(path) for path, node in imports if ".test_" in (node.module or "")]
 
 
 def _functions(*paths):
-    nodes = (node for path in paths for node in ast.walk(tree(path)))
-    return [node for node in nodes if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)]
+    found = (node for path in paths for node in nodes(tree(path)))
+    return [node for node in found if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)]
 
 
 def _called(node: ast.AST) -> set[str]:
-    calls_inside = (one.func for one in ast.walk(node) if isinstance(one, ast.Call))
+    calls_inside = (one.func for one in nodes(node) if isinstance(one, ast.Call))
     return {func.attr if isinstance(func, ast.Attribute) else getattr(func, "id", "") for func in calls_inside}
 
 
 def _checks(node: ast.AST) -> bool:
-    asserts = any(isinstance(one, ast.Assert) for one in ast.walk(node))
+    asserts = any(isinstance(one, ast.Assert) for one in nodes(node))
     return asserts or bool(_called(node) & {"raises", "fail", "expect", "AssertionError", "run_state_machine_as_test"})
 
 
@@ -104,9 +102,7 @@ def test_every_test_checks_something() -> None:
     helpers = _find_checking(_functions(*(path for path in files if not path.name.startswith("test_"))), set())
     hollow = []
     for path in (path for path in files if path.name.startswith("test_")):
-        imported = {
-            each.name for node in ast.walk(tree(path)) if isinstance(node, ast.ImportFrom) for each in node.names
-        }
+        imported = {each.name for node in nodes(tree(path)) if isinstance(node, ast.ImportFrom) for each in node.names}
         methods = {each for each in helpers if each.startswith(CHECKING_METHODS)}
         functions = _functions(path)
         checking = _find_checking(functions, (helpers & imported) | methods)

@@ -28,6 +28,7 @@ from oah.core.model.messaging.message import Priority
 from oah.errors import NotFound
 from oah.ports.store.maintenance.dead_letters import DeadLetterFilter
 from oah.ports.store.messaging.mailboxes import SendReceipt, Watermarks
+from tests.support.examples import short_and_long
 from tests.support.harnesses.mail_driver import MINUTE, MailDriver
 
 NAMES = ["a", "b"]
@@ -454,12 +455,13 @@ class MailMachine(RuleBasedStateMachine):
         self.mail.audit()
 
 
-def test_mailboxes_match_model(sqlite_template: Path) -> None:
+@short_and_long(10, 25)
+def test_mailboxes_match_model(sqlite_template: Path, examples: int) -> None:
     machine = type("OneMail", (MailMachine,), {"template": sqlite_template})
     run_state_machine_as_test(
         machine,
         settings=settings(
-            max_examples=25,
+            max_examples=examples,
             stateful_step_count=40,
             deadline=None,
             derandomize=True,

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import fakeredis
 from hypothesis import HealthCheck, settings
+from hypothesis.stateful import run_state_machine_as_test
 
 from oah.adapters.embedded.memory import start_memory
 from oah.adapters.redis.factory import open_broker
@@ -15,6 +16,7 @@ from oah.adapters.sql.store import open_store
 from tests.model.machine import Protocol
 from tests.model.stores import RawRedis, RawSqlite
 from tests.model.world import World
+from tests.support.examples import short_and_long
 
 
 @cache
@@ -46,10 +48,12 @@ class OnMemory(Protocol):
         shutil.rmtree(self.folder, ignore_errors=True)
 
 
-TestProtocolOnMemory = OnMemory.TestCase
-TestProtocolOnMemory.settings = settings(
-    max_examples=int(os.environ.get("OAH_TEST_EXAMPLES", "30")),
-    stateful_step_count=40,
-    deadline=None,
-    suppress_health_check=[HealthCheck.too_slow, HealthCheck.filter_too_much, HealthCheck.data_too_large],
-)
+@short_and_long(15, 30)
+def test_the_protocol_in_memory(examples: int) -> None:
+    chosen = settings(
+        max_examples=int(os.environ.get("OAH_TEST_EXAMPLES", examples)),
+        stateful_step_count=40,
+        deadline=None,
+        suppress_health_check=[HealthCheck.too_slow, HealthCheck.filter_too_much, HealthCheck.data_too_large],
+    )
+    run_state_machine_as_test(OnMemory, settings=chosen)

@@ -39,6 +39,7 @@ from oah.ports.store.protocol import (
     SessionSuspect,
     StartedRun,
 )
+from tests.support.examples import short_and_long
 from tests.support.harnesses.store_driver import EPOCH, StoreDriver, accepted, fence_of
 
 SESSIONS = ["s1", "s2"]
@@ -407,11 +408,12 @@ class StoreMachine(RuleBasedStateMachine):
         }  # fmt: skip
 
 
-def test_any_order_of_steps_keeps_the_invariants(sqlite_template: Path) -> None:
+@short_and_long(30, 60)
+def test_any_order_of_steps_keeps_the_invariants(sqlite_template: Path, examples: int) -> None:
     StoreMachine.template = sqlite_template
     # Shrinking would exceed the test timeout. The failing steps are still printed.
     chosen = settings(
-        max_examples=60,
+        max_examples=examples,
         stateful_step_count=40,
         deadline=None,
         phases=[Phase.explicit, Phase.reuse, Phase.generate],

@@ -42,6 +42,12 @@ def tree(path: Path) -> ast.Module:
     return parsed
 
 
+@functools.cache
+def nodes(root: ast.AST) -> tuple[ast.AST, ...]:
+    """A node and all nodes below it. Walking a tree takes longer than parsing it."""
+    return tuple(ast.walk(root))
+
+
 def python(under: Path = PACKAGE) -> list[Path]:
     """Python files below a folder."""
     return files(".py", under=under)
@@ -49,7 +55,7 @@ def python(under: Path = PACKAGE) -> list[Path]:
 
 def calls(path: Path) -> Iterator[ast.Call]:
     """Every call in a Python file."""
-    return (node for node in ast.walk(tree(path)) if isinstance(node, ast.Call))
+    return (node for node in nodes(tree(path)) if isinstance(node, ast.Call))
 
 
 def dotted(node: ast.AST) -> str:

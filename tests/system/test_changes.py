@@ -179,7 +179,7 @@ def inspect_console(company, tmp_path):
         assert page.page_errors() == []
 
 
-def follow_schedule(company):
+def test_schedule_keeps_one_pull_request_current(company):
     names = ("svc-red", "svc-merged", "svc-rejected")
     options = ("--change", "deps", "--repo", ",".join(names), "--agent", "shell", "--pr")
     company.type("schedule", "create", "weekly", "@weekly", "cp week lock", *options)
@@ -244,4 +244,3 @@ def test_one_change_reaches_every_repository_and_ends_with_its_pull_requests(com
         ["closed"] * (name not in ("svc-archived", "svc-failing")) for name in NAMES
     ]
     assert company.client.sessions(state="open") == []
-    follow_schedule(company)

@@ -32,7 +32,6 @@ MOVED = (
     "system/agents/test_same_as_acp.py::*",
     # The same journey stays with the other agent.
     "process/agents/test_real_homes.py::*[claude-code]",
-    "system/agents/test_pull_requests.py::*[claude-code-direct]",
     "system/agents/test_quick_start.py::test_one_command_*[codex*",
     "system/agents/test_session_directories.py::*[claude-code-direct]",
     "system/agents/test_same_as_alone.py::*[codex-direct*",
@@ -93,8 +92,8 @@ MOVED = (
     # A single run that loses its worker stays.
     "system/test_repositories.py::test_batch_*",
     # Variants of git's rules, which tests/integration/repositories proves with local git. Gitea keeps a journey for
-    # publishing, credentials and submodules with LFS. test_pull_requests.py loses a worker. Forks, schedules and the
-    # bus keep their journeys without a forge.
+    # publishing, credentials and submodules with LFS. Lost workers, forks, schedules and the bus keep their journeys
+    # without a forge.
     "system/test_repositories.py::test_fork_publishes_*",
     "system/test_repositories.py::test_bus_request_*",
     "system/test_repositories.py::test_schedule_opens_*",
@@ -183,6 +182,13 @@ MOVED = (
     "chaos/test_stores_stopped.py::test_long_redis_outage_*[False]",
     # test_watched_repository.py takes an issue to its merge, and tests/integration/watches has other base branches.
     "system/test_watched_issue.py::*",
+    # tests/integration/changes has the same schedule with local git.
+    "system/test_changes.py::test_schedule_*",
+    # test_watched_repository.py keeps a real agent's pull request, check and review. tests/integration has the rules
+    # of automatic reviews (test_review_runs.py), holds (test_trust.py) and lost workers (test_publishing.py).
+    "system/agents/test_automatic_reviews.py::*",
+    "system/agents/test_pull_requests.py::*",
+    "system/agents/test_watched_repository.py::test_outsiders_*",
     # The leak test with busy threads stays.
     "process/terminals/test_terminal_leaks.py::test_thousands_*",
     "process/terminals/test_terminal_leaks.py::test_programs_*",
@@ -235,10 +241,26 @@ POSTGRES_REPEATS = tuple(
 SLOW_VARIANTS = (
     # test_polling.py and test_reviews.py keep watches and reviews on PostgreSQL.
     "integration/watches/test_automatic_reviews.py::*[*postgresql*",
-    # The first seed stays.
+    # The first seeds stay.
     "model/test_pull_request_life.py::test_rules_hold_after_each_step[1]",
     "model/test_shared_bases.py::test_every_live_snapshot_*[1-*",
     "model/test_shared_bases.py::test_every_live_snapshot_*[2-*",
+    *(f"model/test_scale_chances.py::test_random_faults_*[{seed}]" for seed in range(2, 6)),
+    *(f"model/test_snapshot_machine.py::test_runs_start_*[{seed}]" for seed in (2, 3)),
+    *(f"model/test_watch_life.py::test_no_run_*[3-{seed}-sqlite]" for seed in (1, 2)),
+    # The same machine stays on Valkey, and fakeredis keeps the broker's contract.
+    "model/test_broker_machine.py::test_on_fakeredis",
+    # Another case of the same test stays.
+    "integration/api/test_isolation.py::test_missing_or_invalid_key_*[sqlite-wrong]",
+    "integration/attempts/test_damaged_bases.py::test_repeated_setup_*[chosen0]",
+    "integration/attempts/test_damaged_bases.py::test_setup_runs_again_*[chosen1]",
+    "integration/attempts/test_spares.py::test_work_survives_*[removed]",
+    "integration/changes/test_change_actions.py::test_worker_adds_nothing_*[False-closed]",
+    "integration/changes/test_change_actions.py::test_worker_adds_nothing_*[True-merged]",
+    "integration/repositories/test_publishing.py::test_agents_rebase_keeps_*[git rm*",
+    "integration/repositories/test_publishing.py::test_next_turn_starts_*[rebase]",
+    "integration/repositories/test_publishing.py::test_restart_keeps_the_edits_*[merge]",
+    "process/up/test_system.py::test_workers_run_without_*[missing-in-python]",
 )
 """Further repeats that leave `make test-slow`."""
 
