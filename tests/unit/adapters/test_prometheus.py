@@ -136,7 +136,7 @@ def test_metrics_follow_naming_conventions() -> None:
         if metric.name != "oah_worker_info":  # A worker names only itself, in one series.
             assert not {"session", "run", "worker", "host"} & metric.labels.keys(), metric.name
         assert "workspace" not in metric.labels or metric.name.startswith(
-            ("oah_model_", "oah_usage_", "oah_stored_bytes")
+            ("oah_model_", "oah_usage_", "oah_stored_bytes", "oah_problem_runs")
         ), metric.name
         if "_seconds" not in metric.name and metric.kind is Kind.HISTOGRAM:
             assert metric.name.endswith(("_bytes", "_size")), metric.name

@@ -32,10 +32,11 @@ from oah.adapters.sql.db.text import require_storable
 from oah.adapters.sql.db.transaction import Repository
 from oah.adapters.sql.schema.access import bound_secrets, secrets
 from oah.adapters.sql.schema.fleet import breaker_holds, breakers
-from oah.adapters.sql.schema.runs import ACTIVE, QUEUED, run_steps, runs, sessions
+from oah.adapters.sql.schema.runs import ACTIVE, ELIGIBLE, run_steps, runs, sessions
 from oah.core.model.dispatch.breaker import Breaker, Circuit, Failure
 from oah.core.model.ids import SessionId, WorkspaceId
 from oah.core.model.runs.step import StepKind
+from oah.core.model.sessions.session import HoldReason
 from oah.core.policy.dispatch import breaker as policy
 from oah.core.policy.dispatch.circuits import covers_session
 from oah.errors import NotFound
@@ -192,8 +193,12 @@ def _observe_trial(connection: Connection, session_id: SessionId) -> policy.Tria
     active = of_session.where(text(ACTIVE))
     step = run_steps.c
     has_call = exists().where(step.run_id == runs.c.id, step.attempt == runs.c.attempt, step.kind == StepKind.TOOL)
-    facts = select(active.where(has_call).exists(), active.exists() | of_session.where(text(QUEUED)).exists())
-    is_working, is_pending = connection.execute(facts).one()
-    if is_working:
-        return policy.TrialProgress.WORKING
-    return policy.TrialProgress.PENDING if is_pending else policy.TrialProgress.ENDED
+    queued = of_session.where(text(ELIGIBLE))
+    is_working, is_active, is_queued = connection.execute(
+        select(active.where(has_call).exists(), active.exists(), queued.exists())
+    ).one()
+    if is_active:
+        return policy.TrialProgress.WORKING if is_working else policy.TrialProgress.RUNNING
+    holds = connection.scalar(select(sessions.c.holds).filter_by(id=session_id)) or {}
+    can_start = is_queued and holds.keys() <= {HoldReason.BACKOFF.value}
+    return policy.TrialProgress.QUEUED if can_start else policy.TrialProgress.ENDED

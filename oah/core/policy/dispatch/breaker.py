@@ -143,11 +143,12 @@ def may_return(breaker: Breaker, failure: Failure, candidate: Candidate, now: da
 class TrialProgress(Enum):
     """The state of the session that a breaker has let pass."""
 
-    PENDING = auto()
+    QUEUED = auto()
+    RUNNING = auto()
     WORKING = auto()
     """Its agent has called a tool, so the checkout and a model request have succeeded."""
     ENDED = auto()
-    """It has no unfinished run, and gave no result for the breaker. For example, it was cancelled."""
+    """It gave no result for the breaker, and cannot start. For example, it was cancelled or paused."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -156,7 +157,7 @@ class Observation:
 
     held_runs: int = 0
     next_session: SessionId | None = None
-    trial: TrialProgress = TrialProgress.PENDING
+    trial: TrialProgress = TrialProgress.RUNNING
     secret_changed_at: datetime | None = None
 
 
@@ -166,14 +167,20 @@ def advance(breaker: Breaker, seen: Observation, now: datetime) -> Breaker | Non
     if seen.secret_changed_at is not None and seen.secret_changed_at > breaker.tried_at:
         return None
     if isinstance(state, Trying):
-        if seen.trial is TrialProgress.WORKING:
-            return breaker if breaker.follows_work else None
-        if seen.trial is TrialProgress.ENDED or now >= state.until:
-            return replace(breaker, state=Waiting(now + state.interval, state.interval))
-        return breaker
+        return _follow_trial(breaker, state, seen.trial, now)
     if seen.next_session is None or isinstance(state, Counting):
         return breaker if now - breaker.failed_at < MEMORY else None
     return begin_trial(breaker, seen.next_session, now) if now >= state.until or seen.held_runs == 1 else breaker
+
+
+def _follow_trial(breaker: Breaker, trial: Trying, progress: TrialProgress, now: datetime) -> Breaker | None:
+    if progress is TrialProgress.WORKING:
+        return breaker if breaker.follows_work else None
+    if progress is TrialProgress.QUEUED:  # Its successor would wait just as long for a slot, so no trial would start.
+        return begin_trial(breaker, trial.session_id, now)
+    if progress is TrialProgress.ENDED or now >= trial.until:
+        return replace(breaker, state=Waiting(now + trial.interval, trial.interval))
+    return breaker
 
 
 # A worker's own program. Failed runs only raise the suspicion, because their sessions' settings can cause the same

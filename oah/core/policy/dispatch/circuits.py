@@ -77,8 +77,9 @@ def describe_fault(breaker: Breaker) -> str:
 
 def _build_provider_circuit(session: Session, variables: Sequence[str], secrets: Sequence[str]) -> Circuit:
     values = {name: session.env[name] for name in variables if name in session.env}
+    source = values or session.lane.pool  # Without variables, the program uses its worker's or its caller's login.
     return Circuit(
-        id=_digest(CircuitKind.PROVIDER, session.workspace_id, session.lane.profile, values),
+        id=_digest(CircuitKind.PROVIDER, session.workspace_id, session.lane.profile, source),
         kind=CircuitKind.PROVIDER,
         workspace_id=session.workspace_id,
         subject=session.lane.profile,

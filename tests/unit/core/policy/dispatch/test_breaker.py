@@ -79,6 +79,11 @@ def test_repository_circuit_joins_one_tokens_repositories_and_spares_finished_cl
     assert circuit("a", checkout=object(), auto_publish="branch") == circuit("a")
 
 
+def test_pools_share_no_circuit_without_a_key_of_the_session():
+    sessions = (session_value(env={}, lane=Lane(pool, "coder")) for pool in ("default", "gpu"))
+    assert len({find_provider_circuit(each, RULES).id for each in sessions}) == 2
+
+
 def test_only_a_later_success_in_its_scope_ends_a_breaker():
     other_model = find_provider_circuit(session_value(options={"model": "other"}), RULES)
     assert policy.is_disproved(OPEN, OPEN.circuit, at(0))
@@ -141,6 +146,7 @@ BACKLOG = {"held_runs": 9, "next_session": "next"}
         (fail("a"), {}, 1, Counting),
         (TRYING, {}, 329, Trying),
         (TRYING, {}, 330, Waiting),
+        (TRYING, {"trial": TrialProgress.QUEUED}, 330, Trying),
         (TRYING, {"trial": TrialProgress.ENDED}, 31, Waiting),
         (TRYING, {"trial": TrialProgress.WORKING}, 31, None),
         (replace(TRYING, follows_work=True), {"trial": TrialProgress.WORKING}, 999, Trying),
