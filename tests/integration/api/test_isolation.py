@@ -26,6 +26,7 @@ from oah.services.access import api_keys
 from oah.services.access.run_keys import run_key
 from tests.support.harnesses.api import SECRETS, Deployment
 from tests.support.harnesses.bus import make_envelope
+from tests.support.samples.breakers import failure_of, session_value
 
 pytestmark = pytest.mark.expensive
 
@@ -133,6 +134,12 @@ def create_job(api: Deployment) -> str:
     return "job_ours"
 
 
+def record_failure(api: Deployment) -> str:
+    failure = failure_of(session_value(), datetime.now(UTC))
+    api.store.breakers.record_failure(failure)
+    return failure.circuit.id
+
+
 def begin_rollout(api: Deployment) -> str:
     """Start a rollout in another pool."""
     member = Member(WorkerId("far.1"), "far", "away", "1.0.0", ("shell",))
@@ -171,6 +178,7 @@ def ids(shared_api):
         "key": key,
         "worker_id": shared_api.report_worker().name,
         "pool": "default",
+        "breaker_id": record_failure(shared_api),
         "rollout_id": begin_rollout(shared_api),
         "job_id": create_job(shared_api),
         "name": shared_api.client().set_secret("ours", "secret words")["name"],
@@ -254,7 +262,7 @@ GUARDED = (
     (r"\w+ /v1/sessions/\{session_id\}/files", "run"),
     (r"\w+ /v1/keys", "manage"),
     (r"PUT /v1/caps", "admin"),
-    (r"\w+ /v1/(pauses|caps)", "operate"),
+    (r"\w+ /v1/(pauses|caps|breakers)", "operate"),
     (r"POST /v1/(workers|pools|rollouts)|\w+ /v1/queue/(faults|repair)", "admin"),
     (r"GET /v1/(workers|cordons|pools|rollouts|queue|controller|jobs|audit)", "operate"),
     (r"POST /v1/(jobs/|runs/requeue)", "operate"),

@@ -183,6 +183,7 @@ HEALTHY = {
     "/v1/queue": {"uniqueReadySessionCount": 0, "readySessionCount": 0},
     "/v1/bus/status": {"outbox": {"DLQ": 0}, "oldest_undelivered_seconds": 0},
     "/v1/diagnosis": {"waiting": [], "silent": []},
+    "/v1/problems": {"items": [], "next_cursor": None},
     "/v1/sessions": {"items": [], "next_cursor": None},
     "/v1/workspaces": {"items": [{"id": "default", "name": "default"}], "next_cursor": None},
     "/v1/secrets": {"items": [{"name": "TOKEN", "readable": True}], "next_cursor": None},
@@ -190,6 +191,13 @@ HEALTHY = {
     "/v1/pools": {"items": [], "next_cursor": None},
     "/v1/controller/decisions": {"items": [], "next_cursor": None},
 }
+
+
+def test_problem_shows_its_commands_and_keeps_the_exit_status():
+    problem = {"kind": "flood", "summary": "shop floods", "since": None, "commands": ["oah cap set workspace shop 2"]}
+    result = _doctor(HEALTHY | {"/v1/problems": {"items": [problem], "next_cursor": None}})
+    assert result.exit_code == 0
+    assert problem["commands"][0] in result.stdout
 
 
 def test_a_healthy_deployment_exits_0() -> None:

@@ -177,7 +177,9 @@ def test_agent_stays_warm_during_backoff() -> None:
 def test_held_warm_session_is_parked_until_hold_ends() -> None:
     """The worker keeps the live agent's session and passes the hold's expiry to Redis."""
     until = timedelta(seconds=9)
-    harness = ClaimerHarness(store=ScriptedStore(start=[[SessionHeld(S, (HoldReason.BACKOFF,), until)]]))
+    harness = ClaimerHarness(
+        store=ScriptedStore(start=[[SessionHeld(S, (HoldReason.BACKOFF,), until)]], get_queued_sessions=[[]])
+    )
     harness.claim()
     assert harness.frees() == [FreeRequest(S, T, TargetPlacement.PARKED, None, until, (HoldReason.BACKOFF,))]
     assert harness.phase is LeasePhase.PARKED and harness.agent.closed == 0

@@ -171,7 +171,7 @@ breakers = Table(
     Column("next_trial_at", Timestamp),
     Column("interval_us", BigInteger),
     Column("trial_session_id", Text),
-    Index("ix_breakers_workspace_id", "workspace_id"),
+    Index("ix_breakers_next_trial_at", "next_trial_at"),
 )
 
 # The sessions that a breaker has delayed. The delay itself is a `backoff` hold that ends at `held_until`, so it needs

@@ -33,7 +33,7 @@ def upgrade() -> None:
         sa.Column("interval_us", sa.BigInteger),
         sa.Column("trial_session_id", sa.Text),
     )
-    op.create_index("ix_breakers_workspace_id", "breakers", ["workspace_id"])
+    op.create_index("ix_breakers_next_trial_at", "breakers", ["next_trial_at"])
     op.create_table(
         "breaker_holds",
         sa.Column("session_id", sa.Text, primary_key=True),
