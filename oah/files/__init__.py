@@ -1,4 +1,4 @@
-"""Replace and lock local files. Every layer that performs I/O shares these functions.
+"""Replace, lock and confine local files. Every layer that performs I/O shares these functions.
 
 The package imports only the standard library.
 """

@@ -11,9 +11,9 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from oah.adapters.agents.confined_files import ConfinedFile
 from oah.core.dialogue.config.program import StartFile
 from oah.errors import AgentError
+from oah.files.confined import ConfinedFile
 from oah.ports.agent import AgentSpec
 
 _PLACEHOLDER = re.compile(r"\{(?:(?P<path>cwd|home)|env(?P<suffix>_suffix)?:(?P<name>\w+)(?::(?P<default>[^}]*))?)\}")

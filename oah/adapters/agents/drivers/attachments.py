@@ -7,9 +7,9 @@ import hashlib
 from dataclasses import dataclass
 from pathlib import Path
 
-from oah.adapters.agents.confined_files import ConfinedFile
 from oah.core.options import MAX_ATTACHMENT_BYTES, Attachment
 from oah.errors import AgentError
+from oah.files.confined import ConfinedFile
 from oah.ports.agent import AgentSpec, TurnRequest
 
 

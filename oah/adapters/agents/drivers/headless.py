@@ -11,7 +11,6 @@ from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
 
-from oah.adapters.agents.confined_files import ConfinedFile
 from oah.adapters.agents.drivers.agent_files import session_arguments, write_start_files
 from oah.adapters.agents.drivers.attachments import load_attachments
 from oah.adapters.agents.drivers.base import DriverContext
@@ -33,6 +32,7 @@ from oah.core.model.messaging.delivery import InjectionOutcome
 from oah.core.model.providers.provider_error import ProviderError, classify_provider_error
 from oah.core.model.runs.result_source import ResultSource
 from oah.errors import AgentError, Broken, Unavailable
+from oah.files.confined import ConfinedFile
 from oah.ports.agent import MAX_RESULT_BYTES, AgentSpec, TurnControl, TurnRequest, TurnResult, TurnStatus
 
 MAX_ARGUMENT_BYTES = 120_000

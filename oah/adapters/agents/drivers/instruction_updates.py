@@ -15,10 +15,10 @@ from contextlib import suppress
 from dataclasses import asdict, replace
 from pathlib import Path
 
-from oah.adapters.agents.confined_files import ConfinedFile
 from oah.core.dialogue.instructions import KnownInstructions, format_update, join_instructions
 from oah.core.dialogue.protocol.fields import get_text
 from oah.errors import Unavailable
+from oah.files.confined import ConfinedFile
 from oah.ports.agent import AgentSpec, TurnRequest, TurnResult, TurnStatus
 
 UNDELIVERED_WARNING = "the agent's instructions have changed, but only a prompt that is not a command can carry them"

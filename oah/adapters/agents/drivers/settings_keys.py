@@ -8,11 +8,11 @@ from collections.abc import Iterator
 from fnmatch import fnmatchcase
 from pathlib import Path
 
-from oah.adapters.agents.confined_files import ConfinedFile
 from oah.core.dialogue.config.profile import Profile, build_provider_rules
 from oah.core.dialogue.launch import Launch
 from oah.core.dialogue.protocol.fields import Json, get_object
 from oah.core.policy.providers.resolution import resolve_provider
+from oah.files.confined import ConfinedFile
 from oah.ports.agent import AgentSpec
 
 _MAX_SETTINGS_BYTES = 4 * 1024 * 1024

@@ -12,10 +12,10 @@ from contextlib import suppress
 from dataclasses import asdict, replace
 from pathlib import Path
 
-from oah.adapters.agents.confined_files import ConfinedFile
 from oah.adapters.agents.logs.reader import SignalReader
 from oah.core.dialogue.turn_log import TurnLog
 from oah.core.model.providers.usage import UNKNOWN_USAGE, Usage, sum_usage
+from oah.files.confined import ConfinedFile
 from oah.ports.agent import AgentSpec, TurnResult
 from oah.ports.telemetry import Telemetry
 

@@ -16,11 +16,11 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from oah.adapters.agents.confined_files import ConfinedFile
 from oah.core.dialogue.launch import format_toml_file, merge_config
 from oah.core.dialogue.user_configuration import add_beneath
 from oah.core.model.sessions.project_config import ProjectFile
 from oah.core.model.sessions.settings_layout import SettingsLayout
+from oah.files.confined import ConfinedFile
 from oah.ports.agent import AgentSpec
 
 _LIST = ".oah-links"

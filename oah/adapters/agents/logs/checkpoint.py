@@ -14,13 +14,13 @@ from enum import Enum, auto
 from pathlib import Path
 from typing import Any
 
-from oah.adapters.agents.confined_files import ConfinedFile
 from oah.adapters.agents.logs.files import MAX_READ_BYTES, FileTail, LogFiles
 from oah.core.dialogue.config.signals import SignalRules
 from oah.core.dialogue.transcripts.resume_rules import ResumeRules
 from oah.core.dialogue.transcripts.validation import parse_transcript_line
 from oah.core.dialogue.turn_log import TurnLog
 from oah.core.model.storage.checkpoint import OpenTurn
+from oah.files.confined import ConfinedFile
 from oah.ports.agent import AgentSpec, TurnRequest
 
 REPEAT_NOTE = " (An earlier attempt at this request was interrupted. Continue it, and do not redo finished steps.)"

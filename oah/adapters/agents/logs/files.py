@@ -9,10 +9,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from oah.adapters.agents.confined_files import ConfinedFile
 from oah.adapters.agents.logs.locations import locate_records
 from oah.core.dialogue.transcripts.resume_rules import REF_PLACEHOLDER, extract_ref_from_path
 from oah.core.dialogue.transcripts.validation import parse_transcript_line
+from oah.files.confined import ConfinedFile
 from oah.ports.agent import AgentSpec
 
 STDOUT_FILE = "answer"

@@ -10,11 +10,11 @@ import sys
 from pathlib import Path
 
 from oah.adapters.agents import tool_guard
-from oah.adapters.agents.confined_files import ConfinedFile
 from oah.adapters.agents.logs.files import FileTail
 from oah.core.model.runs.question import MAX_QUESTION_CHARACTERS
 from oah.core.model.runs.step import StepKind, StepOutcome, StepReport
 from oah.core.policy.runs.auto_answer import describe_tool_call
+from oah.files.confined import ConfinedFile
 from oah.ports.agent import AgentSpec, TurnControl
 
 TOOL_LOG = "tools.jsonl"

@@ -5,12 +5,12 @@ from __future__ import annotations
 import os
 from collections import defaultdict
 
-from oah.adapters.agents.confined_files import ConfinedFile
 from oah.adapters.agents.host.sandbox import session_roots
 from oah.adapters.agents.logs.files import MAX_READ_BYTES, FileTail, LogFiles
 from oah.core.dialogue.config.signals import Signal, SignalRules
 from oah.core.dialogue.terminal.screen import fold_text
 from oah.core.dialogue.transcripts.resume_rules import is_valid_session_ref
+from oah.files.confined import ConfinedFile
 
 
 class TranscriptSource:

@@ -8,10 +8,10 @@ from contextlib import suppress
 from dataclasses import asdict, replace
 from pathlib import Path
 
-from oah.adapters.agents.confined_files import ConfinedFile
 from oah.core.dialogue.config.options import PermissionsTable
 from oah.core.dialogue.protocol.fields import Json, get_text
 from oah.core.dialogue.protocol.planning import Planning, is_planning
+from oah.files.confined import ConfinedFile
 from oah.ports.agent import AgentSpec
 
 _FILE = ".oah-plan-mode.json"
