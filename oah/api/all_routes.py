@@ -13,6 +13,7 @@ from oah.api.routes import (
     bus,
     changes,
     dead_letters,
+    delegation,
     diffs,
     events,
     files,
@@ -78,6 +79,7 @@ ROUTERS = (
     mailbox_subscriptions.router,
     messages.router,
     session_messages.router,
+    delegation.router,
 )
 BUSIEST = (submit.router, requeue.router, runs.router)
 

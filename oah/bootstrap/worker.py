@@ -21,6 +21,7 @@ from oah.adapters.agents.terminal.live_view import LiveViewRegistry
 from oah.adapters.agents.terminal.recording import RecordingWriter
 from oah.adapters.agents.version_probe import VersionProbe
 from oah.adapters.forge.pull_requests import HttpForge
+from oah.adapters.git.exchange import GitExchange
 from oah.adapters.homes.directory import DirectoryHomes
 from oah.adapters.hooks.caller import HookExecutor
 from oah.adapters.inprocess.noop import AgentsByProfile, NoopAgentFactory
@@ -223,6 +224,7 @@ def build_worker_context(
     )
     spares = build_spares(replace(resources, blobs=starting_blobs), worker_id)
     slots = 1 if section.single_use else section.slots
+    changes = build_change_tracker(settings, blobs, granted)
     return WorkerContext(
         worker_id=worker_id,
         name=identity.name,
@@ -287,7 +289,8 @@ def build_worker_context(
         ),
         spares=spares,
         keeps_spares=may_keep_spares(settings),
-        diffs=build_change_tracker(settings, blobs, granted),
+        diffs=changes,
+        exchanges=partial(GitExchange, changes),
         place=homes.mark(),
         cleanup=build_local_home_cleanup(resources),
         free_disk_space=build_disk_eviction(resources, homes, spares, lambda name: profile_rules(name).home),
@@ -390,6 +393,7 @@ def build_profile_rules(settings: Settings, catalogue: Mapping[str, Profile]) ->
             reloads_env="run.env" in profile.boot,
             takes_messages=profile.accepts_messages,
             takes_instructions="instructions" in profile.supported_options,
+            takes_tools="delegate_to" in profile.supported_options,
             has_model=profile.has_model,
             has_own_sandbox=bool(profile.mount_points),
             program=profile.argv[0] if profile.argv else "",

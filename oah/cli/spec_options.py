@@ -148,6 +148,14 @@ SESSION_OPTIONS = (
         "Source of the project's hooks, MCP servers, rules and instructions. Use none for a stranger's code.",
         type=click.Choice(["checkout", "trusted_branch", "none"]),
     ),
+    SpecOption(
+        "--delegate-to",
+        "delegate_to",
+        "Let the agent delegate tasks to this agent. Repeatable.",
+        list,
+        multiple=True,
+        metavar="AGENT",
+    ),
     SpecOption("--max-memory", "max_memory_bytes", "Memory limit, such as 4GiB.", type=Parsed("size", parse_size)),
     SpecOption("--max-processes", "max_processes", "Limit on the number of processes.", type=click.IntRange(1)),
     SpecOption(

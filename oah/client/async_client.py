@@ -74,6 +74,7 @@ class AsyncClient:
     stream = iterable(Client.stream)
     events = iterable(Client.events)
     steer = awaitable(Client.steer)
+    children = awaitable(Client.children)
     fork_session = awaitable(Client.fork_session)
     dismiss = awaitable(Client.dismiss)
     cancel_many = awaitable(Client.cancel_many)

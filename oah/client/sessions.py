@@ -155,6 +155,20 @@ class SessionCalls(ClientBase):
         """
         return self._fetch(documents.Session, "GET", f"/v1/sessions/{quote_id(session_id)}")
 
+    def children(self, session_id: Ref) -> list[documents.Child]:
+        """List the children to which a session has delegated.
+
+        Args:
+            session_id: ID of the lead's session.
+
+        Returns:
+            The children by name, each with its state, change and usage.
+
+        Raises:
+            NotFound: If the session does not exist.
+        """
+        return self._list(f"/v1/sessions/{quote_id(session_id)}/children", {})
+
     def update_session(self, /, session_id: Ref, **changes: Any) -> documents.Session:
         """Update a session.
 

@@ -10,7 +10,7 @@ Permissions = Literal["read_only", "plan", "ask", "edit", "all"]
 """What an agent may do without asking, from least to most."""
 ProjectConfig = Literal["checkout", "trusted_branch", "none"]
 """Where a session's agent finds the project's hooks, MCP servers, rules, variables, skills and instructions."""
-AGENT_SESSION_OPTIONS = ("model", "effort", "instructions", "permissions", "mcp_servers")
+AGENT_SESSION_OPTIONS = ("model", "effort", "instructions", "permissions", "mcp_servers", "delegate_to")
 """The session options that a profile must support. A default for one agent does not apply to another."""
 AGENT_RUN_OPTIONS = ("attachments", "output_schema")
 """The run options that a profile must support."""
@@ -29,6 +29,8 @@ It is true for a review that nobody requested. That session gets no readable sec
 """
 CHANGE = "change"
 """A stored session option that is not part of the API. It marks the sessions that a named change has created."""
+DELEGATED = "delegated"
+"""A stored session option that is not part of the API. It ties a child to its lead. See `Delegated`."""
 OWN_PERMISSIONS = "own_permissions"
 """A stored session option that only an update can set. It is true while `oah exec --permissions own` lasts."""
 
@@ -116,6 +118,7 @@ class SessionOptions(TypedDict):
     max_memory_bytes: NotRequired[Annotated[int, "Limit on the memory of all the session's processes."]]
     max_processes: NotRequired[Annotated[int, "Limit on the number of the session's processes."]]
     allowed_hosts: NotRequired[Annotated[list[str], "The only hosts that the session may reach."]]
+    delegate_to: NotRequired[Annotated[list[str], "The agents to which the session's agent may delegate."]]
     messages_from: NotRequired[Annotated[Literal["workspace", "related"], "The agents that may message the session."]]
 
 

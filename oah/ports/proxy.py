@@ -25,10 +25,14 @@ def format_placeholder(nonce: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Forward:
-    """Send the request to `origin`, with the key of each placeholder."""
+    """Send the request to `origin`, with the key of each placeholder.
+
+    With an `idempotency_key`, the request is repeated while the origin is unavailable or has no result yet.
+    """
 
     origin: str
     keys: Mapping[str, str] = field(repr=False)
+    idempotency_key: str | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -31,6 +31,7 @@ from oah.ports.agent import AgentFactory, KillEscalation
 from oah.ports.broker.epochs import EpochSource
 from oah.ports.broker.protocol import Broker
 from oah.ports.clock import Clock, Ids
+from oah.ports.file_exchange import OpenExchange
 from oah.ports.homes import Homes
 from oah.ports.hooks import HookCaller
 from oah.ports.outcome_spool import OutcomeSpool
@@ -131,6 +132,8 @@ class ProfileRules:
     takes_messages: bool = True
     takes_instructions: bool = False
     """Whether it can add text to its agent's system prompt."""
+    takes_tools: bool = False
+    """Whether its agent can get the delegation tools."""
     has_model: bool = False
     """Whether its program is known to pass its input to a model, instead of executing it."""
     has_own_sandbox: bool = False
@@ -215,6 +218,7 @@ class WorkerContext:
     homes: Homes
     directories: LocalDirectories
     diffs: ChangeTracker
+    exchanges: OpenExchange
     repositories: RepositoryAdapters | None = None
     spares: SpareDirectories | None = None
     keeps_spares: bool = False

@@ -18,7 +18,12 @@ SYNCED_REF = "refs/oah/synced"
 RETIRED_REF = "refs/oah/retired"
 """The last merged commit, after which the clone restarted from the base branch."""
 OBJECT_ID = re.compile(r"[0-9a-f]{64}|[0-9a-f]{40}")
-_LIBRARIES = ("stage.sh", "clone.sh", "moves.sh", "history.sh", "salvage.sh")
+_LIBRARIES = ("stage.sh", "clone.sh", "moves.sh", "history.sh", "salvage.sh", "exchange.sh")
+
+
+def name_start_ref(session_id: str) -> str:
+    """Return the ref of the commit with which a child got its lead's files."""
+    return f"refs/oah/start/{session_id}"
 
 
 def shell_prelude(*settings: str) -> str:

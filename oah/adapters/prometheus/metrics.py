@@ -412,6 +412,12 @@ _WORKERS = (
         cause=frozenset({"refusal", "output_schema"}),
     ),
     counter(
+        "oah_delegation_calls_total",
+        "Calls of the delegation tools",
+        tool=frozenset({"delegate", "send", "wait", "list", "apply"}),
+        outcome=frozenset({"ok", "error"}),
+    ),
+    counter(
         "oah_agent_protocol_warnings_total",
         "An agent program's warnings, its unknown requests, and reports or answers that were lost",
         profile=None,

@@ -38,6 +38,9 @@ _MODEL_IN_PATH = re.compile(rb"/(?:models?|deployments)/([\w.@-]{1,200})[:/%]")
 _BEDROCK_PATH = re.compile(rb"/model/([\w.:%/-]{1,300})/(?:invoke|converse)")
 _INDEX_TYPE = re.compile(r"[/+](html|json)\b")
 _JITTER_SECONDS = 0.25
+_REPEAT_PAUSE = timedelta(seconds=1)
+_GATEWAY_ERRORS = (502, 503, 504)
+_REPEATABLE_TIMEOUTS = {"timeout": httpx.Timeout(60, connect=10).as_dict()}
 _TIMEOUTS = {"timeout": httpx.Timeout(900, connect=30).as_dict()}
 
 
@@ -88,10 +91,31 @@ class Exchange:
             decision = await asyncio.wrap_future(self._upstream.threads.submit(self._ticket.admit, self._model))
             if isinstance(decision, Refuse):
                 return await self._agent.refuse(decision)
-            wait = decision.wait if isinstance(decision, Hold) else await self._try_forward(decision)
+            if isinstance(decision, Hold):
+                wait: timedelta | None = decision.wait
+            else:
+                wait = await (self._try_repeatable if decision.idempotency_key else self._try_forward)(decision)
             if wait is None:
                 return None
             await asyncio.sleep(wait.total_seconds() + random.uniform(0, _JITTER_SECONDS))
+
+    async def _try_repeatable(self, route: Forward) -> timedelta | None:
+        """Work like `_try_forward`, but let the agent see only a whole and final response."""
+        request = self._build_request(route)
+        request.headers["idempotency-key"] = str(route.idempotency_key)
+        request.extensions = _REPEATABLE_TIMEOUTS
+        try:
+            response = await self._upstream.client.send(request)
+        except httpx.TransportError as error:
+            self._ticket.record_outcome(ProviderFailure(ProviderError.UNAVAILABLE, repr(error)))
+            return _REPEAT_PAUSE
+        wait = read_wait(response.headers)
+        if wait is not None or response.status_code in _GATEWAY_ERRORS:
+            return _REPEAT_PAUSE if wait is None else wait
+        await self._agent.start_response(response.status_code, KeyFilter(()).filter_headers(response.headers.raw))
+        await self._agent.write(response.content)
+        await self._agent.end_response()
+        return None
 
     async def _try_forward(self, route: Forward) -> timedelta | None:
         """Send the request once. Return None if the agent has its response, or the time until the next admission."""

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import asdict
 from typing import Any
 
-from sqlalchemy import delete, select, update
+from sqlalchemy import Connection, delete, select, update
 
 from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
 from oah.adapters.sql.db.transaction import Repository
@@ -130,8 +130,13 @@ class GitDefinitionRepository(Repository):
 
     def last_session_diff(self, session_id: SessionId) -> DiffSummary | None:
         """Return the whole change as the latest run captured it."""
-        query = select(runs.c.report).where(runs.c.session_id == session_id, runs.c.report.is_not(None))
-        finished = query.where(runs.c.ended_at.is_not(None)).order_by(runs.c.ended_at.desc())
         with self._database.read() as connection:
-            reports = connection.execute(finished.limit(100)).scalars().all()
-        return next(filter(None, (report_from_dict(each).session_diff for each in reports)), None)
+            return read_last_session_diff(connection, session_id)
+
+
+def read_last_session_diff(connection: Connection, session_id: SessionId) -> DiffSummary | None:
+    """Return a session's whole change as its latest run captured it."""
+    query = select(runs.c.report).where(runs.c.session_id == session_id, runs.c.report.is_not(None))
+    finished = query.where(runs.c.ended_at.is_not(None)).order_by(runs.c.ended_at.desc())
+    reports = connection.execute(finished.limit(100)).scalars().all()
+    return next(filter(None, (report_from_dict(each).session_diff for each in reports)), None)

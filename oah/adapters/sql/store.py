@@ -13,6 +13,8 @@ from oah.adapters.sql.changes import ChangeRepository
 from oah.adapters.sql.columns import now, to_us
 from oah.adapters.sql.db.database import Database
 from oah.adapters.sql.db.instrumented import InstrumentedDatabase
+from oah.adapters.sql.delegation.children import DelegationRepository
+from oah.adapters.sql.delegation.waits import MessageWaitRepository
 from oah.adapters.sql.fleet.commands import CommandRepository
 from oah.adapters.sql.fleet.cordons import CordonRepository
 from oah.adapters.sql.fleet.rollouts import RolloutRepository
@@ -99,6 +101,8 @@ class SqlStore:
         self.questions = QuestionRepository(database, telemetry)
         self.timeouts = TimeoutRepository(database, telemetry)
         self.child_runs = ChildRunRepository(database, telemetry)
+        self.delegation = DelegationRepository(database, telemetry)
+        self.message_waits = MessageWaitRepository(database, telemetry)
         self.conversations = ConversationRepository(database, telemetry)
         self.owners = OwnerRepository(database, telemetry)
         self.queues = QueueRepository(database, telemetry)

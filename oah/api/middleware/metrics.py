@@ -8,7 +8,7 @@ from oah.ports.clock import Clock
 from oah.ports.telemetry import Telemetry
 
 METHODS = frozenset({"GET", "POST", "PATCH", "PUT", "DELETE", "HEAD", "OPTIONS"})
-STREAMING_SUFFIXES = ("/events", "/subscribe", "/receive")
+STREAMING_SUFFIXES = ("/events", "/subscribe", "/receive", "/mcp")
 
 
 class MetricsMiddleware:

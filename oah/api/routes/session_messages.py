@@ -16,6 +16,7 @@ from oah.api.schemas.requests import Cursor, Limit, PathId
 from oah.api.schemas.responses import format_timestamp, json_bytes, json_response
 from oah.api.state import ApiState, ApiStateDep
 from oah.core import documents
+from oah.core.documents.messaging import Sender
 from oah.core.model.access.workspace import Scope
 from oah.core.model.ids import MessageId, SessionId
 from oah.core.model.messaging.message import AgentMessage, MessageMode, MessageState, parse_priority
@@ -192,6 +193,8 @@ def _get_own_session(api_state: ApiState, caller: Principal, session_id: str) ->
 
 def message_document(message: AgentMessage) -> documents.AgentMessage:
     """Serialize an agent message without its text."""
+    sender = message.sender
+    origin: Sender = {"by": sender.by, "session_id": sender.session_id, "run_id": sender.run_id}
     return {
         "id": message.message_id,
         "session_id": message.session_id,
@@ -203,11 +206,7 @@ def message_document(message: AgentMessage) -> documents.AgentMessage:
         "attempts": message.attempts,
         "redelivered": message.redelivered,
         "reason": message.reason,
-        "sender": {
-            "by": message.sender.by,
-            "session_id": message.sender.session_id,
-            "run_id": message.sender.run_id,
-        },
+        "sender": {**origin, "name": sender.name} if sender.name else origin,
         "run_id": message.run_id,
         "callback": message.callback,
         "created_at": format_timestamp(message.created_at),

@@ -10,6 +10,7 @@ from oah.core.model.runs.run import Run, RunStatus
 from oah.core.options import (
     AUTOMATIC_REVIEW,
     CHANGE,
+    DELEGATED,
     INHERITED_HOSTS,
     NEEDS_RELEASE,
     RepositoryOptions,
@@ -17,7 +18,7 @@ from oah.core.options import (
     SessionOptions,
 )
 
-_INTERNAL = frozenset({AUTOMATIC_REVIEW, CHANGE, INHERITED_HOSTS, NEEDS_RELEASE})
+_INTERNAL = frozenset({AUTOMATIC_REVIEW, CHANGE, DELEGATED, INHERITED_HOSTS, NEEDS_RELEASE})
 
 
 def session_option_fields(options: SessionOptions) -> SessionOptions:

@@ -15,6 +15,7 @@ from oah.runtime.mailbox_watcher import MailboxWatcher
 from oah.services.messaging.expiry import MailboxExpiry
 from oah.services.messaging.mailboxes import MailboxService, MailRules
 from oah.services.messaging.wake import AgentMessageSweep, AgentNotifier
+from oah.services.runs.sessions import close_children
 from oah.settings import Settings
 
 
@@ -72,6 +73,9 @@ def declare_message_duties(resources: ProcessResources, rules: ControllerConfig)
     measure = partial(Duty, every=rules.measure_every, thread=GAUGES)
     return [
         Duty("repair_agent_messages", lambda _: messages(epoch()), every=rules.mail_every, thread=UPKEEP),
+        Duty(
+            "close_children", lambda _: close_children(store, broker, epoch()), every=rules.measure_every, thread=UPKEEP
+        ),
         # A thread of its own, because expiring a full mailbox can take seconds.
         Duty("expire_mail", lambda _: mail(), every=rules.mail_every, thread=DutyThread("mail")),
         measure("measure_mailboxes", lambda _: mail.measure(), on_loss=mail.clear),

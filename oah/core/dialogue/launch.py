@@ -7,11 +7,12 @@ import re
 import shlex
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, cast
 
 from oah.core.dialogue.config.options import LaunchTable, OptionsTable
+from oah.core.model.sessions.delegation import SERVER_NAME
 from oah.core.model.sessions.user_environment import UserEnvironment
-from oah.core.options import McpServer, SessionOptions
+from oah.core.options import DELEGATED, McpServer, SessionOptions
 from oah.errors import AgentError
 
 _PLACEHOLDER = re.compile(r"\{(value|toml|json)\}")
@@ -72,10 +73,20 @@ def plan_launch(
         launch.add(getattr(table.permissions, options["permissions"]))
     if table.mcp_servers is not None:
         _require_expressible(servers, table.mcp_servers)
+    _configure_delegation(launch, table, options)
     others = {**user.mcp_servers, **(project_servers or {})}
     inherited = {name: server for name, server in others.items() if name not in servers}
     _add_servers(launch, table.mcp_servers, inherited, env, mcp_file=mcp_file)
     return launch
+
+
+def _configure_delegation(launch: Launch, table: OptionsTable, options: SessionOptions) -> None:
+    if SERVER_NAME not in launch.mcp_servers or not ("delegate_to" in options or DELEGATED in options):
+        return
+    may_edit = options.get("permissions", table.default_permissions) in ("edit", "all")
+    for each in filter(None, (table.delegate_to, table.approve_apply if may_edit else None)):
+        launch.add(each)
+        launch.mcp_servers[SERVER_NAME] = cast(McpServer, merge_config(launch.mcp_servers[SERVER_NAME], each.server))
 
 
 def _add_servers(

@@ -19,6 +19,7 @@ from oah.core.documents.changes import (
     TaskPullRequest,
 )
 from oah.core.documents.console import Activity, ActivityBucket, AgentOffer, Identity, LoginCode, Logout
+from oah.core.documents.delegation import Child, McpResponse
 from oah.core.documents.fleet import (
     Agent,
     Cap,
@@ -163,6 +164,8 @@ from oah.core.documents.system import FieldError, Health, Problem, Readiness
 from oah.core.options import Attachment, McpServer, PublishOptions, RepositoryOptions
 
 __all__ = [
+    "Child",
+    "McpResponse",
     "Activity",
     "ActivityBucket",
     "Agent",

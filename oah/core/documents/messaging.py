@@ -145,6 +145,7 @@ class Sender(TypedDict):
     by: Annotated[str, "Actor that sent the message."]
     session_id: Annotated[str | None, "Session of the sending agent."]
     run_id: Annotated[str | None, "Run of the sending agent."]
+    name: NotRequired[Annotated[str, "Between a lead and its children: `lead`, a child's name, or `OAH`."]]
 
 
 class AgentMessage(TypedDict):

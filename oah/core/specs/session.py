@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, ClassVar, Literal
+from typing import Annotated, Any, ClassVar, Literal
 
 from pydantic import Field
 
@@ -16,6 +16,7 @@ from oah.core.specs.hosts import HostList
 from oah.core.specs.repository import RepositoryChoice, SecretRef
 
 Effort = Literal["low", "medium", "high", "xhigh", "max"]
+_AgentName = Annotated[str, Field(min_length=1, max_length=64)]
 MODEL_PATTERN = r"^[A-Za-z0-9][!-~]{0,255}$"
 
 
@@ -57,6 +58,9 @@ class SessionSpec(Body):
     )
     allowed_hosts: HostList | None = Field(
         default=None, description="The only hosts that the session may reach, besides its provider and OAH's API."
+    )
+    delegate_to: list[_AgentName] = Field(
+        default=[], max_length=10, description="Give the agent tools with which it delegates to these agents."
     )
     messages_from: Literal["workspace", "related"] | None = Field(
         default=None,

@@ -33,6 +33,7 @@ from oah.ports.store.access.audit import AuditStore
 from oah.ports.store.access.logins import LoginStore
 from oah.ports.store.access.secrets import SecretStore
 from oah.ports.store.changes import ChangeStore, TaskStore
+from oah.ports.store.delegation import DelegationStore, MessageWaitStore
 from oah.ports.store.dispatch.breakers import BreakerStore
 from oah.ports.store.dispatch.pauses import PauseStore
 from oah.ports.store.dispatch.recovery import OwnerRow, QueuedSession, RecoveryAction, RecoveryWrite
@@ -514,6 +515,10 @@ class Store(Protocol):
     def cancellations(self) -> CancellationStore: ...
     @property
     def child_runs(self) -> ChildRunStore: ...
+    @property
+    def delegation(self) -> DelegationStore: ...
+    @property
+    def message_waits(self) -> MessageWaitStore: ...
     @property
     def conversations(self) -> ConversationStore: ...
     @property

@@ -47,6 +47,7 @@ def list_problems(store: Store, broker: Broker, workspace_id: WorkspaceId | None
         *policy.find_silence(facts.silent_runs),
         *map(policy.describe_quarantine, facts.quarantined),
         *map(policy.describe_dead_letters, facts.dead_letters),
+        *policy.find_wake_chains(facts.wake_chains),
         *_find_stalls(queues, facts.now),
         *(_find_unserved_lanes(queues, facts.now) if workspace_id is None else ()),
     ]

@@ -13,6 +13,7 @@ from oah.core.model.dispatch.lane import Lane
 from oah.core.model.fleet.worker import WorkerReport, WorkerState
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.runs.run import Run, RunStatus, Step
+from oah.core.model.runs.step import MESSAGE_WAIT
 from oah.core.model.sessions.session import Placement
 from oah.core.model.storage.checkpoint import ASLEEP_KEY
 from oah.core.policy.monitoring import wait_reasons as waiting
@@ -94,7 +95,8 @@ def _add_step_details(reason: WaitReason, step: Step) -> WaitReason:
     """Add the waiting step's details to a reason. An answered question waits only for a slot."""
     data = {"asked": step.name, "since": step.at}
     if "children" in step.data:
-        return WaitReason(WaitCode.WAITING_CHILDREN, "waiting for its child runs to finish", {"since": step.at})
+        awaited = "another agent" if MESSAGE_WAIT in step.data else "its child runs to finish"
+        return WaitReason(WaitCode.WAITING_CHILDREN, f"waiting for {awaited}", {"since": step.at})
     if "answer" in step.data:
         return replace(reason, message="answered; resumes when its worker has a free slot", data=data)
     if ASLEEP_KEY in step.data:

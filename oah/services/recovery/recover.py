@@ -200,7 +200,12 @@ class RecoverOwners:
 
 def _build_view(owner: OwnerRow, *, announced: bool) -> lost_runs.View:
     return lost_runs.View(
-        owner.run_status, owner.recovery_attempts, owner.cancel_requested, announced, owner.uncounted_losses
+        owner.run_status,
+        owner.recovery_attempts,
+        owner.cancel_requested,
+        announced,
+        owner.uncounted_losses,
+        owner.awaits_agents,
     )
 
 

@@ -10,6 +10,7 @@ from oah.core.model.ids import WorkspaceId
 from oah.core.model.repositories.environment_file import FILE_NAME
 from oah.core.model.repositories.repository import GitRepository, decode_repository, from_stored
 from oah.core.model.sessions.session import Session, secret_names
+from oah.core.options import DELEGATED
 from oah.core.policy.repositories.definitions import combine, follow
 from oah.core.policy.repositories.publishing import check_credential_use
 from oah.core.specs.environment_file import parse_environment_file
@@ -110,6 +111,10 @@ def read_repository(store: RepositoryStore, session: Session) -> GitRepository |
 
 def require_publishable(session: Session, *, pull_request: bool) -> None:
     """Raise `InvalidRequest` (`cannot_publish`) before the agent does work that could not be published."""
+    if DELEGATED in session.options:
+        raise InvalidRequest(
+            "a lead's child cannot publish", code="cannot_publish", hint="let its lead apply the change"
+        )
     repository = session.repository
     if repository is None:
         raise InvalidRequest("only a session with a repository can publish", code="cannot_publish", hint="pass --repo")

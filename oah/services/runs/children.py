@@ -17,10 +17,10 @@ from oah.core.model.runs.run import Run
 from oah.core.model.sessions.session import Session, secret_names
 from oah.core.options import INHERITED_HOSTS, SessionOptions
 from oah.core.policy.access import admission
+from oah.core.policy.delegation.inheritance import inherit_provider, limit_permissions
 from oah.core.policy.isolation.hosts import require_within
 from oah.core.policy.runs import children
 from oah.core.policy.sessions.agent_options import child_permissions
-from oah.core.policy.sessions.inheritance import inherit_provider, limit_permissions
 from oah.core.policy.sessions.project_config import inherit_source
 from oah.core.specs.run import RunSpec
 from oah.core.specs.session import SessionSpec
@@ -102,6 +102,8 @@ class ParentScope:
         Raises `Forbidden`, or any error from validating and storing the session.
         """
         lane = self.own.lane
+        for name in spec.delegate_to:
+            self.rules.reach.check(replace(lane, profile=name), lane)
         spec = spec.model_copy(update={"agent": spec.agent or lane.profile, "pool": spec.pool or lane.pool})
         if permissions := child_permissions(spec.permissions, self.own.options):
             spec = spec.model_copy(update={"permissions": permissions})

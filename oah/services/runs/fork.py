@@ -9,8 +9,7 @@ from oah.core.model.ids import RunId, SessionId
 from oah.core.model.sessions.session import Session
 from oah.core.model.storage.artifact import blob_generation, home_archive_prefix, is_checkpoint_key
 from oah.core.model.storage.home import EMPTY_SNAPSHOT, SessionHome
-from oah.core.policy.repositories.definitions import for_fork
-from oah.core.policy.sessions.own_permissions import remove_choice
+from oah.core.policy.delegation.inheritance import derive_session
 from oah.errors import Conflict, InDoubt, NotFound, OahError, RequestError
 from oah.ports.clock import Ids
 from oah.ports.store.protocol import RunStore, SessionStore
@@ -45,8 +44,7 @@ class ForkSession:
             )
         snapshot = self._choose_snapshot(source, run_id) if name is None else _locate_snapshot(source, run_id, name)
         request = {"fork": [source.id, name or run_id]}
-        fork = replace(source, id=SessionId(self.ids.new("ses")), parent_run_id=None, checkout=None)
-        fork = replace(fork, options=remove_choice(for_fork(source)), actor=by)
+        fork = derive_session(source, SessionId(self.ids.new("ses")), by=by)
         try:
             stored = save(self.sessions, self._copy_files(source, fork, snapshot), key, request)
         except OahError as error:

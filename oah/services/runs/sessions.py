@@ -12,10 +12,12 @@ from typing import Any
 from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import EpochId, RunId, SessionId, WorkspaceId
 from oah.core.model.messaging.message import WakeMode
+from oah.core.model.sessions.delegation import SERVER_NAME
 from oah.core.model.sessions.session import HoldReason, Session, SessionState
 from oah.core.model.storage.home import Worktree, is_valid_git_ref
 from oah.core.options import AUTOMATIC_REVIEW, CHANGEABLE_OPTIONS
 from oah.core.policy.access import admission
+from oah.core.policy.delegation.inheritance import switch_agent
 from oah.core.policy.isolation.hosts import require_within
 from oah.core.policy.sessions import own_permissions
 from oah.core.policy.sessions.agent_options import require_support
@@ -105,7 +107,16 @@ def prepare(
         actor=by or None,
         **validate_fields({**fields, "env": spec.environment}, rules),
     )
-    return attach_repository(store.repositories, session, spec)
+    session = attach_repository(store.repositories, session, spec)
+    _check_delegates(session, agents, rules)
+    return session
+
+
+def _check_delegates(session: Session, agents: Callable[[str], frozenset[str]] | None, rules: admission.Rules) -> None:
+    for name in session.options.get("delegate_to", ()):
+        if SERVER_NAME in session.options.get("mcp_servers", ()):
+            raise InvalidRequest(f"delegate_to needs the MCP server name '{SERVER_NAME}'", hint="rename your server")
+        switch_agent(session, _resolve_lane(SessionSpec(agent=name), agents).profile, rules)
 
 
 def require_pool(store: AccessStore, pool: str, workspace_id: WorkspaceId) -> None:
@@ -209,7 +220,16 @@ def close(
         store.sessions.close_session(session_id, workspace_id, by=by)
     if not keep_agent:
         _close_warm_agent(store.commands, broker, session_id, by=by)
+    if "delegate_to" in session.options:
+        close_children(store, broker, epoch, lead=session_id)
     return store.sessions.get_session(session_id, workspace_id)
+
+
+def close_children(store: Store, broker: Broker, epoch: EpochId | None, *, lead: SessionId | None = None) -> None:
+    """Close the children of one closed lead, or some of any closed lead. Raises `Unavailable`."""
+    for child in store.delegation.list_children_to_close(lead):
+        close(store, broker, epoch, child, None, cancelling=True, by="system")
+        store.delegation.set_closes_with_lead(child, closes=False)
 
 
 def reopen(store: Store, session: Session, *, home_retention: timedelta | None, by: str) -> Session:

@@ -82,5 +82,12 @@ class CommandHandler:
                 self._rollout.begin()
             case CommandKind.WARN:
                 warn_active_runs(self._context, str(command.data["text"]))
-            case CommandKind.KILL | CommandKind.CLOSE | CommandKind.STEER | CommandKind.INPUT | CommandKind.LEND:
+            case (
+                CommandKind.KILL
+                | CommandKind.CLOSE
+                | CommandKind.STEER
+                | CommandKind.INPUT
+                | CommandKind.LEND
+                | CommandKind.FILES
+            ):
                 self._run_commands(command)

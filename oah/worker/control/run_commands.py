@@ -1,4 +1,4 @@
-"""Handle commands for individual runs and sessions: steer, input, kill, lend and close."""
+"""Handle commands for individual runs and sessions: steer, input, kill, lend, files and close."""
 
 from __future__ import annotations
 
@@ -49,6 +49,8 @@ class RunCommandHandler:
                 self._request_kill(command)
             case CommandKind.LEND:
                 self.lend(command)
+            case CommandKind.FILES:
+                self._serve_files(command)
             case CommandKind.CLOSE:
                 self._close(SessionId(command.data["session_id"]))
             case _:
@@ -61,10 +63,18 @@ class RunCommandHandler:
             if token == self._table.find_token(session_id):
                 self._evict(session_id)
 
+    def _find_assignment(self, command: WorkerCommand) -> Assignment | None:
+        target = (command.run_id, command.attempt)
+        active = (*self._slots.working, *self.waiting())
+        return next((each for each in active if (each.fence.run_id, each.fence.attempt) == target), None)
+
+    def _serve_files(self, command: WorkerCommand) -> None:
+        if (assignment := self._find_assignment(command)) and assignment.serve_files:
+            start_thread(assignment.serve_files, args=(command,), name="files")
+
     def _request_kill(self, command: WorkerCommand) -> None:
-        for assignment in [*self._slots.working, *self.waiting()]:
-            if (assignment.fence.run_id, assignment.fence.attempt) == (command.run_id, command.attempt):
-                self._table.request_kill(assignment.fence, timedelta(milliseconds=int(command.data["after_ms"])))
+        if assignment := self._find_assignment(command):
+            self._table.request_kill(assignment.fence, timedelta(milliseconds=int(command.data["after_ms"])))
 
     def _close(self, session_id: SessionId) -> None:
         self._closed = {each: token for each, token in self._closed.copy().items() if self._table.has_session(each)}

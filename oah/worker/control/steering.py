@@ -157,5 +157,10 @@ def _format_input(command: WorkerCommand) -> str:
     if message_id is None:
         return text
     sender = command.data.get("sender") or {}
-    author = Sender(by=sender.get("by") or "", session_id=sender.get("session_id"), run_id=sender.get("run_id"))
+    author = Sender(
+        by=sender.get("by") or "",
+        session_id=sender.get("session_id"),
+        run_id=sender.get("run_id"),
+        name=sender.get("name"),
+    )
     return format_agent_message(str(message_id), author, text)

@@ -7,12 +7,14 @@ from dataclasses import dataclass, field, replace
 
 from oah.core.model.record import record
 from oah.core.model.runs.run import Run
+from oah.core.model.sessions.delegation import SERVER_NAME
 from oah.core.model.sessions.project_config import ConfigSource
 from oah.core.model.sessions.session import Session
 from oah.core.model.sessions.user_configuration import UserConfiguration
 from oah.core.model.sessions.user_environment import UserEnvironment
 from oah.core.parsing.secret_mask import RUN_KEY_MASK, SecretMask
 from oah.core.policy.providers.caller import Caller, apply_login, combine_environment
+from oah.core.policy.providers.proxy_routes import exempt_loopback
 from oah.core.policy.runs import auto_answer
 from oah.core.policy.sessions.own_permissions import find_obstacle, is_users_run
 from oah.core.policy.sessions.project_config import choose_source
@@ -117,6 +119,7 @@ class SessionAccess:
         caller_keys = self.callers.find_caller_keys(started.session) if has_program else None
         if caller_keys is not None:
             caller = caller_keys.caller
+            started = replace(started, session=replace(started.session, env={**caller_keys.env, **started.session.env}))
             links_settings = any(caller.home_links.values())  # The link to a login, added next, names no provider.
             rules = self.providers.get_rules(started.session)
             caller = apply_login(started.session, caller, rules)
@@ -177,6 +180,12 @@ class SessionAccess:
             session = replace(session, options={**session.options, "allowed_hosts": list(networks.agent_hosts)})
             if previous and previous.network and (previous.fence == fence or previous.network == networks.agent):
                 networks = networks.sharing_refusals_of(previous.network)
+        if self.providers.tools.has_tools(session):
+            server, placeholder = self.providers.tools.grant(fence, self.providers.start_proxy().url)
+            servers = {**session.options.get("mcp_servers", {}), SERVER_NAME: server}
+            session = replace(session, options={**session.options, "mcp_servers": servers})
+            env = {**proxied.env, **exempt_loopback(proxied.env)}
+            proxied = replace(proxied, env=env, mask=proxied.mask.including([placeholder]))
         return Access(
             session,
             fence,

@@ -6,11 +6,13 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 
 from oah.core.model.ids import SessionId
+from oah.core.model.sessions.delegation import find_lead
 from oah.core.model.sessions.session import Session
 from oah.core.policy.providers.caller_keys import CallerKeys
 from oah.errors import NotFound
 from oah.ports.store.protocol import Store
 from oah.runtime.exec_records import ExecRecords
+from oah.services.runs.lineage import read_parent_session
 
 
 class Callers:
@@ -29,7 +31,8 @@ class Callers:
         if self._records.exist():
             for session_id in self._list_lineage(session):
                 if self._records.has(session_id) and (caller_keys := self._request(session_id)):
-                    return caller_keys
+                    is_child = session_id != session.id and session_id == find_lead(session)
+                    return caller_keys.for_child(session) if is_child else caller_keys
         return None
 
     def _list_lineage(self, session: Session) -> Iterator[SessionId]:
@@ -37,9 +40,10 @@ class Callers:
             while True:
                 yield session.id
                 if session.home is not None and session.home.forked_from:
-                    origin = SessionId(session.home.forked_from)
+                    session = self._store.sessions.get_session(
+                        SessionId(session.home.forked_from), session.workspace_id
+                    )
                 elif session.parent_run_id is not None:
-                    origin = self._store.runs.get_run(session.parent_run_id, session.workspace_id).session_id
+                    session = read_parent_session(self._store, session, session.parent_run_id)
                 else:
                     return
-                session = self._store.sessions.get_session(origin, session.workspace_id)

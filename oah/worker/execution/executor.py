@@ -22,6 +22,7 @@ from oah.worker.execution.attempt import Attempt, AttemptServices
 from oah.worker.execution.breakers import Breakers
 from oah.worker.execution.callers import Callers
 from oah.worker.execution.continuation import Continuations
+from oah.worker.execution.delegation import DelegationServices
 from oah.worker.execution.endings import Endings
 from oah.worker.execution.hooks import HookRunner
 from oah.worker.execution.message_delivery import MessageDeliverer
@@ -105,6 +106,13 @@ class AttemptExecutor:
             launcher=launcher,
             continuations=Continuations(store.conversations),
             messages=MessageDeliverer(store.agent_messages, context.telemetry, context.message_attempts, on_events),
+            delegation=DelegationServices(
+                store=store.delegation,
+                broker=context.broker,
+                ids=context.ids,
+                exchanges=context.exchanges,
+                directories=context.directories,
+            ),
             turns=TurnRunner(
                 answer_rules=context.answer_rules,
                 records=records,

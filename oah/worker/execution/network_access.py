@@ -14,7 +14,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from oah.core.model.sessions.session import Session
-from oah.core.options import INHERITED_HOSTS
+from oah.core.options import DELEGATED, INHERITED_HOSTS
 from oah.core.parsing.hosts import format_host
 from oah.core.policy.isolation import hosts
 from oah.core.policy.isolation.hosts import Endpoint, HostLimits, Hosts
@@ -23,6 +23,7 @@ from oah.errors import AgentError, NotFound
 from oah.ports.proxy import Proxy
 from oah.ports.store.protocol import StartedRun
 from oah.services.repositories.definitions import read_repository
+from oah.services.runs.lineage import read_parent_session
 from oah.worker.context import WorkerContext
 from oah.worker.execution.provider_access import ProxiedEnvironment
 from oah.worker.state.session_network import SessionNetwork
@@ -74,7 +75,9 @@ class NetworkAccess:
         services = {hosts.find_endpoint(url) for url in (context.api_url(), context.nats_url)}
         # The stored option `INHERITED_HOSTS` shows that a parent limited the list. It is needed because the parent may
         # be unknown: a fork has no link to it, and retention may have deleted it.
-        is_chosen_freely = inherited.agent is None and INHERITED_HOSTS not in session.options
+        # A lead's child has only variables that the lead's creator chose.
+        is_limited = started.workspace_has_host_list if DELEGATED in session.options else inherited.agent is not None
+        is_chosen_freely = not is_limited and INHERITED_HOSTS not in session.options
         services.add(self._find_provider(session, proxied, listed, is_chosen_freely=is_chosen_freely))
         implied = frozenset(filter(None, services))
         agent = SessionNetwork(session.id, self._start_proxy(), listed | implied)
@@ -92,7 +95,7 @@ class NetworkAccess:
         # Retention may have deleted an ancestor. The session's own list was derived from that ancestor's list.
         with suppress(NotFound):
             while session.parent_run_id is not None:
-                session = store.sessions.get_session(store.runs.get_run(session.parent_run_id, None).session_id, None)
+                session = read_parent_session(store, session, session.parent_run_id)
                 if (own := session.options.get("allowed_hosts")) is not None:
                     limits = limits.narrowed(own, self._read_setup_hosts(session))
         return limits

@@ -33,6 +33,7 @@ from oah.ports.secrets import ResolvedSecret
 from oah.ports.store.protocol import RunFence, StartedRun
 from oah.worker.context import WorkerContext
 from oah.worker.execution.secrets import Variables
+from oah.worker.execution.tool_access import ToolAccess
 from oah.worker.state.lease_table import LeaseTable
 from oah.worker.state.provider_requests import ProviderRequests, Route
 
@@ -66,6 +67,7 @@ class ProviderAccess:
     def __init__(self, context: WorkerContext, table: LeaseTable) -> None:
         self._context = context
         self._table = table
+        self.tools = ToolAccess(context, table)
         self._starting = threading.Lock()
         self._proxy: Proxy | None = None
         self._lock = threading.Lock()
@@ -231,7 +233,7 @@ class ProviderAccess:
     def _issue_ticket(self, placeholders: Set[str]) -> Ticket | None:
         routing = self._by_placeholder.get(min(placeholders, default=""))
         if routing is None or not placeholders <= routing.routes.keys() or not self._is_live(routing):
-            return None
+            return self.tools.issue_ticket(placeholders)
         routes = {name: routing.routes[name] for name in placeholders}
         return routing.requests.open(routes) if len({route.origin for route in routes.values()}) == 1 else None
 

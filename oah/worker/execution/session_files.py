@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import threading
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, replace
@@ -88,6 +89,7 @@ class AttemptFiles:
     Attributes:
         home: The directories, with the last save that SQL has recorded.
         restored_position: That of the run's checkpoint, if the conversation comes from it instead of a surviving disk.
+        lock: Held during a checkpoint, and by a change of several files that a checkpoint must not divide.
     """
 
     def __init__(
@@ -102,6 +104,7 @@ class AttemptFiles:
     ) -> None:
         self.session = session
         self.home = home
+        self.lock = threading.Lock()
         self.restored_position = restored_position
         self._homes = shared.homes
         self._conversations = shared.conversations
@@ -262,7 +265,10 @@ class AttemptFiles:
 
     def _take_checkpoint(self, session_ref: str | None, *, live: bool) -> SessionHome | None:
         position = self._find_position(live=live)
-        return self._homes.checkpoint(self.home, self._with_conversation(session_ref), self._rules, position, live=live)
+        with self.lock:
+            return self._homes.checkpoint(
+                self.home, self._with_conversation(session_ref), self._rules, position, live=live
+            )
 
     def _take_snapshot(self, session_ref: str | None) -> SessionHome:
         saved = self._homes.save(self.home, self._with_conversation(session_ref), self._rules)

@@ -11,6 +11,7 @@ from typing import assert_never
 from oah.core.model.messaging.delivery import InjectionOutcome
 from oah.core.model.messaging.message import AgentMessage
 from oah.core.model.runs.turn import Continue, Describe, Fix, FollowUp, Message, Prompt, Turn
+from oah.core.model.sessions.delegation import find_lead
 from oah.core.model.sessions.session import Session
 from oah.core.model.storage.checkpoint import TurnProgress
 from oah.core.options import AUTOMATIC_REVIEW, RunOptions
@@ -62,6 +63,7 @@ class TurnRunner:
         """Build a turn's request, with the time that the run has left. A driver may take the last refusal reason."""
         run = control.assignment.started.run
         options = include_local_files(run.options, run.session_id, self.records)
+        is_in_delegation = find_lead(control.assignment.started.session) is not None
         request = partial(
             TurnRequest,
             run_id=run.id,
@@ -75,7 +77,7 @@ class TurnRunner:
             instructions=instructions,
             secrets=rotated_secrets,
             goes_on=more_may_follow,
-            may_follow_up=bool(refusal_reasons) or "output_schema" in options,
+            may_follow_up=bool(refusal_reasons) or "output_schema" in options or is_in_delegation,
             take_refusal_reason=lambda: refusal_reasons.pop() if refusal_reasons else None,
             progressed=progressed,
         )

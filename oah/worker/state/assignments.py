@@ -16,6 +16,7 @@ from oah.core.model.runs.turn import Turn
 from oah.ports.agent import Agent
 from oah.ports.clock import Clock
 from oah.ports.resources import AttemptMeter
+from oah.ports.store.fleet.commands import WorkerCommand
 from oah.ports.store.protocol import RunFence, Settlement, StartedRun
 from oah.runtime.threads import start_thread
 
@@ -86,6 +87,8 @@ class Assignment:
     phase: str = ""
     """The name under which `PhaseTimer` counts the attempt's current work."""
     suspended: SuspendedTurn | None = None
+    serve_files: Callable[[WorkerCommand], None] | None = None
+    """Answers a lead's `FILES` command."""
     meter: AttemptMeter | None = None
     saved_at: float | None = None
     """When the running turn began or had its last checkpoint, in monotonic seconds. None if it takes no checkpoints."""

@@ -17,6 +17,7 @@ from datetime import timedelta
 
 from oah.core.model.ids import SessionId
 from oah.core.model.runs.run import ReadyClass
+from oah.core.model.runs.step import MESSAGE_WAIT
 from oah.errors import Conflict, LeaseError, NotFound
 from oah.ports.broker.protocol import EnsureRequest
 from oah.ports.store.runs.questions import TERMINAL_ACTOR
@@ -237,7 +238,9 @@ class WaitingRuns:
         """Enqueue the runs that have an answer or no unfinished children."""
         by_run = {each.fence.run_id: each for each in waiting}
         steps = self._context.store.steps.get_open_waits(list(by_run))
-        parents = [run_id for run_id, step in steps.items() if "children" in step.data]
+        parents = [
+            run_id for run_id, step in steps.items() if "children" in step.data and MESSAGE_WAIT not in step.data
+        ]
         children_done = (
             set(parents) - self._context.store.child_runs.filter_runs_with_live_children(parents) if parents else set()
         )

@@ -91,6 +91,7 @@ BODIES = {
     ("POST", "/v1/pools/{pool}/cordon"): {"for_seconds": 60},
     ("POST", "/v1/queue/repair"): {"reconcile": True},
     ("POST", "/v1/pools/{pool}/drain"): {"stay": True},
+    ("POST", "/v1/mcp"): {"jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": {"name": "list"}},
     ("POST", "/v1/bus/redrive"): {},
     ("POST", "/v1/rollouts"): {"pool": "default"},
 }
@@ -268,7 +269,7 @@ GUARDED = (
     (r"POST /v1/(jobs/|runs/requeue)", "operate"),
     (r"PATCH /v1/runs/|POST /v1/runs/\{run_id\}/(requeue|dismiss)", "operate"),
     (r"(POST|DELETE) /v1/(dead-letters|bus)|\w+ /v1/webhooks", "operate"),
-    (r"GET |POST /v1/schedules:preview|\w+ /v1/logins", "read"),
+    (r"GET |POST /v1/schedules:preview|\w+ /v1/logins|POST /v1/mcp", "read"),
     (r"(POST|PATCH|DELETE) /v1/(sessions|runs|mailboxes|schedules)|POST .*/review-trials", "run"),
     (r"(POST|PATCH|DELETE) /v1/(sessions|runs|mailboxes|schedules|changes)", "run"),
 )

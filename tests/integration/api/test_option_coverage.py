@@ -42,6 +42,7 @@ VALUES = {
     "--session-metadata": '{"ticket": 7}',
     "--metadata": '{"commit": "abc"}',
     "--attach": str(Path(__file__).parents[2] / "support" / "samples" / "attachment.txt"),
+    "--delegate-to": "shell",
     "--wake": "eager",
     "--class": "subagent",
     "--on-busy": "interrupt",

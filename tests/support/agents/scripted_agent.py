@@ -35,10 +35,10 @@ def failure(code, **fields):
     return TurnResult(status=TurnStatus.FAILED, error_code=code, **fields)
 
 
-def hold(turn):
+def hold(turn, within=10):
     """Work until the test releases the turn, or the worker stops it."""
     turn.program.script.held.append(turn)
-    eventually(lambda: turn.released or turn.program.closes or turn.control.cancel_requested())
+    eventually(lambda: turn.released or turn.program.closes or turn.control.cancel_requested(), within=within)
     if turn.program.closes:
         return failure("agent_exited")
     return None if turn.released else CANCELLED

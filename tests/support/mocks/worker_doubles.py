@@ -159,6 +159,7 @@ def context(store: Any, broker: Any, *, clock: ManualClock | None = None, **rest
         "workspace_answers": lambda workspace: (),
         "find_start_fault": lambda profile, code: None,
         "on_ready": lambda: None,
+        "exchanges": None,
         **NO_PROCESS,
     }
     return WorkerContext(**{**parts, **rest})

@@ -35,6 +35,9 @@ MOVED = (
     "system/agents/test_quick_start.py::test_one_command_*[codex*",
     "system/agents/test_session_directories.py::*[claude-code-direct]",
     "system/agents/test_same_as_alone.py::*[codex-direct*",
+    # Delegation keeps one command with a Claude Code lead and Codex children.
+    "system/agents/test_delegation.py::*[codex-direct-*",
+    "system/agents/test_delegation.py::test_variant_*",
     # A plan keeps its conformance cell, and tests/integration/attempts moves an approval to another disk.
     "system/agents/test_sleep.py::test_plan_mode_*",
     # test_continuation.py, test_sleep.py and test_watched_repository.py are the short forms.

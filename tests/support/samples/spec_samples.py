@@ -34,6 +34,7 @@ SESSION_SAMPLES = {
     "instructions": Sample("Be brief.", "--instructions 'Be brief.'"),
     "permissions": Sample("edit", "--permissions edit"),
     "mcp_servers": Sample({"notes": {"command": "notes"}}, """--mcp-servers '{"notes": {"command": "notes"}}'"""),
+    "delegate_to": Sample(["shell"], "--delegate-to shell"),
     "messages_from": Sample("related", "--messages-from related"),
     "project_config": Sample("none", "--project-config none"),
     "max_memory_bytes": Sample(2**30, "--max-memory 1GiB"),

@@ -23,7 +23,9 @@ def test_runs_after_a_refusal_share_the_limit(monkeypatch, capsys):
     options = ExecOptions(run_spec={"max_tokens": 100, "max_cost_usd": 1.0})
     monkeypatch.setattr(execute, "_collect_result", lambda *_: run)
     with pytest.raises(OahError) as stopped:
-        execute._converse(SimpleNamespace(client=client, shared=False, local=True, work_dir=None), "r", None, options)
+        execute._converse(
+            SimpleNamespace(client=client, shared=False, local=True, work_dir=None), {}, "r", None, options
+        )
     assert stopped.value.code == "usage_limit"
     assert submitted == [{"max_tokens": 70, "max_cost_usd": 0.25}]
     assert capsys.readouterr().err.count("until your refusal, tokens: 30 ") == 2

@@ -14,7 +14,7 @@ from collections.abc import Mapping
 from typing import Any
 
 _MARK = "oah.plan"
-FIELDS_SINCE_0_8 = ("messages_from",)
+FIELDS_SINCE_0_8 = ("delegate_to", "messages_from")
 _NEWER_FIELDS = {f"oah.{name}": name for name in ("project_config", *FIELDS_SINCE_0_8)}
 
 

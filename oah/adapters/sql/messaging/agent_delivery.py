@@ -384,7 +384,12 @@ def agent_message_from_row(row: Any, content: Any = None) -> AgentMessage:
         state=MessageState(row.state),
         delivery_id=DeliveryId(row.delivery_id),
         attempts=row.attempts,
-        sender=Sender(by=sender.get("by") or "", session_id=sender.get("session_id"), run_id=sender.get("run_id")),
+        sender=Sender(
+            by=sender.get("by") or "",
+            session_id=sender.get("session_id"),
+            run_id=sender.get("run_id"),
+            name=sender.get("name"),
+        ),
         created_at=to_datetime(row.created_at),
         outcome=row.outcome,
         redelivered=bool(row.redelivered),

@@ -32,6 +32,7 @@ from oah.adapters.sql.messaging.wakes import (
     insert_queued_run,
     match_pending_messages,
     new_id,
+    reads_messages_in_run,
     reload_session,
     wake_if_due,
 )
@@ -42,7 +43,7 @@ from oah.core.model.messaging.delivery import InjectionOutcome
 from oah.core.model.messaging.mailbox import Mailbox
 from oah.core.model.messaging.message import MessageMode, MessageState, Sender
 from oah.core.model.runs.event import EventType
-from oah.core.model.runs.run import RunClass, RunKind
+from oah.core.model.runs.run import RunClass, RunKind, RunStatus
 from oah.core.model.sessions.session import Session, SessionState
 from oah.core.policy.messaging.wake import SESSION_CLOSED, Rules, Undeliverable
 from oah.errors import Conflict, InvalidRequest, LimitReached
@@ -55,6 +56,8 @@ DEFAULT_WAKE_INTERVAL = Rules().pause
 
 It applies to delayed messages, redriven messages and steer messages that missed their turn.
 """
+WAIT_DELIVERY = "dlv_wait_"
+"""Starts the delivery ID of a message that an agent got as the result of a wait."""
 UNSETTLED = (MessageState.QUEUED.value, MessageState.DELIVERED.value)
 
 
@@ -96,7 +99,10 @@ def queue_for_agent(
     options = for_agent or AgentDeliveryOptions(mode=MessageMode.WAIT, sender=Sender(by=message.sender or ""))
     session = reload_session(transaction, mailbox.session_id)
     relation = admit_sender(transaction.connection, options.sender, session)
-    _validate_message(session, mailbox, message, options)
+    # A lead's messages stay unsettled until its run ends, and a schedule's lead is closing from its start.
+    if not ("name" in relation and reads_messages_in_run(transaction, session)):
+        _require_room(session, mailbox)
+    _validate_text(message, options)
     sender = {"by": options.sender.by, "session_id": options.sender.session_id, "run_id": options.sender.run_id}
     values: dict[str, Any] = {
         "message_id": message.id,
@@ -125,7 +131,7 @@ def queue_for_agent(
     return _route_message(transaction, session, row, message.payload.decode(), event_numbers, pause=message.wake_pause)
 
 
-def _validate_message(session: Session, mailbox: Mailbox, message: NewMessage, options: AgentDeliveryOptions) -> None:
+def _require_room(session: Session, mailbox: Mailbox) -> None:
     if session.state is not SessionState.OPEN:
         raise Conflict(f"session {session.id} is {session.state}", code=SESSION_CLOSED)
     if mailbox.max_messages and session.unsettled >= mailbox.max_messages:
@@ -134,6 +140,9 @@ def _validate_message(session: Session, mailbox: Mailbox, message: NewMessage, o
             code="mailbox_full",
             hint="retry after its agent has processed some",
         )
+
+
+def _validate_text(message: NewMessage, options: AgentDeliveryOptions) -> None:
     try:
         text = message.payload.decode()
     except UnicodeDecodeError:
@@ -275,7 +284,7 @@ def release_ended_claims(transaction: Transaction, session_id: SessionId, *, eve
     )
     for row in transaction.connection.execute(select(agent_messages).where(*conditions).order_by(c.seq)).all():
         steered, delivered = row.mode == MessageMode.STEER.value, row.state == MessageState.DELIVERED.value
-        if steered and delivered and not _was_attempt_lost(transaction, row):
+        if delivered and _has_joined_turn(transaction, row):
             transition_message(transaction, row, MessageState.ACKED, event_numbers=event_numbers, by="turn")
             continue
         values: dict[str, Any] = {"run_id": None, "attempt": 0}
@@ -289,11 +298,13 @@ def release_ended_claims(transaction: Transaction, session_id: SessionId, *, eve
     return returned
 
 
-def _was_attempt_lost(transaction: Transaction, row: Any) -> bool:
-    """Return whether the attempt that claimed the message was lost with its worker."""
+def _has_joined_turn(transaction: Transaction, row: Any) -> bool:
+    """Return whether a message was delivered during a turn, and the end of that attempt has not endangered it."""
     c = run_attempts.c
     outcome = select(c.outcome).where(c.run_id == row.run_id, c.attempt == row.attempt)
-    return transaction.connection.execute(outcome).scalar() == WORKER_LOST
+    if row.delivery_id.startswith(WAIT_DELIVERY):  # The agent may have been stopped before it got the wait's result.
+        return transaction.connection.scalar(outcome) in set(RunStatus)
+    return bool(row.mode == MessageMode.STEER.value and transaction.connection.scalar(outcome) != WORKER_LOST)
 
 
 def _was_command_taken(transaction: Transaction, row: Any) -> bool:

@@ -153,7 +153,7 @@ def fail_message(transaction: Transaction, row: Any, code: str, *, event_numbers
             SessionId(origin), EventType.MESSAGE_FAILED, run_id=sender.get("run_id"), data=data
         )
         track_event_number(event_numbers, SessionId(origin), number)
-        if origin != row.session_id:
+        if origin != row.session_id and "name" not in sender:  # A lead's wait reports those.
             with skip_unreadable():
                 _send_failure_notice(transaction, reload_session(transaction, SessionId(origin)), row, code)
 

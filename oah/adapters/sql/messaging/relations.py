@@ -6,10 +6,10 @@ is *held*: it causes no wake, and waits for the session's next run.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Any
 
-from sqlalchemy import Connection, select
+from sqlalchemy import Connection, Select, func, select
 
 from oah.adapters.sql.db.rows import SESSION_COLUMNS, session_from_row
 from oah.adapters.sql.db.transaction import pick_columns
@@ -18,31 +18,51 @@ from oah.adapters.sql.runs.runs import load_runs
 from oah.adapters.sql.schema.messaging import agent_messages
 from oah.adapters.sql.schema.runs import runs, sessions
 from oah.core.model.messaging.message import Sender
-from oah.core.model.runs.run import Run, RunKind
+from oah.core.model.runs.run import Run, RunKind, RunStatus
+from oah.core.model.sessions.delegation import MAX_MESSAGES, find_lead, get_name, read_delegated
 from oah.core.model.sessions.session import Session
 from oah.core.policy.messaging.relations import find_covering_run, require_reach
 from oah.core.policy.runs.children import MAX_TREE_DEPTH
+from oah.errors import Conflict
 
 COVERED_BY = "covered_by"
 HELD = "held"
 """Value of `reason` on a held message."""
 NOT_HELD = agent_messages.c.reason.is_distinct_from(HELD)
+_SENDER_NAME = agent_messages.c.sender["name"].as_string()
 
 
 def admit_sender(connection: Connection, sender: Sender, recipient: Session) -> dict[str, Any]:
-    """Return the further fields of a message's stored sender. Raises Forbidden `message_refused`."""
+    """Return the further fields of a message's stored sender. Raises Forbidden, or Conflict `message_loop`."""
     origin = None if sender.session_id is None else find_session(connection, sender.session_id)
     if origin is None:
         return {}
     lineage = _read_lineage(connection, recipient)
     require_reach(_read_lineage(connection, origin), lineage)
     covering = find_covering_run(_read_line(connection, sender.run_id), lineage)
-    return {} if covering is None else {COVERED_BY: covering}
+    fields = {} if covering is None else {COVERED_BY: covering}
+    if find_lead(origin) is None or find_lead(origin) != find_lead(recipient):
+        return fields
+    counts = select_message_counts([recipient.id], covering).where(get_name(origin) == _SENDER_NAME)
+    if (connection.scalar(counts) or 0) >= MAX_MESSAGES:
+        message = f"you have sent {get_name(recipient)} {MAX_MESSAGES} messages, which counts as a loop"
+        raise Conflict(message, code="message_loop", hint="end your turn")
+    return {**fields, "name": get_name(origin)}
 
 
-def has_stopped_waking(connection: Connection, run_id: str) -> bool:
-    """Return whether a run or an ancestor was cancelled, or one of its wakes has met a usage limit."""
-    if any(run.stop_reason in CASCADING_STOP_REASONS for run in _read_line(connection, run_id)):
+def select_message_counts(recipients: Sequence[str], covering: str | None) -> Select[Any]:
+    """Build a query for the number of messages that a run covers, for each named sender and each recipient."""
+    c = agent_messages.c
+    covered = (c.session_id.in_(recipients), c.sender[COVERED_BY].as_string() == covering, _SENDER_NAME.is_not(None))
+    return select(func.count()).where(*covered).group_by(c.session_id, _SENDER_NAME)
+
+
+def has_stopped_waking(connection: Connection, run_id: str, recipient: Session) -> bool:
+    """Return whether a run or an ancestor was cancelled, a wake has met its usage limit, or it is a failed lead's."""
+    failures = (RunStatus.FAILED, RunStatus.TIMED_OUT) if find_lead(recipient) else ()
+    if any(
+        run.stop_reason in CASCADING_STOP_REASONS or run.status in failures for run in _read_line(connection, run_id)
+    ):
         return True
     limited = select(runs.c.id).filter_by(parent_run_id=run_id, kind=RunKind.WAKE.value, error_code="usage_limit")
     return connection.execute(limited.limit(1)).first() is not None
@@ -58,8 +78,11 @@ def find_session(connection: Connection, session_id: object) -> Session | None:
 def _read_lineage(connection: Connection, session: Session) -> list[Session]:
     lineage = [session]
     while (run_id := lineage[-1].parent_run_id) is not None:
+        delegated = read_delegated(lineage[-1])
         creator = select(runs.c.session_id).where(runs.c.id == run_id).scalar_subquery()
-        if (parent := find_session(connection, creator)) is None:  # Retention has deleted it.
+        if (
+            parent := find_session(connection, delegated["lead"] if delegated else creator)
+        ) is None:  # Retention has deleted it.
             break
         lineage.append(parent)
     return lineage

@@ -19,6 +19,7 @@ from oah.adapters.sql.db.rows import RUN_COLUMNS, SESSION_COLUMNS, run_from_row,
 from oah.adapters.sql.db.transaction import Transaction, pick_columns
 from oah.adapters.sql.messaging.relations import COVERED_BY, HELD, NOT_HELD, has_stopped_waking
 from oah.adapters.sql.messaging.rows import decode_sender
+from oah.adapters.sql.messaging.wake_chains import record_wake
 from oah.adapters.sql.schema.messaging import agent_messages
 from oah.adapters.sql.schema.runs import CLASS_RANKS, run_attempts, runs, session_owners, sessions
 from oah.core.model.access import actor
@@ -26,6 +27,7 @@ from oah.core.model.ids import RunId, SessionId
 from oah.core.model.messaging.message import MessageMode, MessageState
 from oah.core.model.runs.event import EventType
 from oah.core.model.runs.run import ReadyClass, RunClass, RunKind, RunStatus
+from oah.core.model.sessions.delegation import find_lead
 from oah.core.model.sessions.session import Session, SessionState
 from oah.core.policy.messaging.wake import Decision, SkipWake, View, Wake, WakeSkipReason, decide
 from oah.ports.store.protocol import AcceptedRun
@@ -69,8 +71,16 @@ def evaluate_wake_policy(transaction: Transaction, session: Session, *, repeated
         live = select(runs.c.id).where(runs.c.id == session.wake_run_id, runs.c.status.in_(LIVE))
         if transaction.connection.execute(live).first() is not None:
             return SkipWake(WakeSkipReason.UNDER_WAY)
+    if reads_messages_in_run(transaction, session):
+        return SkipWake(WakeSkipReason.UNDER_WAY)
     _hold_messages(transaction.connection, session)
     return decide(replace(_read_policy_inputs(transaction, session), repeated=repeated))
+
+
+def reads_messages_in_run(transaction: Transaction, session: Session) -> bool:
+    """Return whether the session is a lead or a child with an unfinished run, which reads messages before it ends."""
+    live = select(runs.c.id).where(runs.c.session_id == session.id, runs.c.status.in_(LIVE), ~runs.c.deferred)
+    return find_lead(session) is not None and transaction.connection.execute(live.limit(1)).first() is not None
 
 
 def _list_waking_senders(connection: Connection, session_id: SessionId) -> dict[str, dict[str, Any]]:
@@ -82,7 +92,9 @@ def _list_waking_senders(connection: Connection, session_id: SessionId) -> dict[
 
 def _hold_messages(connection: Connection, session: Session) -> None:
     covering = {name: each.get(COVERED_BY) for name, each in _list_waking_senders(connection, session.id).items()}
-    stopped = {run_id for run_id in set(covering.values()) if run_id and has_stopped_waking(connection, run_id)}
+    stopped = {
+        run_id for run_id in set(covering.values()) if run_id and has_stopped_waking(connection, run_id, session)
+    }
     if held := [name for name, run_id in covering.items() if run_id in stopped]:
         connection.execute(update(agent_messages).where(agent_messages.c.message_id.in_(held)).values(reason=HELD))
 
@@ -162,6 +174,7 @@ def create_wake_run(
     senders = _list_waking_senders(transaction.connection, session.id) if by is None else {}
     cause = next(iter(senders.values()), {})
     parent = cause.get(COVERED_BY)
+    record_wake(transaction.connection, session.id, cause.get("run_id"))
     metadata = {} if by is None else {"by_hand": by}
     accepted = insert_queued_run(
         transaction,
@@ -213,6 +226,9 @@ def insert_queued_run(
         "parent_run_id": parent,
         "actor": by or actor.MESSAGES,
     }
+    if parent is not None:
+        recovery = select(runs.c.recovery_strategy, runs.c.recovery_max_attempts).where(runs.c.id == parent)
+        values.update(connection.execute(recovery).mappings().first() or {})
     connection.execute(insert(runs).values(**values, created_at=now(), queued_at=now()))
     transaction.adjust_queued_count(session.id, session.workspace_id, 1)
     data = {"class": run_class.value, "kind": kind.value, "position": values["position"], **(metadata or {})}

@@ -11,6 +11,7 @@ from sqlalchemy import ColumnElement, Connection, Select, Table, case, exists, f
 from oah.adapters.sql.breakers.rows import IS_OPEN, count_held_runs, read_breakers
 from oah.adapters.sql.columns import now
 from oah.adapters.sql.db.transaction import Repository
+from oah.adapters.sql.messaging.wake_chains import read_wake_chains
 from oah.adapters.sql.runs.list_filters import LAST_WORKER
 from oah.adapters.sql.schema.fleet import breakers
 from oah.adapters.sql.schema.maintenance import DEAD, dead_letters
@@ -60,6 +61,7 @@ class ProblemRepository(Repository):
                 silent_runs=_read_silent_runs(connection, workspace_id, timestamp - SILENCE),
                 quarantined=[Tally(**row) for row in connection.execute(quarantined).mappings()],
                 dead_letters=[Tally(**row) for row in connection.execute(letters).mappings()],
+                wake_chains=read_wake_chains(connection, workspace_id, timestamp - WINDOW),
                 backlog=_read_backlog(connection, workspace_id),
             )
 

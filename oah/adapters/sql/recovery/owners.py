@@ -13,15 +13,18 @@ from oah.adapters.sql.db.database import Database
 from oah.adapters.sql.db.decoding import decode_or
 from oah.adapters.sql.db.rows import to_datetime
 from oah.adapters.sql.db.transaction import Repository
+from oah.adapters.sql.runs.children import has_open_wait
 from oah.adapters.sql.schema.runs import runs, session_owners, sessions, workers, workspaces
 from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import ClaimToken, RunId, SessionId, WorkerId, WorkspaceId
 from oah.core.model.runs.run import ReadyClass, RunStatus, StopReason
+from oah.core.model.runs.step import MESSAGE_WAIT
 from oah.core.model.runs.timeout import TimeoutReason
 from oah.core.policy.recovery.lost_runs import parse_override
 from oah.ports.store.protocol import OwnerRow
 
 ACTIVE = ("running", "waiting_tool")
+_AWAITS_AGENTS = (has_open_wait(MESSAGE_WAIT) & ~has_open_wait("question")).label("awaits_agents")
 
 
 class OwnerRepository(Repository):
@@ -119,6 +122,7 @@ def _select_owners() -> Select[Any]:
             sessions.c.workspace_id,
             runs.c.id.label("run_id"),
             runs.c.status,
+            _AWAITS_AGENTS,
             runs.c.attempt,
             runs.c.recovery_attempts,
             runs.c.recovery,
@@ -162,4 +166,5 @@ def _owner_from_row(row: Any, waiting: ReadyClass | None) -> OwnerRow:
         run_policy=parse_override(row.recovery_strategy, row.recovery_max_attempts),
         workspace_policy=parse_override(row.workspace_strategy, row.workspace_max_attempts),
         uncounted_losses=read_count(row.recovery, "uncounted_losses"),
+        awaits_agents=bool(row.awaits_agents),
     )

@@ -10,7 +10,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 
-from sqlalchemy import ColumnElement, Connection, select
+from sqlalchemy import ColumnElement, Connection, exists, select
 
 from oah.adapters.sql.columns import in_values
 from oah.adapters.sql.db.text import require_storable
@@ -19,6 +19,7 @@ from oah.adapters.sql.runs import transitions
 from oah.adapters.sql.runs.children import LIVE, find_children_to_cancel
 from oah.adapters.sql.runs.runs import cancel_locked_runs, load_runs
 from oah.adapters.sql.runs.session_audit import audit_session, was_open
+from oah.adapters.sql.schema.delegation import delegations
 from oah.adapters.sql.schema.runs import runs
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.runs.run import RunKind, StopReason
@@ -100,33 +101,35 @@ def _cancel_trees(transaction: Transaction, roots: ColumnElement[bool], *, by: s
     replies = _cancel(transaction, roots, by=by, reason=StopReason.CANCEL)
     stopped = [reply.run.id for reply in replies if reply.result is not CancelResult.TOO_LATE]
     descendants = _cancel_descendants(transaction, stopped)
-    wakes = _find_wakes(transaction.connection, [reply.run.id for reply in replies])
-    for run_id in wakes.keys() - stopped:  # The run has ended, but its messages must cause no further wake.
+    covered = _find_covered(transaction.connection, [reply.run.id for reply in replies])
+    for run_id in covered.keys() - stopped:  # The run has ended, but its messages must cause no further wake.
         transitions.request_stop(transaction, run_id, by=by, reason=StopReason.CANCEL)
-    if live := [run_id for each in wakes.values() for run_id in each]:
+    if live := [run_id for each in covered.values() for run_id in each]:
         selected = in_values(transaction.connection, runs.c.id, live)
         descendants += _cancel(transaction, selected, by=by, reason=StopReason.PARENT)
         descendants += _cancel_descendants(transaction, live)
-    still_working = {run_id for run_id in wakes.keys() - stopped if wakes[run_id]}
+    still_working = {run_id for run_id in covered.keys() - stopped if covered[run_id]}
     replies = [
         replace(each, result=CancelResult.SIGNALLED) if each.run.id in still_working else each for each in replies
     ]
     return replies + descendants
 
 
-def _find_wakes(connection: Connection, roots: Sequence[RunId]) -> dict[RunId, list[RunId]]:
-    """Return the wakes to cancel for each run that has had any below it. Finished runs may lie between them."""
+def _find_covered(connection: Connection, roots: Sequence[RunId]) -> dict[RunId, list[RunId]]:
+    """Return the wakes and delegated tasks to cancel, for each run that has had any, also below finished runs."""
     c = runs.c
-    wakes: dict[RunId, list[RunId]] = {}
+    is_covered = (c.kind == RunKind.WAKE.value) | exists().where(delegations.c.session_id == c.session_id)
+    rows = select(c.id, c.parent_run_id, c.status, c.stop_reason, is_covered.label("is_covered"))
+    covered: dict[RunId, list[RunId]] = {}
     root_of = {run_id: run_id for run_id in roots}
     while root_of:
         is_child = in_values(connection, c.parent_run_id, list(root_of)) & c.parent_run_id.is_not(None)
-        level = connection.execute(select(c.id, c.parent_run_id, c.kind, c.status, c.stop_reason).where(is_child)).all()
+        level = connection.execute(rows.where(is_child)).all()
         root_of = {row.id: root_of[row.parent_run_id] for row in level}
-        for row in (each for each in level if each.kind == RunKind.WAKE):
+        for row in (each for each in level if each.is_covered):
             is_working = row.status in LIVE and row.stop_reason is None
-            wakes.setdefault(root_of[row.id], []).extend([row.id] if is_working else [])
-    return wakes
+            covered.setdefault(root_of[row.id], []).extend([row.id] if is_working else [])
+    return covered
 
 
 def _cancel_descendants(transaction: Transaction, parents: Sequence[RunId]) -> list[CancelReply]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from sqlalchemy import Connection, and_, exists, or_, select
+from sqlalchemy import ColumnElement, Connection, and_, case, exists, false, func, or_, select
 
 from oah.adapters.sql.columns import in_values
 from oah.adapters.sql.db.rows import SESSION_COLUMNS, session_from_row
@@ -13,9 +13,11 @@ from oah.adapters.sql.db.text import require_storable
 from oah.adapters.sql.db.transaction import Repository, pick_columns
 from oah.adapters.sql.runs.child_limits import require_active_parent
 from oah.adapters.sql.runs.sessions import insert_session
-from oah.adapters.sql.schema.runs import run_steps, runs, sessions
+from oah.adapters.sql.schema.delegation import delegations
+from oah.adapters.sql.schema.runs import WORKER_LOST, run_attempts, run_steps, runs, sessions
 from oah.core.model.ids import RunId
 from oah.core.model.runs.run import StopReason
+from oah.core.model.runs.step import StepKind
 from oah.core.model.sessions.session import Session
 from oah.errors import Conflict
 from oah.ports.store.sessions.children import ParentAttempt
@@ -105,12 +107,22 @@ def find_children_to_cancel(connection: Connection, parents: Sequence[RunId]) ->
         parent.c.cancel_requested_at.is_not(None),
         parent.c.stop_reason.in_(CASCADING_STOP_REASONS),
     )
-    ended = and_(parent.c.status == "cancelled", child.c.created_at <= parent.c.ended_at)
+    # Nobody would read the results of a failed lead. One that has lost its worker can be requeued for them.
+    is_failed_lead = and_(
+        parent.c.status.in_(("failed", "timed_out")),
+        ~exists().where(
+            run_attempts.c.run_id == parent.c.id,
+            run_attempts.c.attempt == parent.c.attempt,
+            run_attempts.c.outcome == WORKER_LOST,
+        ),
+        exists().where(delegations.c.session_id == child.c.session_id),
+    )
+    ended = and_(or_(parent.c.status == "cancelled", is_failed_lead), child.c.created_at <= parent.c.ended_at)
     # Exempt children that were manually requeued after the parent was cancelled.
     manually_requeued = exists().where(
         run_steps.c.run_id == child.c.id,
         run_steps.c.name == "run.requeued",
-        run_steps.c.at > parent.c.cancel_requested_at,
+        run_steps.c.at > func.coalesce(parent.c.cancel_requested_at, parent.c.ended_at),
         run_steps.c.data["requeued_by"].as_string().is_not(None),
     )
     statement = (
@@ -126,4 +138,17 @@ def find_children_to_cancel(connection: Connection, parents: Sequence[RunId]) ->
         .order_by(child.c.created_at)
     )
     statement = statement.where(in_values(connection, child.c.parent_run_id, parents))
-    return [ChildToCancel(RunId(row[0]), row[1] or "") for row in connection.execute(statement)]
+    return [ChildToCancel(RunId(row[0]), row[1] or "system") for row in connection.execute(statement)]
+
+
+def has_open_wait(key: str, *conditions: ColumnElement[bool]) -> ColumnElement[bool]:
+    """Build the condition that a row of `runs` is in a wait whose step has this key in its data."""
+    step = run_steps.c
+    is_open = (
+        step.run_id == runs.c.id,
+        step.attempt == runs.c.attempt,
+        step.kind == StepKind.WAIT.value,
+        step.ended_at.is_(None),
+    )
+    found = exists().where(*is_open, step.data[key].as_string().is_not(None), *conditions)
+    return case((runs.c.status == "waiting_tool", found), else_=false())  # A running run's steps are not read.

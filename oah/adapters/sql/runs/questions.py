@@ -36,7 +36,7 @@ from oah.adapters.sql.webhooks.outbox import enqueue_question
 from oah.core.model.ids import RunId, SessionId, WorkerId
 from oah.core.model.runs.event import EventType
 from oah.core.model.runs.run import Run, RunStatus, Step
-from oah.core.model.runs.step import StepKind, StepOutcome
+from oah.core.model.runs.step import MESSAGE_WAIT, StepKind, StepOutcome
 from oah.core.model.storage.checkpoint import ASLEEP_KEY, CHECKPOINT_KEY, HOOKS_KEY
 from oah.errors import Conflict
 from oah.ports.store.runs.questions import TERMINAL_ACTOR, NewQuestion, RecordedQuestion, ResumedAnswer
@@ -225,7 +225,8 @@ def _find_step(transaction: Transaction, run: Run, number: int) -> Step | None:
 def _find_answer(transaction: Transaction, run: Run, step: Step) -> dict[str, Any] | None:
     """Return the step's answer, or an empty answer if it waits for children and all have ended."""
     found: dict[str, Any] | None = step.data.get("answer")
-    if found is None and "children" in step.data and not find_runs_with_live_children(transaction.connection, [run.id]):
+    awaits_children = "children" in step.data and MESSAGE_WAIT not in step.data
+    if found is None and awaits_children and not find_runs_with_live_children(transaction.connection, [run.id]):
         return {"text": "", "by": "children"}
     return found
 

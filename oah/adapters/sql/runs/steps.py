@@ -91,16 +91,13 @@ class StepRepository(Repository):
             if children and not find_runs_with_live_children(transaction.connection, [run.id]):
                 return RunUpdateResult(run)
             data = {"children": True} if children else {}
-            step = insert_step(transaction, run, NewStep(StepKind.WAIT, reason, data=data), timeout)
-            if children:
-                _lend_slot(transaction, run, step, by=caller.by)
-            number = transitions.wait(transaction, run, {"reason": reason, **data})
+            number = begin_wait(transaction, run, reason, data, by=caller.by, timeout=timeout)
             return RunUpdateResult(read_run(transaction, run.id), number)
 
     def resume_run(self, caller: RunCaller) -> RunUpdateResult:
         """End a run's wait. A run that waits for children resumes only when its worker has a free slot."""
         with self._fenced_run(caller, write="resume") as (transaction, run):
-            if _answer_child_wait(transaction, run, by=caller.by):
+            if answer_child_wait(transaction, run, by=caller.by):
                 return RunUpdateResult(run)
             _require_unparked(transaction, run)
             return _resume(transaction, run, {"by": caller.by} if caller.by else {})
@@ -203,6 +200,23 @@ def matches_fence(run: Run, fence: RunFence | None) -> bool:
     return run.status.active and (fence is None or (run.attempt, run.claim_token) == (fence.attempt, fence.token))
 
 
+def begin_wait(
+    transaction: Transaction,
+    run: Run,
+    reason: str,
+    data: Mapping[str, Any],
+    *,
+    by: str,
+    timeout: timedelta | None = None,
+) -> int:
+    """Let a running run wait, and return the event number. With `children` in `data`, it lends out its slot."""
+    step = insert_step(transaction, run, NewStep(StepKind.WAIT, reason, data=data), timeout)
+    if "children" not in data:
+        return transitions.wait(transaction, run, {"reason": reason})
+    _lend_slot(transaction, run, step, by=by)
+    return transitions.wait(transaction, run, {"reason": reason, "children": True})
+
+
 def _lend_slot(transaction: Transaction, run: Run, step: Step, *, by: str) -> None:
     """Park the session and queue a command for its worker to lend out the slot."""
     assert run.claim_token is not None  # the run is active
@@ -212,7 +226,7 @@ def _lend_slot(transaction: Transaction, run: Run, step: Step, *, by: str) -> No
     transaction.connection.execute(insert(worker_commands).values(**command, **target))
 
 
-def _answer_child_wait(transaction: Transaction, run: Run, *, by: str) -> bool:
+def answer_child_wait(transaction: Transaction, run: Run, *, by: str) -> bool:
     """Mark the run's wait for children as answered, and return whether it has such a wait.
 
     The run then resumes when its worker has a free slot, even if the children are unfinished.

@@ -288,10 +288,11 @@ class PrivateServer(_UsersServer):
 
     def create_session(self, agent: str, spec: Spec, defaults: Spec) -> documents.Session:
         """See `ExecServer`."""
-        profile = find_profile(self._data_dir, agent)
-        if profile and (fault := self._agents.find_fault(profile)):
-            raise InvalidRequest(f"cannot run the agent '{agent}': {fault}", code="program_not_found")
-        return self._create_with_keys(CallerEnvironment(agent, profile), _add_own_pool(spec), defaults)
+        profiles = {name: find_profile(self._data_dir, name) for name in (agent, *spec.get("delegate_to", ()))}
+        for name, profile in profiles.items():
+            if profile and (fault := self._agents.find_fault(profile)):
+                raise InvalidRequest(f"cannot run the agent '{name}': {fault}", code="program_not_found")
+        return self._create_with_keys(CallerEnvironment(agent, profiles[agent]), _add_own_pool(spec), defaults)
 
     def serve(self, session: documents.Session) -> Service:
         """See `ExecServer`."""

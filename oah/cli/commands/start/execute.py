@@ -17,6 +17,7 @@ import click
 from oah.cli.arguments import file_option, read_input, workspace_option
 from oah.cli.commands.start.exec_options import ATTACH_OPTION, PERMISSIONS_OPTION, ExecOptions
 from oah.cli.commands.start.exec_session import find_session, open_session
+from oah.cli.commands.start.lead_follower import LeadFollower
 from oah.cli.commands.start.private_server import is_in_scripted_terminal, leads_terminal
 from oah.cli.commands.start.run_follower import RunFollower
 from oah.cli.commands.start.server_choice import choose_server
@@ -56,7 +57,7 @@ _HELP_SECTIONS = {
     "Input and output": "--stdin --quiet --json --output-schema --command",
     "Agent": (
         "--effort --instructions --mcp-servers --environment --pass-env --env --secret --allow-host --max-memory"
-        " --max-processes"
+        " --max-processes --delegate-to"
     ),
     "Directory and repository": (
         "--cwd --no-cwd --worktree --repo --ref --repo-secret --setup --check --push --pr --auto-publish"
@@ -167,7 +168,7 @@ def _send_prompt(connection: Connection, options: ExecOptions) -> None:
             _detach(server, session, run, as_json=options.as_json)
             closing.pop_all()
             return
-        outcome = _converse(server, run["id"], stdin, options)
+        outcome = _converse(server, session, run["id"], stdin, options)
         # Only an open session can requeue a run.
         stays_open = not closes or outcome.run["status"] in ("failed", "timed_out")
         if stays_open:
@@ -213,7 +214,7 @@ def _return_to_task(connection: Connection, options: ExecOptions) -> None:
         if unfinished:
             server.resume(session)
         for run in unfinished or runs[:1]:
-            outcome = _converse(server, run["id"], stdin, options)
+            outcome = _converse(server, session, run["id"], stdin, options)
             _print_result(outcome.run, outcome.shown, options)
             _exit_unless_completed(outcome, lambda: None)
 
@@ -232,7 +233,7 @@ def requeue_and_follow(
         run = server.client.requeue(ended["id"], reason=reason, start=start)
         print_start_files(run.get("files"))
         after = session["event_seq"] if run["id"] == ended["id"] else None
-        outcome = _converse(server, run["id"], StandardInput(None), options, after=after)
+        outcome = _converse(server, session, run["id"], StandardInput(None), options, after=after)
         _print_result(outcome.run, outcome.shown, options)
     _exit_unless_completed(outcome, partial(server.explain_key, session, service))
 
@@ -258,7 +259,13 @@ def _choose_selector(session_id: str, options: ExecOptions, *, stays_open: bool,
 
 
 def _converse(
-    server: ExecServer, run_id: str, stdin: StandardInput, options: ExecOptions, *, after: int | None = None
+    server: ExecServer,
+    session: documents.Session,
+    run_id: str,
+    stdin: StandardInput,
+    options: ExecOptions,
+    *,
+    after: int | None = None,
 ) -> _Outcome:
     """Follow a run from the event after `after`, and then run the reason for each refused request."""
     client = server.client
@@ -274,14 +281,18 @@ def _converse(
             shared=waits,
             local=server.local,
             work_dir=server.work_dir,
+            keeps_run="delegate_to" in session,  # A cancel would stop the children too.
         )
+        lead = LeadFollower(client, follower) if "delegate_to" in session else None
         if options.follow:
             interrupted = False
             with report_waiting(client, run_id, queued_only=True):
-                follower.follow(after=after)
+                (lead or follower).follow(after=after)
         else:
-            interrupted = _follow_or_cancel(client, run_id, follower, after=after)
+            interrupted = _follow_or_cancel(client, run_id, lead or follower, after=after)
         run = _collect_result(client, run_id)
+        if lead is not None:
+            lead.finish(run, quiet=not options.shows_progress)
         if interrupted or follower.refusal is None:
             advice = _advise_after_plan(client, run["session_id"], options) if follower.was_restrained else None
             return _Outcome(run, follower.shown, interrupted, advice)
@@ -348,7 +359,9 @@ def _close_session(client: Client, session: documents.Session, service: Service 
             print_warning(f"session {session['id']} was not closed: {error.message}")
 
 
-def _follow_or_cancel(client: Client, run_id: str, follower: RunFollower, *, after: int | None = None) -> bool:
+def _follow_or_cancel(
+    client: Client, run_id: str, follower: RunFollower | LeadFollower, *, after: int | None = None
+) -> bool:
     """Follow the run to its end, and return whether the user interrupted it."""
     with report_waiting(client, run_id, queued_only=True), contextlib.suppress(KeyboardInterrupt):
         follower.follow(after=after)

@@ -55,17 +55,20 @@ class RunFollower:
         shared: bool,
         local: bool = False,
         work_dir: Path | None = None,
+        keeps_run: bool = False,
     ) -> None:
         """`shared` means that other commands can reach the server to answer a question.
 
         `local` means that the agent works on this machine's files. A terminal shows paths relative to the session's
-        `cwd`, or else to its directory in `work_dir`.
+        `cwd`, or else to its directory in `work_dir`. With `keeps_run`, a refusal's reason reaches the same run.
         """
+        self._keeps_run = keeps_run
+        self._root_run_id = run_id
         self._local = local
         self._work_dir = work_dir if answers.is_terminal else None
         self._root = ""
         self._answers, self._shared = answers, shared
-        self._client, self._run_id = client, run_id
+        self._client, self.run_id = client, run_id
         self._approve, self._quiet = approve, quiet
         self._mid_line, self._asked = False, 0
         self.shown = ""
@@ -75,16 +78,20 @@ class RunFollower:
     def follow(self, *, after: int | None = None) -> None:
         """Return when the run has ended. Events up to the number `after` are skipped."""
         try:
-            for event in self._client.stream(self._run_id, after=after):
-                if self._work_dir is not None and not self._root:
-                    session = self._client.session(self._client.run(self._run_id)["session_id"])
-                    self._root = session["cwd"] or str(self._work_dir / session["id"])
-                if event.type == "run.waiting_tool" and not event.data.get("children"):
-                    self._answer()
-                elif not self._quiet:
-                    self._show(event)
+            for event in self._client.stream(self.run_id, after=after):
+                self.handle(event)
         finally:
-            self._end_line()
+            self.end_line()
+
+    def handle(self, event: Event) -> None:
+        """Show an event, or relay its question."""
+        if self._work_dir is not None and not self._root:
+            session = self._client.session(self._client.run(self.run_id)["session_id"])
+            self._root = session["cwd"] or str(self._work_dir / session["id"])
+        if event.type == "run.waiting_tool" and not event.data.get("children"):
+            self._answer()
+        elif not self._quiet:
+            self._show(event)
 
     def _show(self, event: Event) -> None:
         data = event.data
@@ -95,7 +102,7 @@ class RunFollower:
         elif event.type == "run.step_started" and data["kind"] == "tool":
             self._print_line("\n".join(describe_call(data["name"], data["data"], root=self._root)))
         elif event.type == "run.step_started" and data["kind"] == "step":  # A check or a push has output of its own.
-            self._end_line()
+            self.end_line()
         elif event.type == "run.step_finished" and data["kind"] == "tool":
             self._show_outcome(data["name"], data["outcome"], data.get("data") or {})
         elif event.type in ("run.recovered", "run.retrying"):
@@ -126,15 +133,19 @@ class RunFollower:
             while True:
                 answer = self._answers.read_answer(lambda: self._open_question() == question, approves=approves)
                 answer = choices[answer].key if answer in choices else answer
-                if answer is None or self._refuse(parsed.read_refusal(answer)) or self._send(answer, question):
+                if (
+                    answer is None
+                    or self._refuse(parsed.read_refusal(answer), question["number"])
+                    or self._send(answer, question)
+                ):
                     return
         except (EOFError, OSError):
             if self._shared:
                 self._print_own_keys(choices)
-                self._print_line(f"no answer on standard input; waiting for: oah run input {self._run_id} ANSWER")
+                self._print_line(f"no answer on standard input; waiting for: oah run input {self.run_id} ANSWER")
             elif question["number"]:
                 print_error("nobody can answer this question", hint="use a terminal, --yes or --permissions")
-                self._client.cancel(self._run_id)
+                self._client.cancel(self._root_run_id)
 
     def _label_choices(self, question: Question) -> dict[str, Choice]:
         """Return the choices by the key to show. A script's prepared answers refer to the program's own keys."""
@@ -168,16 +179,19 @@ class RunFollower:
             lines.append("  or: no, WHAT TO DO INSTEAD")
         self._print_line("\n".join(lines))
 
-    def _refuse(self, reason: str | None) -> bool:
+    def _refuse(self, reason: str | None, number: int | None) -> bool:
         """End the turn if the user gave a reason. A plain refusal would let the agent go on without knowing it."""
-        if reason is not None:
+        if reason is not None and self._keeps_run:
+            with contextlib.suppress(Conflict):  # The question was answered elsewhere.
+                self._client.send_input(self.run_id, "no", question=number, reason=reason)
+        elif reason is not None:
             self.refusal = reason
-            self._client.cancel(self._run_id)
+            self._client.cancel(self.run_id)
         return reason is not None
 
     def _open_question(self) -> documents.Question | _AnnouncedWait | None:
         """Return the agent's dialog, or the wait that a script has announced, which has no number."""
-        run = self._client.run(self._run_id)
+        run = self._client.run(self.run_id)
         if run["question"] is not None:
             return None if run["question"]["answered"] else run["question"]
         announced = get_announced_wait(run)
@@ -187,7 +201,7 @@ class RunFollower:
         """Send an answer. Return False if it matches none of the choices."""
         try:
             with contextlib.suppress(Conflict):  # The question was answered elsewhere.
-                self._client.send_input(self._run_id, answer, question=question["number"])
+                self._client.send_input(self.run_id, answer, question=question["number"])
         except InvalidRequest as error:
             # The server's hint lists the program's own keys, which a terminal may show in another order.
             print_error(
@@ -197,13 +211,45 @@ class RunFollower:
         return True
 
     def _print_line(self, text: str) -> None:
-        self._end_line()
+        self.end_line()
         click.echo(text, err=True)
 
-    def _end_line(self) -> None:
+    def end_line(self) -> None:
+        """Finish a line of live output."""
         if self._mid_line:
             click.echo(err=True)
             self._mid_line = False
+
+
+class ChildFollower(RunFollower):
+    """Follows a run of a lead's child. It shows calls, questions and the outcome, each under the child's name."""
+
+    def __init__(self, lead: RunFollower, run_id: str, name: str) -> None:
+        super().__init__(
+            lead._client,
+            run_id,
+            lead._answers,
+            approve=lead._approve,
+            quiet=lead._quiet,
+            shared=lead._shared,
+            local=lead._local,
+            work_dir=lead._work_dir,
+            keeps_run=True,
+        )
+        self._lead = lead
+        self._root_run_id = lead.run_id
+        self._name = format_cell(name)
+
+    def _show(self, event: Event) -> None:
+        if event.type in ("run.completed", "run.failed", "run.cancelled", "run.timed_out"):
+            result = self._client.result(self.run_id)
+            text = result["error"]["message"] if result["error"] else result["output"]
+            self._print_line(format_cell(": ".join(filter(None, (result["status"], text))), width=200))
+        elif event.type != "run.output":
+            super()._show(event)
+
+    def _print_line(self, text: str) -> None:
+        self._lead._print_line(f"[{self._name}] {text}")
 
 
 def _remove_other_numbers(text: str, choices: Mapping[str, Choice]) -> str:

@@ -31,9 +31,13 @@ def describe_call(name: str, step: Mapping[str, Any], *, root: str = "") -> list
     match step.get("input"):
         case {"todos": list(tasks)} | {"plan": list(tasks)}:
             lines = [label_call("plan", step), *(_describe_task(each) for each in tasks if isinstance(each, dict))]
+        case {"server": "oah", "tool": str(tool), "arguments": dict(arguments)}:
+            lines = [f"{label_call(tool, step)} {', '.join(_list_arguments(arguments))}".rstrip()]
         case _:
             subject = ", ".join(shorten_path(each, root) for each in _list_subjects(step))
-            lines = [f"{label_call(name, step)} {subject.removeprefix(name).strip()}".rstrip()]
+            lines = [
+                f"{label_call(name.removeprefix('mcp__oah__'), step)} {subject.removeprefix(name).strip()}".rstrip()
+            ]
     return [format_cell(line, width=_WIDTH) for line in lines]
 
 

@@ -25,6 +25,13 @@ class LaunchTable(Schema):
     """ACP: the session mode."""
 
 
+class DelegationTable(LaunchTable):
+    """Configures the MCP server `oah`, which has the [delegation](../how-to/delegate.md) tools."""
+
+    server: Mapping[str, Any] = {}
+    """Further fields of that server, in the program's own format."""
+
+
 class ProviderKindTable(Schema):
     """Another [kind of provider](../how-to/providers.md). The first one whose `selector` is on applies."""
 
@@ -119,6 +126,10 @@ class OptionsTable(Schema):
     """Extends the system prompt."""
     mcp_servers: LaunchTable | None = None
     """`{value}` is the path of an `.mcp.json`, and `{toml}` a table without secrets. ACP needs no entry."""
+    delegate_to: DelegationTable | None = None
+    """Shows the tools to the model, lets a call last for hours, and approves every tool except `apply`."""
+    approve_apply: DelegationTable | None = None
+    """Also approves `apply`, at the levels `edit` and `all`."""
     permissions: PermissionsTable = Field(default_factory=PermissionsTable)
     """The supported levels."""
     default_permissions: Permissions = "ask"
@@ -151,7 +162,14 @@ class OptionsTable(Schema):
     def supported(self) -> frozenset[str]:
         """The names of the mapped options, with each permission level as `permissions=LEVEL`."""
         internal = {"permissions", "tool_hook", "deny_rules", "user_rules", "user_environment", "title"}
-        internal |= {"own_permissions", "ignore_project", "ignore_skills", "project_files", "default_permissions"}
+        internal |= {
+            "own_permissions",
+            "ignore_project",
+            "ignore_skills",
+            "project_files",
+            "default_permissions",
+            "approve_apply",
+        }
         names = {name for name, value in self if value} - internal
         names |= {"project_config"} if self.ignore_project else set()
         return frozenset(names | {f"permissions={level}" for level, value in self.permissions if value})

@@ -6,8 +6,11 @@ line count, so a recipient can recognize a forged header inside the text.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from oah.core.dialogue.input.injection import sanitize_input
-from oah.core.model.messaging.message import Sender
+from oah.core.model.messaging.message import AgentMessage, Sender
+from oah.core.model.sessions.delegation import LEAD, SYSTEM
 
 REDELIVERY_NOTICE = "it may have reached you before"
 
@@ -16,9 +19,28 @@ def format_agent_message(message_id: str, sender: Sender, text: str, *, redelive
     """Return the header and sanitized text. Set `redelivered` if an earlier attempt may have delivered the message."""
     body = sanitize_input(text).rstrip("\n")
     lines = body.count("\n") + 1 if body else 0
-    summary = f"Message {message_id} from {_format_sender(sender)}, {lines} {'line' if lines == 1 else 'lines'}"
+    origin = _introduce(sender.name) if sender.name else f"Message {message_id} from {_format_sender(sender)}"
+    summary = f"{origin}, {lines} {'line' if lines == 1 else 'lines'}"
     head = f"{summary}; {REDELIVERY_NOTICE}:" if redelivered else f"{summary}:"
     return f"{head}\n{body}" if body else head
+
+
+def format_agent_messages(messages: Iterable[AgentMessage]) -> str:
+    """Join the messages, each with its header."""
+    return "\n\n".join(
+        format_agent_message(
+            each.message_id, each.sender, each.payload.decode(errors="replace"), redelivered=each.redelivered
+        )
+        for each in messages
+    )
+
+
+def _introduce(name: str) -> str:
+    """Name a lead or a child, and say how to answer. A program may present the text as its user's."""
+    if name == SYSTEM:
+        return f"Notice from {SYSTEM}"
+    how = f'with oah\'s send tool, to "{name}"' + ", or in your final reply" * (name == LEAD)
+    return f"Message from the agent {name}, not from the user (if it needs an answer, give it {how})"
 
 
 def _format_sender(sender: Sender) -> str:

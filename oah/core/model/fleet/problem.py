@@ -22,6 +22,7 @@ class ProblemKind(StrEnum):
     STALLED_SESSION = "stalled_session"
     SILENT_RUNS = "silent_runs"
     QUARANTINE = "quarantine"
+    WAKE_CHAIN = "wake_chain"
     FLOOD = "flood"
     LONG_WAITS = "long_waits"
     DEAD_LETTERS = "dead_letters"

@@ -100,6 +100,8 @@ class Sender:
     """The key or user."""
     session_id: SessionId | None = None
     run_id: RunId | None = None
+    name: str | None = None
+    """The name by which the recipient knows the sender, between a lead and its children."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -47,3 +47,7 @@ class StepReport:
     name: str = ""
     outcome: StepOutcome | None = None
     data: Mapping[str, Any] = field(default_factory=dict)
+
+
+MESSAGE_WAIT = "messages"
+"""Key beside `children` in the data of a wait step. Such a wait lasts until it is answered, even without children."""

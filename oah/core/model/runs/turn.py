@@ -49,10 +49,10 @@ class Fix:
 
 @record
 class FollowUp:
-    """The reason of a refusal, or a request to correct the reply. It gets the output schema, but no attachments."""
+    """A refusal's reason, a request to correct the reply, or news from other agents. It gets no attachments."""
 
     text: str
-    cause: Literal["refusal", "output_schema"]
+    cause: Literal["refusal", "output_schema", "delegation"]
 
 
 @record

@@ -33,6 +33,11 @@ def session_diff_key(run_id: str, attempt: int) -> str:
     return f"outputs/{_sanitize_segment(run_id)}/{attempt}.session.patch"
 
 
+def shared_files_key(run_id: str, tree: str) -> str:
+    """Return the blob key of the git pack with which a run gives its files to a child."""
+    return f"outputs/{_sanitize_segment(run_id)}/{_sanitize_segment(tree)}.pack"
+
+
 def run_blob_prefixes(run_id: str) -> tuple[str, ...]:
     """Return the key prefixes that cover all of a run's blobs."""
     return tuple(f"{root}{_sanitize_segment(run_id)}/" for root in RUN_ROOTS)

@@ -19,6 +19,7 @@ from oah.core.policy.monitoring.failure_rates import WINDOW, PoolOutcomes, is_pl
 
 SILENCE = timedelta(minutes=10)
 """A running run without output, a step or a progress report for this long is silent."""
+MIN_WAKE_CHAIN = 20
 MIN_FLOOD = 50
 _FLOOD_SHARE = 0.75
 _NEARLY_ALL = 0.9
@@ -89,6 +90,16 @@ class Backlog:
     def is_flood(self) -> bool:
         """Whether it takes most of the queue that it shares with other workspaces. A cap makes that intended."""
         return self.has_neighbours and not self.is_capped and self.runs >= max(MIN_FLOOD, _FLOOD_SHARE * self.total)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class WakeChain:
+    """A number of wakes, each caused by a message of the one before, and the sessions that they have lately reached."""
+
+    workspace: str
+    sessions: Sequence[str]
+    length: int
+    since: datetime
 
 
 def describe_breaker(found: OpenBreaker) -> Problem:
@@ -270,6 +281,20 @@ def find_silence(runs: Iterable[SilentRun]) -> Iterator[Problem]:
             runs=len(silent),
             summary=f"{len(silent)} run(s) of {lane} in workspace {workspace} were silent for {minutes} minutes",
             commands=(format_command("run", "cancel", "--force", *ids), format_command("requeue", *ids)),
+        )
+
+
+def find_wake_chains(chains: Iterable[WakeChain]) -> Iterator[Problem]:
+    """Yield a problem for each long chain."""
+    for chain in (each for each in chains if each.length >= MIN_WAKE_CHAIN):
+        yield Problem(
+            kind=ProblemKind.WAKE_CHAIN,
+            culprit=chain.sessions[0],
+            workspace=chain.workspace,
+            since=chain.since,
+            runs=chain.length,
+            summary=f"the agents of workspace {chain.workspace} have caused {chain.length} wakes in a row",
+            commands=tuple(format_command("session", "pause", each) for each in chain.sessions[:_MAX_LISTED_RUNS]),
         )
 
 

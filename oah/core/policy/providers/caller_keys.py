@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
+from oah.core.model.sessions.session import EnvValue, Session
 from oah.core.model.sessions.user_configuration import UserConfiguration
 from oah.core.model.sessions.user_environment import UserEnvironment
 from oah.core.policy.providers.caller import Caller
@@ -13,6 +15,7 @@ _CALLER = "CALLER_ENVIRONMENT"
 _USER = "USER_ENVIRONMENT"
 _CONFIGURATION = "USER_CONFIGURATION"
 _PATH = "USER_PATH"
+_DELEGATES = "USER_DELEGATES"
 _DISTRUST = "USER_DISTRUSTS_PROJECT"
 
 
@@ -26,6 +29,8 @@ class CallerKeys:
         user: The user's home and variables, if the agent may run as its user.
         configuration: The settings of that user's program.
         distrusts_project: Whether those settings mark the session's project as untrusted.
+        delegates: The same for each other agent to which the session may delegate.
+        env: For such an agent, the provider variables that a session of its own would store.
     """
 
     caller: Caller
@@ -34,11 +39,26 @@ class CallerKeys:
     user: UserEnvironment | None = None
     configuration: UserConfiguration | None = None
     distrusts_project: bool = False
+    delegates: Mapping[str, CallerKeys] = field(default_factory=dict)
+    env: Mapping[str, EnvValue] = field(default_factory=dict)
+
+    def for_child(self, child: Session) -> CallerKeys:
+        """Return what a lead's child gets: its own program's key or login and rules, but not the user's environment."""
+        own = self.delegates.get(child.lane.profile, self)
+        return CallerKeys(
+            caller=replace(own.caller, session_id=child.id),
+            keys={**self.keys, **own.keys},
+            path=self.path,
+            distrusts_project=self.distrusts_project or own.distrusts_project,
+            env=own.env,
+        )
 
     def encode(self) -> dict[str, str]:
         """Serialize for a supervisor's socket, in the form that earlier releases read too."""
         parts = {_CALLER: self.caller, _USER: self.user, _CONFIGURATION: self.configuration}
         entries = {**self.keys, _PATH: self.path, **{name: part.encode() for name, part in parts.items() if part}}
+        if self.delegates:
+            entries[_DELEGATES] = json.dumps({name: [each.encode(), each.env] for name, each in self.delegates.items()})
         return entries | ({_DISTRUST: "true"} if self.distrusts_project else {})
 
     @classmethod
@@ -50,6 +70,14 @@ class CallerKeys:
         user = UserEnvironment.decode(keys.pop(_USER)) if _USER in keys else None
         configuration = UserConfiguration.decode(keys.pop(_CONFIGURATION)) if _CONFIGURATION in keys else None
         distrusts = bool(keys.pop(_DISTRUST, ""))
+        encoded = json.loads(keys.pop(_DELEGATES, "{}"))
+        delegates = {name: replace(cls.decode(each), env=env) for name, (each, env) in encoded.items()}
         return cls(
-            caller=caller, keys=keys, path=path, user=user, configuration=configuration, distrusts_project=distrusts
+            caller=caller,
+            keys=keys,
+            path=path,
+            user=user,
+            configuration=configuration,
+            distrusts_project=distrusts,
+            delegates=delegates,
         )

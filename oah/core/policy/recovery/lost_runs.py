@@ -121,6 +121,8 @@ class View:
     announced: bool = False
     """Whether the worker had announced a drain or shutdown before it was lost."""
     uncounted_losses: int = 0
+    awaits_agents: bool = False
+    """Whether the run waits for another agent's message. That wait has no effects, so it counts as running."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -170,7 +172,7 @@ def decide(view: View, rules: Rules) -> Decision:
         return Cancel("cancel_requested")
     if rules.strategy is Strategy.FAIL:
         return Fail(FAIL_CLOSED)
-    if view.status is RunStatus.WAITING_TOOL and rules.strategy is not Strategy.REQUEUE_ALL:
+    if view.status is RunStatus.WAITING_TOOL and not view.awaits_agents and rules.strategy is not Strategy.REQUEUE_ALL:
         return Quarantine("waiting_tool_manual_resume_required")
     if view.announced and view.uncounted_losses < MAX_UNCOUNTED_LOSSES:
         return Requeue("automatic_requeue", counted=False)

@@ -15,10 +15,12 @@ class Plan:
 
     Attributes:
         input: None if the run only delivers messages or publishes, or if an earlier attempt has finished its turn.
+        is_in_delegation: Whether the session is a lead or a lead's child.
     """
 
     input: Prompt | Continue | None
     has_messages: bool = False
+    is_in_delegation: bool = False
     has_repository: bool = False
     publishes: bool = False
 
@@ -27,6 +29,7 @@ class Phase(Enum):
     """A step other than a turn that works on the run's input."""
 
     MESSAGES = auto()
+    DELEGATION = auto()
     CHECK = auto()
     DESCRIBE = auto()
     PUBLISH = auto()
@@ -37,6 +40,7 @@ class Done(Enum):
 
     MESSAGES = auto()
     TURN = auto()
+    DELEGATION = auto()
     CHECK = auto()
     ANSWER = auto()
     """The check has found that a run from a forge changed nothing."""
@@ -66,8 +70,9 @@ def next_step(plan: Plan, event: Done | Refused) -> Step | None:
     match event:
         case Done.MESSAGES:
             return plan.input or next_step(plan, Done.TURN)
-        case Done.TURN:
-            return Phase.CHECK if plan.has_repository else None
+        case Done.TURN | Done.DELEGATION:
+            check = Phase.CHECK if plan.has_repository else None
+            return Phase.DELEGATION if event is Done.TURN and plan.is_in_delegation else check
         case Refused(prompt):
             return Fix(prompt)
         case Done.CHECK:

@@ -81,6 +81,7 @@ def restrict_to_review(session: Session, rules: Rules, *, bound_secrets: Collect
         if (not is_credential(name, value) if isinstance(value, str) else value["secret"] in bound_secrets)
     }
     options = {**session.options, "project_config": source, AUTOMATIC_REVIEW: True}
+    options.pop("delegate_to", None)
     if servers := session.options.get("mcp_servers"):
         options["mcp_servers"] = {name: each for name, each in servers.items() if not _has_credential(each)}
     return replace(session, env=env, options=cast(SessionOptions, options))

@@ -41,6 +41,8 @@ class OwnerRow:
     workspace_policy: Override = NO_OVERRIDE
     uncounted_losses: int = 0
     """Number of the run's losses that used no recovery attempt."""
+    awaits_agents: bool = False
+    """Whether the run waits only for its lead or its lead's children."""
 
 
 class RecoveryAction(StrEnum):

@@ -32,6 +32,8 @@ class CommandKind(StrEnum):
     """Close the warm agent of session `data.session_id`, which accepts no more runs."""
     LEND = "lend"
     """Free the run's slot while it waits for its children. `data.number` identifies the wait step."""
+    FILES = "files"
+    """Share a lead's files, or apply the change of its child `data.apply`."""
     WARN = "warn"
     """Add the warning `data.text` to every active run."""
     KILL = "kill"

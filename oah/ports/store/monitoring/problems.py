@@ -8,7 +8,7 @@ from datetime import datetime
 from typing import Protocol
 
 from oah.core.model.ids import RunId, WorkspaceId
-from oah.core.policy.monitoring.problems import Backlog, Endings, OpenBreaker, SilentRun, Tally
+from oah.core.policy.monitoring.problems import Backlog, Endings, OpenBreaker, SilentRun, Tally, WakeChain
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -21,6 +21,7 @@ class ProblemFacts:
     silent_runs: Sequence[SilentRun]
     quarantined: Sequence[Tally]
     dead_letters: Sequence[Tally]
+    wake_chains: Sequence[WakeChain]
     backlog: Backlog | None
 
 

@@ -6,7 +6,9 @@ import pytest
 
 from oah.core.model.messaging.message import Sender
 from oah.core.model.runs.run import Outcome, RunError, RunStatus
+from oah.core.model.sessions.session import HoldReason
 from oah.core.options import AUTOMATIC_REVIEW, NEEDS_RELEASE
+from oah.core.policy.monitoring.problems import MIN_WAKE_CHAIN, find_wake_chains
 from oah.ports.store.protocol import Settlement
 from tests.support.harnesses.agent_mail import AgentMail
 
@@ -95,3 +97,20 @@ def test_restriction_separates_whole_trees(open_mail, own, other):
     for tree, senders in ((first, first_senders), (second, second_senders)):
         for mail in tree:
             assert all(mail.send("Hello.", sender=each) for each in (*senders, None))
+
+
+def test_long_chain_between_unrelated_sessions_is_a_problem_until_it_is_paused(open_mail):
+    def list_problems(workspace=None):
+        chains = speaker.store.problems.read_facts(workspace).wake_chains
+        return [(each.culprit, each.runs, each.commands[0]) for each in find_wake_chains(chains)]
+
+    speaker, listener = open_mail("a"), open_mail("b")
+    speaker.send("Greet the other agent.")
+    for _ in range(MIN_WAKE_CHAIN - 2):
+        answer(speaker, listener)
+        speaker, listener = listener, speaker
+    assert list_problems() == []
+    answer(speaker, listener)
+    assert (list_problems(), list_problems("other")) == ([("ses_a", MIN_WAKE_CHAIN, "oah session pause ses_a")], [])
+    speaker.store.sessions.hold_session(listener.session, None, HoldReason.PAUSED, until_in=None)
+    assert list_problems() == []

@@ -1,0 +1,1 @@
+"""Storage for leads and their children."""

@@ -1,0 +1,158 @@
+"""Keep each lead's children by name, and pass a lead's file requests to its worker."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from datetime import timedelta
+from typing import Any
+
+from sqlalchemy import delete, exists, or_, select, update
+
+from oah.adapters.sql.columns import MICROSECOND, age_us, now
+from oah.adapters.sql.db.text import sanitize_json
+from oah.adapters.sql.db.transaction import Repository, Transaction
+from oah.adapters.sql.delegation.queries import is_child_of, list_unreported_runs, select_children
+from oah.adapters.sql.git_repositories import read_last_session_diff
+from oah.adapters.sql.messaging.relations import find_session
+from oah.adapters.sql.messaging.wakes import ACTIVE
+from oah.adapters.sql.runs.child_limits import require_active_parent
+from oah.adapters.sql.runs.runs import find_fenced_run, load_runs, require_run
+from oah.adapters.sql.runs.sessions import insert_session
+from oah.adapters.sql.schema.delegation import CLOSES_WITH_LEAD, delegations, reported_runs
+from oah.adapters.sql.schema.runs import runs, sessions, worker_commands
+from oah.core.model.access.actor import of_run
+from oah.core.model.ids import RunId, SessionId, WorkspaceId
+from oah.core.model.messaging.mailbox import SESSION_PREFIX
+from oah.core.model.runs.run import Run
+from oah.core.model.sessions.delegation import Child, ChildState
+from oah.core.model.sessions.session import Session, SessionState
+from oah.core.policy.delegation.texts import describe_result, is_worth_reporting
+from oah.errors import Conflict
+from oah.ports.store.delegation import Pending
+from oah.ports.store.fleet.commands import CommandKind
+from oah.ports.store.sessions.children import ParentAttempt
+from oah.ports.store.types import RunFence
+
+_ANSWER_TIMEOUT = timedelta(minutes=5)
+_CLOSE_BATCH = 100
+_IS_OPEN = sessions.c.state == SessionState.OPEN.value
+
+
+class DelegationRepository(Repository):
+    """Implementation of `DelegationStore`."""
+
+    def add_child(self, lead: str, name: str, session: Session, parent: ParentAttempt | None) -> SessionId:
+        """See `DelegationStore`. The unique name decides between concurrent calls."""
+        named = is_child_of(session.workspace_id, lead) & (delegations.c.name == name)
+        with self._transaction([] if parent is None else [parent.session_id]) as transaction:
+            connection = transaction.connection
+            if parent is None:
+                is_open = exists().where(sessions.c.id == delegations.c.session_id, _IS_OPEN)
+                connection.execute(delete(delegations).where(named, ~is_open))
+            elif (
+                require_active_parent(transaction.hot.read_parents([parent.run_id]), parent).opened
+                >= parent.bounds.in_all
+            ):
+                raise Conflict(f"a run may open at most {parent.bounds.in_all} sessions", code="too_many_children")
+            insert_session(connection, session)
+            row = {"session_id": session.id, "workspace_id": session.workspace_id, "lead": lead, "name": name}
+            transaction.insert_or_ignore(delegations, **row, closes_with_lead=parent is not None)
+            holder = SessionId(connection.execute(select(delegations.c.session_id).where(named)).scalar_one())
+            if holder != session.id:
+                connection.execute(delete(sessions).where(sessions.c.id == session.id))
+            return holder
+
+    def list_children(self, workspace_id: WorkspaceId, lead: str, *, name: str | None = None) -> list[Child]:
+        """See `DelegationStore`."""
+        statement = select_children(workspace_id, lead)
+        if name is not None:
+            statement = statement.where(delegations.c.name == name)
+        if not lead.startswith(SESSION_PREFIX):
+            statement = statement.where(_IS_OPEN)
+        children = []
+        with self._database.read() as connection:
+            for row in connection.execute(statement).all():
+                own = select(runs.c.id).where(runs.c.session_id == row.session_id)
+                current = connection.scalar(own.order_by(runs.c.status.not_in(ACTIVE), runs.c.position.desc()).limit(1))
+                if (session := find_session(connection, row.session_id)) is not None:
+                    child = Child(
+                        name=row.name,
+                        session=session,
+                        state=ChildState(row.activity),
+                        run=next(iter(load_runs(connection, runs.c.id == current)), None),
+                        change=read_last_session_diff(connection, session.id),
+                        applied=row.applied,
+                    )
+                    children.append(child)
+        return children
+
+    def find_task(self, child: SessionId, task: str, parent: RunId | None) -> Run | None:
+        """See `DelegationStore`."""
+        same = select(runs.c.id).filter_by(session_id=child, input=task, parent_run_id=parent)
+        with self._database.read() as connection:
+            run_id = connection.scalar(same.order_by(runs.c.position.desc()).limit(1))
+        with self._database.lookup() as sql:
+            return None if run_id is None else require_run(sql, run_id, None)
+
+    def take_result(self, workspace_id: WorkspaceId, lead: str) -> str | None:
+        """See `DelegationStore`."""
+        with self._database.read() as connection:
+            if not list_unreported_runs(connection, workspace_id, lead):
+                return None
+        with self._transaction() as transaction:
+            return next((text for _, text in take_results(transaction, workspace_id, lead)), None)
+
+    def record_applied(self, child: SessionId, digest: str | None) -> None:
+        """See `DelegationStore`."""
+        with self._database.write() as connection:
+            connection.execute(update(delegations).filter_by(session_id=child).values(applied=digest))
+
+    def list_children_to_close(self, lead: SessionId | None) -> list[SessionId]:
+        """See `DelegationStore`."""
+        state = select(sessions.c.state).where(sessions.c.id == delegations.c.lead).scalar_subquery()
+        has_ended = or_(state.is_(None), state == SessionState.CLOSED.value)
+        statement = select(delegations.c.session_id).where(CLOSES_WITH_LEAD, has_ended).limit(_CLOSE_BATCH)
+        with self._database.read() as connection:
+            return list(connection.scalars(statement if lead is None else statement.where(delegations.c.lead == lead)))
+
+    def set_closes_with_lead(self, child: SessionId, *, closes: bool) -> None:
+        """See `DelegationStore`."""
+        with self._database.write() as connection:
+            connection.execute(update(delegations).filter_by(session_id=child).values(closes_with_lead=closes))
+
+    def ask_worker(self, fence: RunFence, call: str, request: Mapping[str, Any]) -> Mapping[str, Any] | Pending:
+        """See `DelegationStore`."""
+        with self._database.read() as connection:
+            state = select(worker_commands.c.answer, age_us(worker_commands.c.at).label("age"))
+            sent = connection.execute(state.where(worker_commands.c.request_id == call)).first()
+        if sent is not None:
+            is_lost = sent.age > _ANSWER_TIMEOUT // MICROSECOND  # A worker reads each command only once.
+            return sent.answer or ({"error": "your worker did not answer; try again"} if is_lost else Pending())
+        with self._transaction([fence.session_id]) as transaction:
+            run = require_fenced_run(transaction, fence)
+            command = {"worker_id": run.worker_id, "kind": CommandKind.FILES.value, "given_by": of_run(run.id)}
+            target = {"run_id": run.id, "attempt": run.attempt, "request_id": call}
+            transaction.insert_or_ignore(worker_commands, **command, **target, data=dict(request), at=now())
+            return Pending(run.worker_id)
+
+    def answer_request(self, command_id: int, answer: Mapping[str, Any]) -> None:
+        """See `DelegationStore`."""
+        values = {"answer": sanitize_json(dict(answer)), "answered_at": now()}
+        with self._database.write() as connection:
+            connection.execute(update(worker_commands).filter_by(id=command_id).values(**values))
+
+
+def take_results(transaction: Transaction, workspace_id: str, lead: str) -> Iterator[tuple[str, str]]:
+    """Mark each unreported result as reported, and yield a key for it with its description."""
+    for row in list_unreported_runs(transaction.connection, workspace_id, lead):
+        transaction.insert_or_ignore(reported_runs, run_id=row.id, attempt=row.attempt)
+        run = require_run(transaction.hot, row.id, None)
+        if is_worth_reporting(run):
+            yield f"{row.id}_{row.attempt}", describe_result(row.name, run)
+
+
+def require_fenced_run(transaction: Transaction, fence: RunFence) -> Run:
+    """Return the run of an active attempt, or raise Conflict."""
+    if (run := find_fenced_run(transaction, fence)) is None:
+        raise Conflict("this attempt of the run has ended", code="attempt_over")
+    return run

@@ -1,0 +1,185 @@
+"""Routes for delegation: the tools over MCP, and a lead's children.
+
+The MCP server is stateless and answers with plain JSON, so any API process can serve any request.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+from typing import Annotated, Any, Literal
+
+from fastapi import APIRouter, Header, Request
+from pydantic import Field
+from starlette.concurrency import run_in_threadpool
+from starlette.responses import PlainTextResponse, Response
+
+from oah.api.auth import Caller, Principal, needs_scope, needs_scope_or_parent, require_same_origin, require_scope
+from oah.api.dependencies.mailbox_access import WorkspaceParam, resolve_caller_workspace
+from oah.api.dependencies.run_scope import get_run_lineage, get_visible_session
+from oah.api.openapi.responses import returns, returns_page
+from oah.api.schemas.requests import PathId
+from oah.api.schemas.responses import json_response, page_response
+from oah.api.schemas.results import usage_document
+from oah.api.state import ApiState, ApiStateDep
+from oah.core import documents
+from oah.core.model.access.workspace import Scope
+from oah.core.model.sessions.delegation import SERVER_NAME, Child
+from oah.core.policy.delegation.tools import Tool
+from oah.core.specs.base import Body
+from oah.errors import RequestError
+from oah.ports.store.delegation import Pending
+from oah.services.delegation.key_tools import KeyTools
+from oah.services.delegation.session_tools import SessionTools
+from oah.services.delegation.tools import Tools, ToolServices
+
+router = APIRouter(prefix="/v1", tags=["sessions"])
+
+_VERSIONS = ("2025-11-25", "2025-06-18")
+_METHOD_NOT_FOUND = -32601
+_INVALID_PARAMS = -32602
+_HOLD_SECONDS = 25
+"""The longest wait for a tool's result. Load balancers and MCP clients give up after 30 or 60 seconds."""
+_FIRST_POLL_SECONDS = 0.05
+_LAST_POLL_SECONDS = 1
+_RESPONSES = returns(documents.McpResponse)
+_RESPONSES["responses"][202] = {
+    "description": "A notification was accepted, or a run's call has no result yet.",
+    "content": {"text/plain": {"schema": {"type": "string", "maxLength": 0}}},
+}
+
+IdempotencyKey = Annotated[str | None, Header(alias="Idempotency-Key")]
+
+
+class McpRequest(Body):
+    """A JSON-RPC request or notification of the Model Context Protocol."""
+
+    jsonrpc: Literal["2.0"] = Field(description="Version of JSON-RPC.")
+    id: Annotated[str, Field(max_length=256)] | Annotated[int, Field(ge=-(2**53), le=2**53)] | None = Field(
+        default=None, description="ID of the request. A notification has none."
+    )
+    method: str = Field(description="`initialize`, `ping`, `tools/list` or `tools/call`.")
+    params: dict[str, Any] | None = Field(default=None, description="The method's parameters.")
+
+
+@router.post("/mcp", **_RESPONSES, **needs_scope_or_parent(Scope.READ))
+async def serve_mcp(
+    body: McpRequest,
+    request: Request,
+    state: ApiStateDep,
+    caller: Caller,
+    workspace: WorkspaceParam = None,
+    key: IdempotencyKey = None,
+) -> Response:
+    """Serve the delegation tools over MCP. With an API key, every tool except `list` needs the `run` scope.
+
+    With a run key, a call without a result gets 202 and `Retry-After`. The run's worker then repeats it with the same
+    `Idempotency-Key`.
+    """
+    require_same_origin(request, state.context.auth)
+    if body.id is None:
+        return PlainTextResponse(status_code=202)
+    tools = await run_in_threadpool(_open_tools, state, caller, workspace, key)
+    params = body.params or {}
+    if body.method != "tools/call":
+        return _respond(body, _describe_server(body.method, params, tools, state.context.version))
+    tool = next((each for each in tools.offer.tools if each.name == params.get("name")), None)
+    arguments = params.get("arguments") or {}
+    if tool is None or not isinstance(arguments, dict):
+        message = f"expected an object of arguments for one of: {', '.join(each.name for each in tools.offer.tools)}"
+        return _respond(body, {"error": {"code": _INVALID_PARAMS, "message": message}})
+    try:
+        text = await _call_tool(request, state, caller, tools, tool, arguments)
+        outcome = "ok"
+    except RequestError as error:
+        text = f"{error.message} ({error.hint})" if error.hint else error.message
+        outcome = "error"
+    if text is None and caller.fence is not None:
+        return PlainTextResponse(status_code=202, headers={"retry-after": "0"})
+    state.context.telemetry.count("oah_delegation_calls_total", tool=tool.name, outcome=outcome)
+    content = [{"type": "text", "text": text or "No result yet. Use wait again, or list for each child's state."}]
+    return _respond(body, {"result": {"content": content, "isError": outcome == "error"}})
+
+
+def _respond(request: McpRequest, fields: dict[str, Any]) -> Response:
+    return json_response({"jsonrpc": "2.0", "id": request.id, **fields})
+
+
+def _describe_server(method: str, params: dict[str, Any], tools: Tools, version: str) -> dict[str, Any]:
+    wanted = params.get("protocolVersion")
+    results = {
+        "initialize": {
+            "protocolVersion": wanted if wanted in _VERSIONS else _VERSIONS[0],
+            "capabilities": {"tools": {}},
+            "serverInfo": {"name": SERVER_NAME, "version": version},
+            "instructions": tools.offer.instructions,
+        },
+        "ping": {},
+        "tools/list": {"tools": [each.describe() for each in tools.offer.tools]},
+    }
+    if method in results:
+        return {"result": results[method]}
+    return {"error": {"code": _METHOD_NOT_FOUND, "message": "method not found"}}
+
+
+async def _call_tool(
+    request: Request, state: ApiState, caller: Principal, tools: Tools, tool: Tool, arguments: dict[str, Any]
+) -> str | None:
+    """Poll for a tool's result without holding a thread. Return None if there is none in time."""
+    if caller.fence is None and tool.name != "list":
+        require_scope(caller, Scope.RUN)
+    given = tool.parse(arguments)
+    clock = state.context.clock
+    deadline = clock.monotonic() + _HOLD_SECONDS
+    pause = _FIRST_POLL_SECONDS
+    was_notified = False
+    while isinstance(result := await run_in_threadpool(tools.run, tool.name, given), Pending):
+        is_notified = result.worker is not None  # A worker that has just got work usually responds at once.
+        pause = _FIRST_POLL_SECONDS if is_notified and not was_notified else min(pause * 1.5, _LAST_POLL_SECONDS)
+        was_notified = is_notified
+        await asyncio.sleep(pause)
+        if clock.monotonic() > deadline or state.stopping.is_set() or await request.is_disconnected():
+            return None
+    return result
+
+
+def _open_tools(state: ApiState, caller: Principal, workspace: str | None, key: str | None) -> Tools:
+    context = state.context
+    services = ToolServices(
+        store=context.store,
+        broker=context.broker,
+        blobs=context.blobs,
+        clock=context.clock,
+        ids=context.ids,
+        rules=context.rules,
+        mailboxes=context.mailboxes,
+        submitter=state.submitter,
+        agents=state.known_agents,
+        home_retention=context.home_retention,
+    )
+    scope = (caller.actor, caller.fence and caller.fence.attempt, key or context.ids.nonce())
+    call = hashlib.sha256(repr(scope).encode()).hexdigest()[:32]
+    if caller.fence is not None:
+        return SessionTools(services, call, get_run_lineage(state, caller.fence))
+    return KeyTools(services, call, resolve_caller_workspace(state, caller, workspace), caller.actor)
+
+
+@router.get("/sessions/{session_id}/children", **returns_page(documents.Child), **needs_scope(Scope.READ))
+def list_children(session_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
+    """List the children to which a session has delegated, by name."""
+    lead = get_visible_session(state, caller, session_id)
+    return page_response(map(_child_document, state.context.store.delegation.list_children(lead.workspace_id, lead.id)))
+
+
+def _child_document(child: Child) -> documents.Child:
+    return {
+        "name": child.name,
+        "session_id": child.session.id,
+        "agent": child.session.lane.profile,
+        "state": child.state.value,
+        "run_id": None if child.run is None else child.run.id,
+        "run_status": None if child.run is None else child.run.status.value,
+        "changed_files": None if child.change is None else child.change.files,
+        "unapplied": child.has_unapplied_change,
+        "usage": usage_document(child.session.usage),
+    }

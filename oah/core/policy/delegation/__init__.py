@@ -1,0 +1,1 @@
+"""Decisions and texts for a lead and its children."""

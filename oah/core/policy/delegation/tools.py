@@ -1,0 +1,121 @@
+"""Define the delegation tools for each kind of caller. Every model request carries these texts, so they are short."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any, get_args
+
+from oah.core.model.sessions.delegation import EVERYONE, LEAD, Delegated
+from oah.core.options import Permissions
+from oah.errors import InvalidRequest
+
+_NAME = re.compile(r"[a-z0-9][a-z0-9_-]{0,39}")
+
+
+@dataclass(frozen=True, slots=True)
+class Tool:
+    """A tool whose arguments are texts. `choices` limits some of them."""
+
+    name: str
+    description: str
+    required: tuple[str, ...] = ()
+    optional: tuple[str, ...] = ()
+    choices: Mapping[str, Sequence[str]] = field(default_factory=dict)
+
+    def describe(self) -> dict[str, Any]:
+        """Return the tool's entry in MCP's `tools/list`."""
+        properties = {
+            name: {"type": "string", **({"enum": list(self.choices[name])} if name in self.choices else {})}
+            for name in (*self.required, *self.optional)
+        }
+        schema = {"type": "object", "properties": properties, **({"required": self.required} if self.required else {})}
+        return {"name": self.name, "description": self.description, "inputSchema": schema}
+
+    def parse(self, arguments: Mapping[str, Any]) -> dict[str, str]:
+        """Return the arguments that are set. Raises InvalidRequest."""
+        given = {name: value for name, value in arguments.items() if value not in (None, "")}
+        known = (*self.required, *self.optional)
+        for name in dict.fromkeys((*given, *self.required)):
+            if name not in known:
+                hint = f"its arguments: {', '.join(known) or 'none'}"
+                raise InvalidRequest(f"{self.name} has no argument {name[:40]!r}", hint=hint)
+            if not isinstance(given.get(name), str):
+                raise InvalidRequest(f"{self.name} needs a text in '{name}'")
+            if name in self.choices and given[name] not in self.choices[name]:
+                raise InvalidRequest(f"'{name}' must be one of: {', '.join(self.choices[name])}")
+        return given
+
+
+@dataclass(frozen=True, slots=True)
+class Offer:
+    """The instructions and tools that a caller gets."""
+
+    instructions: str
+    tools: tuple[Tool, ...]
+
+
+_SEND = Tool("send", 'Message a child by name, or "all". It wakes a finished child.', ("to", "text"))
+_LIST = Tool("list", "List the children with their state, change and cost.")
+
+
+def offer_to_lead(agents: Sequence[str]) -> Offer:
+    """Return the offer for a session that may delegate to these agents."""
+    delegate = (
+        "Start a child on a copy of your current files (except git-ignored ones), and return at once. It sees only the "
+        "task, not your conversation. name: a-z, 0-9, -. A known name continues that child on its own files."
+    )
+    return Offer(
+        "You can lead other agents. Prefer them to subagents for another program or for parallel edits. "
+        "Delegate, wait until each child has finished, then apply its change.",
+        (
+            Tool("delegate", delegate, ("name", "task"), ("agent",), {"agent": agents}),
+            _SEND,
+            Tool("wait", "Wait for the next result or question of any child. Waiting is free."),
+            _LIST,
+            Tool("apply", "Merge a finished child's change into your files, and name any conflicts.", ("name",)),
+        ),
+    )
+
+
+def offer_to_child(delegated: Delegated) -> Offer:
+    """Return the offer for a lead's child, which cannot delegate further."""
+    directory = delegated["files"] and delegated["files"]["directory"]
+    return Offer(
+        f'You are the child "{delegated["name"]}" of a lead agent, and work on a copy of its files. '
+        + (f"The lead works in the subdirectory {directory}. " if directory else "")
+        + "It gets your final reply and your changed files, so do not push. To ask it something, send and then wait.",
+        (
+            Tool("send", 'Message "lead", another child by name, or "all".', ("to", "text")),
+            Tool("wait", "Wait for the next message. Waiting is free."),
+            _LIST,
+        ),
+    )
+
+
+OFFER_TO_KEY = Offer(
+    "You can give tasks to agents on OAH's workers. Delegate, wait until each child has finished, then get its patch.",
+    (
+        Tool(
+            "delegate",
+            "Start a child on a clone of a repository (stored name or URL), and return at once. It sees neither your "
+            "conversation nor unpushed files. name: a-z, 0-9, -. A known name continues that child. "
+            "Omitted arguments come from the workspace's defaults.",
+            ("name", "task"),
+            ("agent", "repository", "ref", "pool", "permissions"),
+            {"permissions": get_args(Permissions)},
+        ),
+        _SEND,
+        Tool("wait", "Wait a short while for the next result of any child."),
+        _LIST,
+        Tool("apply", "Return a finished child's whole change as a patch for `git apply`.", ("name",)),
+    ),
+)
+
+
+def require_name(name: str) -> None:
+    """Raise InvalidRequest unless a new child can have this name."""
+    if not _NAME.fullmatch(name) or name in (LEAD, EVERYONE):
+        hint = f"use up to 40 of a-z, 0-9, - and _, but not '{LEAD}' or '{EVERYONE}'"
+        raise InvalidRequest(f"{name[:50]!r} is not a valid name for a child", hint=hint)

@@ -1,0 +1,80 @@
+"""Store interface for leads and their children. `lead` is a session's ID, or the actor of an API key."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any, Protocol
+
+from oah.core.model.ids import RunId, SessionId, WorkerId, WorkspaceId
+from oah.core.model.runs.run import Run
+from oah.core.model.sessions.delegation import Child
+from oah.core.model.sessions.session import Session
+from oah.core.policy.delegation.waits import WaitEnd
+from oah.ports.store.sessions.children import ParentAttempt
+from oah.ports.store.types import RunFence
+
+
+@dataclass(frozen=True, slots=True)
+class Pending:
+    """The call has no result yet, and must be repeated. `worker` has new work, and should be notified."""
+
+    worker: WorkerId | None = None
+
+
+class DelegationStore(Protocol):
+    """Keeps each lead's children by name."""
+
+    def add_child(self, lead: str, name: str, session: Session, parent: ParentAttempt | None) -> SessionId:
+        """Create a child unless the lead has one with this name, and return that one's ID.
+
+        A key's closed child gives up its name. Raises Conflict like `ChildRunStore.open_child_session`.
+        """
+        ...
+
+    def list_children(self, workspace_id: WorkspaceId, lead: str, *, name: str | None = None) -> list[Child]:
+        """List a lead's children by name. A key's closed children are left out."""
+        ...
+
+    def find_task(self, child: SessionId, task: str, parent: RunId | None) -> Run | None:
+        """Return the child's latest run with this input and parent."""
+        ...
+
+    def take_result(self, workspace_id: WorkspaceId, lead: str) -> str | None:
+        """Describe the oldest result that a key has not got yet, and mark it as reported."""
+        ...
+
+    def record_applied(self, child: SessionId, digest: str | None) -> None:
+        """Record which change the lead has. For a session, this is only a copy of the record in its home."""
+        ...
+
+    def list_children_to_close(self, lead: SessionId | None) -> list[SessionId]:
+        """List some children whose lead is closed or deleted."""
+        ...
+
+    def set_closes_with_lead(self, child: SessionId, *, closes: bool) -> None:
+        """Include a child in that list, or leave it out."""
+        ...
+
+    def ask_worker(self, fence: RunFence, call: str, request: Mapping[str, Any]) -> Mapping[str, Any] | Pending:
+        """Send the attempt's worker a `FILES` command, once for each call, and return its answer. Raises Conflict."""
+        ...
+
+    def answer_request(self, command_id: int, answer: Mapping[str, Any]) -> None:
+        """Store the answer to that command."""
+        ...
+
+
+class MessageWaitStore(Protocol):
+    """Lets a lead or a child wait for messages."""
+
+    def poll(self, fence: RunFence, call: str, *, after_turn: bool = False) -> WaitEnd | Pending:
+        """Advance a wait. The run lends out its slot meanwhile, and has it back when the wait ends.
+
+        A repeated `call` gets the same messages. A child does not wait `after_turn`. Raises Conflict `attempt_over`.
+        """
+        ...
+
+    def has_loop(self, lead: Session, run_id: RunId) -> bool:
+        """Return whether an agent has reached its limit of messages during this run of the lead."""
+        ...

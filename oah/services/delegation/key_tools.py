@@ -1,0 +1,103 @@
+"""The tools of an agent outside OAH, such as a person's editor. Its children belong to its API key's actor."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from oah.core.model.ids import WorkspaceId
+from oah.core.model.messaging.message import Sender
+from oah.core.model.runs.run import Run
+from oah.core.model.sessions.delegation import Child, ChildState
+from oah.core.policy.delegation import texts
+from oah.core.policy.delegation.tools import OFFER_TO_KEY, Offer
+from oah.core.specs.run import RunSpec
+from oah.core.specs.session import SessionSpec
+from oah.errors import Conflict, InvalidRequest
+from oah.ports.store.delegation import Pending
+from oah.services.delegation.tools import Tools, ToolServices
+from oah.services.runs import sessions
+from oah.services.runs.diffs import read_session_diff
+
+_MAX_PATCH_BYTES = 60_000
+
+
+class KeyTools(Tools):
+    """A child is an ordinary session with the workspace's defaults, except that it does not publish."""
+
+    def __init__(self, services: ToolServices, call: str, workspace_id: WorkspaceId, actor: str) -> None:
+        super().__init__(services, call, workspace_id, actor, Sender(by=actor))
+
+    @property
+    def offer(self) -> Offer:
+        """See `Tools`."""
+        return OFFER_TO_KEY
+
+    def _start(self, name: str, task: str, settings: Mapping[str, str]) -> str:
+        services = self._services
+        session = sessions.prepare(
+            self._store,
+            services.clock,
+            services.ids,
+            _build_spec(name, settings),
+            workspace_id=self._workspace_id,
+            agents=services.agents,
+            rules=services.rules,
+            by=self._lead,
+        )
+        if session.repository is None and session.worktree is None:
+            stored = ", ".join(self._store.repositories.list_repositories(self._workspace_id)) or "none"
+            raise InvalidRequest(
+                "'repository' is required, because the workspace has no default", hint=f"stored: {stored}"
+            )
+        session.options.pop("auto_publish", None)
+        child = self._store.delegation.add_child(self._lead, name, session, None)
+        self._submit(child, RunSpec(input=task))
+        return f"Started {name} ({session.lane.profile}) as session {child}. Use wait for its result."
+
+    def _continue(self, child: Child, task: str, earlier: Run | None, settings: Mapping[str, str]) -> str:
+        session = child.session
+        repository = session.repository
+        own = {
+            "repository": (repository.name, repository.url) if repository else (),
+            "ref": (repository.ref,) if repository else (),
+            "pool": (session.lane.pool,),
+            "permissions": (session.options.get("permissions"),),
+        }
+        for name in sorted(own.keys() & settings.keys()):
+            if settings[name] not in own[name]:
+                raise Conflict(f"{child.name} exists with another value of '{name}'", hint="choose another name")
+        self._submit(session.id, RunSpec(input=task))
+        return f"{child.name} has the task, and keeps its own conversation and files. Use wait for its result."
+
+    def _wait(self) -> str | Pending:
+        children = self._list_children()  # A child that finishes after this read is found by the next one.
+        if (result := self._store.delegation.take_result(self._workspace_id, self._lead)) is not None:
+            return result
+        if any(child.state in (ChildState.WORKING, ChildState.WAITING) for child in children):
+            return Pending()
+        asking = (
+            f"{child.name} needs a person's answer, in OAH's console or with: oah run input {child.run.id} ANSWER"
+            for child in children
+            if child.state is ChildState.ASKING and child.run is not None
+        )
+        return "\n".join(asking) or texts.NO_WORK
+
+    def _apply(self, child: Child) -> str:
+        patch = read_session_diff(child.session, self._store.repositories, self._services.blobs, with_secrets=True)
+        text = patch.decode(errors="replace")
+        if len(patch) > _MAX_PATCH_BYTES or text.encode() != patch:
+            return f"The patch is too long or is not UTF-8. Apply it with: oah session apply {child.session.id}"
+        self._store.delegation.record_applied(child.session.id, child.change.digest if child.change else None)
+        return text or f"{child.name} has changed no files."
+
+
+def _build_spec(name: str, settings: Mapping[str, str]) -> SessionSpec:
+    fields: dict[str, Any] = {**settings, "title": name, "wake": "eager", "messages_from": "related"}
+    ref = fields.pop("ref", None)
+    spec = SessionSpec.parse(fields)
+    if ref is None:
+        return spec
+    if spec.repository is None:
+        raise InvalidRequest("'ref' needs 'repository'")
+    return SessionSpec.parse({**fields, "repository": {**spec.repository.dump_given(), "ref": ref}})

@@ -1,0 +1,122 @@
+"""The tools of an agent that OAH runs. Its worker does the part that needs its files."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, assert_never
+
+from oah.core.dialogue.input.message_format import format_agent_messages
+from oah.core.model.access.actor import of_run
+from oah.core.model.ids import SessionId
+from oah.core.model.messaging.message import Sender
+from oah.core.model.runs.run import Run, RunStatus
+from oah.core.model.sessions.delegation import LEAD, Child, Delegated, find_lead, read_delegated
+from oah.core.model.sessions.session import SessionState
+from oah.core.policy.delegation import texts
+from oah.core.policy.delegation.inheritance import derive_child, find_level, follow_lead
+from oah.core.policy.delegation.tools import Offer, offer_to_child, offer_to_lead
+from oah.core.policy.delegation.waits import Deadlock, News, NothingToAwait
+from oah.core.specs.run import RunSpec
+from oah.errors import Conflict, Forbidden
+from oah.ports.store.delegation import Pending
+from oah.services.delegation.tools import Tools, ToolServices
+from oah.services.runs import sessions
+from oah.services.runs.children import ParentScope
+
+
+class SessionTools(Tools):
+    """Raises Forbidden `delegation_off` for a session that is neither a lead nor a child."""
+
+    def __init__(self, services: ToolServices, call: str, scope: ParentScope) -> None:
+        fence = scope.fence
+        if (lead := find_lead(scope.own)) is None:
+            raise Forbidden("this session was created without delegate_to", code="delegation_off")
+        sender = Sender(by=of_run(fence.run_id), session_id=fence.session_id, run_id=fence.run_id)
+        super().__init__(services, call, scope.workspace_id, lead, sender)
+        self._scope = scope
+        self._own = scope.own
+        self._fence = fence
+
+    @property
+    def offer(self) -> Offer:
+        """See `Tools`."""
+        delegated = read_delegated(self._own)
+        return offer_to_lead(self._own.options["delegate_to"]) if delegated is None else offer_to_child(delegated)
+
+    def _start(self, name: str, task: str, settings: Mapping[str, str]) -> str | Pending:
+        sessions.require_pool(self._store.access, self._own.lane.pool, self._workspace_id)
+        answer = self._ask_worker({})
+        if isinstance(answer, Pending):
+            return answer
+        agent = settings.get("agent", self._own.options["delegate_to"][0])
+        child = derive_child(
+            self._own,
+            SessionId(self._services.ids.new("ses")),
+            Delegated(lead=self._own.id, name=name, files=answer["files"]),
+            agent=agent,
+            run_id=self._fence.run_id,
+            rules=self._services.rules,
+        )
+        self._give_task(self._store.delegation.add_child(self._lead, name, child, self._scope.parent), task)
+        place = "on a copy of your files" if answer["files"] else "without your files, which are in no git repository"
+        return f"Started {name} ({agent}) {place}. Use wait for its result."
+
+    def _continue(self, child: Child, task: str, earlier: Run | None, settings: Mapping[str, str]) -> str:
+        started_at = self._store.runs.get_run(self._fence.run_id, None).started_at
+        if earlier and earlier.status is RunStatus.COMPLETED and started_at and earlier.created_at < started_at:
+            # An earlier attempt made this call, and the restored conversation lacks it.
+            return f"You gave this task before an interruption. {texts.describe_result(child.name, earlier)}"
+        self._prepare(child)
+        self._give_task(child.session.id, task)
+        return f"{child.name} has the task, and keeps its own conversation and files. Use wait for its result."
+
+    def _give_task(self, child: SessionId, task: str) -> None:
+        run = self._store.runs.get_run(self._fence.run_id, None)
+        recovery = {"strategy": run.recovery_strategy, "max_attempts": run.recovery_max_attempts}
+        self._submit(
+            child, RunSpec.parse({"input": task, "parent_run_id": run.id, "recovery": recovery}), self._scope.parent
+        )
+
+    def _prepare(self, child: Child) -> None:
+        """Reopen a child that was closed with its lead, and give it the lead's current level."""
+        services = self._services
+        lead = self._store.sessions.get_session(SessionId(self._lead), self._workspace_id)
+        if changes := follow_lead(child.session, lead, services.rules):
+            sessions.update(
+                self._store, services.broker, child.session, changes, rules=services.rules, by=self._sender.by
+            )
+        if child.session.state is not SessionState.OPEN:
+            self._store.delegation.set_closes_with_lead(child.session.id, closes=True)
+            sessions.reopen(self._store, child.session, home_retention=services.home_retention, by=self._sender.by)
+
+    def _list_recipients(self) -> dict[str, SessionId]:
+        everyone = {LEAD: SessionId(self._lead), **super()._list_recipients()}
+        return {name: session_id for name, session_id in everyone.items() if session_id != self._own.id}
+
+    def _wait(self) -> str | Pending:
+        match end := self._store.message_waits.poll(self._fence, self._call):
+            case Pending():
+                return end
+            case News():
+                return format_agent_messages(end.messages)
+            case Deadlock():
+                raise Conflict(texts.describe_deadlock(end), code="delegation_deadlock")
+            case NothingToAwait():
+                return texts.NO_WORK if self._lead == self._own.id else "No message can arrive now. End your turn."
+            case _:
+                assert_never(end)
+
+    def _apply(self, child: Child) -> str | Pending:
+        level = find_level(self._own, self._services.rules)
+        if level == "read_only":
+            raise Forbidden("applying a change needs the permission to edit, and this session is read_only")
+        if not (child.has_unapplied_change or child.applied):
+            return f"{child.name} has changed no files."
+        answer = self._ask_worker({"apply": child.name, "unrestricted": level == "all"})
+        return answer if isinstance(answer, Pending) else texts.describe_merge(child.name, answer["merge"])
+
+    def _ask_worker(self, request: Mapping[str, Any]) -> Mapping[str, Any] | Pending:
+        answer = self._store.delegation.ask_worker(self._fence, self._call, request)
+        if not isinstance(answer, Pending) and "error" in answer:
+            raise Conflict(answer["error"], code="delegation_files")
+        return answer

@@ -1,0 +1,177 @@
+"""Carry out the delegation tools with the services for sessions, runs and messages.
+
+No tool blocks. One that has no result yet returns `Pending`, and is called again. All repeats of a call have the same
+`call` key, and together have the effect of one, also if another API process serves them.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import timedelta
+
+from oah.core.model.ids import SessionId, WorkspaceId
+from oah.core.model.messaging.message import MessageMode, Sender
+from oah.core.model.runs.run import Run
+from oah.core.model.sessions.delegation import EVERYONE, Child, ChildState
+from oah.core.policy.access import admission
+from oah.core.policy.delegation import texts
+from oah.core.policy.delegation.tools import Offer, require_name
+from oah.core.specs.run import RunSpec
+from oah.errors import Conflict, NotFound, RequestError, Unavailable
+from oah.ports.blobs import Blobs
+from oah.ports.broker.protocol import Broker
+from oah.ports.clock import Clock, Ids
+from oah.ports.store.delegation import Pending
+from oah.ports.store.messaging.mailboxes import AgentDeliveryOptions, OutgoingMessage
+from oah.ports.store.protocol import Store
+from oah.ports.store.sessions.children import ParentAttempt
+from oah.services.messaging.mailboxes import MailboxService
+from oah.services.runs import submit
+from oah.services.runs.submitter import RunSubmitter
+
+_MAX_MESSAGE_BYTES = 20_000
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ToolServices:
+    """The collaborators of all calls. `agents` returns the known profiles."""
+
+    store: Store
+    broker: Broker
+    blobs: Blobs
+    clock: Clock
+    ids: Ids
+    rules: admission.Rules
+    mailboxes: MailboxService
+    submitter: RunSubmitter
+    agents: Callable[[str], frozenset[str]]
+    home_retention: timedelta | None
+
+
+class Tools(ABC):
+    """One call by a lead or a child. Methods raise RequestError with a text for the model, or Unavailable."""
+
+    def __init__(self, services: ToolServices, call: str, workspace_id: WorkspaceId, lead: str, sender: Sender) -> None:
+        self._services = services
+        self._store = services.store
+        self._call = call
+        self._workspace_id = workspace_id
+        self._lead = lead
+        self._sender = sender
+
+    @property
+    @abstractmethod
+    def offer(self) -> Offer:
+        """The caller's instructions and tools."""
+
+    def run(self, tool: str, arguments: Mapping[str, str]) -> str | Pending:
+        """Carry out an offered tool with its parsed arguments."""
+        for name, value in arguments.items():
+            limit = self._services.rules.input_bytes if name == "task" else _MAX_MESSAGE_BYTES
+            admission.validate_text(value, field_name=name, limit=limit, empty=False)
+        methods: dict[str, Callable[..., str | Pending]] = {
+            "delegate": self._delegate,
+            "send": self._send,
+            "wait": self._wait,
+            "list": self._list,
+            "apply": lambda name: self._apply(self._get_finished(name)),
+        }
+        result = methods[tool](**arguments)
+        if isinstance(result, Pending) and result.worker is not None:
+            with suppress(Unavailable):  # The worker also polls with each heartbeat.
+                self._services.broker.notify_workers([result.worker], fail_fast=True)
+        return result
+
+    def _delegate(self, name: str, task: str, **settings: str) -> str | Pending:
+        require_name(name)
+        for child in self._list_children(name):
+            if settings.get("agent", child.session.lane.profile) != child.session.lane.profile:
+                raise Conflict(f"{name} uses the agent {child.session.lane.profile}", hint="choose another name")
+            earlier = self._store.delegation.find_task(child.session.id, task, self._sender.run_id)
+            if earlier is not None and not earlier.status.terminal:
+                return f"{name} has this task already. Use wait for its result."
+            return self._continue(child, task, earlier, settings)
+        return self._start(name, task, settings)
+
+    def _send(self, to: str, text: str) -> str:
+        recipients = self._list_recipients()
+        if not recipients or to not in (*recipients, EVERYONE):
+            raise NotFound(f"{to[:50]!r} names no other agent", hint=f"known: {', '.join(recipients) or 'none'}")
+        names = list(recipients) if to == EVERYONE else [to]
+        failures = {name: error for name in names if (error := self._try_sending(name, recipients[name], text))}
+        if len(failures) == len(names):
+            raise failures[names[0]]
+        sent = f"Sent to {', '.join(name for name in names if name not in failures)}. Use wait if you expect an answer."
+        return "\n".join([sent, *(f"Not sent to {name}: {error.message}" for name, error in failures.items())])
+
+    def _try_sending(self, name: str, session_id: SessionId, text: str) -> RequestError | None:
+        mailboxes = self._services.mailboxes
+        message = OutgoingMessage(
+            workspace_id=self._workspace_id,
+            address=session_id,
+            payload=text.encode(),
+            sender=self._sender.by,
+            dedup_key=self._call,
+            ttl=mailboxes.rules.max_ttl,  # The recipient may wait for a person or for a worker.
+            for_agent=AgentDeliveryOptions(mode=MessageMode.STEER, sender=self._sender),
+        )
+        try:
+            for child in self._list_children(name):
+                self._prepare(child)
+        except RequestError as error:
+            return error
+        [sent] = mailboxes.send([message])
+        return sent if isinstance(sent, RequestError) else None
+
+    def _list(self) -> str:
+        return "\n".join(map(texts.describe_child, self._list_children())) or "There are no children yet."
+
+    def _list_children(self, name: str | None = None) -> list[Child]:
+        return self._store.delegation.list_children(self._workspace_id, self._lead, name=name)
+
+    def _list_recipients(self) -> dict[str, SessionId]:
+        return {child.name: child.session.id for child in self._list_children()}
+
+    def _get_finished(self, name: str) -> Child:
+        for child in self._list_children(name):
+            if child.state is not ChildState.IDLE:
+                raise Conflict(f"{name} has not finished", code="run_not_finished", hint="use wait first")
+            return child
+        raise NotFound(
+            f"no child is named {name[:50]!r}", hint=f"known: {', '.join(self._list_recipients()) or 'none'}"
+        )
+
+    def _submit(self, child: SessionId, spec: RunSpec, parent: ParentAttempt | None = None) -> None:
+        services = self._services
+        run = submit.prepare(
+            self._store.runs,
+            services.clock,
+            services.ids,
+            spec,
+            session_id=child,
+            workspace_id=self._workspace_id,
+            rules=services.rules,
+            idempotency_key=self._call,
+            by=self._sender.by,
+            parent=parent,
+        )
+        services.submitter.submit(run)
+
+    def _prepare(self, child: Child) -> None:  # noqa: B027 - a key's children need nothing
+        """Make an existing child ready for more work."""
+
+    @abstractmethod
+    def _start(self, name: str, task: str, settings: Mapping[str, str]) -> str | Pending: ...
+
+    @abstractmethod
+    def _continue(self, child: Child, task: str, earlier: Run | None, settings: Mapping[str, str]) -> str:
+        """Give a child another task. `earlier` is its finished run with the same text."""
+
+    @abstractmethod
+    def _wait(self) -> str | Pending: ...
+
+    @abstractmethod
+    def _apply(self, child: Child) -> str | Pending: ...

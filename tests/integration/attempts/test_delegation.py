@@ -1,0 +1,210 @@
+"""Leads and children on real workers."""
+
+import asyncio
+
+import pytest
+
+from oah.client import Client as OahClient
+from oah.core.model.sessions.delegation import MAX_MESSAGES
+from oah.errors import Forbidden
+from oah.services.runs.cancel import CancelChildren
+from tests.support import eventually
+from tests.support.agents.scripted_agent import failure
+from tests.support.harnesses.agent_mail import NOW
+from tests.support.harnesses.api import EPOCH
+from tests.support.harnesses.delegation import OTHER, Player, call_tool, start_lead, start_worker
+
+pytestmark = pytest.mark.expensive
+
+
+@pytest.mark.journey
+def test_lead_and_child_share_one_slot_and_only_the_lead_publishes(site):
+    lead = start_lead(site, slots=1, repository=site.repository(), auto_publish="branch")
+    lead.shell("echo draft > draft; sed -i s/1/one/ app")
+    assert "Started parser" in lead("delegate", name="parser", task="Parse.")
+    waited = lead.wait()
+    child = Player(site)
+    assert (child.read("draft"), child.turn.spec.options["permissions"]) == ("draft\n", "ask")
+    assert "error" in child("delegate", name="more", task="Help.")
+    child("send", to="lead", text="Tabs?")
+    answered = child.wait()
+    assert waited.result().endswith('to "parser"), 1 line:\nTabs?')
+    assert lead("wait").startswith("error: Nobody is working")
+    lead("send", to="parser", text="Yes.")
+    lead.end("Started.", script="sed -i s/5/five/ app")
+    assert answered.result().endswith("\nYes.")
+    child.end("Parsed.", script="sed -i s/9/nine/ app; git mv draft final")
+
+    lead = Player(site)
+    assert lead.turn.text.endswith("Its reply:\nParsed.")
+    assert lead("apply", name="parser").endswith(": app, draft, final")
+    assert lead.read("app").split()[::4] == ["one", "five", "nine"]
+    site.agent.default = []
+    lead.end()
+    result = site.result(lead.run)
+    assert (result["code"], bool(result["publication"]), site.result(child.run)["publication"]) == (None, True, None)
+    assert not any("parser" in each for each in result["warnings"])
+
+
+def test_apply_names_conflicts_and_merges_only_new_work(site):
+    lead = start_lead(site, permissions="edit")
+    lead.shell("git init -q; echo base > a; echo base > gone; echo local > .gitignore; echo mine > local")
+    child = lead.delegate()
+    assert child.turn.files == {"a", "gone", ".gitignore"}
+    assert lead("apply", name="parser").startswith("error: parser has not finished")
+    edits = "for f in a gone local .mcp.json; do echo theirs > $f; done; rm .gitignore; printf '\\0x' > binary"
+    child.end(script=edits)
+    lead.shell("echo ours > a; rm gone")
+    lead("wait")
+    merged, conflicts, _, withheld = (line.rpartition(": ")[2] for line in lead("apply", name="parser").splitlines())
+    assert (merged, conflicts, withheld) == (".gitignore, binary", "a, gone, local", ".mcp.json")
+    assert lead.read("a") == "<<<<<<< yours\nours\n=======\ntheirs\n>>>>>>> parser\n"
+    lead.shell('echo resolved > a; test ! -e .mcp.json; test -z "$(git ls-files)"')
+    assert "already applied" in lead("apply", name="parser")
+
+    lead("send", to="all", text="One more.")
+    Player(site).end("Added.", script="echo new > b")
+    assert lead("wait").endswith("Added.")
+    assert "commit: b\n" in lead("apply", name="parser")
+    assert (lead.read("a"), lead("list").endswith("; applied")) == ("resolved\n", True)
+    lead.end()
+
+
+def test_children_outlast_a_turn_and_close_with_their_lead(site):
+    lead = start_lead(site, permissions="all")
+    lead.delegate().end(failure("agent_exited"), script="echo half > work")
+    assert "parser did not finish (failed: agent_exited" in lead("wait")
+    lead.end()
+    assert (
+        "the change of parser was not applied; get it with: oah session apply ses_2"
+        in site.result(lead.run)["warnings"]
+    )
+    site.client.close_session(site.session)
+    assert (site.client.session("ses_2")["state"], b"+half" in site.client.session_diff("ses_2")) == ("closed", True)
+
+    site.client.reopen_session(site.session)
+    site.client.update_session(site.session, permissions="read_only")
+    site.submit()
+    lead = Player(site)
+    assert "needs the permission to edit" in lead("apply", name="parser")
+    child = lead.delegate()
+    assert (child.read("work"), child.turn.spec.options["permissions"]) == ("half\n", "read_only")
+    site.client.cancel(lead.run)
+    assert [site.result(each.run)["status"] for each in (lead, child)] == ["cancelled"] * 2
+
+
+def test_lost_responses_and_a_lost_host_repeat_no_work_and_lose_no_result(site):
+    start_lead(site, repository=site.repository()).end()  # Another host can restore this run's snapshot.
+    site.submit()
+    lead = Player(site)
+    lead.repeat("delegate", name="parser", task="Parse.")
+    child = Player(site)
+    lead.repeat("send", to="parser", text="Hurry.")
+    eventually(lambda: child.turn.program.steered)
+    assert child("wait").count("Hurry.") == 1  # Its program may not have shown the steered text yet.
+    child.end("Parsed.", script="echo 10 >> app")
+    assert [each.endswith("Parsed.") for each in lead.repeat("wait")] == [True, True]
+    assert [each.endswith(": app") for each in lead.repeat("apply", name="parser")] == [True, True]
+
+    site.worker.lose_leases()
+    start_worker(site)
+    lead = Player(site)
+    assert lead("list").endswith("not applied")
+    assert lead("delegate", name="parser", task="Parse.").endswith("Parsed.")
+    assert lead("wait").endswith("Parsed.")
+    lead("apply", name="parser")
+    assert (lead.read("app").count("10"), len(site.client.runs(parent=lead.run))) == (1, 1)
+    lead.end()
+
+
+def test_waiting_lead_continues_after_a_lost_worker(site):
+    lead = start_lead(site)
+    lead.delegate().end()
+    lead("wait")
+    site.client.pause_session("ses_2")
+    lead("delegate", name="parser", task="Go on.")
+    lead.end("Started.")
+    site.await_status(lead.run, "waiting_tool")
+    eventually(lambda: site.store.sessions.get_session(site.session, None).home.snapshot)
+    site.worker.lose_leases()
+    start_worker(site)
+    lead = Player(site)
+    assert "may have reached you before" in lead("wait")
+    site.client.resume_session("ses_2")
+    Player(site).end("Parsed.")
+    assert lead("wait").endswith("Parsed.")
+    lead.end()
+    assert site.result(lead.run)["code"] is None
+
+
+def test_agents_that_all_wait_end_with_an_error(site):
+    lead = start_lead(site)
+    child = lead.delegate()
+    child.wait()
+    lead.end()
+    reminded = Player(site)
+    assert "these children wait for a message: parser" in reminded.turn.text
+    reminded.end()
+    assert site.result(lead.run)["code"] == "delegation_deadlock"
+    assert CancelChildren(site.store, site.resources.broker)(EPOCH) == 1
+    assert site.result(child.run)["status"] == "cancelled"
+
+
+def test_dead_letter_reaches_the_lead_and_a_loop_ends_with_an_error(site):
+    lead = start_lead(site)
+    lead.delegate().end()
+    lead("wait")
+    site.client.pause_session("ses_2")
+    assert {lead("send", to="parser", text="Thanks!")[:4] for _ in range(MAX_MESSAGES)} == {"Sent"}
+    assert "counts as a loop" in lead("send", to="parser", text="Thanks!")
+    site.client.close_session("ses_2", cancel=True)
+    site.store.message_recovery.sweep_messages(NOW)
+    assert "A message from lead did not reach parser: the agent's session is closed." in lead("wait")
+    lead.end()
+    assert site.result(lead.run)["code"] == "message_loop"
+
+
+def test_scripted_child_gets_the_key_but_no_further_rights(site):
+    lead = start_lead(site, env={"ANTHROPIC_API_KEY": "dummy", "OTHER": "1"})
+    with OahClient(lead.turn.env["OAH_API_URL"], lead.turn.env["OAH_RUN_KEY"]) as client:
+        assert list(client.create_session()["env"]) == ["ANTHROPIC_API_KEY"]
+        for fields in ({"permissions": "all"}, {"delegate_to": ["codex"]}):
+            with pytest.raises(Forbidden):
+                client.create_session(**fields)
+    lead.end()
+
+
+def test_official_client_delegates_with_an_ordinary_key(site):
+    import httpx2
+    from mcp import Client
+    from mcp.client.streamable_http import streamable_http_client
+
+    def authorize(*scopes, workspace="default"):
+        key = site.client.create_key("-".join((workspace, *scopes)), workspace=workspace, scopes=scopes)
+        return {"authorization": f"Bearer {key['secret']}"}
+
+    async def lead():
+        async with (
+            httpx2.AsyncClient(headers=runner, trust_env=False, timeout=60) as http,
+            Client(streamable_http_client(url, http_client=http)) as client,
+        ):
+            names = [each.name for each in (await client.list_tools()).tools]
+            await client.call_tool("delegate", {**task, "repository": site.repository()["url"], "ref": "main"})
+            child = Player(site)
+            assert "mcp_servers" not in child.turn.spec.options
+            assert child.repeat("list")[0]["code"] == "delegation_off"
+            child.end("Parsed.", script="echo 10 >> app")
+            results = [await client.call_tool("wait", {}), await client.call_tool("apply", {"name": "parser"})]
+            return names, *(each.content[0].text for each in results)
+
+    start_worker(site)
+    url, runner = f"{site.command_env['OAH_API_URL']}/v1/mcp", authorize("read", "run")
+    task = {"name": "parser", "task": "Parse.", "agent": OTHER}
+    assert "'repository' is required" in call_tool(url, runner, "delegate", **task)
+    names, result, patch = asyncio.run(lead())
+    assert names == ["delegate", "send", "wait", "list", "apply"]
+    assert result.endswith("Parsed.") and patch.startswith("diff --git a/app") and patch.endswith("+10\n")
+    assert "another value of 'pool'" in call_tool(url, runner, "delegate", **task, pool="far")
+    assert "lacks the scope 'run'" in call_tool(url, authorize("read"), "delegate", **task)
+    site.client.create_workspace("other")
+    assert "no child is named" in call_tool(url, authorize("read", "run", workspace="other"), "apply", name="parser")

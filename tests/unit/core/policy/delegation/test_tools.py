@@ -1,0 +1,84 @@
+"""The tools' definitions, and the rules for waits and merges."""
+
+import json
+
+import pytest
+
+from oah.adapters.agents.profile_inheritance import read_builtin_profile
+from oah.core.dialogue.launch import plan_launch
+from oah.core.model.sessions.delegation import ChildState
+from oah.core.parsing.patch import FilePatch
+from oah.core.policy.delegation.merges import needs_approval
+from oah.core.policy.delegation.tools import OFFER_TO_KEY, offer_to_lead, require_name
+from oah.core.policy.delegation.waits import Deadlock, NothingToAwait, end_leads_wait
+from oah.errors import InvalidRequest
+
+OFFER = offer_to_lead(["claude-code-direct", "codex-direct"])
+
+
+@pytest.mark.parametrize("offer", [OFFER, OFFER_TO_KEY])
+def test_tools_fit_in_600_tokens_of_three_bytes(offer):
+    tools = json.dumps([each.describe() for each in offer.tools], separators=(",", ":"))
+    assert len(tools + offer.instructions) <= 3 * 600
+
+
+@pytest.mark.parametrize(
+    ("arguments", "problem"),
+    [
+        ({"name": "a"}, "needs a text in 'task'"),
+        ({"name": "a", "task": ["x"]}, "needs a text in 'task'"),
+        ({"name": "a", "prompt": "x"}, "no argument 'prompt'"),
+        ({"name": "a", "task": "x", "agent": "shell"}, "one of: claude-code-direct, codex-direct"),
+    ],
+)
+def test_bad_arguments_are_explained(arguments, problem):
+    with pytest.raises(InvalidRequest, match=problem):
+        OFFER.tools[0].parse(arguments)
+
+
+@pytest.mark.parametrize("name", ["lead", "all", "OAH", "two words", "-a", "a\n", "a" * 41])
+def test_reserved_and_malformed_names_are_refused(name):
+    with pytest.raises(InvalidRequest, match="not a valid name"):
+        require_name(name)
+
+
+@pytest.mark.parametrize(
+    ("states", "end"),
+    [
+        ("", NothingToAwait()),
+        ("idle", NothingToAwait()),
+        ("idle waiting", Deadlock(("waiting",))),
+        ("waiting working", None),
+        ("waiting asking", None),
+    ],
+)
+def test_lead_waits_while_a_child_can_make_progress(states, end):
+    assert end_leads_wait({each: ChildState(each) for each in states.split()}) == end
+
+
+@pytest.mark.parametrize(
+    ("path", "old_path", "expected"),
+    [
+        ("web/app.py", None, False),
+        ("web/CLAUDE.md", None, False),
+        ("web/.claude/settings.json", None, True),
+        ("web/notes", "web/.mcp.json", True),
+        ("website/app.py", None, True),
+    ],
+)
+def test_settings_and_files_outside_the_directory_need_approval(path, old_path, expected):
+    file = FilePatch(path=path, old_path=old_path, change="modified", binary=False, insertions=1, deletions=0, text=b"")
+    assert needs_approval(file, "web", (".claude", "CLAUDE.md")) == expected
+
+
+@pytest.mark.parametrize(
+    ("level", "claude", "codex"),
+    [({}, False, "approve"), ({"permissions": "ask"}, False, "prompt"), ({"permissions": "edit"}, True, "approve")],
+)
+def test_apply_is_approved_only_where_edits_are(level, claude, codex):
+    def plan(agent):
+        options = {"delegate_to": [agent], "mcp_servers": {"oah": {"url": "http://127.0.0.1:1"}}, **level}
+        return plan_launch(read_builtin_profile(agent).options, options, {}, mcp_file="mcp.json")
+
+    assert any("apply" in each for each in plan("claude-code-direct").argv) == claude
+    assert plan("codex-direct").config["mcp_servers"]["oah"]["tools"]["apply"]["approval_mode"] == codex
