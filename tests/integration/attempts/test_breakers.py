@@ -230,3 +230,14 @@ def test_broken_single_use_worker_is_spent_and_its_run_moves(site):
     eventually(lambda: worker.context.use == "spent")
     peer.broker.on()
     assert site.result(run)["status"] == "completed"
+
+
+@pytest.mark.parametrize("count", [1, 2])
+def test_hung_runs_can_be_requeued_right_after_a_waiting_cancel(site, count):
+    site.agent.will(*[hold] * count)
+    runs = queue(site, count)
+    site.start_worker()
+    eventually(lambda: len(site.agent.held) == count)
+    for command in ("oah run cancel --force --wait", "oah requeue"):
+        assert invoke(site, f"{command} {' '.join(runs)}").exit_code == 0
+    assert {site.result(run)["status"] for run in runs} == {"completed"}

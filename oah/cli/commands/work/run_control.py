@@ -36,6 +36,7 @@ _FULL_ID_LENGTH = 30
 @click.option("--yes", is_flag=True, help="Skip the confirmation prompt for filters.")
 @click.option("--force", is_flag=True, help="Kill the agent immediately instead of interrupting it first.")
 @click.option("--grace", type=DURATION, help="Kill the agent if it has not stopped after this long.")
+@click.option("--wait", is_flag=True, help="Wait until the runs have ended, so that they can be requeued.")
 @json_option
 @pass_connection
 @click.pass_context
@@ -49,6 +50,7 @@ def cancel(
     grace: float | None,
     dry_run: bool,
     yes: bool,
+    wait: bool,
     as_json: bool,
     **options: Any,
 ) -> None:
@@ -70,9 +72,11 @@ def cancel(
     elif len(run_ids) == 1:
         response = client.cancel(run_ids[0], grace=grace, force=force)
         emit_json(response) if as_json else _print_cancelled(response)
+        if wait:
+            client.wait(response["id"])
     else:
         selected = run_ids or _confirm(_find_cancellable(client, filters), yes=yes)
-        ctx.exit(_cancel_all(client, selected, grace=grace, force=force, as_json=as_json))
+        ctx.exit(_cancel_all(client, selected, grace=grace, force=force, wait=wait, as_json=as_json))
 
 
 def _find_cancellable(client: Client, filters: dict[str, Any]) -> Sequence[documents.ListedRun]:
@@ -107,7 +111,9 @@ def _expand(client: Client, run_id: str) -> str:
     return run_id
 
 
-def _cancel_all(client: Client, run_ids: Sequence[str], *, grace: float | None, force: bool, as_json: bool) -> Exit:
+def _cancel_all(
+    client: Client, run_ids: Sequence[str], *, grace: float | None, force: bool, wait: bool, as_json: bool
+) -> Exit:
     items: list[Mapping[str, object]] = []
     code = Exit.DONE
     run_ids = [_expand(client, run_id) for run_id in run_ids]
@@ -129,6 +135,8 @@ def _cancel_all(client: Client, run_ids: Sequence[str], *, grace: float | None, 
                 _print_cancelled(response)
     if as_json:
         emit_json({"items": items})
+    for item in (each for each in items if wait and each.get("result") == "signalled"):
+        client.wait(str(item["id"]))
     return code
 
 
