@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import Enum, auto
 
 from oah.core.model.dispatch.breaker import Circuit, CircuitKind, Failure
@@ -74,7 +74,10 @@ class Breakers:
         store = self.context.store
         home = store.sessions.get_session(started.session.id, None).home
         is_pinned = home is not None and home.pinned_location is not None
-        if not may_move(started.run, withdrawal, is_pinned=is_pinned, is_single_use=self.context.use is not None):
+        earlier = [each.outcome for each in store.runs.list_attempts(started.run.id)[:-1]]
+        if not may_move(
+            started.run, earlier, withdrawal, is_pinned=is_pinned, is_single_use=self.context.use is not None
+        ):
             return False
         store.conversations.end_preferences([started.session.id])
         return True
@@ -93,13 +96,16 @@ class Breakers:
         circuit = None if kind is None else self._find_circuit(started.session, kind)
         if circuit is None or started.run.started_at is None:
             return False
+        follows_work = kind is CircuitKind.REPOSITORY and reach is not Reach.NO_INPUT
+        if kind is CircuitKind.REPOSITORY and not follows_work:  # A clone does not use the token for the forge's API.
+            circuit = replace(circuit, secrets=circuit.secrets[:1])
         failure = Failure(
             circuit=circuit,
             session_id=started.session.id,
             code=error.code,
             started_at=started.run.started_at,
             is_repeatable=reach is Reach.NO_INPUT or (reach is Reach.NO_RESPONSE and self._may_repeat(started)),
-            follows_work=kind is CircuitKind.REPOSITORY and reach is not Reach.NO_INPUT,
+            follows_work=follows_work,
             max_delay=self.context.rules.breaker_delay,
         )
         return self.context.store.breakers.record_failure(failure)

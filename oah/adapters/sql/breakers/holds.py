@@ -21,7 +21,7 @@ from oah.adapters.sql.db.rows import SESSION_COLUMNS, session_from_row
 from oah.adapters.sql.db.transaction import Transaction, pick_columns
 from oah.adapters.sql.schema.fleet import breaker_holds, breakers
 from oah.adapters.sql.schema.runs import ACTIVE, ELIGIBLE, QUEUED, runs, sessions
-from oah.core.model.dispatch.breaker import Breaker
+from oah.core.model.dispatch.breaker import Breaker, CircuitKind
 from oah.core.model.ids import SessionId
 from oah.core.model.sessions.session import HoldReason, Session
 from oah.core.policy.dispatch import breaker as policy
@@ -108,12 +108,14 @@ def _apply_to_session(
     """Return whether the session is held. A trial passes all its breakers, or two could block each other's trials."""
     connection = transaction.connection
     covering = [each for each in by_id.values() if covers_session(each, session)]
+    if covering and _only_publishes(connection, session.id):
+        covering = [each for each in covering if each.circuit.kind is not CircuitKind.PROVIDER]
     if not covering:
         return False
     wait = read_wait(connection, session.id, timestamp)
     candidates = [(each, describe_candidate(connection, each, wait)) for each in covering]
     verdicts = [policy.admit(each, candidate, timestamp) for each, candidate in candidates]
-    is_trial = any(each.trial_session == session.id for each in covering)
+    is_trial = any(session.id in each.trials for each in covering)
     if policy.Admission.HOLD in verdicts and not is_trial:
         breaker, candidate = candidates[verdicts.index(policy.Admission.HOLD)]
         values = {
@@ -128,10 +130,17 @@ def _apply_to_session(
         transaction.hot.set_holds(session.id, {HoldReason.BACKOFF.value: to_us(candidate.delay_end)})
         return True
     if policy.Admission.TRY in verdicts:
-        for breaker in (each for each in covering if each.trial_session != session.id):
+        for breaker in (each for each in covering if session.id not in each.trials):
             by_id[breaker.circuit.id] = policy.begin_trial(breaker, session.id, timestamp)
             update_breaker(connection, by_id[breaker.circuit.id])
     return False
+
+
+def _only_publishes(connection: Connection, session_id: SessionId) -> bool:
+    """Return whether the session's next run can do without the model."""
+    queued = select(runs.c.options).where(runs.c.session_id == session_id, text(ELIGIBLE))
+    options = connection.scalar(queued.order_by(runs.c.position).limit(1)) or {}
+    return bool(options.get("publish", {}).get("skip_agent"))
 
 
 def _pending_run_from_row(row: Any) -> policy.PendingRun:

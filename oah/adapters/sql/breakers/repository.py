@@ -33,7 +33,7 @@ from oah.adapters.sql.db.transaction import Repository
 from oah.adapters.sql.schema.access import bound_secrets, secrets
 from oah.adapters.sql.schema.fleet import breaker_holds, breakers
 from oah.adapters.sql.schema.runs import ACTIVE, ELIGIBLE, run_steps, runs, sessions
-from oah.core.model.dispatch.breaker import Breaker, Circuit, Failure
+from oah.core.model.dispatch.breaker import Breaker, Circuit, CircuitKind, Failure
 from oah.core.model.ids import SessionId, WorkspaceId
 from oah.core.model.runs.step import StepKind
 from oah.core.model.sessions.session import HoldReason
@@ -177,28 +177,29 @@ def _observe(connection: Connection, breaker: Breaker) -> policy.Observation:
     changed_at = max(connection.scalars(union_all(*changes)), default=None) if circuit.secrets else None
     if not breaker.is_open:
         return policy.Observation(secret_changed_at=changed_at)
-    if breaker.trial_session is not None:
-        return policy.Observation(secret_changed_at=changed_at, trial=_observe_trial(connection, breaker.trial_session))
     c = breaker_holds.c
     held = select(c.session_id).where(c.breaker_id == circuit.id, IS_HELD).order_by(c.held_at, c.arrived_at)
     return policy.Observation(
         held_runs=count_held_runs(connection, circuit.id),
         next_session=connection.scalar(held.limit(1)),
+        trials=frozenset(_observe_trial(connection, circuit.kind, each) for each in breaker.trials),
         secret_changed_at=changed_at,
     )
 
 
-def _observe_trial(connection: Connection, session_id: SessionId) -> policy.TrialProgress:
+def _observe_trial(connection: Connection, kind: CircuitKind, session_id: SessionId) -> policy.TrialProgress:
     of_session = select(runs.c.id).where(runs.c.session_id == session_id)
     active = of_session.where(text(ACTIVE))
     step = run_steps.c
     has_call = exists().where(step.run_id == runs.c.id, step.attempt == runs.c.attempt, step.kind == StepKind.TOOL)
+    if kind is CircuitKind.REPOSITORY:  # A later run already has its clone.
+        has_call = has_call.where(runs.c.position == 1)
     queued = of_session.where(text(ELIGIBLE))
     is_working, is_active, is_queued = connection.execute(
         select(active.where(has_call).exists(), active.exists(), queued.exists())
     ).one()
     if is_active:
-        return policy.TrialProgress.WORKING if is_working else policy.TrialProgress.RUNNING
+        return policy.TrialProgress.WORKING if is_working else policy.TrialProgress.PENDING
     holds = connection.scalar(select(sessions.c.holds).filter_by(id=session_id)) or {}
     can_start = is_queued and holds.keys() <= {HoldReason.BACKOFF.value}
-    return policy.TrialProgress.QUEUED if can_start else policy.TrialProgress.ENDED
+    return policy.TrialProgress.PENDING if can_start else policy.TrialProgress.ENDED

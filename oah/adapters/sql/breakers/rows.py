@@ -56,10 +56,10 @@ def encode_breaker(breaker: Breaker) -> dict[str, Any]:
         "workspace_id": circuit.pop("workspace_id"),
         "circuit": circuit,
         "max_delay_us": breaker.max_delay // MICROSECOND,
-        "failed_sessions": state.sessions if isinstance(state, Counting) else (),
+        "session_ids": () if isinstance(state, Waiting) else state.sessions,
         "next_trial_at": None if isinstance(state, Counting) else state.until,
         "interval_us": None if isinstance(state, Counting) else state.interval // MICROSECOND,
-        "trial_session_id": breaker.trial_session,
+        "trial_session_id": breaker.trials[-1] if breaker.trials else None,
         **{name: getattr(breaker, name) for name in _PLAIN_FIELDS},
     }
 
@@ -68,11 +68,11 @@ def encode_breaker(breaker: Breaker) -> dict[str, Any]:
 def _breaker_from_row(row: Any) -> Breaker:
     state: Counting | Waiting | Trying
     if row.next_trial_at is None:
-        state = Counting(tuple(row.failed_sessions))
+        state = Counting(tuple(row.session_ids))
     elif row.trial_session_id is None:
         state = Waiting(row.next_trial_at, row.interval_us * MICROSECOND)
     else:
-        state = Trying(row.next_trial_at, row.interval_us * MICROSECOND, row.trial_session_id)
+        state = Trying(row.next_trial_at, row.interval_us * MICROSECOND, tuple(row.session_ids))
     circuit = Circuit(
         id=row.id,
         kind=CircuitKind(row.circuit["kind"]),
@@ -81,6 +81,7 @@ def _breaker_from_row(row: Any) -> Breaker:
         scope=row.circuit["scope"],
         secrets=tuple(row.circuit["secrets"]),
         variables=tuple(row.circuit["variables"]),
+        pushes=row.circuit["pushes"],
     )
     fields = {name: getattr(row, name) for name in _PLAIN_FIELDS}
     return Breaker(circuit=circuit, state=state, max_delay=row.max_delay_us * MICROSECOND, **fields)

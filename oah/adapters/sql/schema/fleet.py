@@ -152,7 +152,8 @@ schedule_firings = Table(
     Index("ix_schedule_firings_at", "at"),
 )
 
-# See `oah.core.model.dispatch.breaker`. A breaker is open while it has `next_trial_at`.
+# See `oah.core.model.dispatch.breaker`. A breaker is open while it has `next_trial_at`. `session_ids` has the
+# failed sessions of a closed one, or the trials of an open one, of which `trial_session_id` is the latest.
 breakers = Table(
     "breakers",
     metadata,
@@ -167,7 +168,7 @@ breakers = Table(
     Column("failed_at", Timestamp, nullable=False),
     Column("tried_at", Timestamp, nullable=False),
     Column("max_delay_us", BigInteger, nullable=False),
-    Column("failed_sessions", Json, nullable=False),
+    Column("session_ids", Json, nullable=False),
     Column("next_trial_at", Timestamp),
     Column("interval_us", BigInteger),
     Column("trial_session_id", Text),

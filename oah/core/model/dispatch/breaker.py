@@ -31,6 +31,7 @@ class Circuit:
         scope: The pool with the model or the repository. A credential may fail in only one scope.
         secrets: The names of the secrets with the credential.
         variables: The session's variables that `id` covers, so that a process without the profile can compute it.
+        pushes: Whether the session's runs push to the repository.
     """
 
     id: str
@@ -40,6 +41,7 @@ class Circuit:
     scope: str
     secrets: tuple[str, ...] = ()
     variables: tuple[str, ...] = ()
+    pushes: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -79,11 +81,11 @@ class Waiting:
 
 @dataclass(frozen=True, slots=True)
 class Trying:
-    """The breaker is open, except for one session. Without a result by `until`, another session takes its place."""
+    """The breaker is open, except for these sessions. Without a result by `until`, one more joins them."""
 
     until: datetime
     interval: timedelta
-    session_id: SessionId
+    sessions: tuple[SessionId, ...]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -92,6 +94,7 @@ class Breaker:
 
     Attributes:
         is_general: Whether several scopes have failed. Otherwise the breaker covers only `circuit.scope`.
+        follows_work: Whether only pushes have failed. The breaker then covers only sessions that push.
         since: The time of the first failure.
         failed_at: The time of the last failure.
         tried_at: The latest start of a failed attempt. A secret that has changed since then is untried.
@@ -114,9 +117,9 @@ class Breaker:
         return not isinstance(self.state, Counting)
 
     @property
-    def trial_session(self) -> SessionId | None:
-        """The session that may start although the breaker is open."""
-        return self.state.session_id if isinstance(self.state, Trying) else None
+    def trials(self) -> tuple[SessionId, ...]:
+        """The sessions that may start although the breaker is open, the latest last."""
+        return self.state.sessions if isinstance(self.state, Trying) else ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -6,10 +6,11 @@ or it starts once its delay is over and gets the error that it would have got at
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from enum import Enum, auto
+from itertools import takewhile
 
 from oah.core.model.dispatch.breaker import Breaker, Circuit, Counting, Failure, Trying, Waiting
 from oah.core.model.dispatch.lane import Lane
@@ -50,7 +51,7 @@ def add_failure(breaker: Breaker | None, failure: Failure, now: datetime, *, ret
         state=_choose_state(breaker, failure, now, returns_run=returns_run),
         code=failure.code,
         is_general=breaker.is_general or failure.circuit.scope != breaker.circuit.scope,
-        follows_work=failure.follows_work,
+        follows_work=breaker.follows_work and failure.follows_work,
         failures=breaker.failures + (not returns_run),
         failed_at=now,
         tried_at=max(breaker.tried_at, failure.started_at),
@@ -65,7 +66,7 @@ def _choose_state(
     if isinstance(state, Counting):
         sessions = tuple(dict.fromkeys((*state.sessions, failure.session_id)))
         return Counting(sessions) if len(sessions) < FAILED_SESSIONS else Waiting(now + FIRST_INTERVAL, FIRST_INTERVAL)
-    if breaker.trial_session != failure.session_id:
+    if failure.session_id not in breaker.trials:
         return state
     if returns_run:
         interval = min(2 * state.interval, MAX_FREE_INTERVAL)
@@ -119,7 +120,7 @@ class Admission(Enum):
 
 def admit(breaker: Breaker, candidate: Candidate, now: datetime) -> Admission:
     """Decide whether a session starts."""
-    if breaker.trial_session == candidate.session_id:
+    if candidate.session_id in breaker.trials:
         return Admission.TRY
     if not breaker.is_open or candidate.delay_end <= now:
         return Admission.START
@@ -129,24 +130,23 @@ def admit(breaker: Breaker, candidate: Candidate, now: datetime) -> Admission:
 
 
 def begin_trial(breaker: Breaker, session_id: SessionId, now: datetime) -> Breaker:
-    """Let one session pass an open breaker."""
+    """Let one more session pass an open breaker."""
     assert not isinstance(breaker.state, Counting)
-    return replace(breaker, state=Trying(now + TRIAL_PATIENCE, breaker.state.interval, session_id))
+    return replace(breaker, state=Trying(now + TRIAL_PATIENCE, breaker.state.interval, (*breaker.trials, session_id)))
 
 
 def may_return(breaker: Breaker, failure: Failure, candidate: Candidate, now: datetime) -> bool:
     """Return whether a failed trial's run goes back to the queue. A lone run fails, because its caller may wait."""
-    is_trial = breaker.trial_session == failure.session_id
+    is_trial = failure.session_id in breaker.trials
     return is_trial and failure.is_repeatable and not candidate.is_alone and candidate.delay_end > now
 
 
 class TrialProgress(Enum):
     """The state of the session that a breaker has let pass."""
 
-    QUEUED = auto()
-    RUNNING = auto()
+    PENDING = auto()
     WORKING = auto()
-    """Its agent has called a tool, so the checkout and a model request have succeeded."""
+    """Its agent has called a tool, so its clone or a model request has succeeded."""
     ENDED = auto()
     """It gave no result for the breaker, and cannot start. For example, it was cancelled or paused."""
 
@@ -157,7 +157,7 @@ class Observation:
 
     held_runs: int = 0
     next_session: SessionId | None = None
-    trial: TrialProgress = TrialProgress.RUNNING
+    trials: frozenset[TrialProgress] = frozenset()
     secret_changed_at: datetime | None = None
 
 
@@ -167,19 +167,20 @@ def advance(breaker: Breaker, seen: Observation, now: datetime) -> Breaker | Non
     if seen.secret_changed_at is not None and seen.secret_changed_at > breaker.tried_at:
         return None
     if isinstance(state, Trying):
-        return _follow_trial(breaker, state, seen.trial, now)
+        return _follow_trials(breaker, state, seen, now)
     if seen.next_session is None or isinstance(state, Counting):
         return breaker if now - breaker.failed_at < MEMORY else None
     return begin_trial(breaker, seen.next_session, now) if now >= state.until or seen.held_runs == 1 else breaker
 
 
-def _follow_trial(breaker: Breaker, trial: Trying, progress: TrialProgress, now: datetime) -> Breaker | None:
-    if progress is TrialProgress.WORKING:
+def _follow_trials(breaker: Breaker, state: Trying, seen: Observation, now: datetime) -> Breaker | None:
+    """A slow trial keeps its right to start, because in a full pool its successor would wait just as long."""
+    if TrialProgress.WORKING in seen.trials:
         return breaker if breaker.follows_work else None
-    if progress is TrialProgress.QUEUED:  # Its successor would wait just as long for a slot, so no trial would start.
-        return begin_trial(breaker, trial.session_id, now)
-    if progress is TrialProgress.ENDED or now >= trial.until:
-        return replace(breaker, state=Waiting(now + trial.interval, trial.interval))
+    if TrialProgress.PENDING not in seen.trials:
+        return replace(breaker, state=Waiting(now + state.interval, state.interval))
+    if now >= state.until and seen.next_session is not None:
+        return begin_trial(breaker, seen.next_session, now)
     return breaker
 
 
@@ -213,14 +214,16 @@ def choose_withdrawal(lane: Lane, own_id: WorkerId, place: str | None, workers: 
     return Withdrawal.ALL if place in places else Withdrawal.PORTABLE
 
 
-def may_move(run: Run, withdrawal: Withdrawal, *, is_pinned: bool, is_single_use: bool) -> bool:
+def may_move(
+    run: Run, earlier_outcomes: Sequence[str | None], withdrawal: Withdrawal, *, is_pinned: bool, is_single_use: bool
+) -> bool:
     """Return whether a run whose agent has not got its input leaves a broken worker instead of failing."""
     if withdrawal is Withdrawal.NONE or (is_pinned and withdrawal is Withdrawal.PORTABLE):
         return False
     if run.deadline_at and run.started_at and run.deadline_at - run.started_at < MIN_TIME_TO_MOVE:
         return False
-    starts = run.attempt - run.failed_attempts - run.recovery_attempts
-    return starts <= (MAX_SINGLE_USE_MOVES if is_single_use else MAX_MOVES)
+    moves = list(takewhile(lambda outcome: outcome == "released", reversed(earlier_outcomes)))
+    return len(moves) < (MAX_SINGLE_USE_MOVES if is_single_use else MAX_MOVES)
 
 
 def _is_healthy(worker: WorkerReport, lane: Lane) -> bool:

@@ -47,11 +47,14 @@ def find_repository_circuit(session: Session) -> Circuit | None:
         subject=repository.name or repository.url,
         scope=f"{session.lane.pool} {repository.url}",
         secrets=tuple(dict.fromkeys(filter(None, (repository.secret, repository.api_secret)))),
+        pushes=bool(session.options.get("auto_publish")),
     )
 
 
 def covers(breaker: Breaker, circuit: Circuit) -> bool:
     """Return whether a breaker's failures predict that of a session's circuit."""
+    if breaker.follows_work and not circuit.pushes:
+        return False
     return circuit.id == breaker.circuit.id and (breaker.is_general or circuit.scope == breaker.circuit.scope)
 
 

@@ -114,7 +114,7 @@ def describe_breaker(found: OpenBreaker) -> Problem:
         filters += ["--agent", circuit.subject]
     secrets = () if kind is ProblemKind.PROVIDER_OUTAGE else circuit.secrets
     cures = [format_command("secret", "set", name, "--workspace", found.workspace) for name in secrets]
-    if not cures or breaker.code == ProviderError.QUOTA:
+    if len(cures) != 1 or breaker.code == ProviderError.QUOTA:  # Of several secrets, one may be healthy.
         cures = [format_command("resume", "breaker", circuit.id)]
     return Problem(
         kind=kind,
@@ -280,7 +280,7 @@ def find_silence(runs: Iterable[SilentRun]) -> Iterator[Problem]:
             since=silent[0].since,
             runs=len(silent),
             summary=f"{len(silent)} run(s) of {lane} in workspace {workspace} were silent for {minutes} minutes",
-            commands=(format_command("run", "cancel", "--force", *ids), format_command("requeue", *ids)),
+            commands=(format_command("run", "cancel", "--force", "--wait", *ids), format_command("requeue", *ids)),
         )
 
 

@@ -154,3 +154,8 @@ def test_closing_keeps_other_holds_and_needs_the_workspace(incident, driver):
 def test_turning_breakers_off_releases_their_sessions(incident):
     incident.hold("x", "y")
     assert incident.advance(is_enabled=False) == ["x", "y"]
+
+
+def test_publication_does_not_wait_for_the_provider(incident):
+    incident.queue("x", options={"publish": {"skip_agent": True}})
+    assert isinstance(incident.claim("x")[0], StartedRun)

@@ -28,7 +28,7 @@ def upgrade() -> None:
         sa.Column("failed_at", Timestamp, nullable=False),
         sa.Column("tried_at", Timestamp, nullable=False),
         sa.Column("max_delay_us", sa.BigInteger, nullable=False),
-        sa.Column("failed_sessions", Json, nullable=False),
+        sa.Column("session_ids", Json, nullable=False),
         sa.Column("next_trial_at", Timestamp),
         sa.Column("interval_us", sa.BigInteger),
         sa.Column("trial_session_id", sa.Text),

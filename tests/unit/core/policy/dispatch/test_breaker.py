@@ -76,7 +76,7 @@ def test_repository_circuit_joins_one_tokens_repositories_and_spares_finished_cl
     assert circuit("a").scope != circuit("b").scope
     assert circuit("a", secret=None).id != circuit("b", secret=None).id
     assert circuit("a", checkout=object()) is None
-    assert circuit("a", checkout=object(), auto_publish="branch") == circuit("a")
+    assert circuit("a", checkout=object(), auto_publish="branch") == replace(circuit("a"), pushes=True)
 
 
 def test_pools_share_no_circuit_without_a_key_of_the_session():
@@ -144,17 +144,27 @@ BACKLOG = {"held_runs": 9, "next_session": "next"}
         (OPEN, {}, 899, Waiting),
         (OPEN, {}, 900, None),
         (fail("a"), {}, 1, Counting),
-        (TRYING, {}, 329, Trying),
-        (TRYING, {}, 330, Waiting),
-        (TRYING, {"trial": TrialProgress.QUEUED}, 330, Trying),
-        (TRYING, {"trial": TrialProgress.ENDED}, 31, Waiting),
-        (TRYING, {"trial": TrialProgress.WORKING}, 31, None),
-        (replace(TRYING, follows_work=True), {"trial": TrialProgress.WORKING}, 999, Trying),
+        (TRYING, {"trials": {TrialProgress.PENDING}}, 330, Trying),
+        (TRYING, {"trials": {TrialProgress.ENDED}}, 31, Waiting),
+        (TRYING, {"trials": {TrialProgress.WORKING}}, 31, None),
+        (replace(TRYING, follows_work=True), {"trials": {TrialProgress.WORKING}}, 999, Trying),
     ],
 )
 def test_leader_advances_a_breaker(breaker, seen, second, state):
     after = policy.advance(breaker, Observation(**seen), at(second))
     assert (after and type(after.state)) is state
+
+
+def test_slow_trial_gets_company():
+    seen = Observation(**BACKLOG, trials={TrialProgress.PENDING})
+    assert [policy.advance(TRYING, seen, at(second)).trials for second in (329, 330)] == [("trial",), ("trial", "next")]
+
+
+def test_refused_pushes_say_nothing_about_a_clone():
+    pushes = fail("a", "b", "c", follows_work=True)
+    assert not policy.is_disproved(pushes, pushes.circuit, at(1))
+    assert policy.is_disproved(pushes, replace(pushes.circuit, pushes=True), at(1))
+    assert not fail("d", breaker=OPEN, follows_work=True).follows_work
 
 
 def test_failure_of_another_run_leaves_the_trial_alone():
@@ -166,7 +176,7 @@ def test_trials_that_cost_a_run_are_rare(returns_run, trials):
     breaker, count = OPEN, 0
     for second in range(1800):
         breaker = policy.advance(breaker, Observation(**BACKLOG), at(second))
-        if breaker.trial_session:
+        if breaker.trials:
             breaker, count = fail("next", breaker=breaker, second=second, returns_run=returns_run), count + 1
     assert count == trials
 
@@ -215,12 +225,17 @@ def test_worker_withdraws_only_for_a_healthy_peer(peer, withdrawal):
         ({}, Withdrawal.PORTABLE, False, False, True),
         ({}, Withdrawal.PORTABLE, True, False, False),
         ({}, Withdrawal.ALL, True, False, True),
-        ({"attempt": 10}, Withdrawal.ALL, False, False, True),
-        ({"attempt": 11}, Withdrawal.ALL, False, False, False),
-        ({"attempt": 4}, Withdrawal.PORTABLE, False, True, False),
-        ({"attempt": 5, "failed_attempts": 1, "recovery_attempts": 1}, Withdrawal.PORTABLE, False, True, True),
+        ({"earlier": ["released"] * 9}, Withdrawal.ALL, False, False, True),
+        ({"earlier": ["released"] * 10}, Withdrawal.ALL, False, False, False),
+        ({"earlier": ["released"] * 3}, Withdrawal.PORTABLE, False, True, False),
+        ({"earlier": ["released"] * 3 + ["failed"]}, Withdrawal.PORTABLE, False, True, True),
         ({"started_at": at(0), "deadline_at": at(59)}, Withdrawal.ALL, False, False, False),
     ],
 )
 def test_run_moves_only_where_it_loses_nothing(run, withdrawal, is_pinned, is_single_use, moves):
-    assert policy.may_move(run_value(**run), withdrawal, is_pinned=is_pinned, is_single_use=is_single_use) is moves
+    fields = dict(run)
+    earlier = fields.pop("earlier", [])
+    assert (
+        policy.may_move(run_value(**fields), earlier, withdrawal, is_pinned=is_pinned, is_single_use=is_single_use)
+        is moves
+    )
