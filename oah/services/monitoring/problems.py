@@ -88,6 +88,8 @@ def _find_stalls(queues: QueueDiagnosis, now: datetime) -> Iterator[Problem]:
 
 def _find_unserved_lanes(queues: QueueDiagnosis, now: datetime) -> Iterator[Problem]:
     for lane, sessions in queues.unserved.items():
+        if lane not in queues.claimable_lanes:  # A paused pool may scale to zero.
+            continue
         ages = [each.age for each in queues.found.waiting if each.run_id and queues.details[each.run_id].lane == lane]
         reasons = format_withdrawals(queues.withdrawn[lane])
         yield Problem(

@@ -20,7 +20,7 @@ from oah.core.policy.monitoring import wait_reasons as waiting
 from oah.core.policy.monitoring.wait_reasons import WaitCode, WaitReason
 from oah.errors import LeaseError, OahError, Unavailable
 from oah.ports.broker.protocol import Broker
-from oah.ports.broker.types import BrokerQueueStats
+from oah.ports.broker.types import BrokerQueueStats, LaneDepth
 from oah.ports.store.monitoring.wait_reasons import Diagnosis, StuckItem, WaitDetails, WaitReasonStore
 from oah.ports.store.protocol import RecoveryStore
 from oah.ports.store.runs.steps import StepStore
@@ -158,6 +158,8 @@ class QueueDiagnosis:
     """For each unserved lane, the number of workers that withdrew its profile, by reason."""
     details: Mapping[RunId, WaitDetails] = field(default_factory=dict)
     """The facts behind `reasons`."""
+    claimable_lanes: frozenset[Lane] = frozenset()
+    """Lanes with a ready session that no cap or pause blocks."""
     unplaced: tuple[SessionId, ...] = ()
     """Sessions with waiting runs that are missing from Redis although nothing blocks them."""
 
@@ -193,14 +195,16 @@ def diagnose(
     # Skip runs that were started, cancelled or held between the two queries.
     still_waiting = tuple(each for each in found.waiting if each.run_id in waits)
     try:
-        unserved = {} if at.unavailable else find_unserved_lanes(stats or broker.queue_stats(), at.workers)
+        depths = () if at.unavailable else (stats or broker.queue_stats()).ready
     except OahError:
-        unserved = {}
+        depths = ()
+    unserved = find_unserved_lanes(depths, at.workers)
     return QueueDiagnosis(
         found=replace(found, waiting=still_waiting),
         reasons=reasons,
         details=waits,
         unserved=unserved,
+        claimable_lanes=frozenset(depth.lane for depth in depths if depth.sessions > depth.capped),
         withdrawn={lane: waiting.count_withdrawals(at.workers, lane) for lane in unserved},
         leader=at.leader,
         broker_unavailable=at.unavailable,
@@ -267,13 +271,13 @@ def _serialize_reason(reason: WaitReason) -> dict[str, str]:
     return {"code": str(reason.code), "message": reason.message}
 
 
-def find_unserved_lanes(stats: BrokerQueueStats, workers: Sequence[WorkerReport]) -> dict[Lane, int]:
+def find_unserved_lanes(depths: Sequence[LaneDepth], workers: Sequence[WorkerReport]) -> dict[Lane, int]:
     """Count the ready sessions in each lane that no available worker serves."""
     available = [
         each for each in workers if each.state is not WorkerState.STOPPING and not (each.cordoned or each.draining)
     ]
     found: dict[Lane, int] = {}
-    for depth in stats.ready:
+    for depth in depths:
         if depth.sessions and not any(worker.serves(depth.lane) for worker in available):
             found[depth.lane] = found.get(depth.lane, 0) + depth.sessions
     return found

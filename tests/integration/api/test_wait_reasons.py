@@ -1,7 +1,10 @@
 """Test workspace recovery settings, wait reasons and diagnosis over HTTP."""
 
+from datetime import timedelta
+
 from oah.core.model.ids import SessionId
 from oah.core.model.sessions.session import HoldReason
+from oah.services.monitoring.problems import list_problems
 from tests.support import eventually
 from tests.support.harnesses.run_requests import new_session, problem, submit
 
@@ -69,3 +72,15 @@ def test_operator_can_clear_unkillable_hold(api):
         assert http.post(f"/v1/sessions/{session}/resume").json()["holds"]
         assert http.post(f"/v1/sessions/{session}/resume", params={"unkillable": "true"}).json()["holds"] == []
         assert http.get("/v1/diagnosis").json()["unkillable"] == []
+
+
+def test_paused_pool_without_workers_is_no_problem(api):
+    def lacks_workers():
+        problems = list_problems(api.store, api.broker, None, lease=timedelta(seconds=30))
+        return "no_workers" in {each.kind for each in problems}
+
+    with api.http() as http:
+        submit(http, new_session(http)["id"])
+        eventually(lacks_workers)
+        assert http.post("/v1/pauses", json={"kind": "pool", "name": "default"}).is_success
+        eventually(lambda: not lacks_workers())
