@@ -107,6 +107,21 @@ def test_egress_rules_without_network_policies_are_refused():
         worker_pods(pools={"java": {"egress": [{"ports": [{"port": 443}]}]}})
 
 
+def test_unread_series_are_dropped_only_for_single_use_pools_and_on_request():
+    def find_relabelings(**options):
+        metrics = {"serviceMonitor": {"enabled": True, **options}}
+        documents = render(SECRET | {"metrics": metrics, "pools": {"java": {"singleUse": True}}})
+        assert "oah-worker-java" in by_name(documents, "Service")
+        return by_name(documents, "ServiceMonitor")["oah"]["spec"]["endpoints"][0].get("metricRelabelings")
+
+    assert find_relabelings() is None
+    mark, drop, unmark = find_relabelings(trimSingleUse=True)
+    assert {"oah_worker_info", "oah_worker_holds_unsaved", "oah_sql_seconds_sum"} < set(mark["regex"].split("|"))
+    assert "oah_sql_seconds_bucket" not in mark["regex"]
+    assert drop == {"action": "drop", "sourceLabels": ["service", mark["targetLabel"]], "regex": "(oah-worker-java);"}
+    assert unmark == {"action": "labeldrop", "regex": mark["targetLabel"]}
+
+
 def test_chart_can_be_copied_on_its_own():
     """It holds copies of the alerts and dashboards, which `make reference` refreshes."""
     assert [path for path in CHART.rglob("*") if path.is_symlink()] == []

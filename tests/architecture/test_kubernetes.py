@@ -127,9 +127,12 @@ class TestValid:
 
     def test_chart_labels_targets_and_links_runbooks(self) -> None:
         url = "https://example.com/runbooks"
-        metrics = {"rules": {"enabled": True, "runbookUrl": url}, "serviceMonitor": {"enabled": True}}
+        links = {"runbookUrl": url, "grafanaUrl": "https://example.com/grafana/"}
+        metrics = {"rules": {"enabled": True, **links}, "serviceMonitor": {"enabled": True}}
         documents = render({**GIVEN, "metrics": metrics})
-        for rule in by_name(documents, "PrometheusRule")["oah"]["spec"]["groups"][0]["rules"]:
+        rules = by_name(documents, "PrometheusRule")["oah"]["spec"]["groups"][0]["rules"]
+        for rule in (each for each in rules if "alert" in each):
+            assert rule["annotations"]["dashboard_url"].startswith("https://example.com/grafana/d/oah-")
             assert rule["annotations"]["runbook_url"] == f"{url}#{rule['alert'].lower()}"
         [label] = by_name(documents, "ServiceMonitor")["oah"]["spec"]["endpoints"][0]["relabelings"]
         assert label["targetLabel"] == "oah_deployment"

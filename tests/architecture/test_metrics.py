@@ -9,14 +9,18 @@ from pathlib import Path
 import pytest
 import yaml
 
+from grafana.generate import render_files
 from oah.adapters.prometheus.metrics import TABLE, Kind, exposed_names
+from tests.support.dashboards import reader
 from tests.support.source import PACKAGE, ROOT, calls, files, name, python
 
 KINDS = {"count": Kind.COUNTER, "gauge": Kind.GAUGE, "observe": Kind.HISTOGRAM, "remove_gauge": Kind.GAUGE}
-SERIES = re.compile(r"\b((?:oah|process)_[a-z0-9_]+|up)\b(?=\s*[{\[)]|\s*$|\s*[-+*/<>=!])")
+SERIES = re.compile(r"\b((?:oah|process)[_:][a-z0-9_:]+|up|ALERTS)\b")
 FUNCTIONS_LABELS = re.compile(r"\b(?:by|without|on|ignoring|group_left|group_right)\s*\(([^)]*)\)")
 MATCHERS = re.compile(r"\b((?:oah|process)_[a-z0-9_]+)\s*\{([^}]*)\}")
-SCRAPE_LABELS = {"le", "job", "instance", "pod", "namespace", "quantile", "oah_deployment"}
+SCRAPE_LABELS = {"le", "job", "instance", "pod", "namespace", "quantile", "oah_deployment", "cluster"}
+RULES = yaml.safe_load((ROOT / "deploy" / "prometheus" / "rules.yml").read_text())["groups"][0]["rules"]
+ALERTS = [rule for rule in RULES if "alert" in rule]
 
 
 def _reports() -> Iterator[tuple[Path, ast.Call, str, str]]:
@@ -62,13 +66,17 @@ def _expressions(document: object) -> Iterator[str]:
             yield from _expressions(value)
 
 
-def _check(where: str, expression: str) -> None:
+def _check(where: str, expression: str, recorded=frozenset()) -> None:
     bare = re.sub(r'"[^"]*"', '""', expression)
     bare_of_groups = FUNCTIONS_LABELS.sub(" ", bare)
     used = set(SERIES.findall(re.sub(r"\{[^}]*\}", "{}", bare_of_groups)))
     assert used, f"{where}: no series in {expression!r}"
-    assert used <= exposed_names(), f"{where}: {used - exposed_names()}"
+    assert not used - exposed_names() - recorded - {"ALERTS"}, where
     labels = {label for series in used for label in _labels(series)} | SCRAPE_LABELS
+    if used & recorded:
+        labels |= {"pool", "worker"}
+    if "ALERTS" in used:
+        labels |= {"pool", "alertname", "severity"}
     for group in FUNCTIONS_LABELS.findall(bare):
         requested = {one.strip() for one in group.split(",") if one.strip()}
         assert requested <= labels, f"{where}: {requested - labels} in {expression!r}"
@@ -90,7 +98,6 @@ def _labels(series: str) -> Iterator[str]:
 
 
 DASHBOARDS = files(".json", under=ROOT / "grafana") if (ROOT / "grafana").exists() else []
-RULES = ROOT / "deploy" / "prometheus" / "rules.yml"
 
 
 @pytest.mark.parametrize("path", DASHBOARDS, ids=name)
@@ -102,10 +109,24 @@ def test_dashboards_query_existing_metrics(path: Path) -> None:
     assert found
     for expression in found:
         _check(name(path), expression)
-        assert expression.count('{oah_deployment="$deployment"') == len(
-            re.findall(r"(?<!{)\b(oah|process)_", expression)
+        assert expression.count('{oah_deployment="$deployment", cluster="$cluster"') == len(
+            re.findall(r"(?<!{)\b(oah_|process_|up\b|ALERTS)", expression)
         )
     assert "deployment" in {variable["name"] for variable in dashboard["templating"]["list"]}
+
+
+def test_generated_files_are_current() -> None:
+    generated = render_files()
+    assert [name(path) for path, text in generated.items() if path.read_text() != text] == [], "run make reference"
+    assert set(DASHBOARDS) <= generated.keys()
+
+
+def test_panels_are_described_and_stats_never_show_an_old_value() -> None:
+    for dashboard in reader.DASHBOARDS.values():
+        assert len({panel["id"] for panel in dashboard["panels"]}) == len(dashboard["panels"])
+    for panel in reader.list_panels():
+        assert panel["description"].endswith("."), panel["title"]
+        assert {target["instant"] for target in panel["targets"]} == {panel["type"] != "timeseries"}, panel["title"]
 
 
 def test_mail_dashboard_covers_all_mail_metrics() -> None:
@@ -127,22 +148,41 @@ def test_dashboard_uids_are_unique() -> None:
     assert len(set(uids)) == len(uids)
 
 
-def test_alerts_query_existing_metrics() -> None:
-    expressions = re.findall(r"^\s+expr:\s*(?:[|>]-?\n((?:\s{10,}.*\n)+)|(.*)$)", RULES.read_text(), flags=re.M)
-    alerts = re.findall(r"^\s+- alert: (\w+)$", RULES.read_text(), flags=re.M)
-    assert len(expressions) == len(alerts) > 5
-    for block, line in expressions:
-        _check(name(RULES), (block or line).strip())
+def test_rules_query_existing_metrics_and_earlier_rules() -> None:
+    earlier = set()
+    for rule in RULES:
+        title = rule.get("alert") or rule["record"]
+        earlier.add(title)
+        _check(title, rule["expr"], earlier)
+        for names in re.findall(r'alertname=~?"([^"]+)"', rule["expr"]):
+            assert {f"Oah{each}" for each in re.findall(r"\w+", names.replace("Oah", ""))} <= earlier, title
 
 
 def test_every_alert_links_to_its_runbook() -> None:
     page = "docs/how-to/runbooks.md"
-    rules = yaml.safe_load(RULES.read_text())["groups"][0]["rules"]
     sections = re.findall(r"^## (\w+)$", (ROOT / page).read_text(), flags=re.M)
-    assert {rule["alert"]: rule["annotations"]["runbook_url"] for rule in rules} == {
+    assert {rule["alert"]: rule["annotations"]["runbook_url"] for rule in ALERTS} == {
         section: f"{page}#{section.lower()}" for section in sections
     }
-    assert all(rule["annotations"].keys() == {"summary", "runbook_url"} for rule in rules)
+    assert all(rule["annotations"].keys() == {"summary", "runbook_url", "dashboard_url"} for rule in ALERTS)
+
+
+def _find_sources(expression: str) -> set[str]:
+    """Return the series that an expression reads, directly or through a recording rule."""
+    names = set(SERIES.findall(expression))
+    recorded = " ".join(rule["expr"] for rule in RULES if rule.get("record") in names)
+    return (names | set(SERIES.findall(recorded))) - {"oah_deployment", "oah_worker_info"}
+
+
+def test_every_alert_links_to_a_panel_with_its_metric() -> None:
+    panels = {
+        f"/d/{dashboard['uid']}?viewPanel={panel['id']}": " ".join(_expressions(panel))
+        for dashboard in reader.DASHBOARDS.values()
+        for panel in dashboard["panels"]
+    }
+    for rule in ALERTS:
+        shown = panels.get(rule["annotations"]["dashboard_url"].partition("&")[0], "")
+        assert _find_sources(shown) & _find_sources(rule["expr"]), rule["alert"]
 
 
 def test_only_adapter_uses_prometheus_client() -> None:

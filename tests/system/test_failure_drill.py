@@ -90,7 +90,7 @@ class Drill:
     def fail_checkpoints(self):
         command = "head -c 70000000 /dev/zero > ~/sdk; sleep 500"
         run = self.ask(Response(tool="Bash", arguments={"command": command, "timeout": 600_000}))
-        self.expect("OahWorkUnsaved", "exist only on one host")
+        self.expect("OahSessionsNotArchived", "exist only on one host")
         self.client.cancel(run)
 
     def revoke_the_provider_key(self):

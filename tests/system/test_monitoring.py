@@ -4,6 +4,7 @@ import asyncio
 import itertools
 import json
 import sys
+import time
 from collections.abc import Callable
 from pathlib import Path
 
@@ -12,16 +13,16 @@ import nats
 import pytest
 import yaml
 
-from oah.adapters.prometheus.metrics import METRICS, Kind, gauge
+from oah.adapters.prometheus.metrics import METRICS, STANDARD, Kind, gauge
 from oah.bus import Caller
 from oah.cli.supervisor.stack import free_port
 from oah.errors import OahError
 from oah.testing.fleet import Fleet
 from tests.support import eventually
 from tests.support.agents import acp_agent
+from tests.support.dashboards.reader import DASHBOARDS, interpolate, list_panels, read_stats, save_dashboards
 from tests.support.harnesses.bus import open_engine, send
 from tests.support.servers.prometheus import Prometheus, promtool, run_prometheus
-from tests.support.source import ROOT
 
 USAGE = {"inputTokens": 10, "outputTokens": 5, "totalTokens": 15}
 BILLED_PROMPT = [
@@ -36,13 +37,9 @@ def wait_for(probe: Callable[[], object]) -> None:
     eventually(probe, within=30, every=0.5)
 
 
-def dashboard_queries(deployment: str) -> set[str]:
-    return {
-        target["expr"].replace("$deployment", deployment).replace("$__rate_interval", "1h").replace("$__range", "1h")
-        for path in (ROOT / "grafana" / "dashboards").glob("*.json")
-        for panel in json.loads(path.read_text())["panels"]
-        for target in panel.get("targets", ())
-    }
+def dashboard_queries(deployment: str, select=lambda panel: True) -> set[str]:
+    targets = (target for panel in filter(select, list_panels()) for target in panel["targets"])
+    return {interpolate(target["expr"], deployment=deployment) for target in targets}
 
 
 async def send_over_nats(fleet: Fleet) -> None:
@@ -76,19 +73,23 @@ def request_over_the_bus(fleet: Fleet, directory: Path, prometheus: Prometheus) 
 
 def generate_series():
     """Yield a positive series for every declared combination of labels."""
-    standard = ("process_resident_memory_bytes", "process_open_fds", "process_cpu_seconds_total")
-    for metric in (*METRICS, *(gauge(name, "") for name in standard)):
+    examples = {"route": "/v1/runs"}
+    special = {"up": "0+0x3", "oah_duty_delay_seconds": "99+0x3", "oah_retention_overdue_seconds": "9999+0x3"}
+    others = [*(gauge(name, "") for name in STANDARD), gauge("ALERTS", "", alertstate={"firing"})]
+    for metric in (*METRICS, *others):
         choices = [
-            [f'{name}="{value}",' for value in values or ("budget_exhausted",)]
+            [f'{name}="{value}",' for value in values or (examples.get(name, "example"),)]
             for name, values in metric.labels.items()
         ]
+        if metric.name == "oah_build_info":  # One target has one kind of process.
+            choices = [['process="api",']]
         parts = [("", "")]
         if metric.kind is Kind.HISTOGRAM:
             parts = [("_sum", ""), ("_count", ""), ("_bucket", 'le="1",'), ("_bucket", 'le="+Inf",')]
         for (suffix, bucket), *labels in itertools.product(parts, *choices):
             yield {
                 "series": f'{metric.name}{suffix}{{{bucket}{"".join(labels)}oah_deployment="local"}}',
-                "values": "1+1x3",
+                "values": special.get(metric.name, "1+1x3"),
             }
 
 
@@ -142,6 +143,7 @@ def test_alerts_and_dashboards_follow_a_real_deployment(start_fleet, short_tmp: 
     ports = {name: free_port() for name in ("OAH_WORKER__PORT", "OAH_CONTROLLER__PORT", "OAH_GATEWAY__PROBE_PORT")}
     env = {name: str(port) for name, port in ports.items()} | {"OAH_BUS__IN_CONTROLLER": "true"}
     fleet = start_fleet(workers=1, gateway=True, lease_seconds=30, env=env, ready_within=120)
+    began = time.time()
     targets = [fleet.plan.port, *ports.values()]
 
     with run_prometheus(tmp_path, targets) as prometheus:
@@ -164,15 +166,19 @@ def test_alerts_and_dashboards_follow_a_real_deployment(start_fleet, short_tmp: 
         wait_for_no_alerts(prometheus)
 
         wait_for(lambda: prometheus.values("oah_pool_wait_seconds"))
+        wait_for(lambda: prometheus.values("oah_finished_runs_total"))
         for port in targets:
             page = httpx.get(f"http://127.0.0.1:{port}/metrics", timeout=60, trust_env=False).text
             assert promtool("check", "metrics", stdin=page) == ""
 
         request_over_the_bus(fleet, tmp_path, prometheus)
+        save_dashboards(prometheus, tmp_path / "healthy", began)
         run_faulty_workload(fleet)
         wait_for(lambda: "OahLaneWithoutWorker" in prometheus.alerts())
-        absent = ("oah_provider_", "oah_sql_connections")  # This fleet has neither a proxy nor PostgreSQL.
-        empty = {query for query in dashboard_queries("local") if not any(name in query for name in absent)}
+        absent = ("oah_provider_", "oah_sql_connections", "oah_scale_")  # This fleet has none of these.
+        levels = dashboard_queries("local", lambda panel: "noValue" not in panel["fieldConfig"]["defaults"])
+        empty = {query for query in levels if not any(name in query for name in absent)}
+        empty.add(interpolate(DASHBOARDS["overview"]["annotations"]["list"][0]["expr"]))
 
         def every_query_has_data() -> bool:
             empty.difference_update([query for query in empty if prometheus.values(query)])
@@ -180,7 +186,13 @@ def test_alerts_and_dashboards_follow_a_real_deployment(start_fleet, short_tmp: 
             return True
 
         eventually(every_query_has_data, within=30, every=0.5)
-        assert not [query for query in dashboard_queries("other") if prometheus.values(query)]
+        assert not [query for query in dashboard_queries("other") if any(prometheus.values(query))]
+        save_dashboards(prometheus, tmp_path / "incident", began)
 
         fleet.kill("controller")
-        wait_for(lambda: {"OahNoLeader", "OahTargetDown"} <= prometheus.alerts())
+        wait_for(lambda: "OahNoLeader" in prometheus.alerts())
+        wait_for(lambda: "OahTargetDown" not in prometheus.alerts())
+        for dashboard in ("overview", "queues"):
+            stats = read_stats(prometheus, dashboard)
+            assert stats == dict.fromkeys(stats) | {"Leader": 0}
+        save_dashboards(prometheus, tmp_path / "no-leader", began)

@@ -239,7 +239,9 @@ networkPolicy:
   workerEgress: []
 
 metrics:
-  serviceMonitor: {enabled: false, interval: 15s, labels: {}}
+  # trimSingleUse drops the series of single-use pods that no shipped alert or dashboard reads.
+  serviceMonitor: {enabled: false, interval: 15s, labels: {}, trimSingleUse: false}
   # The alerts of deploy/prometheus/rules.yml. runbookUrl is the address of your copy of docs/how-to/runbooks.md.
-  rules: {enabled: false, labels: {}, runbookUrl: ""}
+  # grafanaUrl is the address of the Grafana to whose panels they link.
+  rules: {enabled: false, labels: {}, runbookUrl: "", grafanaUrl: ""}
   dashboards: {enabled: false, labels: {grafana_dashboard: "1"}} # a ConfigMap for Grafana's sidecar

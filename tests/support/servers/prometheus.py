@@ -37,10 +37,13 @@ class Prometheus:
         assert response.is_success, response.text
         return response.json()["data"]
 
+    def series(self, query: str) -> list[tuple[dict[str, str], float]]:
+        """Return the labels and the value of each result of an instant query."""
+        return [(each["metric"], float(each["value"][1])) for each in self.get("query", query=query)["result"]]
+
     def values(self, query: str) -> list[float]:
         """Return the values of an instant query, without NaN, which Grafana shows as no data."""
-        values = (float(series["value"][1]) for series in self.get("query", query=query)["result"])
-        return [value for value in values if math.isfinite(value)]
+        return [value for _, value in self.series(query) if math.isfinite(value)]
 
     def alerts(self) -> set[str]:
         """Return the names of pending and firing alerts."""
@@ -48,11 +51,13 @@ class Prometheus:
 
 
 @contextmanager
-def run_prometheus(directory: Path, ports: Sequence[int], rules: Path = RULES) -> Iterator[Prometheus]:
-    """Scrape local ports every second with the example configuration's static job and rules."""
+def run_prometheus(
+    directory: Path, ports: Sequence[int], rules: Path = RULES, *, interval: str = "1s"
+) -> Iterator[Prometheus]:
+    """Scrape local ports with the example configuration's static job and rules."""
     job = yaml.safe_load(RULES.with_name("prometheus.yml").read_text())["scrape_configs"][0]
     job["static_configs"][0]["targets"] = [f"127.0.0.1:{port}" for port in ports]
-    intervals = {"scrape_interval": "1s", "evaluation_interval": "1s"}
+    intervals = {"scrape_interval": interval, "evaluation_interval": interval}
     config = directory / "prometheus.yml"
     config.write_text(yaml.safe_dump({"global": intervals, "rule_files": [str(rules)], "scrape_configs": [job]}))
     address = f"127.0.0.1:{free_port()}"

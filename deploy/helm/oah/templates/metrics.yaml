@@ -23,6 +23,24 @@ spec:
       interval: {{ .interval }}
       relabelings:
         - {action: replace, targetLabel: oah_deployment, replacement: "{{ $.Release.Namespace }}/{{ $.Release.Name }}"}
+      {{- $services := list }}
+      {{- range $pool := keys $.Values.pools | sortAlpha }}
+      {{- $scope := dict "root" $ "pool" $pool }}
+      {{- if (include "oah.pool" $scope | fromJson).singleUse }}
+      {{- $services = append $services (include "oah.poolName" $scope) }}
+      {{- end }}
+      {{- end }}
+      {{- if and .trimSingleUse $services }}
+      # Mark the series that a shipped rule or dashboard reads, and drop the others of single-use pods.
+      metricRelabelings:
+        - action: replace
+          sourceLabels: [__name__]
+          regex: {{ $.Files.Get "files/used-series.txt" | trim | replace "\n" "|" | quote }}
+          targetLabel: __tmp_used
+          replacement: used
+        - {action: drop, sourceLabels: [service, __tmp_used], regex: "({{ join "|" $services }});"}
+        - {action: labeldrop, regex: __tmp_used}
+      {{- end }}
 {{- end }}
 {{- end }}
 {{- with .Values.metrics.rules }}
@@ -38,7 +56,8 @@ metadata:
     {{- toYaml . | nindent 4 }}
     {{- end }}
 spec:
-  {{- $.Files.Get "files/rules.yml" | replace $runbooks (.runbookUrl | default $runbooks) | nindent 2 }}
+  {{- $panels := printf "%s/d/oah-" (.grafanaUrl | default "" | trimSuffix "/") }}
+  {{- $.Files.Get "files/rules.yml" | replace "/d/oah-" $panels | replace $runbooks (.runbookUrl | default $runbooks) | nindent 2 }}
 {{- end }}
 {{- end }}
 {{- with .Values.metrics.dashboards }}
