@@ -4,6 +4,7 @@ import html
 import json
 import re
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from click.testing import CliRunner
@@ -12,7 +13,9 @@ from playwright.sync_api import Page, expect
 from oah.cli.main import oah
 from oah.client import Client
 from tests.support import eventually
+from tests.support.agents.scripted_agent import ASK
 from tests.support.harnesses.console import DESKTOP, PHONE, check_accessibility, chromium, console_fleet, install_axe
+from tests.support.harnesses.delegation import Player, start_lead
 from tests.support.samples.git_repos import create_repository
 from tests.support.samples.quarantine import quarantine
 
@@ -589,3 +592,19 @@ def test_prompt_takes_a_command_or_attachments_and_the_list_shows_the_outcome(pa
     expect(page.locator(".attached")).to_have_text("notes.txt")
     page.goto("#/sessions?q=Attached notes")
     expect(page.locator("[data-label=Outcome]")).to_have_text(re.compile("Failed.*Agent failed"))
+
+
+def test_leads_page_shows_its_children_their_messages_and_their_questions(page, site):
+    lead = start_lead(site)
+    child = lead.delegate()
+    child("send", to="lead", text=MARKUP)
+    child.end(ASK)
+    url = site.command_env["OAH_API_URL"]
+    sign_in(page, SimpleNamespace(url=url), site.command_env["OAH_API_KEY"])
+    page.goto(f"{url}/console/#/sessions/{site.session}")
+    expect(page.locator(".conversation")).to_contain_text(MARKUP)
+    expect(page.locator(".conversation")).to_contain_text("From parser")
+    children = page.locator("section", has_text="Children")
+    button(children, "Yes").click()
+    Player(site).end(script="echo new > file")
+    expect(children).to_contain_text("1 file not applied")

@@ -9,6 +9,7 @@ import { href, navigate, withQuery } from "../lib/router.js";
 import { isWatched, listCauses } from "../lib/watched.js";
 import { PastActivity } from "./activity.js";
 import { ActionButton, Badge, Card, Code, Empty, ExternalLink, RunLink, SessionLink, Time } from "./basics.js";
+import { Message } from "./children.js";
 import { Markdown } from "./markdown.js";
 import { Reply, RunNotices } from "./reply.js";
 import { Pager } from "./table.js";
@@ -29,14 +30,15 @@ function Prompt({ run }) {
     <details class="full-prompt"><summary>Full prompt</summary><${Code} text=${run.input} /></details>`;
 }
 
-function Turn(/** @type {Props} */ { run, session, cursor }) {
+function Turn(/** @type {Props} */ { run, session, cursor, children }) {
   const full = useApi(run.input_truncated && `runs/${run.id}`, {}, 0).data ?? run;
   const [finished, queued, publishes] = [isFinished(run), run.status === "queued", run.publish?.skip_agent];
   async function fork() {
     navigate(href(`sessions/${(await post(`sessions/${session.id}/fork`, { run_id: run.id })).id}`));
   }
   return html`<article class="stack">
-    <${Prompt} run=${full} />
+    ${full.input && html`<${Prompt} run=${full} />`}
+    ${children}
     ${run.attachments?.length > 0 && html`<div class="row attached">${run.attachments.map(({ name }) => html`<span class="chip">${name}</span>`)}</div>`}
     <div class="card padded stack">
       <div class="row spread">
@@ -58,13 +60,20 @@ function Turn(/** @type {Props} */ { run, session, cursor }) {
 
 export function Conversation(/** @type {Props} */ { session, page, cursor }) {
   const element = useRef();
+  const received = useApi(`sessions/${session.id}/messages`).data?.items.toReversed() ?? [];
+  // A message in the mode `run` is the prompt of its run.
+  const messagesOf = (runId) =>
+    received
+      .filter(({ run_id, mode }) => run_id === runId && mode !== "run")
+      .map((message) => html`<${Message} key=${message.id} message=${message} />`);
   useScrollMemory(`${session.id} ${cursor}`, element);
   return html`<div class="conversation" tabindex="0" ref=${element}>
     <div class="stack">
       <h2 class="unseen">Conversation</h2>
       <${Pager} page=${page} back="Newer" forward="Older" />
       ${session.forked_from && !page.next_cursor && html`<p class="muted">Earlier turns are in session <${SessionLink} id=${session.forked_from} />, from which this one was forked.</p>`}
-      ${page.items.toReversed().map((run) => html`<${Turn} key=${run.id} run=${run} session=${session} cursor=${cursor} />`)}
+      ${page.items.toReversed().map((run) => html`<${Turn} key=${run.id} run=${run} session=${session} cursor=${cursor}>${messagesOf(run.id)}<//>`)}
+      ${!cursor && messagesOf(null)}
       ${!page.items.length && html`<${Card}><${Empty} title="No prompts yet" hint="Prompts and replies appear here." /><//>`}
     </div>
   </div>`;

@@ -9,10 +9,12 @@ import {
   Labels,
   Loaded,
   PageHeader,
+  RunLink,
   SessionLink,
   Tabs,
   Time,
 } from "../components/basics.js";
+import { Children } from "../components/children.js";
 import { Conversation } from "../components/conversation.js";
 import { ConfirmButton } from "../components/dialog.js";
 import { Diff, useView, ViewToggle } from "../components/diff.js";
@@ -98,6 +100,7 @@ function Details(/** @type {Props} */ { session }) {
     Repository: repositoryOf(session)?.url,
     "Base commit": session.checkout?.base_commit.slice(0, 12),
     "Forked from": session.forked_from && html`<${SessionLink} id=${session.forked_from} />`,
+    "Created by run": session.parent_run_id && html`<${RunLink} id=${session.parent_run_id} />`,
     Directory: session.directory ?? session.cwd,
     Branch: session.branch,
     Queued: session.queued_count,
@@ -154,7 +157,10 @@ function SessionView(/** @type {Props} */ { session, query: { cursor, tab } }) {
         <${Loaded} resource=${cursor ? older : newest}>${(page) => html`<${Conversation} session=${session} page=${page} cursor=${cursor} />`}<//>
         ${can("run") && !isAutomaticReview(session) && html`<${PromptBox} session=${session} />`}
       </div>
-      <div class="stack"><${Tabs} tabs=${tabs} session=${session} latest=${latest} /></div>
+      <div class="stack">
+        <${Children} session=${session} />
+        <${Tabs} tabs=${tabs} session=${session} latest=${latest} />
+      </div>
     </div>`;
 }
 
