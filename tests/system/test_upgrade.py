@@ -15,10 +15,12 @@ from oah import __version__
 from oah.adapters.mock_model import mock_model
 from oah.adapters.sql.migrate import list_revisions
 from oah.cli.supervisor.process import spawn_child
+from oah.client import Client
 from oah.testing.fleet import Fleet
 from tests.compatibility.deployment import RELEASES, run_cli, short_directory
 from tests.compatibility.versions import COMMITS, PREVIOUS, list_versions
 from tests.support.agents import continuing_agent, real_agents
+from tests.support.harnesses.delegation import AGENT, OTHER, Player, start_lead
 from tests.support.harnesses.laptop import laptop as open_laptop
 from tests.support.harnesses.traffic import under_load
 from tests.support.mocks.git_server import SSH, Server
@@ -326,6 +328,42 @@ def test_direct_session_continues_after_an_upgrade_and_a_rollback(release):
 
         laptop.env["PYTHONPATH"] = str(release)
         assert "turns=3 " in laptop.exec("-c", "third-prompt").stdout
+
+
+@pytest.mark.parametrize("release", [PREVIOUS], indirect=True)
+def test_lead_and_its_children_work_as_ordinary_sessions_after_a_rollback(release, site, short_tmp):
+    lead = start_lead(site, messages_from="related")
+    lead.delegate().end(script="echo work > file")
+    lead("wait")
+    lead("send", to="parser", text="Thanks.")
+    Player(site).end()
+    lead("wait")
+    lead.end()
+    assert site.result(lead.run)["code"] is None
+    template = {"agent": AGENT, "delegate_to": [OTHER], "messages_from": "related"}
+    site.client.update_workspace("default", defaults=template)
+    site.client.create_schedule("nightly", "@yearly", session=template, run={"input": "Lead."})
+    site.worker.close()
+
+    (short_tmp / "agents.d").mkdir()
+    for name in (AGENT, OTHER):
+        profile = continuing_agent.PROFILE.replace(f'"{continuing_agent.NAME}"', f'"{name}"')
+        (short_tmp / f"agents.d/{name}.toml").write_text(f"{profile}\n[options.permissions.ask]\n")
+    settings = {"OAH_BLOBS_DIR": str(site.root / "blobs"), "OAH_HOMES_MODE": "archived", "OAH_AUTH": "off"}
+    options = {"workers": 1, "lease_seconds": 30, "database_url": site.database_url, "wait": False}
+    with (
+        Fleet(short_tmp, env=settings, starter=Releases(release), **options) as fleet,
+        Client(fleet.url, "none") as old,
+    ):
+        fleet.wait_ready(within=180)
+        assert [run["status"] for run in old.runs()] == ["completed"] * 3
+        assert b"+work" in old.session_diff("ses_2")
+        for session in (site.session, "ses_2"):
+            assert old.session_messages(session)
+            assert old.execute('["echo old >> file"]', session=session, timeout=180)["error"] is None
+        assert old.download_file("ses_2", "file") == b"work\nold\n"
+        assert old.create_session()["agent"] == AGENT
+        assert old.trigger_schedule(old.schedules()[0]["id"])["run_id"]
 
 
 @pytest.mark.parametrize("release", ["0.5.0"], indirect=True)
