@@ -35,6 +35,10 @@ class FileExchange(Protocol):
         """Return the digest of the child's change that the files have."""
         ...
 
+    def list_unresolved(self, child: SessionId, name: str) -> list[str]:
+        """Return the files that still have conflict markers from the child's last merge."""
+        ...
+
     def forget_applied(self, child: SessionId) -> None:
         """Delete that record, because the files may be older than it."""
         ...

@@ -103,6 +103,24 @@ class GitExchange:
         digest = self._read_record(child)[0].get("digest")
         return digest if isinstance(digest, str) and digest.isalnum() else None
 
+    def list_unresolved(self, child: SessionId, name: str) -> list[str]:
+        """See `FileExchange`."""
+        conflicts = self._read_record(child)[0].get("conflicts")
+        if not (conflicts and isinstance(conflicts, list) and (top := find_top(self._session, self._place))):
+            return []
+        search = (
+            "g",
+            "--literal-pathspecs",
+            "grep",
+            "--no-index",
+            "-lz",
+            f"^>>>>>>> {name}",
+            "--",
+            *map(str, conflicts),
+        )
+        with self._open(top) as staging:
+            return staging.call(*search, tolerate=(1,)).decode(errors="replace").split("\0")[:-1]
+
     def forget_applied(self, child: SessionId) -> None:
         """See `FileExchange`."""
         with suppress(FileNotFoundError):

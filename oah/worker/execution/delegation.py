@@ -160,17 +160,16 @@ class AttemptDelegation:
             self._has_ended = True
 
     def warn_of_unapplied_work(self) -> None:
-        """Warn about each child that has worked for this run, and whose change the files lack."""
+        """Warn about this run's children whose change the files lack, and about any remaining conflict markers."""
         try:
-            children = self._services.store.list_children(self._session.workspace_id, self._session.id)
-        except Unavailable:
-            self._warn("the database was unavailable, so a child may have a change that was not applied")
-            return
-        for child in children:
-            if child.has_unapplied_change and child.run is not None and child.run.parent_run_id == self._run.id:
-                self._warn(
-                    f"the change of {child.name} was not applied; get it with: oah session apply {child.session.id}"
-                )
+            for child in self._services.store.list_children(self._session.workspace_id, self._session.id):
+                change = f"the change of {child.name}"
+                if child.has_unapplied_change and child.run is not None and child.run.parent_run_id == self._run.id:
+                    self._warn(f"{change} was not applied; get it with: oah session apply {child.session.id}")
+                if paths := self._exchange.list_unresolved(child.session.id, child.name):
+                    self._warn(f"{change} has left conflict markers in {', '.join(paths)}")
+        except (OahError, OSError, ValueError) as error:
+            self._warn(f"cannot check whether the children's changes were applied: {error}")
 
     def _list_children(self, name: str | None = None) -> list[Child]:
         return self._control.store.delegation.list_children(self._session.workspace_id, self._session.id, name=name)

@@ -61,6 +61,10 @@ def test_apply_names_conflicts_and_merges_only_new_work(site):
     assert lead.read("a") == "<<<<<<< yours\nours\n=======\ntheirs\n>>>>>>> parser\n"
     lead.shell('echo resolved > a; test ! -e .mcp.json; test -z "$(git ls-files)"')
     assert "already applied" in lead("apply", name="parser")
+    lead.end()
+    assert "the change of parser has left conflict markers in local" in site.result(lead.run)["warnings"]
+    site.submit()
+    lead = Player(site)
 
     lead("send", to="all", text="One more.")
     Player(site).end("Added.", script="echo new > b")

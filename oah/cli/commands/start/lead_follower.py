@@ -94,5 +94,5 @@ class LeadFollower:
 
 def _describe_total(runs: list[documents.Run]) -> str:
     usages = [cast("dict[str, Any]", run["usage"]) for run in runs]
-    total = {name: sum(each.get(name) or 0 for each in usages) or None for name in usages[0]}
+    total = {name: sum(each.get(name) or 0 for each in usages) or None for name in set().union(*usages)}
     return describe_usage(cast("documents.Usage", total))
