@@ -6,12 +6,12 @@ from collections.abc import Collection
 from dataclasses import asdict
 from typing import Any
 
-from sqlalchemy import ColumnElement, Connection, func, select, update
+from sqlalchemy import ColumnElement, Connection, func, select, text, update
 
 from oah.adapters.sql.columns import MICROSECOND, now
 from oah.adapters.sql.db.decoding import decode_readable, row_decoder
 from oah.adapters.sql.schema.fleet import breaker_holds, breakers
-from oah.adapters.sql.schema.runs import sessions
+from oah.adapters.sql.schema.runs import QUEUED, runs, sessions
 from oah.core.model.dispatch.breaker import Breaker, Circuit, CircuitKind, Counting, Trying, Waiting
 
 IS_OPEN = breakers.c.next_trial_at.is_not(None)
@@ -35,6 +35,13 @@ def count_held_runs(connection: Connection, breaker_id: str) -> int:
     queued = select(sessions.c.queued_count).where(sessions.c.id == breaker_holds.c.session_id).label("queued")
     held = select(queued).select_from(breaker_holds).where(breaker_holds.c.breaker_id == breaker_id, IS_HELD).subquery()
     return int(connection.scalar(select(func.sum(held.c.queued))) or 0)
+
+
+def count_held_retries(connection: Connection, breaker: Breaker) -> int:
+    """Count the failed attempts of the held runs that have already met a breaker's fault."""
+    held = select(breaker_holds.c.session_id).where(breaker_holds.c.breaker_id == breaker.circuit.id, IS_HELD)
+    retried = (text(QUEUED), runs.c.session_id.in_(held), runs.c.error_code == breaker.code)
+    return int(connection.scalar(select(func.sum(runs.c.failed_attempts)).where(*retried)) or 0)
 
 
 def find_holding_breakers(connection: Connection, session_ids: Collection[str]) -> dict[str, Breaker]:

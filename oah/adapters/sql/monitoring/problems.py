@@ -8,7 +8,7 @@ from typing import Any
 
 from sqlalchemy import ColumnElement, Connection, Select, Table, case, exists, func, select, text, true
 
-from oah.adapters.sql.breakers.rows import IS_OPEN, count_held_runs, read_breakers
+from oah.adapters.sql.breakers.rows import IS_OPEN, count_held_retries, count_held_runs, read_breakers
 from oah.adapters.sql.columns import now
 from oah.adapters.sql.db.transaction import Repository
 from oah.adapters.sql.messaging.wake_chains import read_wake_chains
@@ -104,6 +104,7 @@ def _read_open_breakers(connection: Connection, workspace_id: WorkspaceId | None
             breaker=each,
             workspace=connection.execute(select(_name_workspace(each.circuit.workspace_id))).scalar_one(),
             held_runs=count_held_runs(connection, each.circuit.id),
+            retries=count_held_retries(connection, each),
         )
         for each in read_breakers(connection, IS_OPEN, _is_in(breakers.c.workspace_id, workspace_id))
     ]

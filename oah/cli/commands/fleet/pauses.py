@@ -33,7 +33,9 @@ _CAP_COLUMNS: Sequence[Column[documents.Cap]] = (
 
 def _validate_target(kind: str, name: str | None) -> None:
     if (kind == "all") == bool(name):
-        raise click.UsageError("'all' does not take a NAME" if name else f"missing NAME of the {kind}")
+        raise click.UsageError(
+            "'all' does not take a NAME" if name else f"missing {'ID' if kind == 'breaker' else 'NAME'} of the {kind}"
+        )
 
 
 @click.command()

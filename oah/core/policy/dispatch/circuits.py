@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import Sequence
+import re
+from collections.abc import Iterable, Sequence
 
 from oah.core.model.dispatch.breaker import Breaker, Circuit, CircuitKind
 from oah.core.model.providers.provider_error import ProviderError
@@ -20,14 +21,18 @@ CIRCUIT_OF_ERROR: dict[str, CircuitKind] = {
     "repository_authentication": CircuitKind.REPOSITORY,
 }
 """The only errors that a breaker counts. A rate limit has its own wait, and any other error may be the task's."""
+# If a profile does not declare its provider's variables, the session's secrets and these names stand for them.
+_ACCESS_NAME = re.compile(r"(KEY|TOKEN|BASE_URL|API_BASE|ENDPOINT)$")
+_KEY_NAME = re.compile(r"(API_KEY|AUTH_TOKEN)$")
 
 
 def find_provider_circuit(session: Session, rules: ProviderRules) -> Circuit:
     """Return the circuit of the session's model provider."""
     provider = resolve_provider(rules, session.env)
+    if not provider.credential_names:
+        return _build_provider_circuit(session, (), _list_secrets(session, filter(_KEY_NAME.search, session.env)))
     names = (*provider.credential_names, *provider.destination_names, *rules.selectors, rules.settings_variable)
-    credentials = (session.env.get(name, "") for name in provider.credential_names)
-    secrets = [value["secret"] for value in credentials if not isinstance(value, str)]
+    secrets = _list_secrets(session, provider.credential_names)
     return _build_provider_circuit(session, sorted(set(filter(None, names))), secrets)
 
 
@@ -78,8 +83,14 @@ def describe_fault(breaker: Breaker) -> str:
     return f"the model provider of {circuit.subject} {verb} {credential}"
 
 
+def _list_secrets(session: Session, variables: Iterable[str]) -> list[str]:
+    values = (session.env.get(name, "") for name in variables)
+    return [value["secret"] for value in values if not isinstance(value, str)]
+
+
 def _build_provider_circuit(session: Session, variables: Sequence[str], secrets: Sequence[str]) -> Circuit:
-    values = {name: session.env[name] for name in variables if name in session.env}
+    guessed = (name for name, value in session.env.items() if not isinstance(value, str) or _ACCESS_NAME.search(name))
+    values = {name: session.env[name] for name in variables or guessed if name in session.env}
     source = values or session.lane.pool  # Without variables, the program uses its worker's or its caller's login.
     return Circuit(
         id=_digest(CircuitKind.PROVIDER, session.workspace_id, session.lane.profile, source),

@@ -31,11 +31,12 @@ _MAX_LISTED_RUNS = 100
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OpenBreaker:
-    """An open breaker with the runs that it holds."""
+    """An open breaker with the runs that it holds. `retries` counts the failed attempts of those runs."""
 
     breaker: Breaker
     workspace: str
     held_runs: int
+    retries: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -106,6 +107,7 @@ def describe_breaker(found: OpenBreaker) -> Problem:
     """Return the problem of an open breaker."""
     breaker = found.breaker
     circuit = breaker.circuit
+    failed = max(breaker.failures - found.retries, 0)
     filters = ["--workspace", found.workspace, "--error-code", breaker.code]
     if circuit.kind is CircuitKind.REPOSITORY:
         kind = ProblemKind.REPOSITORY_CREDENTIAL
@@ -122,9 +124,9 @@ def describe_breaker(found: OpenBreaker) -> Problem:
         culprit=secrets[0] if secrets else circuit.subject,
         workspace=found.workspace,
         since=breaker.since,
-        runs=breaker.failures + found.held_runs,
+        runs=failed + found.held_runs,
         summary=(
-            f"in workspace {found.workspace}, {describe_fault(breaker)}: {breaker.failures} attempt(s) failed, "
+            f"in workspace {found.workspace}, {describe_fault(breaker)}: {failed} run(s) failed, "
             f"and circuit breaker {circuit.id} holds {found.held_runs} run(s)"
         ),
         commands=(*cures, _format_requeue(filters, breaker.since)),

@@ -8,6 +8,7 @@ import pytest
 from oah.core.model.dispatch.breaker import Counting, Trying, Waiting, WorkerFault
 from oah.core.model.dispatch.lane import Lane
 from oah.core.model.fleet.worker import WorkerState, WorkerUse
+from oah.core.model.providers.provider_rules import ProviderRules
 from oah.core.policy.dispatch import breaker as policy
 from oah.core.policy.dispatch.breaker import Admission, Candidate, Observation, PendingRun, TrialProgress, Withdrawal
 from oah.core.policy.dispatch.circuits import (
@@ -82,6 +83,15 @@ def test_repository_circuit_joins_one_tokens_repositories_and_spares_finished_cl
 def test_pools_share_no_circuit_without_a_key_of_the_session():
     sessions = (session_value(env={}, lane=Lane(pool, "coder")) for pool in ("default", "gpu"))
     assert len({find_provider_circuit(each, RULES).id for each in sessions}) == 2
+
+
+def test_profile_without_declared_keys_still_tells_keys_apart():
+    bad, good = (
+        session_value(env={"MY_API_KEY": {"secret": name}, "DB": {"secret": "db"}}) for name in ("bad", "good")
+    )
+    breaker = replace(OPEN, circuit=find_provider_circuit(bad, ProviderRules()))
+    assert breaker.circuit.secrets == ("bad",)
+    assert covers_session(breaker, bad) and not covers_session(breaker, good)
 
 
 def test_only_a_later_success_in_its_scope_ends_a_breaker():
