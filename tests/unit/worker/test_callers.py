@@ -23,7 +23,8 @@ def get_session(session_id, _workspace_id=None):
     if session_id not in ORIGINS:
         raise NotFound(session_id)
     return SimpleNamespace(
-        **{"id": session_id, "workspace_id": "default", "home": None, "parent_run_id": None, **ORIGINS[session_id]}
+        options={},
+        **{"id": session_id, "workspace_id": "default", "home": None, "parent_run_id": None, **ORIGINS[session_id]},
     )
 
 

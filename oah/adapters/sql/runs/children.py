@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from sqlalchemy import ColumnElement, Connection, and_, case, exists, false, func, or_, select
+from sqlalchemy import ColumnElement, Connection, Text, and_, case, cast, exists, false, func, or_, select
 
 from oah.adapters.sql.columns import in_values
 from oah.adapters.sql.db.rows import SESSION_COLUMNS, session_from_row
@@ -150,5 +150,6 @@ def has_open_wait(key: str, *conditions: ColumnElement[bool]) -> ColumnElement[b
         step.kind == StepKind.WAIT.value,
         step.ended_at.is_(None),
     )
-    found = exists().where(*is_open, step.data[key].as_string().is_not(None), *conditions)
+    has_key = cast(step.data, Text).contains(f'"{key}":')  # Damaged JSON must not fail the query of all owners.
+    found = exists().where(*is_open, has_key, *conditions)
     return case((runs.c.status == "waiting_tool", found), else_=false())  # A running run's steps are not read.
