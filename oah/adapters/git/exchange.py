@@ -92,8 +92,10 @@ class GitExchange:
         parts = split_patch(self._read(change.blob)) if change.blob else []
         withheld = [each.path for each in parts if withhold(each)]
         patch = b"".join(each.text for each in parts if each.path not in withheld)
-        is_repeat = bool(record) and patch == earlier
-        merged, conflicts = ([], record.get("conflicts", [])) if is_repeat else self._merge(delegated, earlier, patch)
+        merged, conflicts = self._merge(delegated, earlier, patch)
+        is_repeat = bool(record) and patch == earlier and not (merged or conflicts)
+        if patch == earlier:
+            conflicts += [each for each in record.get("conflicts", []) if each not in (*merged, *conflicts)]
         header = json.dumps({"digest": change.digest, "conflicts": conflicts})
         self._locate_record(child).replace(f"{header}\n".encode() + patch)
         return Merge(merged=merged, conflicts=conflicts, withheld=withheld, is_repeat=is_repeat)
@@ -131,10 +133,15 @@ class GitExchange:
         if (top := find_top(self._session, self._place)) is None:
             raise OahError("your directory is in no git repository; run `git init` first")
         with self._open(top) as staging:
-            staging.stage()
+            current = staging.stage()
             if files := delegated["files"]:
                 staging.call("g", "unpack-objects", "-q", stdin=self._read(files["blob"]))
             start = files["tree"] if files else staging.call("g", "mktree").decode().strip()
+            if patch == earlier:  # A repeat brings back only the files that the lead has reset.
+                changed = os.fsdecode(staging.call("g", "diff-tree", "-r", "-z", "--name-only", start, current)).split(
+                    "\0"
+                )
+                earlier = b"".join(each.text for each in split_patch(earlier) if each.path in changed)
             trees = (staging.patch_tree(start, each) for each in (earlier, patch))
             fields = os.fsdecode(staging.call("merge_trees", *trees, delegated["name"])).split("\0")
         conflicts = [path for status, path in zip(fields[::2], fields[1::2], strict=False) if status == "U"]

@@ -63,7 +63,8 @@ class SessionTools(Tools):
 
     def _continue(self, child: Child, task: str, earlier: Run | None, settings: Mapping[str, str]) -> str:
         started_at = self._store.runs.get_run(self._fence.run_id, None).started_at
-        if earlier and earlier.status is RunStatus.COMPLETED and started_at and earlier.created_at < started_at:
+        is_untouched = child.run is not None and started_at is not None and child.run.created_at < started_at
+        if earlier and earlier.status is RunStatus.COMPLETED and is_untouched:
             # An earlier attempt made this call, and the restored conversation lacks it.
             return f"You gave this task before an interruption. {texts.describe_result(child.name, earlier)}"
         self._prepare(child)

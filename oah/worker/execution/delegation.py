@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from oah.core.dialogue.input.message_format import format_agent_messages
+from oah.core.model.runs.run import RunStatus
 from oah.core.model.runs.turn import FollowUp
 from oah.core.model.sessions.delegation import MAX_MESSAGES, Child, Merge, read_delegated
 from oah.core.parsing.patch import FilePatch
@@ -22,6 +23,7 @@ from oah.ports.clock import Ids
 from oah.ports.file_exchange import OpenExchange
 from oah.ports.store.delegation import DelegationStore, Pending
 from oah.ports.store.fleet.commands import WorkerCommand
+from oah.ports.store.protocol import RunStore
 from oah.ports.workdir import LocalDirectories
 from oah.worker.context import ProfileRules
 from oah.worker.execution.endings import StepFailed
@@ -38,6 +40,7 @@ class DelegationServices:
     """The collaborators that all attempts of a worker share."""
 
     store: DelegationStore
+    runs: RunStore
     broker: Broker
     ids: Ids
     exchanges: OpenExchange
@@ -160,16 +163,21 @@ class AttemptDelegation:
             self._has_ended = True
 
     def warn_of_unapplied_work(self) -> None:
-        """Warn about this run's children whose change the files lack, and about any remaining conflict markers."""
+        """Warn about children whose change the files lack, and about any remaining conflict markers."""
         try:
             for child in self._services.store.list_children(self._session.workspace_id, self._session.id):
                 change = f"the change of {child.name}"
-                if child.has_unapplied_change and child.run is not None and child.run.parent_run_id == self._run.id:
+                if child.has_unapplied_change and not self._was_warned_of(child):
                     self._warn(f"{change} was not applied; get it with: oah session apply {child.session.id}")
                 if paths := self._exchange.list_unresolved(child.session.id, child.name):
                     self._warn(f"{change} has left conflict markers in {', '.join(paths)}")
         except (OahError, OSError, ValueError) as error:
             self._warn(f"cannot check whether the children's changes were applied: {error}")
+
+    def _was_warned_of(self, child: Child) -> bool:
+        """Return whether the child last worked for an earlier run that has completed, and so has the warning."""
+        parent = None if child.run is None else child.run.parent_run_id
+        return parent is not None and self._services.runs.get_run(parent, None).status is RunStatus.COMPLETED
 
     def _list_children(self, name: str | None = None) -> list[Child]:
         return self._control.store.delegation.list_children(self._session.workspace_id, self._session.id, name=name)

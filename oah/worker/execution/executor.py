@@ -108,6 +108,7 @@ class AttemptExecutor:
             messages=MessageDeliverer(store.agent_messages, context.telemetry, context.message_attempts, on_events),
             delegation=DelegationServices(
                 store=store.delegation,
+                runs=store.runs,
                 broker=context.broker,
                 ids=context.ids,
                 exchanges=context.exchanges,

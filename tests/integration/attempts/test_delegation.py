@@ -61,6 +61,8 @@ def test_apply_names_conflicts_and_merges_only_new_work(site):
     assert lead.read("a") == "<<<<<<< yours\nours\n=======\ntheirs\n>>>>>>> parser\n"
     lead.shell('echo resolved > a; test ! -e .mcp.json; test -z "$(git ls-files)"')
     assert "already applied" in lead("apply", name="parser")
+    lead.shell("rm binary")
+    assert "commit: binary\n" in lead("apply", name="parser")
     lead.end()
     assert "the change of parser has left conflict markers in local" in site.result(lead.run)["warnings"]
     site.submit()
@@ -95,6 +97,16 @@ def test_children_outlast_a_turn_and_close_with_their_lead(site):
     assert (child.read("work"), child.turn.spec.options["permissions"]) == ("half\n", "read_only")
     site.client.cancel(lead.run)
     assert [site.result(each.run)["status"] for each in (lead, child)] == ["cancelled"] * 2
+    site.client.requeue(lead.run)
+    lead = Player(site)
+    assert "parser did not finish (cancelled)" in lead("wait")
+    lead.end(failure("agent_exited"))
+    site.result(lead.run)
+    site.submit()
+    lead = Player(site)
+    assert "parser did not finish (cancelled)" in lead("wait")
+    lead.end()
+    assert any("parser was not applied" in each for each in site.result(lead.run)["warnings"])
 
 
 def test_lost_responses_and_a_lost_host_repeat_no_work_and_lose_no_result(site):

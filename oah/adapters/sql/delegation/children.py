@@ -142,12 +142,14 @@ class DelegationRepository(Repository):
             connection.execute(update(worker_commands).filter_by(id=command_id).values(**values))
 
 
-def take_results(transaction: Transaction, workspace_id: str, lead: str) -> Iterator[tuple[str, str]]:
+def take_results(
+    transaction: Transaction, workspace_id: str, lead: str, reader: RunId | None = None
+) -> Iterator[tuple[str, str]]:
     """Mark each unreported result as reported, and yield a key for it with its description."""
     for row in list_unreported_runs(transaction.connection, workspace_id, lead):
         transaction.insert_or_ignore(reported_runs, run_id=row.id, attempt=row.attempt)
         run = require_run(transaction.hot, row.id, None)
-        if is_worth_reporting(run):
+        if is_worth_reporting(run, reader):
             yield f"{row.id}_{row.attempt}", describe_result(row.name, run)
 
 

@@ -132,7 +132,7 @@ def _deliver(
     of_call = rows.where(_mail.session_id == session.id, _mail.delivery_id == literal(delivery) + _mail.message_id)
     if connection.execute(of_call).first() is None:
         release_ended_claims(transaction, session.id, event_numbers={})
-        _add_notices(transaction, session)
+        _add_notices(transaction, session, fence.run_id)
         room = _BATCH_BYTES
         for row in connection.execute(rows.where(unread)).all():
             if room > 0:
@@ -150,8 +150,8 @@ def _claim(transaction: Transaction, row: Any, fence: RunFence, delivery_id: str
         transition_message(transaction, row, MessageState.DELIVERED, event_numbers={}, **claim)
 
 
-def _add_notices(transaction: Transaction, lead: Session) -> None:
-    for key, description in take_results(transaction, lead.workspace_id, lead.id):
+def _add_notices(transaction: Transaction, lead: Session, reader: RunId) -> None:
+    for key, description in take_results(transaction, lead.workspace_id, lead.id, reader):
         _add_notice(transaction, lead, key, description)
     for row in _list_dead_letters(transaction.connection, lead):
         sender = decode_sender(row.sender).get("name", "another agent")

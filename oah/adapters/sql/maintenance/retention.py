@@ -22,6 +22,7 @@ from oah.adapters.sql.db.transaction import Repository
 from oah.adapters.sql.maintenance.session_storage import SessionStorageRepository, record_activity
 from oah.adapters.sql.monitoring.endings import keep_uncounted_endings
 from oah.adapters.sql.schema.blobs import SHARED_BASES, deleted_sessions, storage_formats
+from oah.adapters.sql.schema.delegation import delegations
 from oah.adapters.sql.schema.fleet import OPEN_DECISION, rollouts, scale_decisions
 from oah.adapters.sql.schema.maintenance import DEAD, audit, dead_letters, job_items, jobs, webhook_deliveries
 from oah.adapters.sql.schema.messaging import agent_messages, mailboxes, messages
@@ -449,9 +450,12 @@ def _prune_stream(connection: Connection, session_id: str, cutoff: datetime, *, 
 
 def _is_unreferenced(*, with_events: bool) -> ColumnElement[bool]:
     child = runs.alias("child")
+    created = sessions.alias("created")
     references = [
         exists().where(dead_letters.c.kind == "run", dead_letters.c.subject == runs.c.id, text(f"dead_letters.{DEAD}")),
         exists().where(child.c.parent_run_id == runs.c.id),
+        # A merge needs the files that this run gave its child.
+        exists().where(created.c.parent_run_id == runs.c.id, delegations.c.session_id == created.c.id),
     ]
     if not with_events:
         references.append(exists().where(run_events.c.run_id == runs.c.id))

@@ -303,7 +303,10 @@ def _has_joined_turn(transaction: Transaction, row: Any) -> bool:
     c = run_attempts.c
     outcome = select(c.outcome).where(c.run_id == row.run_id, c.attempt == row.attempt)
     if row.delivery_id.startswith(WAIT_DELIVERY):  # The agent may have been stopped before it got the wait's result.
-        return transaction.connection.scalar(outcome) in set(RunStatus)
+        is_notice = "notice_for" in decode_sender(row.sender)  # A requeue of a failed lead needs it again.
+        return transaction.connection.scalar(outcome) in (
+            {RunStatus.COMPLETED, RunStatus.CANCELLED} if is_notice else set(RunStatus)
+        )
     return bool(row.mode == MessageMode.STEER.value and transaction.connection.scalar(outcome) != WORKER_LOST)
 
 

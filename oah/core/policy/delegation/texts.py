@@ -15,11 +15,11 @@ _MAX_PATHS = 50
 _STATES = {ChildState.ASKING: "waiting for a person's answer", ChildState.WAITING: "waiting for a message"}
 
 
-def is_worth_reporting(run: Run) -> bool:
-    """Return whether a child's ended run is news. It is not if it stopped with its lead, or had nothing to deliver."""
+def is_worth_reporting(run: Run, reader: str | None) -> bool:
+    """Return whether a child's ended run is news for the run `reader`. A stop with an earlier prompt is not."""
     has_work = run.result or run.attempt > 1 or (run.report.diff and run.report.diff.files)
     is_empty_wake = run.kind is RunKind.WAKE and run.status is RunStatus.COMPLETED and not has_work
-    return not (is_empty_wake or run.stop_reason is StopReason.PARENT)
+    return not (is_empty_wake or (run.stop_reason is StopReason.PARENT and run.parent_run_id != reader))
 
 
 def describe_result(name: str, run: Run) -> str:
