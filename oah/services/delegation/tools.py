@@ -99,7 +99,7 @@ class Tools(ABC):
     def _send(self, to: str, text: str) -> str:
         recipients = self._list_recipients()
         if not recipients or to not in (*recipients, EVERYONE):
-            raise NotFound(f"{to[:50]!r} names no other agent", hint=f"known: {', '.join(recipients) or 'none'}")
+            raise NotFound(f"no other agent is named {to[:50]!r}", hint=f"known: {', '.join(recipients) or 'none'}")
         names = list(recipients) if to == EVERYONE else [to]
         failures = {name: error for name in names if (error := self._try_sending(name, recipients[name], text))}
         if len(failures) == len(names):

@@ -168,7 +168,12 @@ class AttemptDelegation:
             for child in self._services.store.list_children(self._session.workspace_id, self._session.id):
                 change = f"the change of {child.name}"
                 if child.has_unapplied_change and not self._was_warned_of(child):
-                    self._warn(f"{change} was not applied; get it with: oah session apply {child.session.id}")
+                    # `oah session apply` merges the whole change, which can conflict with an applied part.
+                    self._warn(
+                        f"the latest change of {child.name} was not applied; ask the lead to apply it"
+                        if child.applied
+                        else f"{change} was not applied; get it with: oah session apply {child.session.id}"
+                    )
                 if paths := self._exchange.list_unresolved(child.session.id, child.name):
                     self._warn(f"{change} has left conflict markers in {', '.join(paths)}")
         except (OahError, OSError, ValueError) as error:

@@ -52,8 +52,10 @@ def describe_child(child: Child) -> str:
     parts = [f"{child.name} ({child.session.lane.profile}): {state}"]
     if child.change is not None:
         parts.append(_describe_change(child.change))
-    if child.has_unapplied_change or child.applied:
-        parts.append("not applied" if child.has_unapplied_change else "applied")
+    if child.has_unapplied_change:
+        parts.append("latest change not applied" if child.applied else "not applied")
+    elif child.applied:
+        parts.append("applied")
     usage = child.session.usage
     if usage.total_tokens:
         parts.append(f"{usage.total_tokens:,} tokens" + (f", ${usage.cost_usd:.4f}" if usage.cost_usd else ""))
@@ -68,7 +70,7 @@ def describe_merge(name: str, merge: Merge) -> str:
     if merge["conflicts"]:
         lines.append(f"Conflicts to resolve: {_list_paths(merge['conflicts'])}")
         lines.append(
-            "A text file has conflict markers. A binary file stays yours. A file that one side deleted is kept."
+            "Look for conflict markers. If a file has none, it is binary and stays yours, or one side deleted it."
         )
     if merge["withheld"]:
         paths = _list_paths(merge["withheld"])

@@ -64,7 +64,7 @@ def offer_to_lead(agents: Sequence[str]) -> Offer:
     """Return the offer for a session that may delegate to these agents."""
     delegate = (
         "Start a child on a copy of your current files (except git-ignored ones), and return at once. It sees only the "
-        "task, not your conversation. name: a-z, 0-9, -. A known name continues that child on its own files."
+        "task, not your conversation. name: a-z, 0-9, -, _. A known name continues that child on its own files."
     )
     return Offer(
         "You can lead other agents. Prefer them to subagents for another program or for parallel edits. "
@@ -100,7 +100,7 @@ OFFER_TO_KEY = Offer(
         Tool(
             "delegate",
             "Start a child on a clone of a repository (stored name or URL), and return at once. It sees neither your "
-            "conversation nor unpushed files. name: a-z, 0-9, -. A known name continues that child. "
+            "conversation nor unpushed files. name: a-z, 0-9, -, _. A known name continues that child. "
             "Omitted arguments come from the workspace's defaults.",
             ("name", "task"),
             ("agent", "repository", "ref", "pool", "permissions"),
