@@ -41,7 +41,7 @@ class ScriptPasses:
                 raise AgentError(message, code=error.code, hint=_START_OVER) from error
             self.forget()
             if last.run_id != self._run.id:
-                record.warn(f"the edits of the unsuccessful run {last.run_id} were discarded")
+                record.warn(f"an unsuccessful run's edits were discarded ({last.run_id})")
         return plan != "skip"
 
     def forget(self) -> None:
