@@ -44,7 +44,8 @@ class Tool:
             if not isinstance(given.get(name), str):
                 raise InvalidRequest(f"{self.name} needs a text in '{name}'")
             if name in self.choices and given[name] not in self.choices[name]:
-                raise InvalidRequest(f"'{name}' must be one of: {', '.join(self.choices[name])}")
+                choices = ", ".join(self.choices[name])
+                raise InvalidRequest(f"'{name}' must be one of: {choices} (got {given[name][:80]!r})")
         return given
 
 
