@@ -69,6 +69,7 @@ def test_rejected_key_holds_only_its_workspace_until_the_secret_changes(site, ca
     site.start_worker(settings=ONE_SLOT)
     held = await_held(site, runs)
     assert held == runs[3:]
+    RawDatabase(site.database_url).query("UPDATE breakers SET next_trial_at = next_trial_at + max_delay_us")
     assert site.result(queue(site, 1, env=KEY)[0])["status"] == "completed"
     assert f"run {runs[0]}, attempt 1, failed with provider_authentication" in caplog.text
     assert site.worker.id in invoke(site, f"oah run show {runs[0]}").stdout
@@ -87,6 +88,9 @@ def test_rejected_key_holds_only_its_workspace_until_the_secret_changes(site, ca
     assert "model-key" in invoke(site, "oah top --once").stdout
     assert "3  provider_authentication (workspace shop" in invoke(site, f"{requeue} --dry-run").stderr
 
+    site.client.set_secret("model-key", "good-dummy-key")
+    advance(site)
+    assert [each["kind"] for each in find_problems(site.client)] == ["rejected_key"]
     assert invoke(site, cure, "good-dummy-key").exit_code == 0
     advance(site)
     assert [site.result(run)["status"] for run in held] == ["completed"] * 3

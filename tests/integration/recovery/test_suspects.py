@@ -100,3 +100,20 @@ def test_uncounted_losses_make_no_suspects_and_are_capped(world: World, monkeypa
         world.kill("w1", known_dead=True)
     assert (start(world), attempts_used(world, run)) == (1, 2)
     world.check()
+
+
+def test_two_workers_that_took_last_attempts_are_both_isolated(world):
+    submit(world)
+    lost = []
+    for worker in (world.workers["w1"], world.workers["w2"]):
+        worker.claim(want=2)
+        worker.start()
+        fragile, _ = world.store.owners.list_owners_by_worker([worker.id])
+        world.sql.execute(f"UPDATE runs SET recovery_max_attempts = 1 WHERE id = '{fragile.run_id}'")
+        owners = world.store.owners.list_owners_by_worker([worker.id])
+        lost += sorted(owners, key=lambda owner: owner.run_id != fragile.run_id)
+    world.kill("w1")
+    world.kill("w2")
+    for expired in (lost[:1], lost[1:]):
+        world.leaders[0].services.recover(expired, cause="worker_lost", by="leader")
+    assert [world.store.runs.get_run(owner.run_id, None).recovery["suspect"] for owner in lost] == [True] * RUNS

@@ -152,3 +152,11 @@ def test_successful_start_restores_dropped_entry() -> None:
     table.flag_unconfirmed([HeldLease(S, T)])
     table.record_start(started(), T, begun_at=101.0)
     assert table.mark_view() == [(S, T)]
+
+
+def test_command_beside_a_live_agent_has_a_deadline_too():
+    table = table_with_a_claim()
+    table.record_start(started(), T, begun_at=100.0)
+    table.set_agent(S, T, "agent")
+    table.set_command(S, T, "check")
+    assert table.deadlines() == {"agent": 125.0, "check": 125.0}

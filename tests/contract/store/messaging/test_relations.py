@@ -73,6 +73,16 @@ def test_cancel_of_the_finished_run_ends_the_conversation(conversation):
     assert lead.deliver_all(lead.start()[1]) == ["Thanks!"]
 
 
+@pytest.mark.parametrize("status", [RunStatus.FAILED, RunStatus.TIMED_OUT])
+def test_child_does_not_wake_a_lead_whose_run_has_failed(open_mail, status):
+    lead = open_mail("lead", delegate_to=["shell"])
+    lead.store_driver.submit(lead.session)
+    root, fence = lead.start()
+    task = finish_run(open_mail("child", root), parent_run_id=root.id)
+    lead.store_driver.settle(fence, status)
+    assert lead.send("Done.", sender=as_sender(task))[0].wake is None
+
+
 def test_reached_limit_ends_only_the_covered_wakes(conversation):
     _, _, child = conversation
     failure = Outcome(RunStatus.FAILED, error=RunError("usage_limit", "reached"))

@@ -1,6 +1,6 @@
 """Test how the store opens circuit breakers, holds their sessions and releases them."""
 
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 
 import pytest
 
@@ -159,3 +159,12 @@ def test_turning_breakers_off_releases_their_sessions(incident):
 def test_publication_does_not_wait_for_the_provider(incident):
     incident.queue("x", options={"publish": {"skip_agent": True}})
     assert isinstance(incident.claim("x")[0], StartedRun)
+
+
+def test_returned_trial_keeps_half_the_time_to_its_deadline(incident, driver):
+    incident.fail(incident.trial)
+    incident.queue("x", deadline_at=datetime.now(UTC) + timedelta(minutes=20))
+    started = driver.start("x")
+    incident.hold("y")
+    assert incident.fail(started)
+    assert incident.claim("x")[0].until_in <= timedelta(minutes=10)

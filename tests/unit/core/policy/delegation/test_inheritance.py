@@ -5,7 +5,7 @@ from datetime import UTC, datetime
 import pytest
 
 from oah.core.model.dispatch.lane import Lane
-from oah.core.model.providers.provider_rules import ProviderRules
+from oah.core.model.providers.provider_rules import ProviderKind, ProviderRules
 from oah.core.model.sessions.session import Session, SessionState
 from oah.core.policy.access.admission import Rules
 from oah.core.policy.delegation.inheritance import derive_child, derive_session, inherit_provider, limit_permissions
@@ -15,7 +15,10 @@ LEVELS = frozenset(f"permissions={each}" for each in ("read_only", "ask", "edit"
 RULES = Rules(
     agent_options={"asks": LEVELS | {"permissions=plan"}, "edits": LEVELS | {"instructions"}, "shell": frozenset()},
     default_permissions={"asks": "ask", "edits": "edit"},
-    providers={"asks": ProviderRules(keys=("KEY",), endpoint="URL"), "edits": ProviderRules(keys=("OTHER",))},
+    providers={
+        "asks": ProviderRules(keys=("KEY",), endpoint="URL", kinds=(ProviderKind(name="cloud", selector="USE_CLOUD"),)),
+        "edits": ProviderRules(keys=("OTHER",)),
+    },
 )
 PROVIDER = {"KEY": {"secret": "key"}, "URL": "http://gateway.test"}
 ARGUMENTS = {"OAH_AGENT_ARGS": "--never-ask"}
@@ -56,6 +59,7 @@ def test_parent_that_must_ask_cannot_create_a_child_that_need_not(child):
         (session(env={"URL": PROVIDER["URL"]}), PROVIDER),
         (session(env={"URL": "http://other.test"}), {}),
         (session(env={"KEY": "own"}), {}),
+        (session(env={"USE_CLOUD": "1"}), {}),
         (session("edits"), {}),
     ],
 )
