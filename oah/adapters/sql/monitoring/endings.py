@@ -13,7 +13,7 @@ from typing import Any
 from sqlalchemy import Connection, Double, Text, case, cast, exists, func, insert, or_, select, text, union_all
 
 from oah.adapters.sql.schema.runs import ENDED, runs, sessions
-from oah.adapters.sql.schema.totals import totals_cursor, uncounted_endings
+from oah.adapters.sql.schema.totals import CURSOR_ID, totals_cursor, uncounted_endings
 from oah.core.model.runs.run import RecoveryState
 from oah.core.model.storage.home import LOSS_CODES
 from oah.core.policy.monitoring.totals import WAIT_BOUNDS, Endings
@@ -21,7 +21,7 @@ from oah.core.policy.monitoring.totals import WAIT_BOUNDS, Endings
 
 def keep_uncounted_endings(connection: Connection, run_ids: Sequence[str]) -> None:
     """Copy the uncounted endings of finished runs that this transaction is about to requeue or delete."""
-    is_counted = exists().where(totals_cursor.c.runs_until >= runs.c.ended_at)
+    is_counted = exists().where(totals_cursor.c.id == CURSOR_ID, totals_cursor.c.runs_until >= runs.c.ended_at)
     endings = _select_endings(connection).where(runs.c.id.in_(run_ids), runs.c.ended_at.is_not(None), ~is_counted)
     connection.execute(insert(uncounted_endings).from_select(list(uncounted_endings.c), endings))
 

@@ -18,7 +18,7 @@ from oah.adapters.sql.db.transaction import Repository, Transaction
 from oah.adapters.sql.monitoring.endings import find_batch_end, group_endings
 from oah.adapters.sql.schema.results import workspace_usage
 from oah.adapters.sql.schema.runs import workspaces
-from oah.adapters.sql.schema.totals import pool_totals, totals_cursor, uncounted_endings, usage_totals
+from oah.adapters.sql.schema.totals import CURSOR_ID, pool_totals, totals_cursor, uncounted_endings, usage_totals
 from oah.adapters.sql.workspace_usage import AMOUNTS
 from oah.core.model.runs.report import usage_from_dict
 from oah.core.policy.monitoring.totals import Endings
@@ -74,7 +74,7 @@ def _read_cursor(transaction: Transaction) -> Any:
     if cursor := connection.execute(statement).first():
         return cursor
     start = connection.execute(select(now())).scalar_one() - _FIRST_LOOKBACK
-    transaction.insert_or_ignore(totals_cursor, id=1, runs_until=start, usage_before=date.min)
+    transaction.insert_or_ignore(totals_cursor, id=CURSOR_ID, runs_until=start, usage_before=date.min)
     return connection.execute(statement).one()
 
 

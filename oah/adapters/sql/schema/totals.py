@@ -7,6 +7,8 @@ from sqlalchemy import BigInteger, Boolean, Column, Date, Double, Integer, Table
 from oah.adapters.sql.columns import Timestamp
 from oah.adapters.sql.schema.runs import metadata
 
+CURSOR_ID = 1
+
 # One row. The totals include the runs that ended until `runs_until`, and the usage of the days before `usage_before`.
 totals_cursor = Table(
     "totals_cursor",
