@@ -13,6 +13,7 @@ scrape_configs:
           - localhost:8787 # API
           - localhost:8788 # controller
           - localhost:8789 # worker; give each additional worker its own OAH_WORKER__PORT and list it here
+          # Add localhost:8791 for a separate relay, and localhost:8222 for the gateway.
   - job_name: oah-pods
     kubernetes_sd_configs:
       - role: pod

@@ -185,7 +185,7 @@ class Connection:
         except (grpc.RpcError, ValueError) as error:  # A closed channel raises ValueError.
             self.close()
             reason = error.details() if isinstance(error, grpc.RpcError) else error
-            hint = f"OAH_BUS__URL must name the gRPC port of a RocketMQ 5 proxy, usually {DEFAULT_PORT}"
+            hint = f"check that a RocketMQ 5 proxy runs and OAH_BUS__URL has its gRPC port, usually {DEFAULT_PORT}"
             raise _unavailable(f"{self._address}: {reason}", hint=hint) from error
 
     def _check(self, stream: str, status: Any) -> None:

@@ -40,7 +40,7 @@ def check_bus_status(status: documents.BusStatus) -> Iterator[Finding]:
         hint = "oah dead-letter list shows the cause; fix it and run oah bus redrive"
         yield fail("bus", f"{dead} bus message(s) are dead-lettered", hint)
     else:
-        yield ok("bus", "no dead-lettered bus messages")
+        yield ok("bus", "no dead-lettered bus messages (only --direct checks the bus broker)")
     if (age := status["oldest_undelivered_seconds"]) > UNDELIVERED_SECONDS:
         message = f"{status['undelivered']} bus message(s) have been undelivered for up to {format_duration(age)}"
         yield warn("bus_backlog", message, "check that the relay and the applications run, with valid API keys")
