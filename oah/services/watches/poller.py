@@ -3,7 +3,7 @@
 Requests are sent one at a time, so each pass divides its time between four kinds of work:
 
 1. It polls every *active* repository that is due: one with a run, a recent conversation or a webhook.
-2. It starts the automatic reviews that are due, for a few seconds.
+2. It starts the automatic reviews that are due, for a few seconds, unless the quiet repositories are overdue.
 3. It polls the *quiet* repositories for a few seconds, longest waiting first.
 4. It *rechecks* repositories for a shorter time. A recheck finds failed checks and conflicts, which the forge's list of
    changes omits. It starts with a *survey*, which summarizes all of a repository's idle pull requests at once.
@@ -40,6 +40,8 @@ SHORTEST_INTERVAL = timedelta(seconds=3)
 _POLLING_SLICE = timedelta(seconds=8)
 """The time for the items of one active repository, and for all quiet repositories of a pass."""
 _RECHECK_SLICE = timedelta(seconds=2)
+_MAX_QUIET_LAG = timedelta(seconds=20)
+"""Each review makes its repository active, so a burst of them would delay the commands in all other repositories."""
 
 
 class WatchPoller:
@@ -69,6 +71,8 @@ class WatchPoller:
         self._now = now
         self._memories: dict[str, WatchMemory] = {}
         self._unreachable: set[str] = set()
+        self._quiet_lag = timedelta(0)
+        """How overdue the first quiet repository is that the last pass did not reach."""
 
     def __call__(self, should_continue: Callable[[], bool] = lambda: True) -> bool:
         """Make one pass, and return whether there is any watch. Raises `Unavailable`."""
@@ -85,11 +89,10 @@ class WatchPoller:
         for watch in self._list_reachable(active, should_continue):
             self._poll(watch, self._limit(_POLLING_SLICE, should_continue))
         has_time = self._limit(_POLLING_SLICE / 2, should_continue)
-        for watch in self._list_reachable(self._list_due_reviews(watches), has_time):
+        reviews = self._list_due_reviews(watches) if self._quiet_lag <= _MAX_QUIET_LAG else []
+        for watch in self._list_reachable(reviews, has_time):
             self._recheck(watch, has_time, only_reviews=True)
-        has_time = self._limit(_POLLING_SLICE, should_continue)
-        for watch in self._list_reachable(quiet, has_time):
-            self._poll(watch, self._limit(_POLLING_SLICE / 2, should_continue))
+        self._poll_quiet(quiet, should_continue)
         has_time = self._limit(_RECHECK_SLICE, should_continue)
         for watch in self._list_reachable(self._list_due_rechecks(watches), has_time):
             self._recheck(watch, has_time)
@@ -98,6 +101,18 @@ class WatchPoller:
     def clear(self) -> None:
         """Remove the gauges that only the leader reports."""
         self._gauges.clear()
+
+    def _poll_quiet(self, quiet: Sequence[Watch], should_continue: Callable[[], bool]) -> None:
+        left = {each.id: each for each in quiet}
+        for watch in self._list_reachable(quiet, self._limit(_POLLING_SLICE, should_continue)):
+            self._poll(left.pop(watch.id), self._limit(_POLLING_SLICE / 2, should_continue))
+        now = self._now()
+        polled_at = (each.polled_at or now for each in left.values() if each.forge not in self._unreachable)
+        self._quiet_lag = now - min(polled_at, default=now) - self._compute_quiet_interval()
+
+    def _compute_quiet_interval(self) -> timedelta:
+        durations = [each.listing.duration for each in self._memories.values() if each.listing]
+        return budget.compute_quiet_interval(self.interval, durations, len(self._memories))
 
     def _take_news(self, now: datetime) -> None:
         """Note the items that webhooks have named, and the runs that an earlier leader has started."""
@@ -109,8 +124,7 @@ class WatchPoller:
 
     def _list_due(self, watches: Sequence[Watch], now: datetime) -> tuple[list[Watch], list[Watch]]:
         """Return the active and the quiet watches that are due, longest waiting first."""
-        durations = [each.listing.duration for each in self._memories.values() if each.listing]
-        quiet_interval = budget.compute_quiet_interval(self.interval, durations, len(watches))
+        quiet_interval = self._compute_quiet_interval()
         ages = [(timedelta.max if each.polled_at is None else abs(now - each.polled_at), each) for each in watches]
         active: list[Watch] = []
         quiet: list[Watch] = []
