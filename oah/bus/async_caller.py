@@ -1,4 +1,4 @@
-"""Send requests from an asyncio application's transactions."""
+"""Request agent runs over the event bus, from inside an asyncio application's database transactions."""
 
 from __future__ import annotations
 

@@ -132,7 +132,7 @@ class Salvage:
         return self._clone.shell("g mktree -z", stdin=os.fsencode("".join(lines)))
 
     def _stand_in(self, path: str, kind: str) -> str | None:
-        """Record that a path's content is lost, and return the server's object for that path if it has one."""
+        """Mark a path as lost, and return the git object ID of its version in the remote's commit, if any."""
         self._lost_files.add(path)
         script = '[ "$(g cat-file -t "$1" 2>/dev/null)" != "$2" ] || g rev-parse --verify "$1"'
         return self._clone.shell(script, f"{self._onto}:{path}", kind) or None

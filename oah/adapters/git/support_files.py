@@ -107,7 +107,7 @@ class VariableFiles:
         return {_SCRIPT_VARIABLE: path, "BASH_ENV": self._write("bash.sh", _BASH_HOOK)}
 
     def finds_same_program(self, program: str, old_path: str, new_path: str, *, directory: str) -> bool:
-        """Return whether two values of PATH lead to the same program, from a directory of the clone."""
+        """Return whether both PATH values resolve `program` to the same file, when run in the clone's `directory`."""
         return (
             len(set(self.run_in_clone(_FIND_PROGRAM, f"./{directory}", program, old_path, new_path).split("\n"))) == 1
         )

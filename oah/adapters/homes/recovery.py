@@ -66,7 +66,7 @@ class Recovery:
         self._needed = [name for name in trees.paths if not self._is_current(name)]
 
     def run(self) -> Recovered:
-        """Restore the directories that are not current. Raises SharedBaseLost, OSError or OahError."""
+        """Restore the session's missing or outdated directories. Raises SharedBaseLost, OSError or OahError."""
         recovered, key = self._recover(), self._previous.snapshot
         is_incomplete = recovered.snapshot != key or recovered.kept
         if not (key and is_snapshot_key(key) and is_incomplete):

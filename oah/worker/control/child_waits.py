@@ -22,7 +22,7 @@ from oah.worker.state.waiting_runs import WaitingRuns
 
 
 class ChildWaitHandler:
-    """Thread-safe handler that lends the slots of waiting parent runs."""
+    """Frees a run's slot for other work while the run waits for its child runs. Thread-safe."""
 
     def __init__(
         self,
