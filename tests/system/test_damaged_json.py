@@ -35,6 +35,7 @@ from oah.settings import Settings
 from tests.support.harnesses.api import deploy
 from tests.support.harnesses.bus import open_engine
 from tests.support.harnesses.store_driver import StoreDriver
+from tests.support.samples.breakers import failure_of, session_value
 
 FULL = bool(os.environ.get("OAH_TEST_FULL"))
 CASES = [
@@ -75,6 +76,8 @@ def populate(api, driver):
     store.rollouts.create_rollout("rol_1", "default", [], RolloutRules(), by="test", reason=None)
     decision = {"pool": "default", "target": "t", "holder": "h", "current": 1, "desired": 2, "reason": "scale_up"}
     store.scaling.add_decision(NewDecision(id="dec_1", outcome=ScaleOutcome.BEGUN, **decision))
+    for name in "abc":  # The third session opens the breaker.
+        store.breakers.record_failure(failure_of(session_value(name), datetime.now(UTC)))
     populate_change(api)
     return {
         "changes": "bump",
