@@ -30,10 +30,8 @@ def validate_bus_url(url: str) -> str:
         _require_extra("rocketmq", "RocketMQ")
         RocketMqUrl.parse(url)
     elif scheme not in _REDIS_SCHEMES:
-        expected = ", ".join(_REDIS_SCHEMES + _NATS_SCHEMES + ROCKETMQ_SCHEMES)
-        raise InvalidRequest(
-            f"unsupported bus URL scheme {scheme!r}: expected {expected}", hint="`oah up` prints its bus URL"
-        )
+        expected = ", ".join(f"{each}://" for each in _REDIS_SCHEMES + _NATS_SCHEMES + ROCKETMQ_SCHEMES)
+        raise InvalidRequest(f"{_describe_fault(url, scheme)}: expected {expected}", hint="`oah up` prints its bus URL")
     return scheme
 
 
@@ -61,6 +59,15 @@ def list_setup_commands(url: str, streams: Iterable[str]) -> list[str]:
     """Return the commands that create these streams on the broker, if it needs any. Raises InvalidRequest."""
     with closing(open_transport(url)) as transport:
         return [command for stream in streams for command in transport.setup_commands(stream)]
+
+
+def _describe_fault(url: str, scheme: str) -> str:
+    """Say why a URL has no transport. The URL is not quoted, because it may contain a password."""
+    if not (url and url.strip()):
+        return "the bus URL is empty"
+    if not scheme or "://" not in url:  # `urlsplit` takes the host of HOST:PORT for a scheme.
+        return "the bus URL has no scheme"
+    return f"unsupported bus URL scheme {scheme!r}"
 
 
 def _require_extra(extra: str, broker: str) -> None:
