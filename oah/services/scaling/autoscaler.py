@@ -189,10 +189,13 @@ class Autoscaler:
         decision_inputs = serialize_inputs(
             observation.view, signals, decision, rules, staying=observation.remaining_size
         )
-        self._recorder.update_gauges(observation, decision)
         if self._target is None:
+            # Nothing applies the decision, so `desired` returns to the current size during each cooldown.
+            is_blind = decision.reason is scaling.Reason.BLIND_HOLD
+            self._recorder.update_gauges(observation, decision.desired if is_blind else decision.suggested)
             self._recorder.record_recommendation(observation, decision, decision_inputs)
         else:
+            self._recorder.update_gauges(observation, decision.desired)
             self._apply_decision(observation, decision, decision_inputs)
         self._history = decision.history
         self._next_evaluation_at = now + (self._rules.every - DRAIN_POLL_INTERVAL / 2).total_seconds()

@@ -215,11 +215,11 @@ class ScalingRecorder:
         row = self.build_decision(self._size, self._size, "target", ScaleOutcome.FAILED)
         self._store.add_decision(replace(row, detail=serialize_target_error(error)))
 
-    def update_gauges(self, observation: PoolObservation, decision: Decision) -> None:
+    def update_gauges(self, observation: PoolObservation, desired: int) -> None:
         """Update the pool size gauges."""
         self._size = observation.state.size
         self._telemetry.count("oah_scale_target_failures_total", 0, pool=self._pool, target=self._target)
         reporting = sum(1 for each in observation.members if each.report is not None)
-        seen = (observation.state.size, decision.desired, len(observation.departing), reporting)
+        seen = (observation.state.size, desired, len(observation.departing), reporting)
         for label, count in zip(_UNIT_LABELS, seen, strict=True):
             self._telemetry.gauge("oah_scale_units", count, pool=self._pool, what=label)

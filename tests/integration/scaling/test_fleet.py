@@ -18,6 +18,7 @@ from oah.core.policy.scaling.sizing import Rules
 from oah.errors import Broken, Unavailable
 from oah.ports.store.access.audit import AuditFilter
 from oah.ports.store.fleet.scaling import ScaleOutcome
+from oah.ports.telemetry import NullTelemetry
 from oah.services.scaling.observation import NAME_MISMATCH
 from tests.support.harnesses.scale_world import POOL, QUICK, ScaleWorld, Unit, bounds
 
@@ -544,6 +545,20 @@ def test_idle_pool_without_target_records_one_recommendation(world: ScaleWorld) 
     world.have(busy=0, idle=2)
     world.passes(world.leader(replace(QUICK, minimum=1, down_cooldown=timedelta(seconds=15)), target=None), 12)
     assert [(each.desired, each.reason) for each in world.decisions()] == [(1, "scale_down")]
+
+
+def test_idle_pool_without_target_exports_a_steady_desired_size(world: ScaleWorld) -> None:
+    desired = []
+
+    class Telemetry(NullTelemetry):
+        def gauge(self, name: str, value: float, **labels: str) -> None:
+            if (name, labels.get("what")) == ("oah_scale_units", "desired"):
+                desired.append(value)
+
+    world.have(busy=0, idle=2)
+    rules = replace(QUICK, minimum=1, down_cooldown=timedelta(seconds=15))
+    world.passes(world.leader(rules, target=None, telemetry=Telemetry()), 12)
+    assert desired == [1] * 12
 
 
 def test_external_resize_is_recorded_once(world: ScaleWorld) -> None:

@@ -203,10 +203,10 @@ class ScaleWorld:
             signals=signals,  # type: ignore[arg-type]
             target=more.pop("target", self.target),
             single_use=more.pop("single_use", None),
+            telemetry=more.pop("telemetry", NullTelemetry()),
             rules=ScaleRules(pool=POOL, scaling=rules, **more),
             clock=self.clock,
             ids=self,
-            telemetry=NullTelemetry(),
             holder=holder,
         )
 
