@@ -60,6 +60,7 @@ def test_one_command_puts_both_programs_to_work(laptop, model, lead, child):
     assert_lead_saw_all_results(model)
     assert "Tabs or spaces?" in done.stderr and "[parser] > send" in done.stderr
     assert f"the lead and its children: tokens: {len(model.requests) * TOKENS} input" in done.stderr
+    assert "\nthe lead alone: tokens: " in done.stderr
     assert "(permission)" not in done.stderr and "not applied" not in done.stderr
     assert "Waiting is free." in json.dumps(model.requests[0].tools)  # Neither program hides the descriptions.
     assert laptop.processes() == []

@@ -288,3 +288,11 @@ def test_lost_files_are_reported_even_if_quiet(capsys):
 def test_person_is_offered_continue_also_for_an_open_session(options, stays_open, typed, selector):
     options = ExecOptions(**options)
     assert execute._choose_selector("ses_1", options, stays_open=stays_open, typed=typed) == selector
+
+
+@pytest.mark.parametrize(("is_lead", "label"), [(False, ""), (True, "the lead alone: ")])
+def test_usage_of_a_lead_is_labelled_as_its_own(capsys, is_lead, label):
+    usage = {"input_tokens": 30, "output_tokens": None, "cached_tokens": None, "cost_usd": None}
+    run = {"output": "", "file_warnings": [], "patch": None, "diff": None, "usage": usage}
+    execute._print_result(run, "", ExecOptions(), is_lead=is_lead)
+    assert capsys.readouterr().err == f"{label}tokens: 30 input\n"

@@ -12,6 +12,7 @@ import pytest
 from oah.adapters.agents.drivers.user_home import build_variables, update_links
 from oah.adapters.agents.profiles import load_profiles
 from oah.cli.commands.start.exec_options import ExecOptions
+from oah.cli.commands.start.handover import build_handover
 from oah.cli.commands.start.user_environment import UserEnvironmentReader, choose_environment
 from oah.core.dialogue.launch import plan_launch
 from oah.core.model.sessions.user_configuration import UserConfiguration
@@ -126,6 +127,17 @@ def test_inherited_variables_choose_no_provider(home):
     user, notices = read(passed=("NPM_TOKEN", "ANTHROPIC_API_KEY"))
     assert (user.variables, user.credentials) == ({"HOME": str(home), "JOBS": "2", "NPM_TOKEN": "b"}, ["NPM_TOKEN"])
     assert notices.startswith("withholding GH_TOKEN from")
+
+
+def test_notices_tell_a_lead_from_its_children(home, capsys):
+    os.environ["OPENAI_API_KEY"] = "dummy-key"
+    records = ExecRecords(home)
+    records.add("ses_1", "default")
+    records.set_environment("ses_1", EnvironmentChoice(mode="user"))
+    build_handover(session(id="ses_1", cwd=str(home), agent="claude-code-direct", delegate_to=["codex-direct"]), home)
+    notices = capsys.readouterr().err
+    assert "withholding OPENAI_API_KEY from the lead, claude-code-direct;" in notices
+    assert "passing OPENAI_API_KEY from your environment to the children that run codex-direct" in notices
 
 
 def test_projects_servers_apply_and_a_broken_one_does_not_stop_the_agent(home):

@@ -71,7 +71,7 @@ class CallerEnvironment:
         self.exported = UserProvider(self._rules, os.environ).choose().values
 
     def session_fields(
-        self, spec: Mapping[str, Any], default_env: Mapping[str, Any], *, shared: bool = False
+        self, spec: Mapping[str, Any], default_env: Mapping[str, Any], *, shared: bool = False, is_child: bool = False
     ) -> dict[str, Any]:
         """Return a new session's `env` with the provider variables, and its `metadata`. Raises InvalidRequest.
 
@@ -95,7 +95,8 @@ class CallerEnvironment:
             self._require_usable_key(settings, own | passed, find_checkout(spec))
         if passed:
             source = "environment" if passed.keys() <= self.exported.keys() else "environment and settings"
-            click.echo(f"passing {', '.join(passed)} from your {source} to {self._agent}", err=True)
+            recipient = f"the children that run {self._agent}" if is_child else self._agent
+            click.echo(f"passing {', '.join(passed)} from your {source} to {recipient}", err=True)
         elif self._names and not env and not read_user_settings(self._layout).login:
             names = ", ".join(self._names)
             click.echo(f"your environment has none of the variables for {self._agent}: {names}", err=True)

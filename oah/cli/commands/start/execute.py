@@ -176,7 +176,7 @@ def _send_prompt(connection: Connection, options: ExecOptions) -> None:
         typed = sys.stderr.isatty() and options.shows_progress
         if selector := _choose_selector(session["id"], options, stays_open=stays_open, typed=typed):
             cleanup.callback(click.echo, f"continue with: oah exec {selector} 'PROMPT'", err=True)
-        _print_result(outcome.run, outcome.shown, options)
+        _print_result(outcome.run, outcome.shown, options, is_lead="delegate_to" in session)
     _exit_unless_completed(outcome, partial(server.explain_key, session, service))
 
 
@@ -215,7 +215,7 @@ def _return_to_task(connection: Connection, options: ExecOptions) -> None:
             server.resume(session)
         for run in unfinished or runs[:1]:
             outcome = _converse(server, session, run["id"], stdin, options)
-            _print_result(outcome.run, outcome.shown, options)
+            _print_result(outcome.run, outcome.shown, options, is_lead="delegate_to" in session)
             _exit_unless_completed(outcome, lambda: None)
 
 
@@ -234,7 +234,7 @@ def requeue_and_follow(
         print_start_files(run.get("files"))
         after = session["event_seq"] if run["id"] == ended["id"] else None
         outcome = _converse(server, session, run["id"], StandardInput(None), options, after=after)
-        _print_result(outcome.run, outcome.shown, options)
+        _print_result(outcome.run, outcome.shown, options, is_lead="delegate_to" in session)
     _exit_unless_completed(outcome, partial(server.explain_key, session, service))
 
 
@@ -391,13 +391,13 @@ def _collect_result(client: Client, run_id: str) -> _FinishedRun:
     return run
 
 
-def _print_result(run: _FinishedRun, shown: str, options: ExecOptions) -> None:
+def _print_result(run: _FinishedRun, shown: str, options: ExecOptions, *, is_lead: bool = False) -> None:
     if options.as_json:
         emit_json(run)
     else:
         _print_reply(run["output"] or "", shown)
         if not options.quiet:
-            _print_summary(run)
+            _print_summary(run, is_lead=is_lead)
     print_file_warnings(run)
     print_repository_results(run, err=True)
     print_run_warnings(run)
@@ -418,11 +418,11 @@ def _print_changes(run: _FinishedRun, *, preview: bool) -> None:
         click.echo(describe_diff(run["diff"]) + (f" (oah run diff {run['id']})" if run["patch"] else ""), err=True)
 
 
-def _print_summary(run: _FinishedRun) -> None:
+def _print_summary(run: _FinishedRun, *, is_lead: bool) -> None:
     _print_changes(run, preview=True)
     if (change := run.get("session_diff")) and change["files"] and not run["publication"]:
         click.echo(f"bring the change into your checkout with: oah session apply {run['session_id']}", err=True)
     model = run.get("model") and f"model: {run['model']}"
     version = run.get("program_version") and f"version: {run['program_version']}"
     if facts := "; ".join(filter(None, (describe_usage(run["usage"]), model, version))):
-        click.echo(facts, err=True)
+        click.echo(f"the lead alone: {facts}" if is_lead else facts, err=True)

@@ -53,7 +53,7 @@ def _read_delegate(lead: documents.Session, agent: str, data_dir: Path) -> Calle
     has_key = (
         profile is not None and profile.proxy is not None and not lead["env"].keys().isdisjoint(profile.proxy.keys)
     )
-    fields = {} if has_key else caller.session_fields({**lead, "env": {}, "metadata": {}}, {})
+    fields = {} if has_key else caller.session_fields({**lead, "env": {}, "metadata": {}}, {}, is_child=True)
     env = fields.get("env", {})
     child: documents.Session = {
         **lead,

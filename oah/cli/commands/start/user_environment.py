@@ -177,7 +177,8 @@ class UserEnvironmentReader:
         """Tell the user which credentials the agent lacks, and return the same for the model."""
         names = ", ".join(f"the credentials in {name}" if name in variables else name for name in withheld)
         remedy = f"pass one with --pass-env NAME, or always by listing it in {_find_names_file()}"
-        self.notices.append(f"withholding {names} from the agent; {remedy}")
+        agent = f"the lead, {self._profile.name}" if "delegate_to" in self._session else "the agent"
+        self.notices.append(f"withholding {names} from {agent}; {remedy}")
         return (
             f"Your environment lacks the following, which the user's shell has: {names}. If a command needs one, "
             "do not switch to another server or look for the value. "
