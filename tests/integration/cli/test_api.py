@@ -341,3 +341,15 @@ def test_new_session_warns_if_nothing_serves_its_pool() -> None:
     misspelled = call(*create, "defualt")
     assert misspelled.stdout.startswith("ses_") and "warning: pool 'defualt' has no worker" in misspelled.stderr
     eventually(lambda: call(*create, "default").stderr == "")
+
+
+@pytest.mark.parametrize("command", ["run list", "run cancel --yes", "requeue --yes"])
+@pytest.mark.parametrize(("option", "field"), [("--pool", "pool"), ("--worker", "name")])
+def test_filter_without_a_match_warns_only_about_an_unknown_name(command: str, option: str, field: str) -> None:
+    worker = eventually(lambda: json.loads(call("worker", "list", "--json").stdout)["items"])[0]
+    words = (*command.split(), "--error-code", "unused", "--json", option)
+    known = call(*words, worker[field])
+    mistyped = call(*words, "defualt")
+    assert "warning" not in known.stderr
+    assert f"warning: no run matches; check {option} 'defualt'" in mistyped.stderr
+    assert (mistyped.exit_code, mistyped.stdout) == (0, known.stdout)

@@ -15,7 +15,7 @@ from oah.cli.direct import direct_option, direct_store
 from oah.cli.errors import Exit, get_error_code, print_error, print_start_files
 from oah.cli.needs import Need, needs
 from oah.cli.output import Column, emit_json, field, format_age, format_cell, json_option, print_table, to_jsonable
-from oah.cli.run_filters import run_filter_options
+from oah.cli.run_filters import run_filter_options, warn_about_unmatched_names
 
 if TYPE_CHECKING:
     from oah.core import documents
@@ -87,6 +87,8 @@ def requeue(
             _requeue_by_id(backend, run_ids, dry_run=dry_run, reason=reason, start=start, wait=wait, as_json=as_json)
         )
     found = backend.preview(filters)
+    if found["total"] == 0:
+        warn_about_unmatched_names(filters, None if direct else connection.client)
     if dry_run or found["total"] == 0:
         if as_json:
             emit_json(found)

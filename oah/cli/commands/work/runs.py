@@ -45,7 +45,7 @@ from oah.cli.output import (
     print_list,
     write_text,
 )
-from oah.cli.run_filters import run_filter_options
+from oah.cli.run_filters import run_filter_options, warn_about_unmatched_names
 from oah.cli.spec_options import (
     Spec,
     reject_session_options,
@@ -198,7 +198,10 @@ def list_(connection: Connection, /, *, limit: int, as_json: bool, **options: An
 
     Inside a run, lists only that run's children.
     """
-    print_list(connection.client.runs(limit=limit + 1, **omit_unset(**options)), _COLUMNS, as_json=as_json, limit=limit)
+    runs = connection.client.runs(limit=limit + 1, **omit_unset(**options))
+    if not runs:
+        warn_about_unmatched_names(options, connection.client)
+    print_list(runs, _COLUMNS, as_json=as_json, limit=limit)
 
 
 @run.command()
