@@ -10,7 +10,7 @@ from sqlalchemy import Connection, insert, select, text, update
 from sqlalchemy.exc import IntegrityError
 
 from oah.adapters.sql.columns import now
-from oah.adapters.sql.db.decoding import row_decoder
+from oah.adapters.sql.db.decoding import decode_or, row_decoder
 from oah.adapters.sql.db.pagination import fetch_page
 from oah.adapters.sql.db.rows import decode_description
 from oah.adapters.sql.db.transaction import Repository
@@ -158,6 +158,7 @@ def _decision_from_row(row: Any) -> ScaleDecision:
         outcome=ScaleOutcome(row.outcome),
         inputs=decode_description(row.inputs),
         detail=decode_description(row.detail),
-        going=_deserialize_removals(row.going),
+        # An unreadable open decision would block its pool. Without its removals, it ends and stops no worker.
+        going=decode_or(_deserialize_removals, row.going, {}),
         version=row.version,
     )

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import shutil
+import sqlite3
 from collections.abc import Iterator
+from contextlib import closing
 from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
@@ -679,3 +681,15 @@ def test_host_bound_sessions_count_for_matching_target(world: ScaleWorld, monkey
     monkeypatch.setattr(world.target, "read", lambda: replace(read(), host="h"))
     world.passes(leader, 2)
     assert world.target.size == 4
+
+
+def test_decision_with_unreadable_removals_does_not_block_its_pool(
+    world: ScaleWorld, tmp_path: Path, sqlite_template: Path
+) -> None:
+    world.have(busy=1, idle=1)
+    leader = world.leader(bounds(1, 1))
+    world.passes(leader)
+    with closing(sqlite3.connect(tmp_path / sqlite_template.name)) as database, database:
+        assert database.execute("UPDATE scale_decisions SET going = '[1]' WHERE outcome = 'draining'").rowcount == 1
+    world.passes(leader, 8)
+    assert (world.target.size, len(world.ended)) == (1, 1)
