@@ -5,9 +5,9 @@ from __future__ import annotations
 import errno
 import os
 import stat
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import BinaryIO
 
@@ -18,13 +18,15 @@ _DIRECTORY = os.O_RDONLY | os.O_DIRECTORY
 class ConfinedFile:
     """The file `name` below `root`. `uid` and `gid` identify the agent's user if it is not the worker's.
 
-    All methods raise OSError, also if any part of `name` is a symbolic link.
+    All methods raise OSError, also if any part of `name` is a symbolic link. Links in `root` are followed, so a
+    root that a session has chosen needs `may_access`. It gets the file's real path once its directory is open.
     """
 
     root: Path
     name: str
     uid: int | None = None
     gid: int | None = None
+    may_access: Callable[[str], bool] | None = field(default=None, compare=False)
 
     @property
     def path(self) -> Path:
@@ -85,9 +87,17 @@ class ConfinedFile:
                 os.close(previous)
                 if created:
                     self._assign(current)
+            self._require_access(current)
             yield current
         finally:
             os.close(current)
+
+    def _require_access(self, parent: int) -> None:
+        if self.may_access is None:
+            return
+        directory = os.readlink(f"/proc/self/fd/{parent}")
+        if not self.may_access(os.path.join(directory, self.path.name)):
+            raise PermissionError(errno.EPERM, "the file belongs to OAH or to another workspace", str(self.path))
 
     def _assign(self, descriptor: int) -> None:
         if self.uid is not None:

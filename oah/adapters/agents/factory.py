@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import shutil
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import replace
 from typing import TYPE_CHECKING, TypeAlias
 
 from oah.adapters.agents.drivers.base import DriverContext
 from oah.adapters.agents.drivers.command import CommandAgent
 from oah.adapters.agents.drivers.headless import HeadlessAgent
 from oah.adapters.agents.drivers.marker import MarkerAgent
-from oah.adapters.agents.logs.locations import find_moved_directories
+from oah.adapters.agents.logs.locations import add_locations
 from oah.core.dialogue.config.profile import Kind, Profile
 from oah.core.policy.sessions.agent_options import require_support
 from oah.core.policy.sessions.project_config import require_source
@@ -77,7 +76,7 @@ class PtyAgentFactory:
             )
         require_support(profile.name, spec.options, profile.supported_options)
         require_source(profile.name, spec.options, profile.supported_options, has_model=profile.has_model)
-        spec = replace(spec, moved_directories=find_moved_directories(spec, self._context.sandbox))
+        spec = add_locations(spec, self._context.sandbox)
         agent = _DRIVERS[profile.kind](spec, profile, self._context)
         agent.start()
         return agent

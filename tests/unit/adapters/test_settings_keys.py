@@ -31,6 +31,7 @@ def plan(tmp_path, profiles):
         env |= {"ANTHROPIC_API_KEY": "a", "CLAUDE_CONFIG_DIR": str(tmp_path / "own")}
         spec = SimpleNamespace(cwd=tmp_path, env=env, proxy_url=proxy_url, uid=uid)
         spec.config_source, spec.trusted_config = ConfigSource.CHECKOUT, NO_CONFIG
+        spec.may_access = lambda path: not path.startswith(f"{tmp_path}/foreign/")
         isolate_from_settings(launch, profiles[agent], spec)
         return launch
 
@@ -64,3 +65,11 @@ def test_link_is_not_followed_for_an_agent_of_another_user(tmp_path, plan):
     launch = plan(uid=os.getuid())
     assert launch.env == ISOLATED
     assert LOCAL in launch.warnings[0]
+
+
+@pytest.mark.parametrize("link", ["own", ".claude"])
+def test_settings_of_another_workspace_are_not_read(tmp_path, plan, link):
+    (tmp_path / link).rename(tmp_path / "foreign")
+    (tmp_path / link).symlink_to("foreign")
+    (tmp_path / "foreign/settings.json").write_text(json.dumps({"env": TOKEN | {"ANTHROPIC_MODEL": "theirs"}}))
+    assert "ANTHROPIC_MODEL" not in plan().warnings[0]

@@ -12,17 +12,19 @@ Two screen sessions that share a transcript directory cannot be told apart if th
 
 from __future__ import annotations
 
+import errno
 import os
 import stat
 import uuid
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
+from functools import cache
 from pathlib import Path
 from typing import Any
 
 from oah.adapters.agents.logs.checkpoint import Checkpoint, Rewind
-from oah.adapters.agents.logs.locations import locate_records
+from oah.adapters.agents.logs.locations import confine_record, locate_records
 from oah.adapters.agents.terminal.matching import compile_re2
 from oah.core.dialogue.config.conversation import parse_resume_rules
 from oah.core.dialogue.config.signals import SignalRules
@@ -35,6 +37,7 @@ from oah.core.dialogue.transcripts.resume_rules import (
 )
 from oah.core.dialogue.transcripts.validation import TranscriptState, TranscriptValidation, validate_transcript
 from oah.errors import AgentError
+from oah.files.confined import ConfinedFile
 from oah.ports.agent import RESUME_REFUSED, AgentKind, AgentSpec, ResumeInfo, TurnRequest
 
 TAIL_BYTES = 8 * 1024 * 1024
@@ -108,7 +111,9 @@ class Conversation:
 
     def _is_shared(self) -> bool:
         """Return whether transcripts are outside the home, where the newest may belong to another session."""
-        return self.rules is not None and self._transcript_location(self.rules, self.rules.record)[0] != self._home
+        return (
+            self.rules is not None and locate_records(self._spec, self.rules.record, self.rules.root)[0] != self._home
+        )
 
     def _select(self, rules: ResumeRules, records: dict[str, Path]) -> tuple[str, ...]:
         ref = self._spec.session_ref or (None if self._is_shared() else _newest(records))
@@ -190,29 +195,19 @@ class Conversation:
         if rules is None or not (record or rules.record):
             return {}
         found: list[tuple[int, bool, str, Path]] = []
+        may_access = cache(self._spec.may_access)
         try:
-            base, record = self._transcript_location(rules, record or rules.record)
+            base, record = locate_records(self._spec, record or rules.record, rules.root)
             for path in base.glob(record.replace(REF_PLACEHOLDER, "*")):
                 ref = extract_ref_from_path(record, path.relative_to(base).as_posix())
                 status = path.lstat()
-                if ref is not None and stat.S_ISREG(status.st_mode):
+                if ref is not None and stat.S_ISREG(status.st_mode) and may_access(str(path.parent)):
                     found.append((status.st_mtime_ns, ref != self.opening.session_ref, ref, path))
                 if len(found) >= _MAX_TRANSCRIPTS:
                     break
         except OSError:
             pass  # ignore unreadable transcripts
         return {ref: path for _, _, ref, path in sorted(found)}
-
-    def _transcript_location(self, rules: ResumeRules, record: str) -> tuple[Path, str]:
-        """Return the transcripts' base directory and path pattern.
-
-        The session's environment can override HOME as the base.
-        """
-        name, beginning = rules.root
-        override = self._spec.env.get(name) if name else None
-        if not override or not os.path.isabs(override):
-            return locate_records(self._spec, record)
-        return Path(override), record.removeprefix(beginning + "/")
 
     def _latest_ref(self, known: str | None) -> str | None:
         """Return the newest transcript's reference, unless it is another conversation that predates this agent."""
@@ -249,10 +244,8 @@ class Conversation:
 
     def _read_reply(self, path: Path, text: str, shown: str, rules: TranscriptReplyRules) -> str | None:
         try:
-            with open(os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC), "rb") as file:
+            with self._confine(path).open() as file:
                 status = os.fstat(file.fileno())
-                if not self._is_agent_file(path, status):
-                    return None
                 begin = max(status.st_size - TAIL_BYTES, self._sizes.get(path, 0))
                 file.seek(max(begin - 1, 0))  # start one byte early so that only an earlier line is skipped
                 return extract_transcript_reply(file.read(TAIL_BYTES + 1), text, shown, rules, partial=begin > 0)
@@ -267,18 +260,15 @@ class Conversation:
         if path.suffix != ".jsonl":
             return TranscriptValidation(TranscriptState.SOUND, 0)
         try:
-            with open(os.open(path, os.O_RDWR | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC), "r+b") as file:
+            transcript = self._confine(path)
+            with transcript.open(writable=True) as file:
                 status = os.fstat(file.fileno())
-                if not self._is_agent_file(path, status):
-                    return TranscriptValidation(
-                        TranscriptState.BROKEN, 0, "the transcript is not a regular file owned by the agent"
-                    )
                 begin = max(status.st_size - TAIL_BYTES, 0)
                 file.seek(begin)
                 tail = file.read()
                 found = validate_transcript(tail, self.rules.records, partial=begin > 0)
                 if found.state is TranscriptState.CUT:
-                    self._back_up_tail(path, file, begin + found.keep, status)
+                    _back_up_tail(transcript, tail[found.keep :])
                     file.truncate(begin + found.keep)
                     if found.newline:
                         file.seek(0, os.SEEK_END)
@@ -289,27 +279,22 @@ class Conversation:
         except OSError as error:
             return TranscriptValidation(TranscriptState.BROKEN, 0, f"the transcript cannot be read: {error.strerror}")
 
-    def _is_agent_file(self, path: Path, status: os.stat_result) -> bool:
+    def _confine(self, path: Path) -> ConfinedFile:
+        """Return a transcript's file. Raises OSError if a link leads out of the transcripts' directory."""
         assert self.rules is not None
-        base, _ = self._transcript_location(self.rules, self.rules.record)
-        below = os.path.realpath(path.parent).startswith(os.path.realpath(base) + os.sep)
-        own = self._spec.uid is None or status.st_uid == self._spec.uid
-        return below and own and stat.S_ISREG(status.st_mode) and status.st_nlink == 1
+        base, _ = locate_records(self._spec, self.rules.record, self.rules.root)
+        real_base = os.path.realpath(base)
+        real_path = Path(os.path.realpath(path.parent), path.name)
+        if not real_path.is_relative_to(real_base):
+            raise PermissionError(errno.EPERM, "a link leads out of its directory", str(path))
+        return confine_record(self._spec, base, real_path.relative_to(real_base).as_posix())
 
-    def _back_up_tail(self, path: Path, file: Any, begin: int, status: os.stat_result) -> None:
-        """Save the bytes from `begin` onwards in a sibling file that programs will not mistake for a transcript."""
-        file.seek(begin)
-        rest = file.read()
-        for number in range(1, 100):
-            try:
-                name = path.with_name(f"{path.name}{_BACKUP_SUFFIX}-{number}")
-                kept = os.open(name, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
-            except FileExistsError:
-                continue
-            with open(kept, "wb") as backup:
-                backup.write(rest)
-                if self._spec.uid is not None:
-                    os.fchown(backup.fileno(), status.st_uid, status.st_gid)
+
+def _back_up_tail(transcript: ConfinedFile, tail: bytes) -> None:
+    """Save removed bytes in a sibling file that programs will not mistake for a transcript."""
+    for number in range(1, 100):
+        with suppress(FileExistsError):
+            replace(transcript, name=f"{transcript.name}{_BACKUP_SUFFIX}-{number}").create(tail)
             return
 
 

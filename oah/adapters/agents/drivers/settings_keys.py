@@ -56,16 +56,16 @@ def _list_files(profile: Profile, spec: AgentSpec) -> Iterator[ConfinedFile]:
     if layout is None:
         return
     if directory := spec.env.get(layout.variable):
-        yield ConfinedFile(Path(directory), "settings.json", spec.uid)
+        yield ConfinedFile(Path(directory), "settings.json", spec.uid, may_access=spec.may_access)
     for name in () if spec.config_source.ignores_checkout else ("settings.json", "settings.local.json"):
-        yield ConfinedFile(Path(spec.cwd), f"{layout.directory}/{name}", spec.uid)
+        yield ConfinedFile(Path(spec.cwd), f"{layout.directory}/{name}", spec.uid, may_access=spec.may_access)
 
 
 def _read_variables(file: ConfinedFile) -> Json | None:
     """Return the `env` table of a settings file. Return None if the worker cannot safely open it, as with a link."""
     try:
-        # An agent with the worker's own user can read the same files, so a link reveals nothing.
-        readable = file if file.uid is not None else _follow_links(file.path)
+        # An agent with the worker's own user can read every file that `may_access` allows.
+        readable = file if file.uid is not None else _follow_links(file)
         with readable.open() as opened:
             return get_object(json.loads(opened.read(_MAX_SETTINGS_BYTES)), "env")
     except (FileNotFoundError, ValueError, RecursionError):
@@ -74,6 +74,6 @@ def _read_variables(file: ConfinedFile) -> Json | None:
         return None
 
 
-def _follow_links(path: Path) -> ConfinedFile:
-    target = Path(os.path.realpath(path))
-    return ConfinedFile(target.parent, target.name)
+def _follow_links(file: ConfinedFile) -> ConfinedFile:
+    target = Path(os.path.realpath(file.path))
+    return ConfinedFile(target.parent, target.name, may_access=file.may_access)

@@ -9,7 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from oah.adapters.agents.logs.locations import locate_records
+from oah.adapters.agents.logs.locations import confine_record, locate_records
 from oah.core.dialogue.transcripts.resume_rules import REF_PLACEHOLDER, extract_ref_from_path
 from oah.core.dialogue.transcripts.validation import parse_transcript_line
 from oah.files.confined import ConfinedFile
@@ -29,12 +29,11 @@ class LogFiles:
 
     def __init__(self, spec: AgentSpec, scratch: Path, root: str) -> None:
         self._spec = spec
-        self._roots = {"{scratch}/": scratch}
+        self._scratch = scratch
         variable, _, directory = root.partition("=")
+        self._root = (variable, directory)
         self.shared = os.path.isabs(spec.env.get(variable, ""))
         """Whether the logs are outside the session's home, where other conversations may also be."""
-        if self.shared:
-            self._roots[f"{directory}/"] = Path(spec.env[variable])
 
     def find(self, patterns: Iterable[str], ref: str | None = None) -> dict[ConfinedFile, int]:
         """Return the matching files and their sizes. `ref` restricts them to one conversation."""
@@ -42,7 +41,7 @@ class LogFiles:
         for root, pattern in map(self._resolve, patterns):
             with suppress(OSError):
                 for path in itertools.islice(root.glob(pattern.replace(REF_PLACEHOLDER, ref or "*")), _MAX_FILES):
-                    file = ConfinedFile(root, path.relative_to(root).as_posix(), self._spec.uid, self._spec.gid)
+                    file = self._confine(root, path.relative_to(root).as_posix())
                     with suppress(FileNotFoundError):
                         sizes[file] = path.lstat().st_size
         return sizes
@@ -58,10 +57,14 @@ class LogFiles:
 
     def _resolve(self, pattern: str) -> tuple[Path, str]:
         pattern = pattern.replace("{stdout}", "{scratch}/" + STDOUT_FILE)
-        for prefix, root in self._roots.items():
-            if pattern.startswith(prefix):
-                return root, pattern.removeprefix(prefix)
-        return locate_records(self._spec, pattern)
+        if pattern.startswith("{scratch}/"):
+            return self._scratch, pattern.removeprefix("{scratch}/")
+        return locate_records(self._spec, pattern, self._root)
+
+    def _confine(self, root: Path, name: str) -> ConfinedFile:
+        if root == self._scratch:
+            return ConfinedFile(root, name, self._spec.uid, self._spec.gid)
+        return confine_record(self._spec, root, name)
 
 
 class FileTail:

@@ -1,17 +1,22 @@
-"""Find a program's records if its session sets `HOME` or an XDG directory.
+"""Find a program's records if its session sets `HOME`, an XDG directory or the program's own variable.
 
 A profile gives their paths relative to the home, but the program resolves them from its own environment.
+The worker reads, repairs and deletes records outside the sandbox, so it must not follow a session to hidden paths.
 """
 
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 
 from oah.adapters.agents.host.sandbox import session_roots
 from oah.core.dialogue.transcripts.resume_rules import REF_PLACEHOLDER
+from oah.core.policy.isolation.sandbox import is_within
 from oah.errors import AgentError
+from oah.files.confined import ConfinedFile
 from oah.ports.agent import AgentSpec
 from oah.ports.sandbox import Sandbox
 
@@ -25,31 +30,59 @@ _PREFIXES = {
 """The part of the home that each variable moves, in order of precedence."""
 
 
-def find_moved_directories(spec: AgentSpec, sandbox: Sandbox | None) -> dict[str, str]:
-    """Return the value for `AgentSpec.moved_directories`. It omits directories of OAH and of other workspaces."""
-    if spec.user is not None:  # The program's own variable then points into the session's home.
-        return {}
-    moved = {}
-    for variable, prefix in _PREFIXES.items():
-        if os.path.isabs(value := spec.env.get(variable, "")):
-            with suppress(AgentError, ValueError):
-                directory = session_roots.resolve(value)
-                if sandbox is not None:
-                    sandbox.authorize_cwd(directory, spec.workspace_id, spec.session_id)
-                moved[prefix] = directory
-    return moved
+def add_locations(spec: AgentSpec, sandbox: Sandbox | None) -> AgentSpec:
+    """Set `may_access` and `moved_directories`. A program that is not isolated can reach every directory itself."""
+    if sandbox is not None:
+        spec = replace(spec, may_access=_build_access_check(spec, sandbox))
+    return replace(spec, moved_directories=_find_moved_directories(spec))
 
 
-def locate_records(spec: AgentSpec, pattern: str) -> tuple[Path, str]:
+def locate_records(spec: AgentSpec, pattern: str, root: tuple[str, str]) -> tuple[Path, str]:
     """Return the directory in which to look for a profile's path pattern, and the pattern below that directory.
 
-    Records in the session's home come first, because a profile can direct its program there with `{home}`.
+    `root` has the program's own variable, which comes first, and the directory that it moves. Records in the session's
+    home are next, because a profile can direct its program there with `{home}`.
     """
     home = Path(spec.home)
+    variable, default = root
+    if os.path.isabs(chosen := spec.env.get(variable, "")) and pattern.startswith(f"{default}/"):
+        return (Path(chosen), pattern.removeprefix(f"{default}/")) if spec.may_access(chosen) else (home, pattern)
     for prefix, directory in spec.moved_directories.items():
         if pattern and pattern.startswith(prefix) and _is_in_place(directory) and not _has_match(home, pattern):
             return Path(directory), pattern.removeprefix(prefix)
     return home, pattern
+
+
+def confine_record(spec: AgentSpec, directory: Path, name: str) -> ConfinedFile:
+    """Return a file below a result of `locate_records`. Each use is checked, as the directory may become a link."""
+    may_access = None if str(directory) == spec.home else spec.may_access
+    return ConfinedFile(directory, name, spec.uid, spec.gid, may_access)
+
+
+def _build_access_check(spec: AgentSpec, sandbox: Sandbox) -> Callable[[str], bool]:
+    def may_access(path: str) -> bool:
+        try:
+            resolved = session_roots.resolve(path)
+            if not any(is_within(resolved, session_roots.resolve(own)) for own in (spec.home, spec.tmp) if own):
+                sandbox.authorize_cwd(resolved, spec.workspace_id, spec.session_id)
+        except AgentError:
+            return sandbox.confinement(()) is None
+        except (OSError, ValueError):
+            return False
+        return True
+
+    return may_access
+
+
+def _find_moved_directories(spec: AgentSpec) -> dict[str, str]:
+    if spec.user is not None:  # The program's own variable then points into the session's home.
+        return {}
+    moved = {}
+    for variable, prefix in _PREFIXES.items():
+        if os.path.isabs(value := spec.env.get(variable, "")) and spec.may_access(value):
+            with suppress(ValueError):
+                moved[prefix] = session_roots.resolve(value)
+    return moved
 
 
 def _is_in_place(directory: str) -> bool:
