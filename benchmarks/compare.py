@@ -12,12 +12,11 @@ from statistics import median
 
 import httpx
 
-from benchmarks.deployment import Deployment, deploy, runs_per_second, seconds, timestamp, wait_until
+from benchmarks.deployment import Deployment, deploy, responds_ok, runs_per_second, seconds, timestamp, wait_until
 from benchmarks.peers.environment import ROOT, Peers
 from benchmarks.report import PLOT_NAME, Report, bar_chart, describe_machine, progress, table
 from benchmarks.workload import BATCH_SIZE, IDLE_GAP_SECONDS, PAYLOAD, RUNS_PER_SESSION
 from benchmarks.world import BenchmarkEnv
-from oah.cli.probe_client import responds_ok
 from oah.cli.supervisor.stack import free_port
 
 Results = dict[str, float]

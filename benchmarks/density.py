@@ -13,9 +13,8 @@ from pathlib import Path
 import pexpect
 import psutil
 
-from benchmarks.deployment import Deployment, deploy, runs_per_second, seconds, wait_until
+from benchmarks.deployment import Deployment, deploy, responds_ok, runs_per_second, seconds, wait_until
 from benchmarks.report import Report, describe_machine, progress, table
-from oah.cli.probe_client import responds_ok
 from oah.cli.supervisor.stack import free_port
 
 Row = tuple[str, str | float]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+import urllib.request
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -15,7 +16,6 @@ import psutil
 
 from benchmarks.workload import BATCH_SIZE, PAYLOAD
 from benchmarks.world import BenchmarkEnv, benchmark_env, cpu_seconds
-from oah.cli.probe_client import responds_ok
 from oah.cli.supervisor.stack import free_port, key_path
 from oah.client import Client
 from oah.core.documents import ListedRun
@@ -24,6 +24,7 @@ from oah.testing.profiles import install_testing_agents
 TIMEOUT_SECONDS = 600
 UNFINISHED = "SELECT sum(queued) + (SELECT count(*) FROM runs WHERE status = 'running') FROM workspace_counters"
 """Polled in SQL, because polling the list of runs would take CPU time from the measurement."""
+_WITHOUT_PROXY = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
 @dataclass
@@ -101,6 +102,15 @@ def deploy(source: Path | None = None, /, **api_settings: str) -> Iterator[Deplo
         wait_until(lambda: responds_ok(f"{url}/readyz", timeout=5))
         with Client(url, key_path(data_dir)) as client:
             yield Deployment(env, client, url, f"http://127.0.0.1:{controller_port}", pids)
+
+
+def responds_ok(url: str, *, timeout: float) -> bool:
+    """Return whether a GET request returns 200."""
+    try:
+        with _WITHOUT_PROXY.open(url, timeout=timeout) as response:
+            return bool(response.status == 200)
+    except OSError:
+        return False
 
 
 def wait_until(condition: Callable[[], object], *, interval: float = 0.2) -> None:

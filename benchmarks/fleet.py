@@ -14,10 +14,9 @@ from itertools import accumulate, cycle
 from pathlib import Path
 from subprocess import Popen
 
-from benchmarks.deployment import TIMEOUT_SECONDS, Deployment, deploy, timestamp, wait_until
+from benchmarks.deployment import TIMEOUT_SECONDS, Deployment, deploy, responds_ok, timestamp, wait_until
 from benchmarks.report import Report, describe_machine, progress, table
 from benchmarks.world import cpu_seconds
-from oah.cli.probe_client import responds_ok
 from oah.cli.supervisor.stack import free_port, key_path
 from oah.client import Client
 from oah.core.dialogue.profiles import PROFILES_DIR

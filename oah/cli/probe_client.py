@@ -1,4 +1,4 @@
-"""Query a process's health and status endpoints, bypassing any configured proxy."""
+"""Query a process's status endpoints, bypassing any configured proxy."""
 
 from __future__ import annotations
 
@@ -11,15 +11,6 @@ from oah.errors import Broken, Unavailable
 
 _DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 """These endpoints are internal to the deployment, so an outbound proxy may not reach them."""
-
-
-def responds_ok(url: str, *, timeout: float) -> bool:
-    """Return whether a GET request returns 200."""
-    try:
-        with _DIRECT.open(url, timeout=timeout) as response:
-            return bool(response.status == 200)
-    except (urllib.error.URLError, OSError):
-        return False
 
 
 def fetch_json(url: str, *, timeout: float, hint: str) -> Any:

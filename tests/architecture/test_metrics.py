@@ -10,7 +10,8 @@ import pytest
 import yaml
 
 from grafana.generate import render_files
-from oah.adapters.prometheus.metrics import TABLE, Kind, exposed_names
+from oah.adapters.prometheus.metrics import TABLE, Kind
+from tests.support.checks.metric_names import exposed_names
 from tests.support.dashboards import reader
 from tests.support.source import PACKAGE, ROOT, calls, files, name, python
 

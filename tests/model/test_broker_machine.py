@@ -23,7 +23,7 @@ from hypothesis.stateful import (
 )
 
 from oah.adapters.redis.codec import encode_group
-from oah.core.model.dispatch.group import ALL, Group, GroupKind, group_for_pool, group_for_profile
+from oah.core.model.dispatch.group import ALL, Group, GroupKind
 from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import ClaimToken, EpochId, RunId, SessionId, WorkerId, WorkspaceId
 from oah.core.model.runs.run import READY_CLASS_ORDER, ReadyClass
@@ -60,7 +60,7 @@ classes = st.sampled_from([cls.value for cls in READY_CLASS_ORDER])
 maybe_classes = st.none() | classes
 targets = st.sampled_from([target.value for target in TargetPlacement])
 priorities = st.sampled_from([0, 0, 7, -7])
-GROUPS = (ALL, group_for_profile("shell"), group_for_profile("python"), group_for_pool("pool"))
+GROUPS = (ALL, Group(GroupKind.PROFILE, "shell"), Group(GroupKind.PROFILE, "python"), Group(GroupKind.POOL, "pool"))
 
 
 def lane(name: str) -> Lane:

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from benchmarks.fairness import Pool, classes, flood, p95, weights
-from oah.core.model.dispatch.group import ALL, group_for_profile
+from oah.core.model.dispatch.group import ALL, Group, GroupKind
 from oah.core.model.ids import EpochId, WorkspaceId
 from oah.core.model.runs.run import ReadyClass
 from oah.ports.broker.protocol import Broker, GroupCap, WorkspaceLimit
@@ -51,7 +51,7 @@ def test_caps_hold_at_every_moment_and_leave_no_slot_idle(real_server: Any) -> N
         broker.set_workspace_limits(
             epoch, [WorkspaceLimit(WorkspaceId("capped"), max_active=2), WorkspaceLimit(WorkspaceId("free"))]
         )
-        broker.set_group_caps(epoch, [GroupCap(group_for_profile("shell"), 6), GroupCap(ALL, 7)])
+        broker.set_group_caps(epoch, [GroupCap(Group(GroupKind.PROFILE, "shell"), 6), GroupCap(ALL, 7)])
         for name in ("capped", "free"):
             pool.submit(name, 300)
         started = pool.run(until=30)

@@ -13,13 +13,14 @@ import nats
 import pytest
 import yaml
 
-from oah.adapters.prometheus.metrics import METRICS, STANDARD, Kind, gauge
+from oah.adapters.prometheus.metrics import METRICS, Kind, gauge
 from oah.bus import Caller
 from oah.cli.supervisor.stack import free_port
 from oah.errors import OahError
 from oah.testing.fleet import Fleet
 from tests.support import eventually
 from tests.support.agents import acp_agent
+from tests.support.checks.metric_names import STANDARD
 from tests.support.dashboards.reader import DASHBOARDS, interpolate, list_panels, read_stats, save_dashboards
 from tests.support.harnesses.bus import open_engine, send
 from tests.support.servers.prometheus import Prometheus, promtool, run_prometheus

@@ -9,7 +9,7 @@ Gauges marked "leader" are read from SQL or Redis and exposed only by the leader
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 
@@ -702,28 +702,4 @@ METRICS: tuple[Metric, ...] = (
     *_PROCESS,
 )
 
-STANDARD: frozenset[str] = frozenset(
-    {
-        "process_cpu_seconds_total",
-        "process_max_fds",
-        "process_open_fds",
-        "process_resident_memory_bytes",
-        "process_start_time_seconds",
-        "process_virtual_memory_bytes",
-        "up",
-    }
-)
-"""Series added by the client library or the scraper, which dashboards may also use."""
-
 TABLE: Mapping[str, Metric] = {metric.name: metric for metric in METRICS}
-
-
-def exposed_names(metrics: Iterable[Metric] = METRICS) -> frozenset[str]:
-    """Return all queryable series names, including each histogram's `_bucket`, `_sum` and `_count`."""
-    names = set(STANDARD)
-    for metric in metrics:
-        if metric.kind is Kind.HISTOGRAM:
-            names |= {f"{metric.name}_bucket", f"{metric.name}_sum", f"{metric.name}_count"}
-        else:
-            names.add(metric.name)
-    return frozenset(names)

@@ -6,7 +6,7 @@ from datetime import timedelta
 
 import pytest
 
-from oah.core.model.dispatch.group import ALL, Group, group_for_pool, group_for_profile
+from oah.core.model.dispatch.group import ALL, Group, GroupKind
 from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import SessionId, WorkspaceId
 from oah.core.model.runs.run import READY_CLASS_ORDER, ReadyClass
@@ -28,7 +28,7 @@ def cap(broker_driver: BrokerDriver, **caps: int) -> None:
     groups = {"all": ALL}
     for word in caps:
         kind, _, name = word.partition("_")
-        groups.setdefault(word, group_for_pool(name) if kind == "pool" else group_for_profile(name))
+        groups.setdefault(word, Group(GroupKind.POOL, name) if kind == "pool" else Group(GroupKind.PROFILE, name))
     broker_driver.broker.set_group_caps(
         broker_driver.epoch, [GroupCap(groups[word], limit) for word, limit in caps.items()]
     )
@@ -137,7 +137,7 @@ def test_paused_workspace_is_skipped_until_resumed(broker_driver: BrokerDriver) 
 
 
 def test_members_of_every_group_are_repaired(broker_driver: BrokerDriver) -> None:
-    groups: list[Group] = [ALL, group_for_profile("shell")]
+    groups: list[Group] = [ALL, Group(GroupKind.PROFILE, "shell")]
     broker_driver.take("a")
     for key in ("all", "profile:shell"):
         broker_driver.client.sadd(f"oah:{{0}}:active:{key}", "ghost")

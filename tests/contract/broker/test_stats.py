@@ -7,7 +7,7 @@ from datetime import timedelta
 
 import pytest
 
-from oah.core.model.dispatch.group import ALL, Group, group_for_pool, group_for_profile
+from oah.core.model.dispatch.group import ALL, Group, GroupKind
 from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import WorkspaceId
 from oah.core.model.runs.run import ReadyClass
@@ -83,14 +83,14 @@ def test_depth_reflects_profile_global_and_pool_caps(broker_driver: BrokerDriver
     for n in range(5):
         broker_driver.enqueue_run(f"a{n}")
         broker_driver.enqueue_run(f"b{n}", lane=OTHER)
-    cap(broker_driver, (group_for_profile("shell"), 2), (ALL, 6))
+    cap(broker_driver, (Group(GroupKind.PROFILE, "shell"), 2), (ALL, 6))
     assert sum(count - out for count, out in depths(broker_driver).values()) == 6
     assert depths(broker_driver)[LANE, INTERACTIVE][1] >= 3
     broker_driver.claim(want=1)
     assert depths(broker_driver)[LANE, INTERACTIVE][0] == 4
     assert depths(broker_driver)[LANE, INTERACTIVE][1] >= 3
     assert sum(count - out for count, out in depths(broker_driver).values()) == 5
-    cap(broker_driver, (group_for_pool("pool"), 0))
+    cap(broker_driver, (Group(GroupKind.POOL, "pool"), 0))
     assert {out == count for count, out in depths(broker_driver).values()} == {True}, "the pool is paused"
     assert depth(broker_driver).oldest is None
     assert broker_driver.broker.queue_stats().oldest_ready is not None
@@ -116,7 +116,9 @@ def test_uncapped_depth_equals_claimable_sessions(broker_driver: BrokerDriver, c
             broker_driver.epoch, [WorkspaceLimit(*each) for each in zip(names, (1,) * 5, limits, strict=True)]
         )
         profiles = (
-            [(group_for_profile(lane.profile), chance.randint(0, 6)) for lane in lanes] if caps_of == "profiles" else []
+            [(Group(GroupKind.PROFILE, lane.profile), chance.randint(0, 6)) for lane in lanes]
+            if caps_of == "profiles"
+            else []
         )
         running = len(broker_driver.broker.list_active_sessions([ALL])[0])
         cap(broker_driver, *profiles, (ALL, running + chance.choice([3, 12, 500])))

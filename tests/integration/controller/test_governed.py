@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from oah.core.model.dispatch.group import ALL, group_for_pool, group_for_profile
+from oah.core.model.dispatch.group import ALL, Group, GroupKind
 from oah.core.model.sessions.session import Placement
 from oah.errors import Unavailable
 from oah.ports.telemetry import NullTelemetry
@@ -38,15 +38,15 @@ def test_leader_syncs_pauses_after_broker_outage(make_world: MakeWorld) -> None:
 def test_pauses_and_caps_survive_flush(make_world: MakeWorld) -> None:
     world = make_world()
     lane = world.store.sessions.get_session(world.sessions[0], None).lane
-    world.store.pauses.set_cap(group_for_profile(lane.profile), 1, by="key:1")
+    world.store.pauses.set_cap(Group(GroupKind.PROFILE, lane.profile), 1, by="key:1")
     for session in world.sessions:
         world.submit(session)
     world.redis.client.flushall()
     world.lead(0, "check_epoch")
     world.workers["w1"].claim(want=3)
     assert len(world.workers["w1"].entries) == 1
-    world.store.pauses.drop_cap(group_for_profile(lane.profile), by="key:1")
-    world.store.pauses.pause_group(group_for_pool(lane.pool), by="key:1")
+    world.store.pauses.drop_cap(Group(GroupKind.PROFILE, lane.profile), by="key:1")
+    world.store.pauses.pause_group(Group(GroupKind.POOL, lane.pool), by="key:1")
     RecomputeCaps(world.store, world.broker, NullTelemetry())(world.leaders[0].epochs.refresh())
     world.workers["w2"].claim(want=3)
     assert not world.workers["w2"].entries

@@ -10,7 +10,7 @@ import httpx
 import psutil
 import pytest
 
-from oah.cli.probe_client import responds_ok
+from benchmarks.deployment import responds_ok
 from oah.cli.supervisor.stack import free_port
 from tests.support import eventually
 from tests.support.harnesses.up import OAH, Up

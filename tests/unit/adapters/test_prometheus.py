@@ -5,10 +5,11 @@ import threading
 
 import pytest
 
-from oah.adapters.prometheus.metrics import MAX_OPEN_LABEL_VALUES, METRICS, TABLE, Kind, Metric, exposed_names
+from oah.adapters.prometheus.metrics import MAX_OPEN_LABEL_VALUES, METRICS, TABLE, Kind, Metric
 from oah.adapters.prometheus.telemetry import PrometheusTelemetry
 from oah.errors import Broken
 from oah.ports.telemetry import NullTelemetry, Telemetry
+from tests.support.checks.metric_names import exposed_names
 
 
 @pytest.fixture

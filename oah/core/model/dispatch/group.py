@@ -48,16 +48,6 @@ def group_for_workspace(workspace_id: WorkspaceId) -> Group:
     return Group(GroupKind.WORKSPACE, workspace_id)
 
 
-def group_for_profile(name: str) -> Group:
-    """Return the group of a profile's sessions across all pools."""
-    return Group(GroupKind.PROFILE, name)
-
-
-def group_for_pool(name: str) -> Group:
-    """Return the group of a pool's sessions across all profiles."""
-    return Group(GroupKind.POOL, name)
-
-
 @dataclass(frozen=True, slots=True)
 class Cap:
     """A limit on how many of a group's runs may hold a slot at once."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from oah.core.model.access.workspace import DEFAULT_WORKSPACE
-from oah.core.model.dispatch.group import ALL, Group, GroupKind, group_for_pool, group_for_profile, group_for_workspace
+from oah.core.model.dispatch.group import ALL, Group, GroupKind, group_for_workspace
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.runs.run import RunStatus
 from oah.core.policy.monitoring.wait_reasons import CapUsage
@@ -45,16 +45,19 @@ def test_pause_rejects_unknown_workspace_and_invalid_reason(store_driver: StoreD
     with pytest.raises(NotFound):
         store_driver.store.pauses.pause_group(group_for_workspace(WorkspaceId("none")), by="key:1")
     with pytest.raises(InvalidRequest):
-        store_driver.store.pauses.pause_group(group_for_pool("gpu"), by="key:1", reason="a\0b")
+        store_driver.store.pauses.pause_group(Group(GroupKind.POOL, "gpu"), by="key:1", reason="a\0b")
 
 
 def test_set_and_drop_profile_and_global_caps(store_driver: StoreDriver) -> None:
     for limit in (3, 3, 5):
-        assert store_driver.store.pauses.set_cap(group_for_profile("shell"), limit, by="key:1").max_active_runs == limit
+        assert (
+            store_driver.store.pauses.set_cap(Group(GroupKind.PROFILE, "shell"), limit, by="key:1").max_active_runs
+            == limit
+        )
     store_driver.store.pauses.set_cap(ALL, 9, by="key:1")
     assert [(cap.group, cap.max_active_runs) for cap in store_driver.store.pauses.list_caps()] == [
         (ALL, 9),
-        (group_for_profile("shell"), 5),
+        (Group(GroupKind.PROFILE, "shell"), 5),
     ]
     assert store_driver.store.pauses.drop_cap(ALL, by="key:2") and not store_driver.store.pauses.drop_cap(
         ALL, by="key:2"
@@ -80,19 +83,21 @@ def test_wait_details_include_caps_and_pauses(store_driver: StoreDriver) -> None
         store_driver.store.wait_reasons.get_wait_details([waiting])[waiting].pause,
     ) == ((), None)
     store_driver.store.pauses.set_cap(ALL, 7, by="key:1")
-    store_driver.store.pauses.set_cap(group_for_profile("shell"), 1, by="key:1")
-    store_driver.store.pauses.set_cap(group_for_profile("other"), 1, by="key:1")
+    store_driver.store.pauses.set_cap(Group(GroupKind.PROFILE, "shell"), 1, by="key:1")
+    store_driver.store.pauses.set_cap(Group(GroupKind.PROFILE, "other"), 1, by="key:1")
     assert store_driver.store.wait_reasons.get_wait_details([waiting])[waiting].caps == (
         CapUsage(1, 1, GroupKind.PROFILE),
         CapUsage(1, 7, GroupKind.ALL),
     )
-    for group in (group_for_pool("gpu"), group_for_profile("other"), group_for_pool("default")):
+    for group in (Group(GroupKind.POOL, "gpu"), Group(GroupKind.PROFILE, "other"), Group(GroupKind.POOL, "default")):
         store_driver.store.pauses.pause_group(group, by="key:1")
     pause = store_driver.store.wait_reasons.get_wait_details([waiting])[waiting].pause
     assert pause is not None and pause.group == Group(GroupKind.POOL, "default")
 
 
-@pytest.mark.parametrize("group", [ALL, DEFAULT_GROUP, group_for_pool("default"), group_for_profile("shell")])
+@pytest.mark.parametrize(
+    "group", [ALL, DEFAULT_GROUP, Group(GroupKind.POOL, "default"), Group(GroupKind.PROFILE, "shell")]
+)
 def test_sql_starts_nothing_that_is_paused(store_driver: StoreDriver, group: Group) -> None:
     """SQL enforces the pause regardless of the broker's state. Active runs continue."""
     store_driver.submit("s1", "a")
@@ -109,7 +114,7 @@ def test_sql_starts_nothing_that_is_paused(store_driver: StoreDriver, group: Gro
 
 
 def test_unrelated_pause_does_not_block_start(store_driver: StoreDriver) -> None:
-    store_driver.store.pauses.pause_group(group_for_pool("gpu"), by="key:1")
-    store_driver.store.pauses.pause_group(group_for_profile("python"), by="key:1")
+    store_driver.store.pauses.pause_group(Group(GroupKind.POOL, "gpu"), by="key:1")
+    store_driver.store.pauses.pause_group(Group(GroupKind.PROFILE, "python"), by="key:1")
     store_driver.submit("s1", "a")
     assert store_driver.start("s1").run.id == "a"
