@@ -27,7 +27,7 @@ from oah.core.policy.changes.pacing import RequestKind, Window, reserve
 from oah.errors import RequestError
 from oah.ports.store.types import AcceptedRun, NewRun, SubmitLimits
 
-_STATE_FIELDS = ("branch", "branch_number", "prompts", "round", "options", "limits")
+_STATE_FIELDS = ("branch", "branch_number", "prompts", "round", "options", "limits", "texts")
 
 
 class ChangeRepository(Repository):
@@ -72,7 +72,7 @@ class ChangeRepository(Repository):
 
     def submit(self, member: Member, run: NewRun, session: Session | None, limits: SubmitLimits) -> AcceptedRun | None:
         """Save a member, a run and any new session atomically."""
-        state = {name: getattr(member, name) for name in _STATE_FIELDS}
+        state = {name: getattr(member, name) for name in _STATE_FIELDS} | {"texts": sanitize_json(member.texts)}
         values: dict[str, Any] = {"version": member.version + 1, "state": state, "refusal": None}
         if session is not None:
             values |= {

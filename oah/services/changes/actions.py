@@ -45,6 +45,7 @@ class ChangeActions:
 
     def publish(self, publish: Mapping[str, Any]) -> list[Report]:
         """Queue a run that publishes each finished and unpublished diff."""
+        members = self.store.changes.list_members(self.workspace_id, self.name)
         watches = self._list_watches()
 
         def act(task: Task, member: Member) -> Report:
@@ -53,8 +54,12 @@ class ChangeActions:
                 plan = plans.plan_publish(self._read(member.key), publish)
             if isinstance(plan, plans.Leave):
                 return _report(member, plan.result, plan.detail)
-            report = _report(member, Result.PUBLISHING, plan.detail)
-            return self._submit_publication(task, member, publish, report, watches.get(member.key.repository))
+            inherited = plans.inherit_texts(task, members, publish)
+            detail = f"with the earlier {' and '.join(inherited)}" if inherited else plan.detail
+            report = _report(member, Result.PUBLISHING, detail)
+            member = plans.remember_texts(member, publish)
+            watch = watches.get(member.key.repository)
+            return self._submit_publication(task, member, {**publish, **inherited}, report, watch)
 
         return self._apply(self._select(), act)
 

@@ -92,6 +92,7 @@ def test_change_that_has_become_empty_closes_its_pull_request_and_can_open_anoth
     world.settle()
     world.start("echo old > version")
     assert (world.settle(), shop.states) == ({"shop": "ready"}, [(NAME, "open")])
+    assert "publishing closes the pull request" in world.oah("change", "diff", NAME).stderr
     world.client.publish_change(NAME)
     assert (world.settle(), shop.states) == ({"shop": "no_change"}, [(NAME, "closed")])
     assert world.start("echo newer > version", pr=True) == {"shop": "amended"}

@@ -143,6 +143,21 @@ def test_persons_title_lasts_until_a_new_one_is_given_for_that_repository(world)
     assert (row(world)["needs_user"], "conflicted" in row(world)["note"]) == (True, True)
 
 
+def test_next_wave_of_a_script_gets_the_title_and_description_of_the_first(world):
+    world.add("first")
+    shop = world.add("shop")
+    world.start()
+    world.settle()
+    world.client.publish_change(NAME, repositories="first", title="Update", body="The reason")
+    world.settle()
+    world.client.publish_change(NAME, title="Only a plan", dry_run=True)
+    reports = world.client.publish_change(NAME)
+    assert results(reports) == {"first": "unchanged", "shop": "publishing"}
+    assert reports["items"][1]["detail"] == "with the earlier title and body"
+    world.settle()
+    assert (shop.pulls[0].title, "The reason" in shop.pulls[0].body) == ("Update", True)
+
+
 def test_stop_leaves_the_firing_of_another_workspace(world):
     from oah.adapters.sql.changes import put_firing
 

@@ -195,6 +195,8 @@ def _warn_about_diffs(tasks: Sequence[documents.Task], *, is_empty: bool) -> Non
         if names := [each["repository"] or "" for each in tasks if each["state"] in states]:
             print_warning(f"{text}: {name_some(names)}")
     for task in tasks:
+        if task["state"] == "ready" and task["diff"] and task["diff"]["files"] == 0 and task["note"]:
+            print_warning(format_cell(f"{task['repository']}: {task['note']}"))
         if task["diff"] and task["diff"]["warning"]:
             print_warning(f"{task['repository']}: some files are left out: {task['diff']['warning']}")
     if is_empty:

@@ -59,6 +59,7 @@ class Member:
         prompts: Digests of the prompts that the branch has received, latest last. `round` is that of the last request.
         options: A digest of the options with which the session was created.
         limits: The run fields that later runs and repairs inherit.
+        texts: The `title` and `body` that `publish` was last given for the branch.
         refusal: Why the last start was not accepted.
         earlier_usage: The usage of the sessions that were replaced.
     """
@@ -76,6 +77,7 @@ class Member:
     round: str | None = None
     options: str = ""
     limits: Mapping[str, Any] = field(default_factory=dict)
+    texts: Mapping[str, str] = field(default_factory=dict)
     refusal: str | None = None
     earlier_usage: Usage = UNKNOWN_USAGE
 

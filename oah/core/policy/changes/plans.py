@@ -186,7 +186,7 @@ def renew_member(
         member = replace(member, is_stopped=False)
     number = earlier.branch_number + (task is not None and has_pushed(task))
     branch = name_branch(request, definition, number)
-    return replace(member, branch=branch, branch_number=number, pull_request_url=None, prompts=())
+    return replace(member, branch=branch, branch_number=number, pull_request_url=None, prompts=(), texts={})
 
 
 def has_pushed(task: Task) -> bool:
@@ -213,13 +213,38 @@ def plan_publish(task: Task, publish: Mapping[str, Any]) -> Publish | Leave:
     return Leave(Result.UNCHANGED if state is TaskState.NO_CHANGE else Result.SKIPPED, describe(task))
 
 
+def remember_texts(member: Member, publish: Mapping[str, Any]) -> Member:
+    """Return the member with the title and description of a request to publish."""
+    given = {name: publish[name] for name in ("title", "body") if publish.get(name) is not None}
+    return replace(member, texts={**member.texts, **given})
+
+
+def inherit_texts(task: Task, members: Sequence[Member], publish: Mapping[str, Any]) -> dict[str, str]:
+    """Return the earlier texts that a script's publication lacks. An agent or an open pull request has its own.
+
+    They are the repository's own, or else those on which all repositories with the same scripts agree.
+    """
+    member = task.member
+    if member is None or task.work is None or task.has_open_pull_request or not is_script(task.work.session):
+        return {}
+    inherited = {}
+    for name in ("title", "body") if publish.get("pull_request") else ("title",):
+        sources = [member] if name in member.texts else members
+        texts = {each.texts[name] for each in sources if name in each.texts and each.prompts == member.prompts}
+        if publish.get(name) is None and len(texts) == 1:
+            inherited[name] = texts.pop()
+    return inherited
+
+
 def plan_requeue(task: Task) -> Requeue | Resume | Leave:
     """Decide how failed or stopped work continues."""
     if task.member is not None and task.member.session_id is None:
         return Leave(Result.SKIPPED, "it never started; start the change again")
     if task.state in (TaskState.FAILED, TaskState.STOPPED) and task.run is not None:
         refusal = _refuse_unrecorded_script(task, task.work) if task.work else None
-        return refusal or Requeue(task.run.id, task.run.error_code or task.run.status)
+        return refusal or Requeue(
+            task.run.id, f"had {describe(task)}" if task.state is TaskState.FAILED else "was stopped"
+        )
     if task.member is not None and task.member.is_stopped and task.has_open_pull_request and is_open(task.work):
         return Resume()
     return Leave(Result.UNCHANGED, describe(task))

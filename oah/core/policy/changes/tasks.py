@@ -165,8 +165,15 @@ def _is_applied(work: Work | None) -> bool:
 
 
 def _write_note(task: Task) -> str | None:
-    note = "; ".join(filter(None, (_describe_run(task), _describe_obstacle(task))))
+    note = "; ".join(filter(None, (_describe_undoing(task), _describe_run(task), _describe_obstacle(task))))
     return " ".join(note.split())[:_MAX_NOTE_CHARACTERS] or None
+
+
+def _describe_undoing(task: Task) -> str | None:
+    is_empty = task.state is TaskState.READY and task.diff is not None and task.diff.files == 0
+    if not (is_empty and task.has_open_pull_request):
+        return None
+    return "undoes the published work" + ", so publishing closes the pull request" * (task.member is not None)
 
 
 def _describe_run(task: Task) -> str | None:

@@ -119,6 +119,39 @@ def test_state_of_a_task(state, needs_user, names):
     assert [name for name, task in TASKS.items() if (task.state, task.needs_user) == (state, needs_user)] == names
 
 
+def test_only_an_amendment_that_undoes_the_change_says_so():
+    assert [name for name, task in TASKS.items() if "undoes" in (task.note or "")] == ["undone"]
+
+
+@pytest.mark.parametrize(("name", "detail"), [("stopped", "was stopped"), ("failed", "had failed")])
+def test_requeue_names_the_earlier_state_as_past(name, detail):
+    assert plans.plan_requeue(TASKS[name]).detail == detail
+
+
+TITLED = replace(MEMBER, texts={"title": "T", "body": "B"})
+RETITLED = replace(MEMBER, texts={"title": "Other"})
+
+
+@pytest.mark.parametrize(
+    ("is_script", "fields", "members", "publish", "inherited"),
+    [
+        (True, {}, [TITLED, TITLED], {}, TITLED.texts),
+        (True, {}, [TITLED], {"body": ""}, {"title": "T"}),
+        (True, {}, [TITLED], {"pull_request": False}, {"title": "T"}),
+        (True, {}, [TITLED, RETITLED], {}, {"body": "B"}),
+        (True, {"member": RETITLED}, [TITLED, RETITLED], {}, {"title": "Other", "body": "B"}),
+        (True, {}, [replace(TITLED, prompts=("other",))], {}, {}),
+        (True, {"pull_request": pull()}, [TITLED], {}, {}),
+        (False, {}, [TITLED], {}, {}),
+    ],
+)
+def test_texts_that_a_publication_inherits(is_script, fields, members, publish, inherited):
+    task = TASKS["ready"]
+    session = add_mark(task.work.session, ChangeMark(name="bump", is_script=is_script))
+    task = replace(task, work=replace(task.work, session=session), **fields)
+    assert plans.inherit_texts(task, members, {"pull_request": True, **publish}) == inherited
+
+
 def test_cost_covers_repairs_and_replaced_sessions():
     member = replace(MEMBER, earlier_usage=Usage(cost_usd=4))
     task = describe_task(work(usage=Usage(cost_usd=1)), None, member, work(usage=Usage(cost_usd=2)))
