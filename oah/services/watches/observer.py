@@ -55,6 +55,19 @@ class Observer:
         self._revisions: dict[ItemRef, list[Revision]] = {}
         self._checks: dict[str, list[Check] | None] = {}
 
+    def add_mentions(self) -> None:
+        """Let mentions of OAH's account and an assignment to it count as requests, if the watch says so.
+
+        The mentions count even if reading the assignment fails, because one of them may be a stop.
+        """
+        item, since = self.item, self._watch.mentions_since
+        if since is None:
+            return
+        login = self._project.read_login()
+        self.item = requests.address(item, login, None, since=since)
+        if item.ref.is_issue and login in item.assignees:
+            self.item = requests.address(item, login, self._project.find_assignment(item.ref, login), since=since)
+
     def view(self, thread: Thread, session: SessionFacts, reviewer: SessionFacts, linked: Thread | None) -> View:
         """Return the facts that need no request."""
         return View(

@@ -15,7 +15,7 @@ from typing import assert_never
 from oah.core.model.watches.forge import Comment, Item, ItemRef, Person, PullSummary
 from oah.core.model.watches.watch import Proposal, Thread, Watch
 from oah.core.policy.watches import decision as policy
-from oah.core.policy.watches import reading, requests
+from oah.core.policy.watches import reading
 from oah.core.policy.watches.view import CloseSession, Edit, Execute, Post, Record, RequestReview, Resolve, Submit, View
 from oah.errors import AgentError, Forbidden, InvalidRequest, PayloadTooLarge
 from oah.ports.forge_projects import Project
@@ -71,13 +71,19 @@ class ThreadReconciler:
         observer = Observer(
             watch,
             project,
-            _address(watch, project, item),
+            item,
             proposals,
             now=now,
             console_url=self.console_url,
             setbacks=self.setbacks,
             working_sessions=working_sessions,
         )
+        try:
+            observer.add_mentions()
+        except AgentError as error:
+            if not thread.is_live:  # A stop could not cancel the unread request that starts the session.
+                raise
+            observer.errors.append(error)
         view = self._settle(watch, project, observer, thread)
         if observer.errors:
             raise observer.errors[0]
@@ -91,7 +97,7 @@ class ThreadReconciler:
 
     def _settle(self, watch: Watch, project: Project, observer: Observer, thread: Thread) -> View | None:
         """Apply actions until none is due, and return the last view. Return None if some may be left."""
-        is_complete = True
+        is_complete = not observer.errors
         for _ in range(_MAX_ACTIONS):
             view = self._observe(watch, observer, thread)
             try:
@@ -250,16 +256,6 @@ class ThreadReconciler:
                 if self.sessions.reader.read(session_id, None).is_open:
                     self.sessions.close(watch, session_id)
             self.threads.save_thread(watch, policy.forget(thread).thread)
-
-
-def _address(watch: Watch, project: Project, item: Item) -> Item:
-    """Let mentions of OAH's account and an assignment to it count as requests, if the watch says so."""
-    if watch.mentions_since is None:
-        return item
-    login = project.read_login()
-    is_assigned = item.ref.is_issue and login in item.assignees
-    assignment = project.find_assignment(item.ref, login) if is_assigned else None
-    return requests.address(item, login, assignment, since=watch.mentions_since)
 
 
 def _with_comment(item: Item, comment_id: int | None, text: str) -> Item:

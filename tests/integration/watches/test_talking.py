@@ -168,3 +168,15 @@ def test_usage_counts_the_outcomes_of_the_sessions_own_pull_requests(world, repo
     shop = report()["shop"]
     assert (shop.opened, shop.merged, shop.closed, shop.usage.cost_usd, shop.cost_per_merge) == (3, 2, 1, 1.0, 0.5)
     assert report(actor="watch:shop:ann") == {"shop": shop} and report(actor="key:1") == report(date.max) == {}
+
+
+@pytest.mark.parametrize("kind", ["github"])
+@pytest.mark.parametrize("stop", ["/oah stop", "@oah stop"])
+def test_stop_works_while_the_assignment_cannot_be_read(world, repo, stop):
+    world.watch(repo, mentions=True)
+    issue = repo.open("Assigned")
+    repo.assign(issue)
+    world.poll(2)
+    world.forge.failing = "/events$"
+    world.say(repo, issue, stop)
+    assert ([each.status for each in world.runs()], len(world.errors())) == (["cancelled"], 1)
