@@ -111,6 +111,9 @@ class SessionTools(Tools):
         level = find_level(self._own, self._services.rules)
         if level == "read_only":
             raise Forbidden("applying a change needs the permission to edit, and this session is read_only")
+        if child.change is None:
+            message = f"no change of {child.name} is stored, because its runs were cut short or have expired"
+            raise Conflict(message, code="delegation_files", hint="delegate to it again")
         if not (child.has_unapplied_change or child.applied):
             return f"{child.name} has changed no files."
         answer = self._ask_worker({"apply": child.name, "unrestricted": level == "all"})
