@@ -46,6 +46,7 @@ def test_lead_and_child_share_one_slot_and_only_the_lead_publishes(site):
     assert not any("parser" in each for each in result["warnings"])
 
 
+@pytest.mark.journey
 def test_apply_names_conflicts_and_merges_only_new_work(site):
     lead = start_lead(site, permissions="edit")
     lead.shell("git init -q; echo base > a; echo base > gone; echo local > .gitignore; echo mine > local")
@@ -76,6 +77,7 @@ def test_apply_names_conflicts_and_merges_only_new_work(site):
     lead.end()
 
 
+@pytest.mark.journey
 def test_children_outlast_a_turn_and_close_with_their_lead(site):
     lead = start_lead(site, permissions="all")
     lead.delegate().end(failure("agent_exited"), script="echo half > work")
@@ -109,6 +111,7 @@ def test_children_outlast_a_turn_and_close_with_their_lead(site):
     assert any("parser was not applied" in each for each in site.result(lead.run)["warnings"])
 
 
+@pytest.mark.journey
 def test_lost_responses_and_a_lost_host_repeat_no_work_and_lose_no_result(site):
     start_lead(site, repository=site.repository()).end()  # Another host can restore this run's snapshot.
     site.submit()
@@ -133,6 +136,7 @@ def test_lost_responses_and_a_lost_host_repeat_no_work_and_lose_no_result(site):
     lead.end()
 
 
+@pytest.mark.journey
 def test_waiting_lead_continues_after_a_lost_worker(site):
     lead = start_lead(site)
     lead.delegate().end()
@@ -153,6 +157,7 @@ def test_waiting_lead_continues_after_a_lost_worker(site):
     assert site.result(lead.run)["code"] is None
 
 
+@pytest.mark.journey
 def test_agents_that_all_wait_end_with_an_error(site):
     lead = start_lead(site)
     child = lead.delegate()
@@ -166,6 +171,7 @@ def test_agents_that_all_wait_end_with_an_error(site):
     assert site.result(child.run)["status"] == "cancelled"
 
 
+@pytest.mark.journey
 def test_dead_letter_reaches_the_lead_and_a_loop_ends_with_an_error(site):
     lead = start_lead(site)
     lead.delegate().end()
@@ -180,6 +186,7 @@ def test_dead_letter_reaches_the_lead_and_a_loop_ends_with_an_error(site):
     assert site.result(lead.run)["code"] == "message_loop"
 
 
+@pytest.mark.journey
 def test_scripted_child_gets_the_key_but_no_further_rights(site):
     lead = start_lead(site, env={"ANTHROPIC_API_KEY": "dummy", "OTHER": "1"})
     with OahClient(lead.turn.env["OAH_API_URL"], lead.turn.env["OAH_RUN_KEY"]) as client:

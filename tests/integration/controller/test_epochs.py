@@ -62,6 +62,7 @@ def test_a_process_without_an_epoch_waits(make_world: MakeWorld) -> None:
     assert keeper.check().decision == Suspect(EpochMismatch.FIRST)
 
 
+@pytest.mark.journey
 def test_flush_with_runs_in_all_states(make_world: MakeWorld) -> None:
     """No run is interrupted, duplicated or lost, and queued runs are re-enqueued."""
     world = make_world(sessions=4)
@@ -102,6 +103,7 @@ def test_flush_preserves_runs_of_slow_workers(make_world: MakeWorld) -> None:
     assert world.workers["w1"].living() == [run.session_id]
 
 
+@pytest.mark.journey
 def test_dead_worker_runs_are_recovered_after_flush(make_world: MakeWorld) -> None:
     world = make_world()
     run = world.submit(world.sessions[0]).run
@@ -118,6 +120,7 @@ def test_dead_worker_runs_are_recovered_after_flush(make_world: MakeWorld) -> No
     assert _status(world, run.id) is RunStatus.QUEUED
 
 
+@pytest.mark.journey
 def test_claims_are_blocked_until_leases_are_restored(make_world: MakeWorld) -> None:
     """A session must not be claimed during a rebuild before its owner's lease is restored."""
     world = make_world()
@@ -140,6 +143,7 @@ def test_claims_are_blocked_until_leases_are_restored(make_world: MakeWorld) -> 
     assert _place(world, 0) is Placement.LEASED
 
 
+@pytest.mark.journey
 def test_rebuild_preserves_queue_order(make_world: MakeWorld) -> None:
     world = make_world(sessions=6)
     order = [4, 1, 5, 0, 3, 2]
@@ -158,6 +162,7 @@ def test_rebuild_preserves_queue_order(make_world: MakeWorld) -> None:
 
 @pytest.mark.parametrize("call", ["restore", "hold", "open", "ensure"])
 @pytest.mark.parametrize("executed", [True, False])
+@pytest.mark.journey
 def test_next_leader_finishes_interrupted_rebuild(make_world: MakeWorld, call: str, executed: bool) -> None:
     world = make_world(sessions=4)
     runs = _in_all_states(world)
@@ -173,6 +178,7 @@ def test_next_leader_finishes_interrupted_rebuild(make_world: MakeWorld, call: s
     assert _status(world, runs["running"]) is RunStatus.RUNNING
 
 
+@pytest.mark.journey
 def test_next_leader_replaces_partially_created_epoch(make_world: MakeWorld) -> None:
     """The new epoch reached SQL but not Redis, so the next leader creates another."""
     world = make_world()
@@ -187,6 +193,7 @@ def test_next_leader_replaces_partially_created_epoch(make_world: MakeWorld) -> 
     assert len(world.workers["w1"].entries) == 1
 
 
+@pytest.mark.journey
 def test_a_stalled_leader_does_not_overwrite_a_newer_epoch(make_world: MakeWorld) -> None:
     world = make_world()
     world.flush()
@@ -200,6 +207,7 @@ def test_a_stalled_leader_does_not_overwrite_a_newer_epoch(make_world: MakeWorld
     assert world.broker.read_epoch().id == world.leaders[1].epochs.current() == world.store.recovery.current_epoch()
 
 
+@pytest.mark.journey
 def test_epoch_change_during_check_is_trusted(make_world: MakeWorld) -> None:
     """Reading the old ID from SQL and the new one from Redis must not create a third epoch."""
     world = make_world()
@@ -233,6 +241,7 @@ def test_older_epoch_is_suspect(make_world: MakeWorld) -> None:
     assert world.leaders[0].epochs.check().decision == Suspect(EpochMismatch.OLDER)
 
 
+@pytest.mark.journey
 def test_an_old_snapshot_under_the_same_epoch_is_healed_by_reconcile(make_world: MakeWorld) -> None:
     """Redis reverts to stale queues without a detectable restart."""
     world = make_world()
@@ -258,6 +267,7 @@ def test_an_old_snapshot_under_the_same_epoch_is_healed_by_reconcile(make_world:
     world.check()
 
 
+@pytest.mark.journey
 def test_renewal_uses_redis_epoch_during_sql_outage(make_world: MakeWorld) -> None:
     world = make_world()
     leader = world.leaders[0]

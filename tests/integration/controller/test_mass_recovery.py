@@ -6,7 +6,9 @@ import pytest
 from sqlalchemy import Engine, event
 
 from oah.core.policy.recovery.lost_runs import Strategy
+from oah.services.dispatch.placement import SessionPlacement
 from oah.services.recovery import orphans
+from oah.services.recovery.rehydrate import Rehydrator
 
 SWEEPS = ("recover_expired_leases", "recover_stale_owners")
 
@@ -105,3 +107,20 @@ def test_restored_lease_replaces_another_claim_only_if_that_has_expired(make_wor
     epoch = leader.epochs.current()
     leader.services.check_owners(epoch, world.store.owners.list_owners(), lambda: True)
     assert world.broker.get_leases(epoch, [session])[0].token == ("earlier" if is_expired else claimed)
+
+
+def test_rebuild_reads_every_page(make_world):
+    world = make_world(sessions=6)
+    for session in world.sessions:
+        world.submit(session)
+        world.submit(session, delay=1000)
+    world.workers["w1"].claim(want=2)
+    world.workers["w1"].start()
+    world.flush()
+    leader = world.leaders[0]
+    leader.duties["check_epoch"].work(lambda: False)
+    epoch = world.store.recovery.current_epoch()
+    places = SessionPlacement(world.store, world.broker)
+    rebuild = Rehydrator(world.store, places, world.lease, leader.context.decisions, page=1, keep=2)
+    assert rebuild(epoch, lambda: True).deferred == 6
+    assert [each.place for each in world.broker.get_leases(epoch, world.sessions)] == ["leased"] * 2 + ["ready"] * 4

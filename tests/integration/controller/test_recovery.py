@@ -37,6 +37,7 @@ def _running(world: World, name: str = "w1") -> Run:
     return run
 
 
+@pytest.mark.journey
 def test_a_lost_worker_is_noticed_within_a_lease_and_two_seconds(make_world: MakeWorld) -> None:
     world = make_world()
     run = _running(world)
@@ -78,6 +79,7 @@ def test_a_recovered_run_keeps_its_place_before_later_ones(make_world: MakeWorld
         (Strategy.REQUEUE_ALL, RunStatus.QUEUED, RecoveryState.REQUEUED),
     ],
 )
+@pytest.mark.journey
 def test_policies(make_world: MakeWorld, strategy: Strategy, status: RunStatus, state: RecoveryState) -> None:
     world = make_world(strategy=strategy)
     run = _running(world)
@@ -119,6 +121,7 @@ def test_pending_cancel_overrides_recovery(make_world: MakeWorld) -> None:
     assert _run(world, run.id).status is RunStatus.CANCELLED
 
 
+@pytest.mark.journey
 def test_a_parked_session_without_a_run_only_loses_its_owner(make_world: MakeWorld) -> None:
     world = make_world()
     run = _running(world)
@@ -132,6 +135,7 @@ def test_a_parked_session_without_a_run_only_loses_its_owner(make_world: MakeWor
     assert _run(world, run.id).status is RunStatus.COMPLETED
 
 
+@pytest.mark.journey
 def test_a_run_for_a_parked_session_whose_owner_died_is_not_lost(make_world: MakeWorld) -> None:
     world = make_world()
     run = _running(world)
@@ -184,6 +188,7 @@ def _renewing_only(world: World, run: Run) -> None:
     assert world.workers["w1"].living() == [run.session_id]
 
 
+@pytest.mark.journey
 def test_concurrent_mark_prevents_recovery(make_world: MakeWorld) -> None:
     """The leader reads a stale mark, stalls, then reads a lease that has just expired."""
     world = make_world()
@@ -252,6 +257,7 @@ def test_concurrent_leaders_recover_run_once(make_world: MakeWorld) -> None:
 
 
 @pytest.mark.parametrize("call", ["recover", "get_queued_sessions"])
+@pytest.mark.journey
 def test_next_sweep_finishes_partial_recovery(make_world: MakeWorld, call: str) -> None:
     world = make_world()
     run = _running(world)
@@ -266,6 +272,7 @@ def test_next_sweep_finishes_partial_recovery(make_world: MakeWorld, call: str) 
     assert _place(world, run.session_id) is Placement.READY
 
 
+@pytest.mark.journey
 def test_recovery_requires_both_stores(make_world: MakeWorld) -> None:
     world = make_world()
     run = _running(world)
@@ -277,6 +284,7 @@ def test_recovery_requires_both_stores(make_world: MakeWorld) -> None:
         assert _run(world, run.id).status is RunStatus.RUNNING, call
 
 
+@pytest.mark.journey
 def test_unstarted_claim_keeps_position_and_attempt_count(make_world: MakeWorld) -> None:
     world = make_world()
     run = world.submit(world.sessions[0]).run
@@ -304,6 +312,7 @@ def test_session_is_ready_after_lost_free_and_lease_expiry(make_world: MakeWorld
     assert _run(world, waiting.id).status is RunStatus.QUEUED
 
 
+@pytest.mark.journey
 def test_a_stepped_clock_holds_recovery_for_one_lease(make_world: MakeWorld) -> None:
     """The Redis clock jumps forward a minute, expiring all leases."""
     world = make_world()

@@ -139,6 +139,7 @@ def test_held_session_stays_parked_after_early_wake(make_world: MakeWorld) -> No
     assert work(world, session)[0] == (a, 2)
 
 
+@pytest.mark.journey
 def test_backoff_survives_redis_flush(make_world: MakeWorld) -> None:
     for order, park in ((STRICT, False), (STRICT, True), (SKIP, False), (SKIP, True)):
         world = make_world()
@@ -211,6 +212,7 @@ def test_cancelling_retry_unblocks_later_runs(make_world: MakeWorld) -> None:
         assert work(world, session) == [(b, 1), (c, 1)]
 
 
+@pytest.mark.journey
 def test_session_accepts_runs_after_only_retry_is_cancelled(make_world: MakeWorld) -> None:
     for park in (False, True):
         world = make_world()
@@ -224,6 +226,7 @@ def test_session_accepts_runs_after_only_retry_is_cancelled(make_world: MakeWorl
         assert work(world, session) == [(d, 1)]
 
 
+@pytest.mark.journey
 def test_a_cancel_between_the_settle_and_the_free_is_seen(make_world: MakeWorld) -> None:
     for park in (False, True):
         world = make_world()

@@ -261,6 +261,7 @@ def test_recovery_emits_detailed_events(make_world: MakeWorld) -> None:
     assert dict(event.data) == {"reason": "worker_restarted", **facts}
 
 
+@pytest.mark.journey
 def test_profile_policy_applies_only_when_known(make_world: MakeWorld) -> None:
     """The recovering process may know only some of the pools' profiles."""
     world = make_world(strategy=Strategy.REQUEUE_RUNNING, max_attempts=3, sessions=0)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
 
@@ -10,11 +11,14 @@ import pytest
 from oah.adapters.prometheus.telemetry import PrometheusTelemetry
 from oah.core.model.ids import ClaimToken, SessionId
 from oah.core.model.runs.run import ReadyClass
-from oah.errors import Unavailable
+from oah.errors import EpochMismatch, Unavailable
 from oah.ports.broker.protocol import ClaimedSession, RenewalStatus, RenewReply
-from oah.ports.store.protocol import MarkReply
+from oah.ports.store.protocol import MarkReply, StopRequest
+from oah.worker.leases.loss_handler import LeaseLossHandler
 from oah.worker.leases.renewal import HealthMonitor, LeaseRenewer, LivenessMarker
+from oah.worker.state.assignments import Assignment
 from oah.worker.state.lease_table import LeaseTable
+from tests.support import eventually
 from tests.support.clock import ManualClock
 from tests.support.mocks.worker_doubles import Scripted, ScriptedStore, context, started
 
@@ -114,3 +118,102 @@ def test_lease_counts_from_the_request_and_not_from_a_slow_reply(witness: str) -
     clock.seconds += 1
     (renewer if witness == "redis" else LivenessMarker(worker, table, health, renewer, Scripted()))()
     assert table.deadline(S, T) == before + 1
+
+
+EXTENDED, EXPIRED, LOST = (RenewReply((RenewalStatus(each),), ()) for each in ("extended", "expired", "lost"))
+KEPT, GONE = MarkReply(frozenset({S})), MarkReply(frozenset())
+
+
+class Owner:
+    """A worker whose agent started a second ago. The arguments are the replies of Redis and SQL."""
+
+    def __init__(self, *renewals, mark=KEPT):
+        self.clock = ManualClock()
+        self.redis = Scripted(renew=renewals, restore=[[True]])
+        self.store = ScriptedStore(mark=[mark])
+        epochs = Scripted(current=["old"], refresh_for_renewal=["new"])
+        self.worker = context(self.store, self.redis, clock=self.clock, epochs=epochs)
+        self.table = LeaseTable(lease=self.worker.rules.lease, margin=self.worker.rules.margin)
+        self.entry = self.table.record_start(started(S, T), T, begun_at=self.clock.boottime())
+        self.table.set_agent(S, T, "agent")
+        self._first_deadline = self.table.deadline(S, T)
+        self.working, self.waiting = [], []
+        self.others = Scripted(all=[self.waiting], end=[None], evict=[None], on_cancel=[None], poll=[None])
+        slots = SimpleNamespace(working=self.working)
+        losses = LeaseLossHandler(self.worker, self.table, slots, *[self.others] * 3, poll_waiting=self.others.poll)
+        health = HealthMonitor(self.worker)
+        self.renew = LeaseRenewer(self.worker, self.table, health, refresh_deadlines=lambda: None)
+        self.mark = LivenessMarker(self.worker, self.table, health, self.renew, losses)
+        self.clock.seconds += 1
+
+    def assign(self, token=T):
+        return Assignment(started(S, token), replace(self.entry.fence, token=token), ReadyClass.INTERACTIVE)
+
+    @property
+    def extension(self):
+        """The seconds that the PTY host has added to the agent's life."""
+        sent = [args[0]["agent"] for name, args, _ in self.worker.agent_host.calls if name == "extend" and args[0]]
+        return sent[-1] - self._first_deadline if sent else 0
+
+
+@pytest.mark.parametrize(
+    ("replies", "extension"),
+    [([EXTENDED], 1), ([EXPIRED], 0), ([LOST], 0), ([EpochMismatch("x")], 0), ([EpochMismatch("x"), EXTENDED], 1)],
+)
+def test_only_an_extended_lease_prolongs_the_agent(replies, extension):
+    owner = Owner(*replies)
+    owner.renew()
+    assert owner.extension == extension
+
+
+@pytest.mark.parametrize(("reply", "extension"), [(KEPT, 1), (GONE, 0), (replace(GONE, unread=frozenset({S})), 0)])
+def test_only_a_confirming_mark_prolongs_the_agent_and_restores_its_lease(reply, extension):
+    owner = Owner(LOST, mark=reply)
+    owner.renew()
+    owner.mark()
+    assert owner.extension == extension
+    owner.renew()
+    assert owner.redis.called("restore") == extension
+
+
+@pytest.mark.parametrize("witness", ["renew", "mark"])
+def test_hung_worker_confirms_no_lease_after_half_its_period(witness):
+    owner = Owner(EXTENDED)
+    for _ in range(20):
+        getattr(owner, witness)()
+        owner.clock.seconds += 1
+    assert owner.extension == len(owner.redis.calls + owner.store.calls) == 15
+
+
+def test_renewal_gives_up_neither_a_pending_claim_nor_a_session_in_use():
+    owner = Owner(replace(EXTENDED, unknown_sessions=(S, "forgotten")))
+    owner.renew()
+    counter = owner.table.register_claim("request")
+    owner.renew()
+    sent = owner.redis.calls[-1][2]
+    assert (sent["agentless"], sent["pending"], sent["counter"]) == (["forgotten"], ["request"], counter)
+
+
+@pytest.mark.parametrize("state", ["working", "waiting"])
+def test_lost_lease_stops_its_attempt_but_not_one_with_another_token(state):
+    owner = Owner(mark=GONE)
+    attempts = getattr(owner, state)
+    attempts += [owner.assign(), owner.assign("newer")]
+    owner.mark()
+    assert [each.is_lost() for each in attempts] == [True, False]
+    assert owner.others.called("end") == (state == "waiting")
+
+
+def test_lost_lease_closes_a_warm_agent():
+    owner = Owner(mark=GONE)
+    owner.table.set_parked(S, T)
+    owner.mark()
+    eventually(lambda: ("evict", ([S],), {}) in owner.others.calls)
+
+
+def test_stop_request_in_every_mark_calls_the_hook_once():
+    owner = Owner(mark=lambda *_, **__: replace(KEPT, stops=(StopRequest(owner.entry.fence),)))
+    owner.working.append(owner.assign())
+    owner.mark()
+    owner.mark()
+    assert (owner.entry.cancel_requested, owner.others.called("on_cancel")) == (True, 1)

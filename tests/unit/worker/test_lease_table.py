@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import ClaimToken, RunId, SessionId, WorkspaceId
-from oah.core.model.runs.run import ReadyClass, Run, RunClass, RunStatus, StartReason
+from oah.core.model.runs.run import ReadyClass, Run, RunClass, RunStatus, StartReason, StopReason
 from oah.core.model.sessions.session import Session, SessionState
 from oah.ports.broker.protocol import ClaimedSession, HeldLease
-from oah.ports.store.protocol import StartedRun
+from oah.ports.store.protocol import StartedRun, StopRequest
 from oah.worker.state.lease_table import LeasePhase, LeaseTable
 
 LEASE, MARGIN = timedelta(seconds=30), timedelta(seconds=5)
@@ -160,3 +162,58 @@ def test_command_beside_a_live_agent_has_a_deadline_too():
     table.set_agent(S, T, "agent")
     table.set_command(S, T, "check")
     assert table.deadlines() == {"agent": 125.0, "check": 125.0}
+
+
+def table_with_a_run(phase=LeasePhase.RUNNING):
+    table = table_with_a_claim()
+    entry = table.record_start(started(), T, begun_at=100.0)
+    entry.phase = phase
+    return table, entry
+
+
+@pytest.mark.parametrize("phase", LeasePhase)
+def test_only_an_unclaimed_idle_agent_can_be_evicted(phase):
+    table, entry = table_with_a_run(phase)
+    assert (table.unpark(S, T), entry.phase) == ((True, "ending") if phase in ("parked", "ending") else (False, phase))
+
+
+@pytest.mark.parametrize("phase", LeasePhase)
+def test_claim_does_not_start_a_session_that_is_in_use(phase):
+    table, entry = table_with_a_run(phase)
+    startable = {"claimed": "claimed", "parked": "taken", "waiting": "resuming"}
+    claims = table.apply_claim(U, [ClaimedSession(S, T, True, ReadyClass.INTERACTIVE)], sent_at=101.0)
+    assert (bool(claims), entry.phase) == (phase in startable, startable.get(phase, phase))
+
+
+@pytest.mark.parametrize("other", [{"run_id": "earlier"}, {"attempt": 0}, {"token": U}])
+def test_another_attempts_fence_changes_nothing(other):
+    """A warm session keeps its token from run to run, so a late cancel could otherwise stop the next one."""
+    table, entry = table_with_a_run()
+    before = replace(entry)
+    fence = replace(entry.fence, **other)
+    table.request_kill(fence, timedelta(0))
+    assert not table.request_stop(StopRequest(fence))
+    assert not table.set_waiting(fence)
+    assert not table.set_waiting_for_children(fence)
+    assert not table.set_running(fence, suspect=True)
+    assert not table.get_by_fence(fence)
+    assert entry == before
+
+
+def test_first_stop_stands_and_ends_with_its_run():
+    table, entry = table_with_a_run()
+    assert table.request_stop(StopRequest(entry.fence, StopReason.INTERRUPT))
+    assert not table.request_stop(StopRequest(entry.fence))
+    assert (entry.cancel_requested, entry.stop_reason) == (True, StopReason.INTERRUPT)
+    table.request_kill(entry.fence, timedelta(0))
+    table.set_parked(S, T)
+    entry = table.record_start(started(), T, begun_at=101.0)
+    assert (entry.cancel_requested, entry.stop_reason, entry.kill_after) == (False, None, None)
+
+
+def test_start_under_a_new_token_does_not_extend_the_old_agent():
+    table, _ = table_with_a_run()
+    table.set_agent(S, T, "old")
+    table.record_start(started(), U, begun_at=200.0)
+    assert (table.deadlines(), table.mark_view()) == ({}, [(S, U)])
+    assert table.apply_mark([(S, T)], frozenset(), begun_at=201.0) == ([], [])

@@ -4,10 +4,13 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
+from oah.adapters.blobs.directory import DirectoryBlobs
 from oah.core.model.runs.run import RunStatus
 from oah.core.model.sessions.session import HoldReason
 from oah.errors import NotFound
+from oah.ports.store.protocol import RecoveryAction
 from oah.ports.store.types import SessionHeld, StartedRun
+from tests.support.harnesses.retention import DAY, age_all, prune
 from tests.support.harnesses.store_driver import fence_of
 from tests.support.samples.breakers import DELAY, failure_of, session_value
 
@@ -168,3 +171,56 @@ def test_returned_trial_keeps_half_the_time_to_its_deadline(incident, driver):
     incident.hold("y")
     assert incident.fail(started)
     assert incident.claim("x")[0].until_in <= timedelta(minutes=10)
+
+
+def test_recovered_trial_stays_the_only_one(incident, driver):
+    incident.hold("x", "y")
+    driver.recover(driver.owner("trial"))
+    assert incident.advance() == []
+    assert incident.breakers.hold_sessions(after=None, limit=9) == ([], None)
+    assert incident.fail(driver.start("trial"))
+    run = driver.run(incident.trial.run.id)
+    assert (run.status, run.recovery_attempts, run.failed_attempts) == ("queued", 1, 0)
+    driver.audit()
+
+
+@pytest.mark.parametrize("end", ["quarantined", "paused", "deleted"])
+def test_lost_trial_that_cannot_start_again_gives_way_to_one_other(incident, driver, tmp_path, end):
+    incident.hold("x", "y")
+    driver.recover(driver.owner("trial"), RecoveryAction.REQUEUE if end == "paused" else RecoveryAction.QUARANTINE)
+    if end == "paused":
+        driver.store.sessions.hold_session("trial", None, HoldReason.PAUSED, until_in=None)
+    elif end == "deleted":
+        delete_sessions(driver, tmp_path, "a", "b", "c", "trial")
+    assert incident.advance() == []
+    assert driver.store.problems.read_facts(None).breakers[0].breaker.trials == ()
+    driver.behind.query("UPDATE breakers SET next_trial_at = since")
+    assert incident.advance() == ["x"]
+    assert [type(each) for each in incident.claim("x", "y")] == [StartedRun, SessionHeld]
+
+
+def delete_sessions(driver, tmp_path, *names):
+    for name in names:
+        driver.store.sessions.close_session(name, None)
+    age_all(driver, 4000 * DAY)
+    assert prune(driver, DirectoryBlobs(tmp_path))["sessions"] == len(names)
+
+
+def test_deleted_session_is_no_backlog(incident, driver, tmp_path):
+    [run] = incident.hold("x")
+    driver.store.runs.cancel(run.id, None, by="alice")
+    delete_sessions(driver, tmp_path, "x")
+    assert incident.advance() == []
+    assert not incident.fail(incident.trial)
+
+
+def test_success_from_before_the_fault_releases_nothing(incident):
+    incident.hold("x", "y")
+    incident.breakers.record_success([incident.circuit], incident.trial.run.started_at - DAY)
+    assert incident.advance() == []
+
+
+def test_breaker_does_not_replace_a_pause(incident, driver):
+    incident.queue("x")
+    driver.store.sessions.hold_session("x", None, HoldReason.PAUSED, until_in=None)
+    assert incident.claim("x")[0].reasons == (HoldReason.PAUSED,)
