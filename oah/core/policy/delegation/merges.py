@@ -15,7 +15,7 @@ def needs_approval(file: FilePatch, directory: str, agent_files: Sequence[str]) 
 
     A program protects its own settings, which can run commands. A child with another program does not protect them.
     """
-    settings = [each for each in (*_SHARED_SETTINGS, *agent_files) if not each.endswith(".md")]
+    settings = [each.casefold() for each in (*_SHARED_SETTINGS, *agent_files) if not each.endswith(".md")]
     paths = [f"/{path}/" for path in (file.path, file.old_path) if path]
     is_outside = bool(directory) and not all(path.startswith(f"/{directory}/") for path in paths)
     return is_outside or any(fnmatchcase(path.casefold(), f"*/{each}/*") for path in paths for each in settings)

@@ -6,12 +6,16 @@ import pytest
 
 from oah.adapters.agents.profile_inheritance import read_builtin_profile
 from oah.core.dialogue.launch import plan_launch
+from oah.core.model.runs.report import DiffSummary, RunReport
+from oah.core.model.runs.run import RunKind, RunStatus, StopReason
 from oah.core.model.sessions.delegation import ChildState
 from oah.core.parsing.patch import FilePatch
 from oah.core.policy.delegation.merges import needs_approval
+from oah.core.policy.delegation.texts import is_worth_reporting
 from oah.core.policy.delegation.tools import OFFER_TO_KEY, offer_to_lead, require_name
 from oah.core.policy.delegation.waits import Deadlock, NothingToAwait, end_leads_wait
 from oah.errors import InvalidRequest
+from tests.support.samples.run_values import run_value
 
 OFFER = offer_to_lead(["claude-code-direct", "codex-direct"])
 
@@ -64,11 +68,12 @@ def test_lead_waits_while_a_child_can_make_progress(states, end):
         ("web/.claude/settings.json", None, True),
         ("web/notes", "web/.mcp.json", True),
         ("website/app.py", None, True),
+        ("web/Agentfile", None, True),
     ],
 )
 def test_settings_and_files_outside_the_directory_need_approval(path, old_path, expected):
     file = FilePatch(path=path, old_path=old_path, change="modified", binary=False, insertions=1, deletions=0, text=b"")
-    assert needs_approval(file, "web", (".claude", "CLAUDE.md")) == expected
+    assert needs_approval(file, "web", (".claude", "CLAUDE.md", "Agentfile")) == expected
 
 
 @pytest.mark.parametrize(
@@ -82,3 +87,21 @@ def test_apply_is_approved_only_where_edits_are(level, claude, codex):
 
     assert any("apply" in each for each in plan("claude-code-direct").argv) == claude
     assert plan("codex-direct").config["mcp_servers"]["oah"]["tools"]["apply"]["approval_mode"] == codex
+
+
+@pytest.mark.parametrize(
+    ("fields", "is_news"),
+    [
+        ({}, True),
+        ({"kind": RunKind.WAKE}, False),
+        ({"kind": RunKind.WAKE, "result": "Done."}, True),
+        ({"kind": RunKind.WAKE, "attempt": 2}, True),
+        ({"kind": RunKind.WAKE, "report": RunReport(diff=DiffSummary(files=0))}, False),
+        ({"kind": RunKind.WAKE, "report": RunReport(diff=DiffSummary(files=1))}, True),
+        ({"kind": RunKind.WAKE, "status": RunStatus.FAILED}, True),
+        ({"stop_reason": StopReason.PARENT, "parent_run_id": "reader"}, True),
+        ({"stop_reason": StopReason.PARENT, "parent_run_id": "earlier"}, False),
+    ],
+)
+def test_lead_gets_every_end_except_an_empty_wake_and_an_earlier_stop(fields, is_news):
+    assert is_worth_reporting(run_value(**{"attempt": 1} | fields), "reader") is is_news
