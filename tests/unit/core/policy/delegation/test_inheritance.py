@@ -1,5 +1,6 @@
 """What a child takes over from its parent."""
 
+from dataclasses import replace
 from datetime import UTC, datetime
 
 import pytest
@@ -8,8 +9,15 @@ from oah.core.model.dispatch.lane import Lane
 from oah.core.model.providers.provider_rules import ProviderKind, ProviderRules
 from oah.core.model.sessions.session import Session, SessionState
 from oah.core.policy.access.admission import Rules
-from oah.core.policy.delegation.inheritance import derive_child, derive_session, inherit_provider, limit_permissions
-from oah.errors import Forbidden
+from oah.core.policy.delegation.inheritance import (
+    derive_child,
+    derive_session,
+    follow_lead,
+    inherit_provider,
+    limit_permissions,
+)
+from oah.core.policy.providers.caller import EXPORTED_ENDPOINTS
+from oah.errors import Forbidden, InvalidRequest
 
 LEVELS = frozenset(f"permissions={each}" for each in ("read_only", "ask", "edit", "all"))
 RULES = Rules(
@@ -43,13 +51,14 @@ def session(agent="asks", env=None, **options):
     ],
 )
 def test_child_stays_within_the_effective_level(parent, child, level):
-    assert limit_permissions(child, parent, RULES).options.get("permissions") == level
+    assert limit_permissions(child, parent, RULES).options == ({"permissions": level} if level else {})
 
 
 @pytest.mark.parametrize("child", [session(permissions="all"), session(permissions="edit"), session(env=ARGUMENTS)])
 def test_parent_that_must_ask_cannot_create_a_child_that_need_not(child):
-    with pytest.raises(Forbidden, match="'ask'"):
+    with pytest.raises(Forbidden, match="'ask'") as refusal:
         limit_permissions(child, session(), RULES)
+    assert refusal.value.code == "child_permissions"
 
 
 @pytest.mark.parametrize(
@@ -93,5 +102,52 @@ def test_leads_child_keeps_the_settings_that_fit_its_agent():
 
 def test_only_a_lead_that_never_asks_can_delegate_to_a_shell():
     assert "permissions" not in derive(session(permissions="all"), "shell").options
-    with pytest.raises(Forbidden, match="cannot be limited"):
+    with pytest.raises(Forbidden, match="cannot be limited") as refusal:
         derive(session(permissions="edit"), "shell")
+    assert refusal.value.code == "child_permissions"
+
+
+def test_child_shares_neither_files_nor_conversation_with_its_lead():
+    private = dict.fromkeys(("cwd", "worktree", "home", "session_ref"), "of the lead")
+    lead = replace(
+        session(),
+        **private,
+        checkout=object(),
+        labels={"team": "shop", "oah.watch": "1"},
+        metadata={"ticket": 7, EXPORTED_ENDPOINTS: []},
+    )
+    child = derive(lead, "edits")
+    assert {getattr(child, name) for name in (*private, "checkout")} == {None}
+    assert (child.id, child.parent_run_id, child.actor, child.title) == ("ses_2", "r", "run:r", "a")
+    assert (child.lane, child.wake) == (Lane("default", "edits"), "eager")
+    assert (child.labels, child.metadata) == ({"team": "shop"}, {EXPORTED_ENDPOINTS: []})
+    assert derive_session(child, "ses_3", by=None).parent_run_id is None
+
+
+def test_child_gets_no_option_that_its_agent_lacks():
+    lead = session(permissions="all", effort="high", instructions="Be brief.", mcp_servers={})
+    assert derive(lead, "shell").options.keys() == {"delegated", "messages_from"}
+
+
+@pytest.mark.parametrize(
+    ("level", "agent", "change"),
+    [("plan", "edits", {"permissions": "read_only"}), ("edit", "edits", {}), ("all", "shell", {})],
+)
+def test_child_follows_its_leads_current_level(level, agent, change):
+    assert follow_lead(session(agent), session(permissions=level), RULES) == change
+
+
+def test_arguments_do_not_lift_a_parents_explicit_level():
+    parent = session(env=ARGUMENTS, permissions="ask")
+    assert limit_permissions(parent, parent, RULES) == parent
+    with pytest.raises(Forbidden):
+        limit_permissions(session(permissions="all"), parent, RULES)
+
+
+def test_child_with_another_agent_inherits_no_key():
+    assert inherit_provider(session("edits"), session(env={"OTHER": "key"}), RULES).env == {}
+
+
+def test_child_must_ignore_the_checkouts_configuration_if_its_lead_does():
+    with pytest.raises(InvalidRequest, match="'edits' cannot ignore"):
+        derive(session(project_config="none"), "edits")

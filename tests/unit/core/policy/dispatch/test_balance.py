@@ -1,5 +1,7 @@
 """Tests for dividing ready runs among workers."""
 
+from dataclasses import replace
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -30,6 +32,8 @@ def offer(load=0, slots=8, *, name="w", profile="shell", weight=1):
         pytest.param(offer(), [offer(6), offer(6)], 6, 6, id="a new worker catches up"),
         pytest.param(offer(slots=24), [offer()], 16, 12, id="by size"),
         pytest.param(offer(8), [offer(7), offer(7)], 1, 0, id="full"),
+        pytest.param(offer(6), [offer(1)], 1, 0, id="far ahead of a busy peer"),
+        pytest.param(offer(), [replace(offer(), room={"shell": 1})], 6, 5, id="a peer with little room"),
     ],
 )
 def test_share(own, peers, ready, share):
@@ -38,6 +42,7 @@ def test_share(own, peers, ready, share):
 
 def test_heavy_runs_are_shared_by_weight():
     assert compute_share(offer(weight=3), [offer(weight=3)] * 2, SHELL, ready=3, weight=3) == 1
+    assert compute_share(offer(6, 24, weight=3), [offer(0, 24, weight=3)], SHELL, ready=6, weight=3) == 2
 
 
 def test_peers_with_room_are_ranked_by_load_per_slot():

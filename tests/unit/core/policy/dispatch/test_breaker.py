@@ -8,12 +8,14 @@ import pytest
 from oah.core.model.dispatch.breaker import Counting, Trying, Waiting, WorkerFault
 from oah.core.model.dispatch.lane import Lane
 from oah.core.model.fleet.worker import WorkerState, WorkerUse
+from oah.core.model.providers.provider_error import ProviderError
 from oah.core.model.providers.provider_rules import ProviderRules
 from oah.core.policy.dispatch import breaker as policy
 from oah.core.policy.dispatch.breaker import Admission, Candidate, Observation, PendingRun, TrialProgress, Withdrawal
 from oah.core.policy.dispatch.circuits import (
     CIRCUIT_OF_ERROR,
     covers_session,
+    describe_fault,
     find_provider_circuit,
     find_repository_circuit,
 )
@@ -33,18 +35,19 @@ TRYING = policy.begin_trial(OPEN, "trial", at(30))
 
 
 @pytest.mark.parametrize(
-    ("breaker", "is_open"),
+    ("sessions", "last", "is_open"),
     [
-        (fail("a", "b"), False),
-        (OPEN, True),
-        (fail("a", "a", "a", "b"), False),
-        (fail("c", breaker=fail("a", "b"), code="provider_unavailable"), False),
-        (fail("c", breaker=fail("a", "b"), second=899), True),
-        (fail("c", breaker=fail("a", "b"), second=900), False),
-        (fail("d", breaker=OPEN, second=900, code="provider_unavailable"), True),
+        ("ab", {}, False),
+        ("abc", {}, True),
+        ("aaab", {}, False),
+        ("abc", {"code": "provider_unavailable"}, False),
+        ("abc", {"second": 899}, True),
+        ("abc", {"second": 900}, False),
+        ("abcd", {"second": 900, "code": "provider_unavailable"}, True),
     ],
 )
-def test_three_recent_sessions_with_one_cause_open_a_breaker(breaker, is_open):
+def test_three_recent_sessions_with_one_cause_open_a_breaker(sessions, last, is_open):
+    breaker = fail(sessions[-1], breaker=fail(*sessions[:-1]), **last)
     assert breaker.is_open is is_open
 
 
@@ -105,6 +108,7 @@ def test_only_a_later_success_in_its_scope_ends_a_breaker():
     ("runs", "end"),
     [
         ([(-5000, None)], 1800),
+        ([], 0),
         ([(100, None)], 1900),
         ([(0, None), (100, None)], 1800),
         ([(0, 600)], 300),
@@ -240,6 +244,7 @@ def test_worker_withdraws_only_for_a_healthy_peer(peer, withdrawal):
         ({"earlier": ["released"] * 3}, Withdrawal.PORTABLE, False, True, False),
         ({"earlier": ["released"] * 3 + ["failed"]}, Withdrawal.PORTABLE, False, True, True),
         ({"started_at": at(0), "deadline_at": at(59)}, Withdrawal.ALL, False, False, False),
+        ({"started_at": at(0), "deadline_at": at(60)}, Withdrawal.ALL, False, False, True),
     ],
 )
 def test_run_moves_only_where_it_loses_nothing(run, withdrawal, is_pinned, is_single_use, moves):
@@ -249,3 +254,60 @@ def test_run_moves_only_where_it_loses_nothing(run, withdrawal, is_pinned, is_si
         policy.may_move(run_value(**fields), earlier, withdrawal, is_pinned=is_pinned, is_single_use=is_single_use)
         is moves
     )
+
+
+def test_breaker_has_the_facts_of_its_latest_failure():
+    first = fail("a", follows_work=True)
+    assert (first.failures, first.is_general, first.max_delay) == (1, False, DELAY)
+    opened = fail("b", "c", breaker=first, second=5)
+    state = Waiting(at(35), policy.FIRST_INTERVAL)
+    assert opened == replace(first, state=state, failures=3, follows_work=False, failed_at=at(5), tried_at=at(5))
+    changes = {"code": "provider_unavailable", "max_delay": 2 * DELAY}
+    assert fail("d", breaker=opened, second=5, returns_run=True, **changes) == replace(opened, **changes)
+
+
+def test_trial_without_a_result_keeps_the_interval():
+    trying = policy.begin_trial(OPEN, "trial", at(30))
+    assert trying.state == Trying(at(330), policy.FIRST_INTERVAL, ("trial",))
+    after = policy.advance(trying, Observation(trials={TrialProgress.ENDED}), at(40))
+    assert after.state == Waiting(at(70), policy.FIRST_INTERVAL)
+
+
+def test_circuit_does_not_depend_on_the_order_of_variables():
+    """PostgreSQL reorders the keys of a stored session."""
+    env = {"MY_BASE_URL": "https://a.example", "LOGIN": {"secret": "a"}, "TICKET": "1"}
+    breaker = replace(OPEN, circuit=find_provider_circuit(session_value(env=env), ProviderRules()))
+    assert covers_session(breaker, session_value(env=dict(reversed(env.items()))))
+    changes = ({"MY_BASE_URL": "https://b.example"}, {"LOGIN": {"secret": "b"}}, {"TICKET": "2"})
+    assert [covers_session(breaker, session_value(env=env | each)) for each in changes] == [False, False, True]
+
+
+def test_unrelated_secret_does_not_take_a_session_out_of_its_circuit():
+    breaker = fail("a")
+    assert breaker.circuit.workspace_id == "default"
+    assert covers_session(breaker, session_value(env={"KEY": {"secret": "model-key"}, "DB": {"secret": "db"}}))
+
+
+def test_repository_breaker_covers_only_its_repository():
+    own, other = (
+        session_value(
+            options={"repository": {"url": f"https://git.example/{path}", "secret": "git", "api_secret": "api"}}
+        )
+        for path in "ab"
+    )
+    breaker = replace(OPEN, circuit=find_repository_circuit(own))
+    assert [covers_session(breaker, each) for each in (own, other, session_value())] == [True, False, False]
+    assert breaker.circuit.workspace_id == "default"
+    assert describe_fault(breaker) == "the git server of https://git.example/a rejects the secret git or api"
+
+
+@pytest.mark.parametrize(
+    ("fields", "fault"),
+    [
+        ({"session": {"env": {}}}, "rejects the sessions' credential"),
+        ({"code": ProviderError.QUOTA}, "has no quota left for the secret model-key"),
+        ({"code": ProviderError.UNAVAILABLE}, "is unavailable"),
+    ],
+)
+def test_fault_names_its_cause(fields, fault):
+    assert describe_fault(fail("a", **fields)) == f"the model provider of coder {fault}"

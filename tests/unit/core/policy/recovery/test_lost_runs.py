@@ -41,6 +41,7 @@ UNCOUNTED = Requeue("automatic_requeue", counted=False)
         (View(RUNNING), Rules(Strategy.REQUEUE_ALL), Requeue("automatic_requeue")),
         (View(WAITING), Rules(Strategy.REQUEUE_RUNNING), Quarantine("waiting_tool_manual_resume_required")),
         (View(WAITING), Rules(Strategy.REQUEUE_ALL), Requeue("automatic_requeue")),
+        (View(WAITING, awaits_agents=True), Rules(Strategy.REQUEUE_RUNNING), Requeue("automatic_requeue")),
         (View(RUNNING, 2), Rules(Strategy.REQUEUE_RUNNING, 3), Requeue("automatic_requeue")),
         (View(RUNNING, 3), Rules(Strategy.REQUEUE_RUNNING, 3), Quarantine("max_attempts_exhausted")),
         (View(RUNNING), Rules(Strategy.REQUEUE_RUNNING, 0), Quarantine("max_attempts_exhausted")),
