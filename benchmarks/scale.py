@@ -111,15 +111,16 @@ def _measure_recovery(
     def count_recovered() -> int:
         return env.query("SELECT coalesce(sum(recovery_attempts), 0) FROM runs WHERE recovery_state IS NOT NULL")[0][0]
 
-    lost_at, at_loss = time.monotonic(), cpu_seconds(controllers)
-    fleet.lose(lost)
-    quiet = LEASE.total_seconds() - 0.5
-    time.sleep(max(lost_at + quiet - time.monotonic(), 0))
+    loss = fleet.lose(lost)
+    at_loss = cpu_seconds(controllers)
+    quiet = max(loss.at + LEASE.total_seconds() - 0.5 - time.monotonic(), 0.1)
+    time.sleep(quiet)
     at_expiry = cpu_seconds(controllers)
     wait_until(lambda: count_recovered() >= lost * SLOTS)
-    seconds, at_end = time.monotonic() - lost_at, cpu_seconds(controllers)
-    if count_recovered() != lost * SLOTS:
-        raise RuntimeError(f"{count_recovered()} runs were recovered, but {lost * SLOTS} were lost")
+    seconds, at_end = time.monotonic() - loss.at, cpu_seconds(controllers)
+    recovered = {row[0] for row in env.query("SELECT session_id FROM runs WHERE recovery_state IS NOT NULL")}
+    if count_recovered() != lost * SLOTS or recovered != set(loss.sessions):
+        raise RuntimeError(f"the {count_recovered()} recoveries do not match the {lost * SLOTS} lost runs")
     logs = "".join(path.read_text() for path in env.directory.glob("controller-*.log"))
     return {
         "Cores of both controllers before the leases expire": (at_expiry - at_loss) / quiet,

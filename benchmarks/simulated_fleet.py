@@ -12,7 +12,7 @@ from datetime import timedelta
 from benchmarks.world import BenchmarkEnv
 from oah.core.model.dispatch.lane import Lane
 from oah.core.model.fleet.worker import WorkerReport
-from oah.core.model.ids import ClaimToken, WorkerId
+from oah.core.model.ids import ClaimToken, SessionId, WorkerId
 from oah.core.policy.dispatch import claim_order
 from oah.ports.broker.protocol import ClaimRequest, HeldLease
 from oah.ports.store.protocol import StartClaim, StartedRun
@@ -21,12 +21,22 @@ LANE = Lane("simulated", "exec")
 LEASE = timedelta(seconds=30)
 SLOTS = 3
 _RENEWAL_SECONDS = 10
+_LIVE_LEASE = timedelta(minutes=5)
+"""One thread can need longer than `LEASE` to renew thousands of workers. That delay must not look like a loss."""
 
 
 @dataclass
 class _Worker:
     report: WorkerReport
     leases: list[HeldLease] = field(default_factory=list)
+
+
+@dataclass(frozen=True)
+class Loss:
+    """The monotonic time at which the first worker vanished, and the sessions of all lost workers."""
+
+    at: float
+    sessions: list[SessionId]
 
 
 class SimulatedFleet:
@@ -37,6 +47,7 @@ class SimulatedFleet:
         self._epoch = env.epoch()
         self._model = replace(model, pool=LANE.pool, slots=SLOTS, slots_max=SLOTS, address=None, pressure=())
         self._workers: list[_Worker] = []
+        self._round = threading.Lock()
 
     def grow(self, size: int) -> None:
         """Add workers until there are `size`."""
@@ -50,7 +61,7 @@ class SimulatedFleet:
         """Fill the slots of every worker from the ready sessions."""
         order = claim_order.build_claim_order(claim_order.View((LANE,), SLOTS), claim_order.Rules(), counter=1)
         for worker in self._workers:
-            request = ClaimRequest(worker.report.id, ClaimToken(self._env.ids.nonce()), LEASE, 1, SLOTS, order)
+            request = ClaimRequest(worker.report.id, ClaimToken(self._env.ids.nonce()), _LIVE_LEASE, 1, SLOTS, order)
             claimed = self._env.broker.claim(self._epoch, request).sessions
             claims = [StartClaim(each.session_id, each.token) for each in claimed]
             replies = self._env.store.attempts.start(worker.report.id, self._epoch, claims)
@@ -59,11 +70,14 @@ class SimulatedFleet:
             worker.leases = [HeldLease(each.session_id, each.token) for each in claimed]
             worker.report = replace(worker.report, busy=SLOTS, weight=SLOTS)
 
-    def lose(self, count: int) -> None:
-        """Let workers vanish together, just after a renewal."""
+    def lose(self, count: int) -> Loss:
+        """Let workers vanish together, just after a renewal for `LEASE`."""
         lost, self._workers = self._workers[:count], self._workers[count:]
-        for worker in lost:
-            self._renew(worker)
+        with self._round:  # The current round still includes them.
+            loss = Loss(time.monotonic(), [each.session_id for worker in lost for each in worker.leases])
+            for worker in lost:
+                self._renew(worker, LEASE)
+        return loss
 
     @contextmanager
     def renewing(self) -> Iterator[None]:
@@ -72,10 +86,11 @@ class SimulatedFleet:
 
         def renew_all() -> None:
             due_at = time.monotonic()
-            while not stopped.wait(max(due_at - time.monotonic(), 0)):
+            while not stopped.wait(max(due_at - time.monotonic(), 0.1)):
                 due_at = time.monotonic() + _RENEWAL_SECONDS
-                for worker in tuple(self._workers):
-                    self._renew(worker)
+                with self._round:
+                    for worker in tuple(self._workers):
+                        self._renew(worker)
 
         thread = threading.Thread(target=renew_all)
         thread.start()
@@ -85,9 +100,9 @@ class SimulatedFleet:
             stopped.set()
             thread.join()
 
-    def _renew(self, worker: _Worker) -> None:
-        self._env.broker.heartbeat(worker.report, ttl=LEASE)
+    def _renew(self, worker: _Worker, lease: timedelta = _LIVE_LEASE) -> None:
+        self._env.broker.heartbeat(worker.report, ttl=lease)
         if leases := worker.leases:
-            self._env.broker.renew(self._epoch, worker.report.id, leases, lease=LEASE, counter=1, pending=[])
+            self._env.broker.renew(self._epoch, worker.report.id, leases, lease=lease, counter=1, pending=[])
             marks = [(each.session_id, each.token) for each in leases]
             self._env.store.attempts.mark(worker.report.id, marks, timeout=LEASE)
