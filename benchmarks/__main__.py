@@ -15,6 +15,7 @@ from benchmarks import (
     prompts,
     releases,
     repositories,
+    screens,
     snapshots,
     turns,
 )
@@ -31,6 +32,7 @@ BENCHMARKS = {
     "prompts": prompts.measure,
     "releases": releases.measure,
     "repositories": repositories.measure,
+    "screens": screens.measure,
     "snapshots": snapshots.measure,
     "turns": turns.measure,
 }

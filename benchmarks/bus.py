@@ -2,7 +2,8 @@
 
 Both paths execute the same no-op runs in existing sessions, on new servers with one controller and one worker. The HTTP
 time ends when the last run completes. The bus time starts at the first `send` and ends when the caller has the last
-response. Memory is the peak resident size while a backlog, and then one ten times as large, is drained.
+response. Memory is the peak resident size while a backlog, and then one ten times as large, is drained. Last, the
+broker is stopped and a request is sent. The time to resume lasts from the broker's new start until the response.
 
 The bus is measured on each of `--brokers`. NATS and RocketMQ need root and `make system-packages`. RocketMQ is reached
 through a port forwarder and stores in memory, so no broker waits for a disk.
@@ -20,6 +21,7 @@ from typing import Any
 import psutil
 from sqlalchemy import Engine, create_engine
 
+from benchmarks.deployment import seconds
 from benchmarks.world import BenchmarkEnv, benchmark_env, cpu_seconds
 from oah.bootstrap.messaging.bus_probe import RELAY_STREAMS
 from oah.bus import Caller, SendItem
@@ -71,7 +73,7 @@ def measure_http(options: argparse.Namespace) -> dict[str, float]:
 
 
 def measure_bus(options: argparse.Namespace, kind: str) -> dict[str, Any]:
-    """Return the throughput, and the peak memory by backlog size."""
+    """Return the throughput, the peak memory by backlog size, and the time to resume."""
     with deployment(options) as (env, key), running_broker(kind, env.directory) as broker:
         own_file = f"sqlite:///{env.directory / 'app.db'}?timeout=60"
         engine = create_engine(env.database.replace("postgresql:", "postgresql+psycopg:") if env.postgres else own_file)
@@ -91,8 +93,15 @@ def measure_bus(options: argparse.Namespace, kind: str) -> dict[str, Any]:
             send(caller, engine, backlog, options)
             with caller:
                 memory[backlog] = drain(caller, engine, backlog, relay)
+        with caller:
+            send(caller, engine, 1, options)
+            drain(caller, engine, 1, relay)
+            broker.stop()
+            send(caller, engine, 1, options)
+            broker.start()
+            resume_seconds = round(seconds(drain, caller, engine, 1, relay), 1)
         engine.dispose()
-    return {**result, "memory": memory}
+    return {**result, "memory": memory, "resume_seconds": resume_seconds}
 
 
 def send(caller: Caller, engine: Engine, count: int, options: argparse.Namespace) -> None:
