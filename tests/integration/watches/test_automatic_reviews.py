@@ -494,6 +494,26 @@ def test_cursor_waits_for_a_postponed_review_while_later_items_are_handled(world
 
 
 @pytest.mark.parametrize("kind", ["github"])
+@pytest.mark.parametrize(("polls_are_slow", "first"), [(False, "comments"), (True, "issues")])
+def test_due_review_yields_to_overdue_polls_of_other_repositories(world, repo, polls_are_slow, first):
+    def take_time(phase, method, path):
+        if polls_are_slow and "/zoo" in path:
+            world.clock.seconds += 10
+
+    for name in ("zoo1", "zoo2"):
+        world.watch(world.forge.create(name))
+    world.poll()
+    repo.open(branch="topic")
+    world.forge.hook = take_time
+    world.poll(seconds=600)
+    assert world.runs() == []
+    world.forge.hook = lambda *_: None
+    world.forge.requests.clear()
+    world.poll(seconds=600)
+    paths = [path for method, path, *_ in world.forge.requests if method == "POST" or "/zoo" in path]
+    assert paths[0].endswith(first) and len(world.runs()) == 1
+
+
 def test_due_review_starts_before_the_surveys_of_other_repositories(world, repo):
     other = world.forge.create("busy")
     world.watch(other)
