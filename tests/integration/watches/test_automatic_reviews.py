@@ -503,9 +503,10 @@ def test_due_review_yields_to_overdue_polls_of_other_repositories(world, repo, p
     for name in ("zoo1", "zoo2"):
         world.watch(world.forge.create(name))
     world.poll()
+    world.clock.seconds += 600
     repo.open(branch="topic")
     world.forge.hook = take_time
-    world.poll(seconds=600)
+    world.poll()
     assert world.runs() == []
     world.forge.hook = lambda *_: None
     world.forge.requests.clear()
