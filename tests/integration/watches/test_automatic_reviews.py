@@ -515,6 +515,7 @@ def test_due_review_yields_to_overdue_polls_of_other_repositories(world, repo, p
     assert paths[0].endswith(first) and len(world.runs()) == 1
 
 
+@pytest.mark.parametrize("kind", ["github"])
 def test_due_review_starts_before_the_surveys_of_other_repositories(world, repo):
     other = world.forge.create("busy")
     world.watch(other)
