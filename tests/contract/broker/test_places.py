@@ -11,7 +11,7 @@ from oah.core.model.ids import ClaimToken
 from oah.core.model.runs.run import ReadyClass
 from oah.core.model.sessions.session import HoldReason, Placement
 from oah.ports.broker.protocol import RenewalStatus, TargetPlacement
-from tests.support.harnesses.broker_driver import BACKGROUND, INTERACTIVE, LANE, W1, W2, BrokerDriver, S
+from tests.support.harnesses.broker_driver import BACKGROUND, INTERACTIVE, LANE, LEASE, W1, W2, BrokerDriver, S
 
 SECOND = timedelta(seconds=1)
 
@@ -225,7 +225,7 @@ def test_renew_extends(broker_driver: BrokerDriver, place: Placement) -> None:
     life = broker_driver.view().life
     assert before is not None
     assert life is not None
-    assert life > before
+    assert before < life <= LEASE
 
 
 @pytest.mark.parametrize("place", [Placement.LEASED, Placement.PARKED])

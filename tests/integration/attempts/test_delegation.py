@@ -114,10 +114,12 @@ def test_children_outlast_a_turn_and_close_with_their_lead(site):
 @pytest.mark.journey
 def test_lost_responses_and_a_lost_host_repeat_no_work_and_lose_no_result(site):
     start_lead(site, repository=site.repository()).end()  # Another host can restore this run's snapshot.
-    site.submit()
+    site.submit(recovery={"strategy": "requeue_all", "max_attempts": 7})
     lead = Player(site)
     lead.repeat("delegate", name="parser", task="Parse.")
     child = Player(site)
+    task = site.store.runs.get_run(child.run, None)
+    assert (task.recovery_strategy, task.recovery_max_attempts) == ("requeue_all", 7)
     lead.repeat("send", to="parser", text="Hurry.")
     eventually(lambda: child.turn.program.steered)
     assert child("wait").count("Hurry.") == 1  # Its program may not have shown the steered text yet.

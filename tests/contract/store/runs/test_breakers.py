@@ -102,7 +102,7 @@ def test_trials_rotate_and_do_not_extend_the_delay(incident, driver):
     incident.hold("x")
     holds = driver.store.sessions.get_session("x", None).holds
     assert incident.fail(incident.trial)
-    for returned, following in (("trial", "x"), ("x", "trial")):
+    for returned, following in (("trial", "x"), ("x", "trial")) * 2:
         assert isinstance(incident.claim(returned)[0], SessionHeld)
         driver.behind.query("UPDATE breakers SET next_trial_at = since")
         assert incident.advance() == [following]
