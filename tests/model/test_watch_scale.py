@@ -52,9 +52,10 @@ def test_automatic_reviews_in_the_busiest_hour_yield_to_commands(store, store_ur
     commands, stops, labels = map(max, (company.commands, company.stops, company.labels))
     print(f"\nbusiest hour: {rest} REST, {graphql} GraphQL and {content} content-creating requests")
     print(f"slowest stop: {stops:.0f} s; other command: {commands:.0f} s; label: {labels:.0f} s")
+    print(f"longest gap between two polls of a repository: {company.longest_gap:.0f} s")
     print(f"{company.count_posted()} of {reviews} reviews were posted in that hour")
     report_delay(company)
-    assert content <= 500 and stops <= 60 and max(commands, labels) <= 180
+    assert content <= 500 and stops <= 60 and max(commands, labels, company.longest_gap) <= 180
 
     company.continue_reviews(until=lambda: company.count_posted() >= 100)
     print(f"100 reviews were posted within {(world.clock.seconds - ended_at) / 60:.0f} more minutes")

@@ -92,10 +92,10 @@ class ReadSchedule:
         """Whether a webhook has named an item that is still unread."""
         return bool(self._named)
 
-    @property
-    def next_recheck(self) -> datetime:
-        """When the next survey or scheduled read is due."""
-        return max(min([self._next_survey, *self._next_reads.values()]), self._rechecks_after)
+    def find_next_recheck(self, *, without: Collection[ItemRef]) -> datetime:
+        """Return when the next survey is due, or the next read of an item that is not in `without`."""
+        reads = (at for ref, at in self._next_reads.items() if ref not in without)
+        return max(min([self._next_survey, *reads]), self._rechecks_after)
 
     def add_named(self, ref: ItemRef) -> None:
         """Make the next poll read an item that a webhook has named."""
@@ -178,7 +178,7 @@ class WatchMemory:
         was_refused: Whether the forge has refused a request, so that facts about its other repositories may not apply.
         verified_address: The address that is known to lead to the watched project.
         listing: The last poll's list of changes, or None before the first.
-        unread_reviews: The new pull requests that the last poll has left to a recheck.
+        unread_reviews: The new pull requests that the last poll has left unread until their review is due.
     """
 
     def __init__(self) -> None:
@@ -202,6 +202,22 @@ class WatchMemory:
     def awaiting_review(self) -> set[ItemRef]:
         """The pull requests whose automatic review had not started at the last visit."""
         return self.unread_reviews | {ref for ref, thread in self._threads.items() if thread.awaits_review}
+
+    @property
+    def awaiting_only_review(self) -> set[ItemRef]:
+        """Those of `awaiting_review` that have no checks or conflicts to follow. A recheck skips them."""
+        due = {ref for ref, thread in self._threads.items() if thread.awaits_review and not thread.is_surveyed}
+        return self.unread_reviews | due
+
+    @property
+    def next_recheck(self) -> datetime:
+        """When a recheck has work to do."""
+        return self.schedule.find_next_recheck(without=self.awaiting_only_review)
+
+    @property
+    def is_only_reviewing(self) -> bool:
+        """Whether there were automatic reviews at the last visit, and no other runs."""
+        return any(each.has_automatic_run for each in self._threads.values()) and not self.working_sessions
 
     @property
     def working_sessions(self) -> int:

@@ -2,9 +2,10 @@
 
 Requests are sent one at a time, so each pass divides its time between four kinds of work:
 
-1. It polls every *active* repository that is due: one with a run, a recent conversation or a webhook.
-2. It starts the automatic reviews that are due, for a few seconds, unless the quiet repositories are overdue.
-3. It polls the *quiet* repositories for a few seconds, longest waiting first.
+1. It polls every *active* repository that is due: one with a requested run or a recent conversation.
+2. It polls the *quiet* repositories for a few seconds, longest waiting first. That time doubles if they are overdue.
+3. It follows the running automatic reviews, and then starts those that are due. They get a few seconds, or less while
+   the quiet repositories are overdue. An automatic review does not make its repository active.
 4. It *rechecks* repositories for a shorter time. A recheck finds failed checks and conflicts, which the forge's list of
    changes omits. It starts with a *survey*, which summarizes all of a repository's idle pull requests at once.
 
@@ -40,8 +41,6 @@ SHORTEST_INTERVAL = timedelta(seconds=3)
 _POLLING_SLICE = timedelta(seconds=8)
 """The time for the items of one active repository, and for all quiet repositories of a pass."""
 _RECHECK_SLICE = timedelta(seconds=2)
-_MAX_QUIET_LAG = timedelta(seconds=20)
-"""Each review makes its repository active, so a burst of them would delay the commands in all other repositories."""
 
 
 class WatchPoller:
@@ -71,8 +70,6 @@ class WatchPoller:
         self._now = now
         self._memories: dict[str, WatchMemory] = {}
         self._unreachable: set[str] = set()
-        self._quiet_lag = timedelta(0)
-        """How overdue the first quiet repository is that the last pass did not reach."""
 
     def __call__(self, should_continue: Callable[[], bool] = lambda: True) -> bool:
         """Make one pass, and return whether there is any watch. Raises `Unavailable`."""
@@ -85,14 +82,18 @@ class WatchPoller:
         now = self._now()
         self._take_news(now)
         self._gauges.report([(each, self._memories[each.id]) for each in watches], now)
-        active, quiet = self._list_due(watches, now)
+        active, quiet, reviewing = self._list_due(watches, now)
         for watch in self._list_reachable(active, should_continue):
             self._poll(watch, self._limit(_POLLING_SLICE, should_continue))
-        has_time = self._limit(_POLLING_SLICE / 2, should_continue)
-        reviews = self._list_due_reviews(watches) if self._quiet_lag <= _MAX_QUIET_LAG else []
-        for watch in self._list_reachable(reviews, has_time):
+        quiet = self._poll_quiet(quiet, should_continue)
+        lag = self._measure_lag(quiet)
+        if lag > budget.MAX_QUIET_LAG:
+            self._poll_quiet(quiet, should_continue)
+        has_time = self._limit(budget.compute_review_time(lag), should_continue)
+        for watch in self._list_reachable(reviewing, has_time):
+            self._poll(watch, has_time)
+        for watch in self._list_reachable(self._list_due_reviews(watches), has_time):
             self._recheck(watch, has_time, only_reviews=True)
-        self._poll_quiet(quiet, should_continue)
         has_time = self._limit(_RECHECK_SLICE, should_continue)
         for watch in self._list_reachable(self._list_due_rechecks(watches), has_time):
             self._recheck(watch, has_time)
@@ -102,13 +103,18 @@ class WatchPoller:
         """Remove the gauges that only the leader reports."""
         self._gauges.clear()
 
-    def _poll_quiet(self, quiet: Sequence[Watch], should_continue: Callable[[], bool]) -> None:
+    def _poll_quiet(self, quiet: Sequence[Watch], should_continue: Callable[[], bool]) -> list[Watch]:
+        """Poll while one slice lasts, and return the remaining watches."""
         left = {each.id: each for each in quiet}
         for watch in self._list_reachable(quiet, self._limit(_POLLING_SLICE, should_continue)):
             self._poll(left.pop(watch.id), self._limit(_POLLING_SLICE / 2, should_continue))
+        return list(left.values())
+
+    def _measure_lag(self, quiet: Sequence[Watch]) -> timedelta:
+        """Return how overdue the longest waiting watch is."""
         now = self._now()
-        polled_at = (each.polled_at or now for each in left.values() if each.forge not in self._unreachable)
-        self._quiet_lag = now - min(polled_at, default=now) - self._compute_quiet_interval()
+        polled_at = (each.polled_at or now for each in quiet if each.forge not in self._unreachable)
+        return now - min(polled_at, default=now) - self._compute_quiet_interval()
 
     def _compute_quiet_interval(self) -> timedelta:
         durations = [each.listing.duration for each in self._memories.values() if each.listing]
@@ -120,14 +126,16 @@ class WatchPoller:
             if watch_id in self._memories:
                 self._memories[watch_id].schedule.add_named(ref)
         for watch_id in self._threads.list_working_watches() & self._memories.keys():
-            self._memories[watch_id].keep_active(now + self.interval)
+            if not self._memories[watch_id].is_only_reviewing:
+                self._memories[watch_id].keep_active(now + self.interval)
 
-    def _list_due(self, watches: Sequence[Watch], now: datetime) -> tuple[list[Watch], list[Watch]]:
-        """Return the active and the quiet watches that are due, longest waiting first."""
+    def _list_due(self, watches: Sequence[Watch], now: datetime) -> tuple[list[Watch], list[Watch], list[Watch]]:
+        """Return the active, the quiet and the reviewing watches that are due, longest waiting first."""
         quiet_interval = self._compute_quiet_interval()
         ages = [(timedelta.max if each.polled_at is None else abs(now - each.polled_at), each) for each in watches]
         active: list[Watch] = []
         quiet: list[Watch] = []
+        reviewing: list[Watch] = []
         for age, watch in sorted(ages, key=lambda pair: pair[0], reverse=True):
             memory = self._memories[watch.id]
             is_woken = (watch.woken or memory.schedule.has_named_items) and not watch.error and age >= SHORTEST_INTERVAL
@@ -137,18 +145,20 @@ class WatchPoller:
                 quiet.insert(0, watch)
             elif age >= quiet_interval or memory.schedule.has_backlog:
                 quiet.append(watch)
-        return active, quiet
+            elif age >= self.interval and memory.is_only_reviewing:
+                reviewing.append(watch)
+        return active, quiet, reviewing
 
     def _list_due_rechecks(self, watches: Sequence[Watch]) -> list[Watch]:
         now = self._now()
         polled = [each for each in watches if self._memories[each.id].listing]
-        due = [(self._memories[each.id].schedule.next_recheck, each) for each in polled]
+        due = [(self._memories[each.id].next_recheck, each) for each in polled]
         return [watch for at, watch in sorted(due, key=lambda pair: pair[0]) if at <= now]
 
     def _list_due_reviews(self, watches: Sequence[Watch]) -> list[Watch]:
         now = self._now()
         due = []
-        for watch in (each for each in watches if each.reviews is not None):
+        for watch in watches:
             memory = self._memories[watch.id]
             if (at := memory.schedule.find_first_read(memory.awaiting_review)) is not None and at <= now:
                 due.append((at, watch))
@@ -175,9 +185,7 @@ class WatchPoller:
         try:
             visit = self._open(watch)
             cursor = visit.poll(has_time)
-            if visit.has_read and watch.reviews is not None:  # A review may have become due.
-                versions = {ref: version for ref, (version, _) in self._threads.list_marks(watch).items()}
-                self._memories[watch.id].update_threads(versions, partial(self._threads.list_active_threads, watch))
+            self._note_reviews(watch, visit)
             error = next(iter(visit.errors), None)
         except Unavailable:
             raise
@@ -201,6 +209,7 @@ class WatchPoller:
                 visit.start_reviews(has_time)
             else:
                 visit.recheck(has_time, budget.compute_survey_interval(neighbours))
+            self._note_reviews(watch, visit)
             if not visit.errors:
                 return
         except Unavailable:
@@ -213,6 +222,12 @@ class WatchPoller:
                 memory.schedule.schedule(ref, retry_at)
         else:
             memory.schedule.postpone_rechecks(retry_at)
+
+    def _note_reviews(self, watch: Watch, visit: Visit) -> None:
+        """Load the threads again, because a review may have become due, started or ended during the visit."""
+        if visit.has_read and watch.reviews is not None:
+            versions = {ref: version for ref, (version, _) in self._threads.list_marks(watch).items()}
+            self._memories[watch.id].update_threads(versions, partial(self._threads.list_active_threads, watch))
 
     def _open(self, watch: Watch) -> Visit:
         memory = self._memories[watch.id]

@@ -87,7 +87,7 @@ class Visit:
         self._threads = local.threads
         self._states = local.digests
         self._working = local.working
-        if self._working:
+        if any(map(self._makes_active, self._working)):
             memory.keep_active(self._now + _ACTIVE_TIME)
 
     def poll(self, has_time: Callable[[], bool]) -> datetime:
@@ -120,7 +120,9 @@ class Visit:
         self._require_quota(Priority.RECHECK)
         if self._schedule.is_survey_due(self._now):
             self._survey(survey_interval)
-        self._read_scheduled(self._schedule.list_for_recheck(self._now), has_time)
+        reviews = self._memory.awaiting_only_review
+        due = self._schedule.list_for_recheck(self._now)
+        self._read_scheduled([each for each in due if each not in reviews], has_time)
 
     def start_reviews(self, has_time: Callable[[], bool]) -> None:
         """Read the pull requests whose automatic review is due."""
@@ -130,7 +132,8 @@ class Visit:
         self._read_scheduled([each for each in self._schedule.list_for_recheck(self._now) if each in waiting], has_time)
 
     def _read_scheduled(self, refs: Sequence[ItemRef], has_time: Callable[[], bool]) -> None:
-        due = {ref: self._rank_recheck(ref) for ref in refs}
+        reviews = self._memory.awaiting_only_review
+        due = {ref: Priority.REVIEW if ref in reviews else Priority.RECHECK for ref in refs}
         read = self._read_all(due, has_time) & self._memory.unread_reviews
         self._memory.changes.settle(read, self._now, self._project.settle_time)
         self._memory.unread_reviews -= read
@@ -151,7 +154,7 @@ class Visit:
         listed_at = self._read_clock()
         memory.listing = Listing(listed_at, listed_at - started_at, self._project.list_quotas())
         new = memory.changes.update(changes, self._now)
-        if any(self._rank(each.ref) < Priority.NEW for each in new):
+        if any(self._makes_active(each.ref) for each in new):
             memory.keep_active(self._now + _ACTIVE_TIME)
         # A merge can make other pull requests conflict, so a survey follows any that has ended.
         if self._watch.woken or any(not (each.is_open or each.ref.is_issue) for each in new):
@@ -161,7 +164,7 @@ class Visit:
     def _list_postponed(self) -> set[ItemRef]:
         """Return the new pull requests that cannot have a request, but may be due for a review.
 
-        A recheck reads them, so they take neither time nor quota from commands. The cursor waits for that.
+        `start_reviews` reads them, so they take neither time nor quota from commands. The cursor waits for that.
         """
         if self._watch.reviews is None:
             return set()
@@ -224,10 +227,11 @@ class Visit:
         thread = self._threads.get(ref)
         return Priority.NEW if thread is None or (thread.awaits_review and not thread.is_live) else Priority.FOLLOWED
 
-    def _rank_recheck(self, ref: ItemRef) -> Priority:
+    def _makes_active(self, ref: ItemRef) -> bool:
+        """Return whether an item has a session, other than that of an automatic review."""
         thread = self._threads.get(ref)
-        is_due = thread is not None and thread.awaits_review and not thread.is_surveyed
-        return Priority.REVIEW if is_due or ref in self._memory.unread_reviews else Priority.RECHECK
+        is_only_reviewed = thread is not None and thread.has_automatic_run and not thread.is_live
+        return self._rank(ref) < Priority.NEW and not is_only_reviewed
 
     def _require_quota(self, priority: Priority) -> None:
         working = self._working_sessions if priority is Priority.REVIEW else 0

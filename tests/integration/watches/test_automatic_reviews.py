@@ -494,25 +494,23 @@ def test_cursor_waits_for_a_postponed_review_while_later_items_are_handled(world
 
 
 @pytest.mark.parametrize("kind", ["github"])
-@pytest.mark.parametrize(("polls_are_slow", "first"), [(False, "comments"), (True, "issues")])
-def test_due_review_yields_to_overdue_polls_of_other_repositories(world, repo, polls_are_slow, first):
+@pytest.mark.parametrize(("poll_seconds", "polled", "started"), [(0, 3, 2), (10, 2, 1)])
+def test_due_reviews_yield_to_overdue_polls_of_other_repositories(world, repo, poll_seconds, polled, started):
     def take_time(phase, method, path):
-        if polls_are_slow and "/zoo" in path:
-            world.clock.seconds += 10
+        if phase == "before":
+            world.clock.seconds += poll_seconds if "/zoo" in path else 0.2
 
-    for name in ("zoo1", "zoo2"):
+    for name in ("zoo1", "zoo2", "zoo3"):
         world.watch(world.forge.create(name))
     world.poll()
-    world.clock.seconds += 600
-    repo.open(branch="topic")
-    world.forge.hook = take_time
+    repo.open(branch="one")
+    repo.open(branch="two")
     world.poll()
     assert world.runs() == []
-    world.forge.hook = lambda *_: None
+    world.forge.hook = take_time
     world.forge.requests.clear()
     world.poll(seconds=600)
-    paths = [path for method, path, *_ in world.forge.requests if method == "POST" or "/zoo" in path]
-    assert paths[0].endswith(first) and len(world.runs()) == 1
+    assert (sum("/zoo" in path for _, path, *_ in world.forge.requests), len(world.runs())) == (polled, started)
 
 
 @pytest.mark.parametrize("kind", ["github"])
@@ -527,4 +525,39 @@ def test_due_review_starts_before_the_surveys_of_other_repositories(world, repo)
     world.poll(seconds=600)
     paths = [path for method, path, *_ in world.forge.requests if method == "POST"]
     assert [each.rpartition("/")[2] for each in paths] == ["comments", "graphql"]
-    assert "/shop" in world.forge.requests[0][1] and not world.forge.requests[0][1].endswith("/issues")
+
+
+def slow_down(world, seconds, suffix=""):
+    def take_time(phase, method, path):
+        world.clock.seconds += seconds if phase == "before" and path.endswith(suffix) else 0
+
+    world.forge.hook = take_time
+
+
+@pytest.mark.parametrize("kind", ["github"])
+def test_label_does_not_wait_for_the_reviews_of_other_repositories(world):
+    quiet, *reviewed = (world.forge.create(name) for name in "abcd")
+    world.watch(quiet)
+    for repo in reviewed:
+        world.watch_with_reviews(repo, "opened")
+    pulls = [repo.open(branch="topic") for repo in reviewed]
+    rest(world)
+    for session in world.sessions():
+        world.finish(world.start(session), reply=tag(1), files=0)
+    quiet.label(issue := quiet.open())
+    slow_down(world, 1)
+    world.poll()
+    assert comments(issue, "status") and not all(each.reviews for each in pulls)
+    world.poll(3)
+    assert all(each.reviews for each in pulls)
+
+
+@pytest.mark.parametrize("kind", ["github"])
+def test_running_review_is_polled_more_often_than_a_quiet_repository(world, repo):
+    pull = repo.open(branch="topic")
+    fence = start(world)
+    slow_down(world, 100, "/issues")
+    world.poll()
+    repo.comment(pull, "/oah stop")
+    world.poll()
+    assert world.store.runs.get_run(fence.run_id, None).cancel_requested_at

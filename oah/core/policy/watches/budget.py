@@ -23,6 +23,10 @@ SURVEY_INTERVAL = timedelta(minutes=5)
 _SURVEY_SPACING = timedelta(seconds=3)
 """The average time between two surveys of one account. That is about a quarter of GitHub's hourly GraphQL quota."""
 _REST = "core"
+MAX_QUIET_LAG = timedelta(seconds=25)
+"""Once the poll of a quiet repository is this late, those polls take time from all other work."""
+_MIN_REVIEW_TIME = timedelta(seconds=1)
+_MAX_REVIEW_TIME = timedelta(seconds=8)
 
 
 class Priority(IntEnum):
@@ -70,6 +74,15 @@ def compute_quiet_interval(interval: timedelta, list_durations: Sequence[timedel
     The interval grows with the number of watches, so that the leader spends at most half of its time on these polls.
     """
     return max(interval, 2 * watches * median_low(list_durations)) if list_durations else interval
+
+
+def compute_review_time(quiet_lag: timedelta) -> timedelta:
+    """Return the time that one pass spends on automatic reviews.
+
+    `quiet_lag` is how overdue the polls of quiet repositories are. A command may be waiting in any of them, so reviews
+    give way. They keep a minimum, so that they never stop.
+    """
+    return min(max(MAX_QUIET_LAG - quiet_lag, _MIN_REVIEW_TIME), _MAX_REVIEW_TIME)
 
 
 def compute_survey_interval(watches: int) -> timedelta:

@@ -5,7 +5,13 @@ from datetime import timedelta
 import pytest
 
 from oah.core.model.watches.forge import Quota
-from oah.core.policy.watches.budget import Priority, compute_quiet_interval, compute_survey_interval, find_shortage
+from oah.core.policy.watches.budget import (
+    Priority,
+    compute_quiet_interval,
+    compute_review_time,
+    compute_survey_interval,
+    find_shortage,
+)
 from tests.support.samples.watch_views import NOW
 
 
@@ -33,6 +39,11 @@ def test_intervals_grow_only_among_many_repositories_and_ignore_one_slow_request
     durations = [timedelta(seconds=each) for each in (0.2, 30, 0.2)]
     assert compute_quiet_interval(timedelta(seconds=30), durations, watches).total_seconds() == quiet
     assert compute_survey_interval(watches).total_seconds() == survey
+
+
+@pytest.mark.parametrize(("lag", "seconds"), [(-120, 8), (17, 8), (20, 5), (24, 1), (3600, 1)])
+def test_reviews_give_way_to_overdue_polls_but_never_stop(lag, seconds):
+    assert compute_review_time(timedelta(seconds=lag)).total_seconds() == seconds
 
 
 def test_interval_is_unchanged_before_the_first_measurement():
