@@ -15,7 +15,7 @@ from oah.adapters.sql.db.text import require_storable
 from oah.adapters.sql.db.transaction import Repository, Transaction, pick_columns
 from oah.adapters.sql.runs import transitions
 from oah.adapters.sql.runs.children import find_runs_with_live_children
-from oah.adapters.sql.schema.runs import run_steps, runs, session_owners, worker_commands
+from oah.adapters.sql.schema.runs import run_events, run_steps, runs, session_owners, worker_commands
 from oah.core.model.ids import ClaimToken, RunId, SessionId, WorkerId
 from oah.core.model.runs.event import EventType
 from oah.core.model.runs.run import Run, RunStatus, Step
@@ -27,6 +27,8 @@ from oah.ports.store.protocol import RunFence
 from oah.ports.store.runs.steps import MAX_STEPS_PER_RUN, MIN_PROGRESS_INTERVAL, NewStep, RunCaller, RunUpdateResult
 
 ACTIVE = ("running", "waiting_tool")
+_RECENT_EVENTS = 32
+"""The number of events in which the last progress is sought. A run can have very many."""
 
 
 class StepRepository(Repository):
@@ -71,11 +73,9 @@ class StepRepository(Repository):
             return _get_step(transaction, run.id, number)
 
     def record_progress(self, caller: RunCaller, data: Mapping[str, Any]) -> RunUpdateResult:
-        """Append a progress event, unless the owner row shows that the run reported activity very recently."""
+        """Append a progress event, unless the attempt has had one very recently."""
         with self._fenced_run(caller) as (transaction, run):
-            last = select(age_us(session_owners.c.heard_at)).where(session_owners.c.session_id == run.session_id)
-            age = transaction.connection.execute(last).scalar()
-            if age is not None and 0 <= age < MIN_PROGRESS_INTERVAL // MICROSECOND:
+            if _has_recent_progress(transaction, run):
                 return RunUpdateResult(run)
             record_activity(transaction, run)
             return RunUpdateResult(run, append_run_event(transaction, run, EventType.RUN_PROGRESS, data))
@@ -353,6 +353,15 @@ def record_activity(transaction: Transaction, run: Run) -> None:
     """Record activity by the run, which resets its idle timeout."""
     owner = (session_owners.c.session_id == run.session_id, session_owners.c.claim_token == run.claim_token)
     transaction.connection.execute(update(session_owners).where(*owner).values(heard_at=now()))
+
+
+def _has_recent_progress(transaction: Transaction, run: Run) -> bool:
+    c = run_events.c
+    latest = select(c.type, c.attempt, age_us(c.at)).where(c.run_id == run.id).order_by(c.number.desc())
+    return any(
+        (kind, attempt) == (EventType.RUN_PROGRESS, run.attempt) and 0 <= age < MIN_PROGRESS_INTERVAL // MICROSECOND
+        for kind, attempt, age in transaction.connection.execute(latest.limit(_RECENT_EVENTS)).all()
+    )
 
 
 def append_run_event(transaction: Transaction, run: Run, kind: EventType, data: Mapping[str, Any]) -> int:

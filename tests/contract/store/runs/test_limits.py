@@ -252,6 +252,12 @@ def test_a_waiting_run_ends_like_any_other(store_driver: StoreDriver, inside: Ru
     store_driver.audit()
 
 
+def test_step_does_not_suppress_the_next_progress_event(store_driver: StoreDriver, inside: RunCaller) -> None:
+    steps = store_driver.store.steps
+    steps.begin_step(inside, NewStep(StepKind.TOOL, "make"))
+    assert steps.record_progress(inside, {"percent": 50}).event_number > 0
+
+
 def test_progress_records_activity_and_throttles_events(store_driver: StoreDriver, inside: RunCaller) -> None:
     assert inside.fence is not None
     view = [(S1, inside.fence.token)]
