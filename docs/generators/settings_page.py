@@ -2,6 +2,7 @@
 
 import ast
 import inspect
+import json
 from collections.abc import Iterator
 from functools import cache
 from itertools import pairwise
@@ -65,6 +66,8 @@ def _default(info: FieldInfo) -> str:
         return value.get_secret_value()
     if isinstance(value, float) and value.is_integer():
         return str(int(value))
+    if isinstance(value, tuple):
+        return json.dumps(value)
     return "none" if value is None else str(value)
 
 

@@ -12,7 +12,7 @@ from oah.settings.section import Section
 class LimitSettings(Section):
     """Limits on input sizes, queue lengths and stored data."""
 
-    input_bytes: int = 1024 * 1024
+    input_bytes: int = Field(default=1024 * 1024, ge=0)
     """Maximum size of a run's input."""
     recording_head_bytes: int = 64 * 1024 * 1024
     """Amount kept from the start of a terminal recording."""
@@ -26,11 +26,11 @@ class LimitSettings(Section):
     """Maximum size of a home in a snapshot. Above it, rebuildable directories are left out first."""
     work_bytes: int = Field(default=2 * 1024**3, ge=0)
     """The same limit for a working directory. With 0, none is saved, and sessions cannot be forked."""
-    queued_per_session: int = 1_000
+    queued_per_session: int = Field(default=1_000, ge=0)
     """Maximum queued runs per session."""
     queued_per_workspace: int = 100_000
     """Maximum queued runs per workspace."""
-    body_bytes: int = 8 * 1024 * 1024
+    body_bytes: int = Field(default=8 * 1024 * 1024, ge=0)
     """Maximum size of an HTTP request body."""
     batch_runs: int = 1_000
     """Maximum runs per batch request."""
@@ -69,7 +69,7 @@ class RetrySettings(Section):
 
 
 class RetentionSettings(Section):
-    """Retention periods for finished records. Use 0 to keep them forever."""
+    """Retention periods for finished records. Use 0 days to keep them forever."""
 
     events_days: float = Field(default=14, ge=0)
     """Applies to run events, which never outlive their run."""

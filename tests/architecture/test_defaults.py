@@ -1,5 +1,6 @@
 """Check setting defaults and their documentation."""
 
+import json
 import os
 import re
 from datetime import timedelta
@@ -46,6 +47,8 @@ def _shown(value: object) -> str:
             return value.name
         case float() if value.is_integer():
             return str(int(value))
+        case tuple():
+            return json.dumps(value)
         case None:
             return "none"
         case _:
