@@ -30,6 +30,7 @@ class Event:
     """A run or session event.
 
     `number` is its sequence number within the session. The type `reset` means that events up to `number` were deleted.
+    `restarts` means that the run is queued again, and may repeat its text.
     """
 
     number: int
@@ -39,6 +40,7 @@ class Event:
     run_id: str | None = None
     attempt: int = 0
     at: str | None = None
+    restarts: bool = field(default=False, compare=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -153,4 +155,5 @@ def decode_event(frame: SseFrame) -> Event:
         run_id=document.get("run_id"),
         attempt=document.get("attempt") or 0,
         at=document.get("at"),
+        restarts=document.get("restarts", False),
     )

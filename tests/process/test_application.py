@@ -135,7 +135,8 @@ def test_recovered_run_announces_that_it_repeats_text(fleet, client):
         shown.clear()
 
     callbacks = {"on_text": shown.append, "on_question": lose_worker_once, "on_restart": clear}
-    client.execute("[[say Hello]]\n[[permission ls]]", agent=AGENT, check=True, **callbacks)
+    result = client.execute("[[say Hello]]\n[[permission ls]]", agent=AGENT, check=True, **callbacks)
+    assert sum(each.restarts for each in client.stream(result["id"])) == 1
     assert (len(discarded), "".join(shown).split()) == (1, ["Hello", "Approved:", "ls"])
 
 
