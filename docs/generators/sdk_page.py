@@ -1,13 +1,15 @@
 """Render the SDK's signatures and docstrings, and the fields of each event."""
 
+import ast
 import inspect
 import re
 import textwrap
 from typing import NotRequired, get_args, get_origin, get_type_hints
 
 from oah.api.openapi.schemas import schema_of
-from oah.client import Client, KeyedSession, OwnRun, Refusal, documents, verify_webhook
+from oah.client import Client, Event, KeyedSession, OwnRun, Refusal, SubmitItem, documents, verify_webhook
 from oah.client.terminal import Terminal
+from oah.core.dialogue.frames import Note, Output, Snapshot
 from oah.core.documents.events import AnyEvent
 from oah.core.model.runs.event import EventType
 from oah.core.options import RunOptions, SessionOptions
@@ -32,6 +34,7 @@ def sdk() -> str:
     parts += [
         "## Classes and functions",
         *(_entry(each, each.__name__) for each in (Client, KeyedSession, Refusal, verify_webhook)),
+        *map(_record, (Event, SubmitItem, Snapshot, Output, Note)),
     ]
     for owner in (OwnRun, Terminal):
         parts += [_entry(each, each.__qualname__) for each in (owner, *_list_methods(owner))]
@@ -44,6 +47,8 @@ def sdk() -> str:
         documents.Question,
         documents.Choice,
         documents.Usage,
+        documents.MessageSummary,
+        documents.Lease,
     ):
         parts += [f"### `documents.{document.__name__}`", _fields(document)]
     return "\n\n".join(parts) + "\n"
@@ -91,6 +96,15 @@ def _entry(subject, name: str) -> str:
         parts += ["**Raises:**"] * (title == "Raises")
         parts.append("\n".join(f"- `{term}`: {text}" for term, _, text in items))
     return "\n\n".join(parts)
+
+
+def _record(record: type) -> str:
+    """Describe a class that has only data, with the fields that it declares itself."""
+    statements = ast.parse(inspect.getsource(record)).body[0].body
+    fields = [
+        f"{each.target.id}: {ast.unparse(each.annotation)}" for each in statements if isinstance(each, ast.AnnAssign)
+    ]
+    return "\n".join([f"#### `{record.__name__}`", "", "```text", *fields, "```", "", inspect.getdoc(record)])
 
 
 def _signature(subject, name: str) -> str:

@@ -65,7 +65,8 @@ _LONG_POLL_SECONDS = 1.0
 class SubmitItem(RunOptions, total=False):
     """One run for `Client.submit_many`.
 
-    `session_id` and `input` are required. An idempotency key is generated if omitted.
+    `session_id` and `input` are required. An idempotency key is generated if omitted. An item also takes the further
+    run options.
     """
 
     session_id: Ref
@@ -114,8 +115,8 @@ class Client(
     Use it as a context manager to close its connections.
 
     Args:
-        url: Base URL of the API. Defaults to `OAH_API_URL`, then to that of `oah login`, then to
-            `http://127.0.0.1:8787`.
+        url: Base URL of the API. Defaults to `OAH_API_URL`, then to the project's running `oah up`, then to the
+            server of `oah login`, then to `http://127.0.0.1:8787`.
         key: API key, or the `Path` of a file that contains it. Defaults to `OAH_API_KEY`. Without `url`, it then falls
             back to `OAH_RUN_KEY` and to the admin key that `oah up` wrote. A key that `oah login` stored for the URL
             comes before that admin key.
@@ -208,7 +209,7 @@ class Client(
             The run's `id`, `session_id`, `status` and `position`, and whether the request was `replayed`.
 
         Raises:
-            Conflict: `session_busy` or `idempotency_conflict`.
+            Conflict: `session_busy`, `session_closed` or `idempotency_conflict`.
             LimitReached: If a quota or rate limit is exceeded.
             NotFound: If the session does not exist.
             InvalidRequest: If an argument is invalid.
@@ -357,7 +358,7 @@ class Client(
         """Submit a batch of runs, preserving their order within each session.
 
         Args:
-            items: Up to 1,000 runs.
+            items: Up to 1,000 runs. Their fields have the names of the HTTP API, such as `timeout_seconds`.
 
         Returns:
             The accepted run or `{"error": problem}` for each item, in order.

@@ -336,7 +336,8 @@ class MailboxCalls(ClientBase):
             workspace: Workspace name or ID. Only needed with a key that can access all workspaces.
 
         Returns:
-            The messages, each with a `lease_id`, or an empty list if none arrived in time.
+            The messages, or an empty list if none arrived in time. Each has its `payload` as bytes, and the fields of
+            `documents.MessageSummary` and `documents.Lease`.
         """
         end = time.monotonic() + (to_seconds(wait) or 0.0)
         while True:

@@ -32,7 +32,7 @@ class ScheduleCalls(ClientBase):
         Args:
             name: Name of the schedule.
             cron: Cron expression with five fields, or six with seconds first.
-            run: Submit fields for each run. `input` is required.
+            run: Fields of each run, named as in the HTTP API. `input` is required.
             session_id: Existing session that receives every run.
             session: Fields for a new session per run. `agent` is required.
             timezone: IANA time zone. Defaults to UTC.

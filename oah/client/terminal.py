@@ -132,7 +132,7 @@ class Terminal:
         self._stack.close()
 
     def receive(self, timeout: float | None = None) -> Frame | None:
-        """Receive the next frame.
+        """Receive the next frame, which is a `Snapshot`, an `Output` or a `Note` from `oah.core.dialogue.frames`.
 
         Args:
             timeout: Maximum wait in seconds, or None to wait indefinitely.

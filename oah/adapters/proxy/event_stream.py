@@ -14,7 +14,7 @@ _BINARY = "vnd.amazon.eventstream"
 
 
 def has_events(response: httpx.Response) -> bool:
-    """Return whether a response is a stream of events, in either format."""
+    """Return whether a response is streamed, as server-sent events or as AWS's binary event stream."""
     content_type = response.headers.get("content-type", "")
     return "event-stream" in content_type or _BINARY in content_type
 

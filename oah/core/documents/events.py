@@ -122,7 +122,7 @@ class RunRecoveryData(TypedDict):
 
     reason: Annotated[str, "Why the decision was taken."]
     strategy: Annotated[str, "Recovery strategy that applied."]
-    attempts: Annotated[int, "Recoveries so far."]
+    attempts: Annotated[int, "Number of times that the run has been lost."]
     max_attempts: Annotated[int, "Limit on recoveries."]
     worker_id: Annotated[str, "ID of the lost worker."]
     by: Annotated[str, "Process that decided."]
@@ -156,7 +156,7 @@ class RunEndedData(_Outcome):
     by: NotRequired[Annotated[str, "Actor that cancelled the run, or process that gave up its recovery."]]
     reason: NotRequired[Annotated[str | None, "Why the run was cancelled, or was not recovered."]]
     strategy: NotRequired[Annotated[str, "Recovery strategy, if the run failed with its worker."]]
-    attempts: NotRequired[Annotated[int, "Recoveries so far, in that case."]]
+    attempts: NotRequired[Annotated[int, "Number of times that the run has been lost, in that case."]]
     max_attempts: NotRequired[Annotated[int, "Limit on recoveries, in that case."]]
     worker_id: NotRequired[Annotated[str, "ID of the lost worker, in that case."]]
 

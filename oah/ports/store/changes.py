@@ -50,9 +50,9 @@ class ChangeStore(Protocol):
         """List a change's members by repository, or `only` those of some repositories."""
 
     def submit(self, member: Member, run: NewRun, session: Session | None, limits: SubmitLimits) -> AcceptedRun | None:
-        """Save a member, a run and any new session atomically.
+        """Save a change's record of one repository, the run for it and any new session in one transaction.
 
-        Returns None and changes nothing if the member's version is outdated. A refused run raises `RequestError`.
+        Returns None and changes nothing if another submit has come first. A refused run raises `RequestError`.
         """
 
     def record_refusal(self, key: MemberKey, reason: str) -> None:

@@ -17,7 +17,10 @@ from oah.worker.execution.turn_control import AttemptControl
 
 @dataclass(frozen=True, slots=True)
 class AttemptCheckoutSource:
-    """Implements `CheckoutSource` and `Progress`. It reads the repository's definition and secret only when used."""
+    """Clones the session's repository for a restore, and shows git's progress in the run's output.
+
+    It implements `CheckoutSource` and `Progress`. The repository's definition and secret are read only when needed.
+    """
 
     adapters: RepositoryAdapters
     control: AttemptControl

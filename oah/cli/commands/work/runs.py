@@ -102,7 +102,7 @@ run.add_command(attach_run)
 @click.option("--wait-timeout", type=DURATION, help="Wait at most this long, then exit with 1. The run continues.")
 @click.option("--idempotency-key", help="Key that makes a repeated submit return the original run.")
 @run_options()
-@click.option("--by-key", is_flag=True, help="Treat SESSION as your own key. The options below apply to a new session.")
+@click.option("--by-key", is_flag=True, help="Treat SESSION as your own key. Session options apply if the key is new.")
 @session_options()
 @workspace_option
 @json_option
