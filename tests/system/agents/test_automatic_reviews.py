@@ -154,7 +154,8 @@ def test_turning_reviews_on_starts_nothing_for_200_open_pull_requests(scene):
     scene.command("repo", "set", "shop", "--no-watch")
     scene.push("old", {"a": "1\n"}, onto="origin/main")
     scene.repo.git("push", "-q", "origin", *(f"old:old-{each}" for each in range(200)))
-    old = [scene.call("POST", "pulls", title="Old", head=f"old-{each}", base="main") for each in range(200)]
+    body = scene.plan("Fine. <no-findings/>")
+    old = [scene.call("POST", "pulls", title="Old", head=f"old-{each}", base="main", body=body) for each in range(200)]
     wait_for(lambda: datetime.now(UTC) - datetime.fromisoformat(old[-1]["created_at"]) > SECOND, "the next second")
     scene.command("repo", "set", "shop", "--watch", "--reviews", "pushed")
     scene.say(old[0]["number"], "Any news?")
