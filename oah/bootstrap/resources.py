@@ -176,7 +176,7 @@ def prepare_process(settings: Settings, *, process: str) -> dict[str, str]:
     """Configure logging, secure the data directory and take the agents' secrets out of the environment."""
     configure(process=process, level=settings.log_level, form=settings.log_format)
     env_secrets = forget_secrets()
-    for warning in find_ignored(Settings).values():
+    for warning in (*find_ignored(Settings).values(), *settings.limits.list_warnings()):
         log.warning("%s", warning)
     secure_data_dir(settings)
     return env_secrets

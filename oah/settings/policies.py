@@ -10,9 +10,9 @@ from oah.settings.section import Section
 
 
 class LimitSettings(Section):
-    """Limits on input sizes, queue lengths and stored data."""
+    """Limits on input sizes, queue lengths and stored data. A negative value does not remove a limit."""
 
-    input_bytes: int = Field(default=1024 * 1024, ge=0)
+    input_bytes: int = 1024 * 1024
     """Maximum size of a run's input."""
     recording_head_bytes: int = 64 * 1024 * 1024
     """Amount kept from the start of a terminal recording."""
@@ -26,16 +26,24 @@ class LimitSettings(Section):
     """Maximum size of a home in a snapshot. Above it, rebuildable directories are left out first."""
     work_bytes: int = Field(default=2 * 1024**3, ge=0)
     """The same limit for a working directory. With 0, none is saved, and sessions cannot be forked."""
-    queued_per_session: int = Field(default=1_000, ge=0)
+    queued_per_session: int = 1_000
     """Maximum queued runs per session."""
     queued_per_workspace: int = 100_000
     """Maximum queued runs per workspace."""
-    body_bytes: int = Field(default=8 * 1024 * 1024, ge=0)
+    body_bytes: int = 8 * 1024 * 1024
     """Maximum size of an HTTP request body."""
     batch_runs: int = 1_000
     """Maximum runs per batch request."""
     dead_letters: int = Field(default=500, ge=1)
     """Maximum dead letters per workspace and kind. Adding another evicts the oldest."""
+
+    def list_warnings(self) -> list[str]:
+        """Describe each negative limit. Refusing it would stop the processes that never use that limit."""
+        return [
+            f"OAH_LIMITS__{name.upper()} is {value}, which does not mean unlimited; set a large number instead"
+            for name, value in self
+            if value < 0
+        ]
 
 
 class ChildSettings(Section):

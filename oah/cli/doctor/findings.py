@@ -116,6 +116,8 @@ def _check_policy_settings(settings: Settings) -> Iterator[Finding]:
             "a stopping worker waits indefinitely for its runs, so its supervisor may kill it first",
             "OAH_WORKER__DRAIN_THEN=requeue, or raise the supervisor's stop timeout",
         )
+    for warning in settings.limits.list_warnings():
+        yield warn("settings", warning)
     if settings.limits.queued_per_session > settings.limits.queued_per_workspace:
         yield warn(
             "settings",
