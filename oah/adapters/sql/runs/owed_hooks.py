@@ -1,6 +1,7 @@
-"""Keep the hooks of a run that ended in its sleep, until a worker of its lane takes them.
+"""Queue the hook calls of runs that were stopped or timed out while they slept.
 
-Each is a row of `worker_commands` that is addressed to a lane instead of a worker, so earlier releases ignore it.
+A sleeping run has no worker, so any worker of its lane calls the hooks later. The queue is the table `worker_commands`.
+Its rows name a lane in place of a worker, so earlier releases ignore them.
 """
 
 from __future__ import annotations

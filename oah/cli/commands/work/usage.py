@@ -1,4 +1,4 @@
-"""`oah usage` and `oah workspace budget`."""
+"""Report tokens and costs with `oah usage`, and show or set a spending limit with `oah workspace budget`."""
 
 from __future__ import annotations
 

@@ -82,9 +82,9 @@ def _read_verified_address(claims: Mapping[str, object]) -> str | None:
 
 
 def _is_personal_google_account(claims: Mapping[str, object], address: str) -> bool:
-    """Return whether Google has verified the address only once, so that its owner may since have lost the mailbox.
+    """Return whether this is a Google account with an outside address, which no organisation manages (claim `hd`).
 
-    The claim `hd` marks an account that an organisation manages.
+    Google verifies such an address only at registration. The account's owner may have lost the mailbox since then.
     """
     return claims.get("iss") in _GOOGLE_ISSUERS and not claims.get("hd") and not address.endswith(_GOOGLE_MAIL)
 

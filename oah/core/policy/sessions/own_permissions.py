@@ -22,7 +22,11 @@ def is_chosen(options: Mapping[str, Any]) -> bool:
 
 
 def plan_change(changes: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the options that an update implies. Any explicit level ends `own`. Raises InvalidRequest."""
+    """Return the additional changes that keep `permissions` and `own_permissions` consistent in a session update.
+
+    Setting only `permissions` removes `own_permissions`. Turning `own_permissions` on sets `permissions` to `ask`.
+    Raises InvalidRequest if the update turns it on together with another level.
+    """
     if not changes.get(OWN_PERMISSIONS):
         return {OWN_PERMISSIONS: None} if changes.keys() & {"permissions", OWN_PERMISSIONS} else {}
     if changes.get("permissions", STORED_LEVEL) != STORED_LEVEL:
