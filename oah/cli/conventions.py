@@ -24,7 +24,10 @@ _ENV_FILE_GROUPS = frozenset({"run", "schedule", "repo"})
 
 
 def apply_conventions(command: click.Command, group: str | None = None) -> None:
-    """Update a command and its subcommands in place. `group` names its parent."""
+    """Give a command and its subcommands their help summary, the common argument forms and the global options.
+
+    `group` is the name of the command's parent.
+    """
     # click truncates the summary that it derives, but wraps an explicit one.
     command.short_help = command.short_help or inspect.cleandoc(command.help or "").partition("\n\n")[0]
     for param in command.params:

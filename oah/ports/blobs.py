@@ -51,7 +51,7 @@ class Blobs(Protocol):
         """Yield the keys that start with `prefix`, in no particular order."""
 
     def sizes(self, prefix: str) -> Iterator[tuple[str, int]]:
-        """Yield those keys with their sizes in bytes. A size may lack the data that `append` has added."""
+        """Yield each key that starts with `prefix`, with its size in bytes. The size may exclude appended data."""
 
     def delete(self, key: str) -> bool:
         """Delete a blob and return whether it existed. Idempotent."""

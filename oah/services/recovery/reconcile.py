@@ -70,7 +70,7 @@ class Reconciler:
         self._suspected: dict[SessionId, SuspectedMisplacement] = {}
 
     def scan(self, epoch: EpochId, should_continue: Callable[[], bool]) -> int:
-        """Scan the next share of sessions and return how many were checked."""
+        """Check the next batch of queued sessions in SQL against Redis, and return how many were checked."""
         placed = self._place_pending(epoch, should_continue)
         if self._after is None:
             self._share = max(self._page, -(-self._stats_store.count_queued_runs() // self._parts))

@@ -42,7 +42,7 @@ class IdleListener:
                 self._running = None
 
     def close(self) -> None:
-        """Stop for good. Call this before closing the pipe."""
+        """Stop listening permanently. Call this before closing the pipe."""
         self.is_closed = True
         self.stop()
 

@@ -25,7 +25,7 @@ _UNSUCCESSFUL = {
 def describe_task(
     work: Work | None, pull_request: PullRequestRecord | None, member: Member | None = None, repair: Work | None = None
 ) -> Task:
-    """Build the row of a session, or of a change's member."""
+    """Summarize the state of a session, or of one repository in a change, for a list of tasks."""
     works = [each for each in (work, repair) if each is not None]
     open_works = [each for each in works if is_open(each)]
     captures = {each.captured.created_at: each for each in works if each.captured}
