@@ -148,5 +148,5 @@ def _pending_run_from_row(row: Any) -> policy.PendingRun:
         arrived_at = row.created_at
     else:
         arrived_at = row.due_at if row.deferred else row.queued_at
-    limits = (row.deadline_at, None if row.attempt else row.start_by)
-    return policy.PendingRun(arrived_at=arrived_at, limit=min(filter(None, limits), default=None))
+    has_limit = row.deadline_at is not None or (row.start_by is not None and not row.attempt)
+    return policy.PendingRun(arrived_at=arrived_at, has_limit=has_limit)

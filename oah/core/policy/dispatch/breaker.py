@@ -82,23 +82,20 @@ def is_disproved(breaker: Breaker, circuit: Circuit, started_at: datetime) -> bo
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PendingRun:
-    """An unfinished run. `limit` is the earlier of its start timeout and its deadline."""
+    """An unfinished run. `has_limit` means that a deadline or a start timeout applies to it."""
 
     arrived_at: datetime
-    limit: datetime | None = None
+    has_limit: bool = False
 
 
 def find_delay_end(runs: Iterable[PendingRun], first_held_at: datetime, max_delay: timedelta) -> datetime:
     """Return the time until which breakers may hold a session.
 
-    A run with a limit keeps half of its time, because it still has to get a slot and do its work.
+    A session that has a run with a time limit is never held. Nothing tells how much of that time the run needs for a
+    slot and for its work, so any delay could be the one that fails it.
     """
-
-    def find_end(run: PendingRun) -> datetime:
-        start = max(first_held_at, run.arrived_at)
-        return start + (max_delay if run.limit is None else min(max_delay, (run.limit - start) / 2))
-
-    return min(map(find_end, runs), default=first_held_at)
+    ends = (first_held_at if run.has_limit else max(first_held_at, run.arrived_at) + max_delay for run in runs)
+    return min(ends, default=first_held_at)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -124,9 +121,7 @@ def admit(breaker: Breaker, candidate: Candidate, now: datetime) -> Admission:
         return Admission.TRY
     if not breaker.is_open or candidate.delay_end <= now:
         return Admission.START
-    if isinstance(breaker.state, Waiting) and candidate.is_alone:
-        return Admission.TRY
-    return Admission.HOLD
+    return Admission.TRY if candidate.is_alone else Admission.HOLD
 
 
 def begin_trial(breaker: Breaker, session_id: SessionId, now: datetime) -> Breaker:

@@ -44,7 +44,8 @@ class Incident:
         return self.driver.try_start(*map(self.driver.claim, names))
 
     def hold(self, *names):
-        runs = [self.queue(name) for name in names]
+        """Queue two runs in each session, because a lone run is not held."""
+        runs = [run for name in names for run in (self.queue(name), self.driver.submit(name))]
         assert all(isinstance(reply, SessionHeld) for reply in self.claim(*names))
         return runs
 
@@ -65,13 +66,14 @@ def incident(driver):
 
 def test_one_batch_holds_the_covered_session_and_starts_the_others(incident, driver):
     run = incident.queue("same")
+    driver.submit("same")
     incident.queue("other", {"env": {"KEY": {"secret": "other"}}})
     held, other = incident.claim("same", "other")
     assert isinstance(other, StartedRun)
     assert (held.reasons, driver.run(run.id).attempt) == ((HoldReason.BACKOFF,), 0)
     assert DELAY / 2 < held.until_in <= DELAY
     assert driver.store.wait_reasons.get_wait_details([run.id])[run.id].breaker.circuit == incident.circuit
-    assert [each.held_runs for each in driver.store.problems.read_facts(None).breakers] == [1]
+    assert [each.held_runs for each in driver.store.problems.read_facts(None).breakers] == [2]
     assert not driver.store.problems.read_facts("shop").breakers
     assert incident.advance() == []
 
@@ -80,7 +82,7 @@ def test_success_releases_the_sessions_in_order_and_leaves_no_record(incident, d
     incident.hold("z", "m", "x")
     incident.breakers.record_success([incident.circuit], incident.trial.run.started_at)
     assert incident.advance() == ["z", "m", "x"]
-    for name in "zmx":
+    for name in "zmxzmx":
         driver.settle(driver.start(name))
     incident.advance()
     assert not incident.breakers.is_in_use()
@@ -120,17 +122,29 @@ def test_run_starts_once_its_delay_is_over(incident, driver):
     assert not incident.fail(driver.start("x"))
 
 
-def test_later_run_with_a_start_timeout_shortens_the_hold(incident, driver):
-    incident.hold("x")
-    driver.submit("x", start_timeout=timedelta(minutes=10))
+LIMITS = {"start_timeout": timedelta(hours=9), "deadline_at": datetime(2200, 1, 1, tzinfo=UTC)}
+
+
+@pytest.mark.parametrize("limit", LIMITS)
+def test_session_with_a_time_limit_is_not_held(incident, driver, limit):
+    incident.hold("x", "y")
+    incident.queue("new", **{limit: LIMITS[limit]})
+    driver.submit("x", **{limit: LIMITS[limit]})
     assert incident.advance() == ["x"]
-    assert incident.claim("x")[0].until_in <= timedelta(minutes=5, seconds=1)
+    assert [type(each) for each in incident.claim("new", "x", "y")] == [StartedRun, StartedRun, SessionHeld]
+
+
+def test_lone_run_does_not_wait_for_a_slow_trial(incident):
+    incident.queue("x")
+    assert isinstance(incident.claim("x")[0], StartedRun)
 
 
 def test_cancelled_trial_gives_way_to_the_only_held_run(incident, driver):
-    incident.hold("x")
+    _, second = incident.hold("x")
+    driver.store.runs.cancel(second.id, None, by="alice")
     driver.settle(incident.trial, RunStatus.CANCELLED)
-    assert [incident.advance(), incident.advance()] == [[], ["x"]]
+    assert incident.advance() + incident.advance() == ["x"]
+    driver.start("x")
 
 
 def test_leader_holds_sessions_that_no_worker_has_claimed(incident, driver):
@@ -164,13 +178,10 @@ def test_publication_does_not_wait_for_the_provider(incident):
     assert isinstance(incident.claim("x")[0], StartedRun)
 
 
-def test_returned_trial_keeps_half_the_time_to_its_deadline(incident, driver):
-    incident.fail(incident.trial)
-    incident.queue("x", deadline_at=datetime.now(UTC) + timedelta(minutes=20))
-    started = driver.start("x")
+def test_trial_with_a_deadline_keeps_its_result(incident, driver):
     incident.hold("y")
-    assert incident.fail(started)
-    assert incident.claim("x")[0].until_in <= timedelta(minutes=10)
+    driver.submit("trial", deadline_at=LIMITS["deadline_at"])
+    assert not incident.fail(incident.trial)
 
 
 def test_recovered_trial_stays_the_only_one(incident, driver):
@@ -207,8 +218,8 @@ def delete_sessions(driver, tmp_path, *names):
 
 
 def test_deleted_session_is_no_backlog(incident, driver, tmp_path):
-    [run] = incident.hold("x")
-    driver.store.runs.cancel(run.id, None, by="alice")
+    for run in incident.hold("x"):
+        driver.store.runs.cancel(run.id, None, by="alice")
     delete_sessions(driver, tmp_path, "x")
     assert incident.advance() == []
     assert not incident.fail(incident.trial)

@@ -107,17 +107,16 @@ def test_only_a_later_success_in_its_scope_ends_a_breaker():
 @pytest.mark.parametrize(
     ("runs", "end"),
     [
-        ([(-5000, None)], 1800),
+        ([(-5000, False)], 1800),
         ([], 0),
-        ([(100, None)], 1900),
-        ([(0, None), (100, None)], 1800),
-        ([(0, 600)], 300),
-        ([(0, 86400)], 1800),
-        ([(0, None), (100, 120)], 110),
+        ([(100, False)], 1900),
+        ([(0, False), (100, False)], 1800),
+        ([(0, True)], 0),
+        ([(0, False), (100, True)], 0),
     ],
 )
 def test_delay_ends_with_the_most_urgent_run_of_a_session(runs, end):
-    pending = [PendingRun(arrived_at=at(arrival), limit=limit and at(limit)) for arrival, limit in runs]
+    pending = [PendingRun(arrived_at=at(arrival), has_limit=has_limit) for arrival, has_limit in runs]
     assert policy.find_delay_end(pending, at(0), DELAY) == at(end)
 
 
@@ -128,7 +127,8 @@ def test_delay_ends_with_the_most_urgent_run_of_a_session(runs, end):
         (OPEN, "x", 99, False, Admission.HOLD, False),
         (OPEN, "x", 40, False, Admission.START, False),
         (OPEN, "x", 99, True, Admission.TRY, False),
-        (TRYING, "x", 99, True, Admission.HOLD, False),
+        (TRYING, "x", 99, True, Admission.TRY, False),
+        (TRYING, "x", 99, False, Admission.HOLD, False),
         (TRYING, "trial", 99, False, Admission.TRY, True),
         (TRYING, "trial", 99, True, Admission.TRY, False),
         (TRYING, "trial", 40, False, Admission.TRY, False),
