@@ -34,6 +34,9 @@ class Sandbox(Protocol):
         Raises AgentError `cwd_forbidden` if it belongs to OAH or to another workspace.
         """
 
+    def hides(self, path: Path) -> bool:
+        """Return whether the sandbox hides a resolved path from a session that does not own it."""
+
     def confinement(self, own: Sequence[Path]) -> Confinement | None:
         """Describe a sandbox that includes the resolved paths `own`. Return None if this host cannot isolate."""
 

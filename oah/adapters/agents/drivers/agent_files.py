@@ -88,7 +88,8 @@ def _remove_if_unchanged(target: ConfinedFile, content: bytes) -> None:
 
 def _render(spec: AgentSpec, file: StartFile) -> bytes:
     if file.resume_from and spec.session_ref:
-        with suppress(OSError), ConfinedFile(Path(spec.cwd), file.resume_from, spec.uid).open() as source:
+        history = ConfinedFile(Path(spec.cwd), file.resume_from, spec.uid, may_access=spec.may_access)
+        with suppress(OSError), history.open() as source:
             return source.read(_MAX_COPY_BYTES)
 
     def expand(match: re.Match[str]) -> str:

@@ -44,6 +44,6 @@ def _load(spec: AgentSpec, attachment: Attachment, directory: str) -> AttachedFi
         data = base64.b64decode(attachment["data"])
         file.replace(data)
         return AttachedFile(file.path, data)
-    file = ConfinedFile(Path(spec.cwd), attachment["name"], spec.uid)
+    file = ConfinedFile(Path(spec.cwd), attachment["name"], spec.uid, may_access=spec.may_access)
     with file.open() as opened:
         return AttachedFile(file.path, opened.read(MAX_ATTACHMENT_BYTES + 1))

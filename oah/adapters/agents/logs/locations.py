@@ -60,11 +60,17 @@ def confine_record(spec: AgentSpec, directory: Path, name: str) -> ConfinedFile:
 
 
 def _build_access_check(spec: AgentSpec, sandbox: Sandbox) -> Callable[[str], bool]:
+    # Of the directories that a session could choose as its `cwd`, its sandbox shows only the chosen one.
+    chosen = None
+    with suppress(AgentError, OSError, ValueError):
+        chosen = sandbox.authorize_cwd(spec.cwd, spec.workspace_id, spec.session_id)
+
     def may_access(path: str) -> bool:
         try:
             resolved = session_roots.resolve(path)
             if not any(is_within(resolved, session_roots.resolve(own)) for own in (spec.home, spec.tmp) if own):
-                sandbox.authorize_cwd(resolved, spec.workspace_id, spec.session_id)
+                needed = sandbox.authorize_cwd(resolved, spec.workspace_id, spec.session_id)
+                return needed == chosen or needed.name == spec.session_id or not sandbox.hides(needed)
         except AgentError:
             return sandbox.confinement(()) is None
         except (OSError, ValueError):

@@ -69,6 +69,9 @@ class KernelSandbox:
             return self.project
         return Path("/")  # already accessible, so nothing is added
 
+    def hides(self, path: Path) -> bool:
+        return self.mechanism is not None and self._read_policy().hides(str(path))
+
     def confinement(self, own: Sequence[Path]) -> Confinement | None:
         policy = self._read_policy()
         if self.project in own:
