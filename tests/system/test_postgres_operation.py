@@ -7,6 +7,7 @@ import httpx
 import psycopg
 import pytest
 
+from oah.adapters.sql.lookup_indexes import LOOKUP_INDEXES
 from oah.adapters.sql.store import open_store
 from oah.errors import Unavailable
 from oah.testing.fleet import Fleet
@@ -17,6 +18,7 @@ from tests.support.servers.replicated import pgbouncer, postgres_pair
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.timeout(400)
+OWN_SCHEMA = "options=-csearch_path%3Doah"
 
 
 @pytest.fixture(scope="module")
@@ -44,12 +46,40 @@ def complete_run(driver):
 
 def test_fleet_migrates_and_completes_runs_behind_pgbouncer(pair, tmp_path):
     empty = pair.primary.url(pair.primary.create(template="template0"))
+    with psycopg.connect(empty) as connection:
+        connection.execute("CREATE SCHEMA oah")
     with (
         pgbouncer(empty) as url,
-        Fleet(tmp_path / "d", database_url=url, lease_seconds=30, starter=warm()) as fleet,
+        Fleet(tmp_path / "d", database_url=f"{url}?{OWN_SCHEMA}", lease_seconds=30, starter=warm()) as fleet,
         under_load(fleet, sessions=8),
     ):
         assert "pooler" in run_doctor(fleet)["connection"]["message"]
+
+
+def test_indexes_are_built_in_the_own_schema_behind_pgbouncer(pair):
+    direct = pair.primary.url(pair.primary.create(template="template0"))
+    valid = """SELECT relnamespace::regnamespace::text, relname FROM pg_index JOIN pg_class ON oid = indexrelid
+        WHERE indisvalid AND relname = ANY(%s)"""
+    with (
+        psycopg.connect(direct, autocommit=True) as other_application,
+        pgbouncer(direct) as url,
+        closing(open_store(f"{url}?{OWN_SCHEMA}")) as store,
+    ):
+        other_application.execute("CREATE SCHEMA oah")
+        store.migrate()
+        assert store.build_indexes(), "a new database has them"
+        for table in ("sessions", "runs"):
+            other_application.execute(f"CREATE TABLE public.{table} (LIKE oah.{table})")
+        other_application.execute("CREATE INDEX ix_sessions_watched ON public.sessions (id)")
+        other_application.execute(f"DROP INDEX {', '.join(f'oah.{name}' for name in LOOKUP_INDEXES)}")
+
+        assert store.build_indexes()
+        expected = {("oah", name) for name in LOOKUP_INDEXES} | {("public", "ix_sessions_watched")}
+        assert set(other_application.execute(valid, [list(LOOKUP_INDEXES)])) == expected
+        driver = StoreDriver(store, f"{direct}&{OWN_SCHEMA}")
+        driver.session()
+        complete_run(driver)
+        assert other_application.execute("SELECT count(*) FROM public.sessions").fetchone() == (0,)
 
 
 def test_timeouts_apply_behind_pgbouncer_and_do_not_leak_to_other_clients(pair):

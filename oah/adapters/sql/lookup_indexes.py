@@ -24,6 +24,7 @@ LOOKUP_INDEXES = {
     "ix_sessions_id_suffix": f"sessions (right(id, {ID_SUFFIX_LENGTH}))",
     "ix_runs_id_suffix": f"runs (right(id, {ID_SUFFIX_LENGTH}))",
 }
+"""The definition of each index. It starts with the table's name, which the builder qualifies with the schema."""
 
 
 def create_lookup_indexes(connection: Connection) -> None:

@@ -5,9 +5,11 @@ from contextlib import closing
 
 import psycopg
 import pytest
+from click.testing import CliRunner
 
 from oah.adapters.sql.lookup_indexes import LOOKUP_INDEXES
 from oah.adapters.sql.store import open_store
+from oah.cli.main import oah
 from oah.errors import Unavailable
 from tests.support import eventually
 from tests.support.harnesses.store_driver import StoreDriver
@@ -39,3 +41,12 @@ def test_build_blocks_no_write_and_survives_a_rival_and_an_interruption(postgres
         assert list_validity(driver) == [False]
         eventually(store.build_indexes, within=60, every=0.1)
         assert list_validity(driver) == [True] * len(LOOKUP_INDEXES)
+
+
+def test_failed_build_does_not_fail_the_upgrade(postgres_fresh_url, tmp_path):
+    with psycopg.connect(postgres_fresh_url, autocommit=True) as connection:
+        connection.execute("DROP INDEX IF EXISTS ix_runs_id_suffix; CREATE TABLE ix_runs_id_suffix ()")
+    env = {"OAH_DATABASE_URL": postgres_fresh_url, "OAH_DATA_DIR": str(tmp_path)}
+    result = CliRunner().invoke(oah, ["db", "upgrade"], env=env)
+    assert result.exit_code == 0, result.output
+    assert "an optional index was not built" in result.stderr

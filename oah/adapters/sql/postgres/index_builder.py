@@ -1,9 +1,16 @@
-"""Build the missing lookup indexes without blocking writes."""
+"""Build the missing lookup indexes without blocking writes.
+
+A concurrent build cannot run in a transaction. Behind a pooler, it therefore gets none of OAH's settings, including
+the search path. Every name is resolved in a transaction first, and the build uses only qualified names.
+"""
 
 from __future__ import annotations
 
 import logging
 from contextlib import closing
+from typing import Any
+
+from psycopg.sql import SQL, Composed, Identifier, Literal
 
 from oah.adapters.sql.lookup_indexes import LOOKUP_INDEXES
 from oah.adapters.sql.postgres.connections import BoundedConnection, Connector
@@ -11,35 +18,54 @@ from oah.adapters.sql.postgres.connections import BoundedConnection, Connector
 log = logging.getLogger(__name__)
 
 _LOCK = 0x0A4_1DE5
-_IS_VALID = "SELECT 1 FROM pg_index WHERE indexrelid = to_regclass(%s) AND indisvalid"
-_IS_BUILDING = """
+_SCHEMA = SQL("""
+SELECT nspname FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace
+WHERE pg_class.oid = 'dispatch_epochs'::regclass
+""")
+_VALID_INDEXES = SQL("""
+SELECT relname FROM pg_index JOIN pg_class ON pg_class.oid = indexrelid
+JOIN pg_namespace ON pg_namespace.oid = relnamespace WHERE indisvalid AND nspname = {}
+""")
+_IS_BUILDING = SQL("""
 SELECT 1 FROM pg_stat_progress_create_index
 WHERE datname = current_database() AND relid IN ('sessions'::regclass, 'runs'::regclass)
-"""
+""")
 
 
 def build_lookup_indexes(connector: Connector) -> bool:
     """Build the indexes, and return whether all exist. That is false while another process is building one."""
-    with closing(connector.open_for_migration()) as builder:
-        builder.autocommit = True
-        if not _list_missing(builder):
+    with closing(connector.open_for_migration()) as guard:
+        guard.begin()
+        [(schema,)] = _query(guard, _SCHEMA)
+        if not _list_missing(guard, schema):
             return True
-        with closing(connector.open_for_migration()) as guard:
-            # A transaction holds the lock, because a pooler does not keep a session. Waiting for it would deadlock:
-            # a concurrent build waits for every older statement.
-            guard.begin()
-            is_locked = guard.execute(f"SELECT pg_try_advisory_xact_lock({_LOCK})".encode()).fetchall()[0][0]
-            # The server continues the build of a client that was killed.
-            if not is_locked or builder.execute(_IS_BUILDING).fetchone():
-                return False
-            for name in _list_missing(builder):
-                log.info("building the index %s", name)
-                # An interrupted build leaves an invalid index.
-                builder.execute(f"DROP INDEX CONCURRENTLY IF EXISTS {name}".encode())
-                builder.execute(f"CREATE INDEX CONCURRENTLY {name} ON {LOOKUP_INDEXES[name]}".encode())
-            builder.execute("ANALYZE sessions, runs")
+        # A transaction holds the lock, because a pooler does not keep a session. Waiting for the lock would deadlock:
+        # a concurrent build waits for every older statement.
+        [(is_locked,)] = _query(guard, SQL("SELECT pg_try_advisory_xact_lock({})").format(_LOCK))
+        # The server continues the build of a client that was killed.
+        if not is_locked or _query(guard, _IS_BUILDING):
+            return False
+        _build(connector, schema, _list_missing(guard, schema))
     return True
 
 
-def _list_missing(connection: BoundedConnection) -> list[str]:
-    return [name for name in LOOKUP_INDEXES if not connection.execute(_IS_VALID, [name]).fetchone()]
+def _build(connector: Connector, schema: str, names: list[str]) -> None:
+    with closing(connector.open_for_migration()) as builder:
+        builder.autocommit = True
+        qualifier = Identifier(schema).as_string(builder)
+        for name in names:
+            log.info("building the index %s", name)
+            # An interrupted build leaves an invalid index.
+            builder.execute(f"DROP INDEX CONCURRENTLY IF EXISTS {qualifier}.{name}".encode())
+            builder.execute(f"CREATE INDEX CONCURRENTLY {name} ON {qualifier}.{LOOKUP_INDEXES[name]}".encode())
+        builder.execute(f"ANALYZE {qualifier}.sessions, {qualifier}.runs".encode())
+
+
+def _list_missing(guard: BoundedConnection, schema: str) -> list[str]:
+    valid = {name for (name,) in _query(guard, _VALID_INDEXES.format(Literal(schema)))}
+    return [name for name in LOOKUP_INDEXES if name not in valid]
+
+
+def _query(guard: BoundedConnection, statement: SQL | Composed) -> list[Any]:
+    """Run a statement without parameters. One with parameters would keep its snapshot, for which a build waits."""
+    return guard.execute(statement).fetchall()

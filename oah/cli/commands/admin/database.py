@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from datetime import timedelta
+from typing import TYPE_CHECKING
 
 import click
 
@@ -14,6 +15,10 @@ from oah.cli.connection import load_client_settings
 from oah.cli.direct import direct_store
 from oah.cli.output import emit_json, field, json_option, print_item, print_list
 from oah.core.parsing.masking import mask_url
+from oah.errors import OahError
+
+if TYPE_CHECKING:
+    from oah.ports.store.protocol import Store
 
 
 @click.group()
@@ -31,9 +36,21 @@ def upgrade(*, as_json: bool) -> None:
     settings = load_client_settings()
     with direct_store(settings) as store:
         store.migrate()
+        _build_indexes(store)
+        _print_database(settings.database, store.server_info(), as_json=as_json)
+
+
+def _build_indexes(store: Store) -> None:
+    """Build the optional indexes. They only make queries faster, so a failure does not fail the upgrade."""
+    try:
         if not store.build_indexes():
             click.echo("note: another process is still building indexes; the database is usable meanwhile", err=True)
-        _print_database(settings.database, store.server_info(), as_json=as_json)
+    except OahError as error:
+        click.echo(
+            f"warning: the schema is up to date, but an optional index was not built: {error}\n"
+            "The leader tries again. If a timeout ends the build behind a pooler, repeat this with a direct URL.",
+            err=True,
+        )
 
 
 @db.command()
