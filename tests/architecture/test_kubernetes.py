@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import copy
 from typing import Any
 from urllib.parse import urlsplit
@@ -142,9 +143,17 @@ class TestValid:
         documents = rendered["chart production"]
         (rules,) = load((ROOT / "deploy" / "prometheus" / "rules.yml").read_text())
         assert by_name(documents, "PrometheusRule")["oah"]["spec"] == rules
-        boards = by_name(documents, "ConfigMap")["oah-dashboards"]["data"]
+        maps = by_name(documents, "ConfigMap")
         for path in (ROOT / "grafana" / "dashboards").glob("*.json"):
-            assert boards[path.name].strip() == path.read_text().strip()
+            board = maps[f"oah-dashboard-{path.stem}"]
+            assert board["data"][path.name].strip() == path.read_text().strip()
+            assert board["metadata"]["labels"]["grafana_dashboard"] == "1"
+
+    def test_every_object_fits_a_client_side_apply(self, rendered: dict[str, list[Document]]) -> None:
+        """`kubectl apply` copies an object into an annotation, and Kubernetes allows 256 KiB of annotations."""
+        for name, documents in rendered.items():
+            for document in documents:
+                assert len(json.dumps(document)) < 200 * 1024, f"{name}: {document['metadata']['name']}"
 
 
 class TestPods:

@@ -244,4 +244,4 @@ metrics:
   # The alerts of deploy/prometheus/rules.yml. runbookUrl is the address of your copy of docs/how-to/runbooks.md.
   # grafanaUrl is the address of the Grafana to whose panels they link.
   rules: {enabled: false, labels: {}, runbookUrl: "", grafanaUrl: ""}
-  dashboards: {enabled: false, labels: {grafana_dashboard: "1"}} # a ConfigMap for Grafana's sidecar
+  dashboards: {enabled: false, labels: {grafana_dashboard: "1"}} # ConfigMaps for Grafana's sidecar

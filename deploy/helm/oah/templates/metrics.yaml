@@ -60,22 +60,23 @@ spec:
   {{- $.Files.Get "files/rules.yml" | replace "/d/oah-" $panels | replace $runbooks (.runbookUrl | default $runbooks) | nindent 2 }}
 {{- end }}
 {{- end }}
-{{- with .Values.metrics.dashboards }}
+{{- with $dashboards := .Values.metrics.dashboards }}
 {{- if .enabled }}
+{{- /* Together, the dashboards exceed the annotation into which `kubectl apply` copies an object. */}}
+{{- range $path, $_ := $.Files.Glob "files/dashboards/*.json" }}
 ---
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: {{ include "oah.fullname" $ }}-dashboards
+  name: {{ include "oah.fullname" $ }}-dashboard-{{ base $path | trimSuffix ".json" }}
   labels:
     {{- $labels | nindent 4 }}
-    {{- with .labels }}
+    {{- with $dashboards.labels }}
     {{- toYaml . | nindent 4 }}
     {{- end }}
 data:
-  {{- range $path, $_ := $.Files.Glob "files/dashboards/*.json" }}
   {{ base $path }}: |-
     {{- $.Files.Get $path | nindent 4 }}
-  {{- end }}
+{{- end }}
 {{- end }}
 {{- end }}
