@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-import json
 import copy
+import json
 from typing import Any
 from urllib.parse import urlsplit
 
