@@ -7,6 +7,7 @@ from pathlib import Path
 
 from oah import errors
 from oah.api.problems import _STATUS
+from oah.core.model.runs.error_owners import FAULTS
 from oah.core.model.runs.timeout import TimeoutReason
 from tests.support.source import dotted, python, tree
 
@@ -16,7 +17,7 @@ GUIDE = Path(__file__).with_name("error_guide.toml")
 
 
 def error_codes():
-    """Return a row for each code: the code, its HTTP statuses and its meaning."""
+    """Return a row for each code: the code, its HTTP statuses, its owner and its meaning."""
     guide = tomllib.loads(GUIDE.read_text())
     statuses = {str(reason): set() for reason in TimeoutReason}
     for kind in vars(errors).values():
@@ -25,7 +26,11 @@ def error_codes():
     for code, callee in _uses():
         statuses.setdefault(code, set()).update(_statuses(callee))
     assert not (missing := sorted(statuses.keys() - guide.keys())), f"describe {missing} in {GUIDE}"
-    return [[f"`{code}`", ", ".join(sorted(statuses.get(code, ()))) or "-", guide[code]] for code in sorted(guide)]
+    assert not (missing := sorted(guide.keys() - FAULTS.keys())), f"give {missing} an owner in error_owners.py"
+    return [
+        [f"`{code}`", ", ".join(sorted(statuses.get(code, ()))) or "-", FAULTS[code].owner.value, guide[code]]
+        for code in sorted(guide)
+    ]
 
 
 def _uses():

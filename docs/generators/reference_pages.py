@@ -64,7 +64,7 @@ def agents() -> str:
 TABLES: dict[str, tuple[Path, Callable[[], str]]] = {
     "settings": (REFERENCE / "settings.md", settings),
     "metrics": (REFERENCE / "metrics.md", metrics),
-    "errors": (REFERENCE / "errors.md", lambda: _table("Code | HTTP | Meaning", error_codes())),
+    "errors": (REFERENCE / "errors.md", lambda: _table("Code | HTTP | Owner | Meaning", error_codes())),
     "events": (REFERENCE / "events.md", events),
     "sdk": (REFERENCE / "sdk.md", sdk),
     "routes": (REFERENCE / "http.md", routes),

@@ -20,6 +20,7 @@ _PROBLEM_TEXTS = {
     "rejected_key": "The provider rejects a key",
     "provider_outage": "A model provider is unavailable",
     "repository_credential": "A repository rejects its credential",
+    "repository_outage": "A git server is unavailable",
     "silent_runs": "Active runs make no progress",
     "failing_pool": "A pool's runs keep failing",
     "quarantine": "Runs lost workers and are quarantined",
@@ -109,7 +110,7 @@ DASHBOARD = dashboard(
             "oah-queues",
             bars(
                 "Finished runs per minute",
-                "A task fails by itself, as with an exit code or a failed check. Any other failure is the platform's.",
+                "A task fails by itself or by its caller's settings. Workers and dependencies are the platform.",
                 {"{{outcome}}": f"60 * {total_rate('oah_finished_runs_total', 'outcome')}"},
             ),
         ),

@@ -61,7 +61,9 @@ def _code(text: str) -> str:
 
 
 def test_every_classified_error_code_has_a_message() -> None:
-    messages = dict(re.findall(r"^\| `(\w+)` \| .*? \| (.*) \|$", (REFERENCE / "errors.md").read_text(), re.MULTILINE))
+    messages = dict(
+        re.findall(r"^\| `(\w+)` \| .*? \| \w+ \| (.*) \|$", (REFERENCE / "errors.md").read_text(), re.MULTILINE)
+    )
     classified = {*ProviderError, *NON_RETRYABLE_CODES, *OPT_IN_RETRY_CODES, *REJECTED_CODES}
     assert classified - {*messages, RunStatus.CANCELLED} == set()
     assert [code for code, message in messages.items() if not re.search("[a-z]", message)] == []

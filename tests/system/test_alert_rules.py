@@ -28,6 +28,7 @@ def finished(**outcomes):
 FAULTS = {
     "OahWorkerBroken": problem("broken_worker"),
     "OahRepositoryRefuses": problem("repository_credential"),
+    "OahRepositoryUnavailable": problem("repository_outage"),
     "OahRunsSilent": problem("silent_runs"),
     "OahWorkspaceFlood": problem("flood"),
     "OahWakeChain": problem("wake_chain"),

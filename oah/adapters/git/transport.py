@@ -59,6 +59,11 @@ _FAILURES = (
         ),
         None,
     ),
+    (  # An SSH server has answered with a message instead of the repository. Each forge words its refusals differently.
+        "repository_authentication",
+        r"(ERROR|remote):.*Could not read from remote repository",
+        "check the repository's key and its permissions",
+    ),
 )
 
 

@@ -16,9 +16,8 @@ from enum import StrEnum
 from oah.core.model.changes.change import Result
 from oah.core.model.fleet.problem import ProblemKind
 from oah.core.model.providers.provider_error import ProviderError
+from oah.core.model.runs.error_owners import list_codes
 from oah.core.model.runs.question import DialogKind
-from oah.core.policy.dispatch.breaker import GIT_ERRORS, START_ERRORS
-from oah.core.policy.dispatch.circuits import CIRCUIT_OF_ERROR
 from oah.core.policy.maintenance.retention import RetentionKind, StorageKind
 from oah.core.policy.monitoring.totals import WAIT_BOUNDS, RunOutcome
 from oah.core.policy.monitoring.wait_reasons import WaitCode
@@ -202,7 +201,7 @@ _RUNS = (
     counter(
         "oah_runs_returned_total",
         "Failed attempts whose run a circuit breaker returned to the queue, by error code",
-        cause=of(*map(str, CIRCUIT_OF_ERROR), *START_ERRORS, *GIT_ERRORS),
+        cause=of(*list_codes(lambda fault: fault.circuit or fault.needs)),
     ),
     histogram(
         "oah_run_wait_seconds", "Time from a run becoming eligible to its start", _WAIT_BUCKETS, class_=_READY_CLASS
@@ -624,7 +623,7 @@ _AGENT_WORK = (
     ),
     gauge(
         "oah_pool_failing",
-        "1 if 25% of a pool's recent runs, and at least five, failed for a reason outside their tasks (leader)",
+        "1 if 25% of a pool's recent runs, and at least five, failed because of a worker or a dependency (leader)",
         pool=None,
     ),
     gauge("oah_problems", "Entries in the list of problems (leader)"),

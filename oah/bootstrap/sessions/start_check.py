@@ -10,7 +10,7 @@ from datetime import timedelta
 
 from oah.adapters.agents.version_probe import explain_failed_start
 from oah.core.dialogue.config.profile import Profile
-from oah.core.policy.dispatch.breaker import GIT_ERRORS
+from oah.core.model.runs.error_owners import Need, get_fault
 from oah.errors import OahError
 
 log = logging.getLogger(__name__)
@@ -32,7 +32,7 @@ class StartCheck:
         """Return the worker's fault behind an error code, or None if the check does not prove one."""
         if name not in self._profiles:
             return None
-        if code in GIT_ERRORS:
+        if get_fault(code).needs is Need.GIT:
             return explain_failed_start("git", self._path) if self._had_git else None
         try:
             return self._check_program(self._profiles[name])

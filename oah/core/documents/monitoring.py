@@ -138,7 +138,7 @@ class PoolOutcomes(TypedDict):
     pool: Annotated[str, "Name of the pool."]
     finished: Annotated[int, "Number of runs, without the cancelled ones."]
     errors: Annotated[dict[str, int], "Number of failed and timed-out runs by error code."]
-    failing: Annotated[bool, "Whether many runs failed for a reason outside their tasks."]
+    failing: Annotated[bool, "Whether many runs failed because of a worker or a dependency."]
 
 
 class ConnectionSlots(TypedDict):

@@ -8,11 +8,12 @@ from enum import Enum, auto
 
 from oah.core.model.dispatch.breaker import Circuit, CircuitKind, Failure
 from oah.core.model.providers.provider_rules import ProviderRules
+from oah.core.model.runs.error_owners import Need, get_fault
 from oah.core.model.runs.run import Outcome, RunError, RunStatus
 from oah.core.model.runs.turn import Continue, Prompt, Turn
 from oah.core.model.sessions.session import Session
-from oah.core.policy.dispatch.breaker import GIT_ERRORS, START_ERRORS, Withdrawal, may_move
-from oah.core.policy.dispatch.circuits import CIRCUIT_OF_ERROR, find_provider_circuit, find_repository_circuit
+from oah.core.policy.dispatch.breaker import Withdrawal, may_move
+from oah.core.policy.dispatch.circuits import find_failed_system, find_provider_circuit, find_repository_circuit
 from oah.errors import OahError
 from oah.ports.agent import TurnResult, TurnStatus
 from oah.ports.store.types import StartedRun
@@ -41,7 +42,7 @@ def extend_reach(earlier: Reach, turn: Turn, result: TurnResult, *, has_model: b
         return Reach.MODEL
     if earlier is not Reach.NO_INPUT or not isinstance(turn, Prompt | Continue):
         return Reach.UNKNOWN
-    if result.error_code in START_ERRORS:  # Some programs start only with their turn.
+    if get_fault(result.error_code).needs is Need.PROGRAM:  # Some programs start only with their turn.
         return Reach.NO_INPUT
     return Reach.NO_RESPONSE if has_model else Reach.UNKNOWN
 
@@ -59,8 +60,8 @@ class Breakers:
             return False
         error = outcome.error if outcome.status is RunStatus.FAILED else None
         try:
-            if error is not None and error.code in START_ERRORS | GIT_ERRORS and reach is not Reach.MODEL:
-                return self._move(started, error, reach)
+            if error and get_fault(error.code).needs and reach is not Reach.MODEL and self._move(started, error, reach):
+                return True
             self._record_success(started, outcome, reach)
             return error is not None and self._record_failure(started, error, reach)
         except OahError as problem:
@@ -84,7 +85,7 @@ class Breakers:
 
     def _record_success(self, started: StartedRun, outcome: Outcome, reach: Reach) -> None:
         circuits = []
-        if reach is Reach.MODEL and not (outcome.error and outcome.error.code.startswith("provider_")):
+        if reach is Reach.MODEL and not (outcome.error and _find_system(outcome.error, reach) is CircuitKind.PROVIDER):
             circuits.append(self._find_circuit(started.session, CircuitKind.PROVIDER))
         if outcome.status is RunStatus.COMPLETED:
             circuits.append(self._find_circuit(started.session, CircuitKind.REPOSITORY))
@@ -92,7 +93,7 @@ class Breakers:
             self.context.store.breakers.record_success(list(filter(None, circuits)), started.run.started_at)
 
     def _record_failure(self, started: StartedRun, error: RunError, reach: Reach) -> bool:
-        kind = CIRCUIT_OF_ERROR.get(error.code)
+        kind = _find_system(error, reach)
         circuit = None if kind is None else self._find_circuit(started.session, kind)
         if circuit is None or started.run.started_at is None:
             return False
@@ -120,3 +121,9 @@ class Breakers:
             return find_repository_circuit(session)
         profile = self.context.profile(session.lane.profile)
         return find_provider_circuit(session, profile.provider or ProviderRules()) if profile.has_model else None
+
+
+def _find_system(error: RunError, reach: Reach) -> CircuitKind | None:
+    has_input = reach is not Reach.NO_INPUT
+    has_response = reach in (Reach.MODEL, Reach.UNKNOWN)
+    return find_failed_system(error.code, error.message, has_input=has_input, has_response=has_response)

@@ -14,9 +14,9 @@ from datetime import timedelta
 
 from oah.core.model.fleet.drain import AtDeadline
 from oah.core.model.fleet.worker import WorkerCheck
+from oah.core.model.runs.error_owners import Owner, get_fault
 from oah.core.model.runs.run import Outcome, Run, RunError, RunStatus
 from oah.core.model.runs.timeout import TimeoutReason
-from oah.core.policy.monitoring.failure_rates import is_platform_fault
 from oah.errors import AgentError, LeaseError, OahError, Unavailable
 from oah.ports.agent import TurnResult, TurnStatus
 from oah.ports.homes import FILES_MISSING
@@ -41,8 +41,6 @@ log = logging.getLogger(__name__)
 
 NOT_STARTED = ("deadline_passed", "host_away", FILES_MISSING)
 """Error codes for an expired lease, a missing PTY host and missing session files. Nothing ran in these cases."""
-
-_POSSIBLE_WORKER_FAULTS = ("spawn_failed", "home_unavailable", "worktree_failed", "upload_failed", "agent_error")
 
 
 @dataclass(frozen=True, slots=True)
@@ -167,7 +165,7 @@ class Endings:
         return _fail(error, kind)
 
     def _explain_failed_start(self, error: OahError, assignment: Assignment, kind: str) -> Ending:
-        if error.code in NOT_STARTED or (error.code in _POSSIBLE_WORKER_FAULTS and self._fails_checks()):
+        if error.code in NOT_STARTED or (get_fault(error.code).suspects_host and self._fails_checks()):
             return ReleasedAttempt(assignment.fence, assignment.ready_class)
         if error.code in KEY_ERRORS and self._lacks_key(assignment):
             return ReleasedAttempt(assignment.fence, assignment.ready_class)
@@ -217,7 +215,7 @@ def describe_error(error: OahError) -> str:
 def log_failure(started: StartedRun, code: str, message: str, *, is_returned: bool) -> None:
     """Log a failed attempt. A task's own failure omits the message, which may quote its output."""
     run = started.run
-    is_own = not is_platform_fault(code)
+    is_own = get_fault(code).owner is Owner.TASK
     log.log(
         logging.INFO if is_own else logging.WARNING,
         "run %s, attempt %d, failed with %s%s (session %s, workspace %s, lane %s)%s",

@@ -14,10 +14,11 @@ from dataclasses import dataclass
 from enum import Enum
 
 from oah.core.dialogue.input.message_format import format_agent_message
+from oah.core.model.dispatch.breaker import CircuitKind
 from oah.core.model.ids import SessionId
 from oah.core.model.messaging.delivery import InjectionOutcome
 from oah.core.model.messaging.message import AgentMessage, WakeMode
-from oah.core.model.providers.provider_error import ProviderError
+from oah.core.model.runs.error_owners import list_codes
 from oah.core.model.runs.run import RunKind
 from oah.core.model.runs.turn import Message
 from oah.core.policy.messaging.wake import UNRECOVERABLE
@@ -39,7 +40,7 @@ NOT_ATTEMPTED_CODES = frozenset({"composer_not_empty", "agent_blocked"})
 WORKER_FAILURE_CODES = frozenset({"host_lost", *NOT_STARTED})
 """Error codes for worker failures, after which the run is recovered or released."""
 DELIVERY_FAILURE_CODES = frozenset({"delivery_failed", "delivery_unconfirmed", "agent_lost"})
-NO_MODEL_CODES = frozenset(ProviderError) - {ProviderError.CONTEXT_TOO_LONG, ProviderError.OTHER}
+NO_MODEL_CODES = frozenset(list_codes(lambda fault: fault.circuit is CircuitKind.PROVIDER and not fault.is_catch_all))
 """Error codes for provider failures that have nothing to do with the input."""
 MAX_WRITE_ATTEMPTS = 20
 """Attempts to record a delivery result while SQL is unavailable, half a second apart."""

@@ -494,6 +494,14 @@ groups:
           summary: "A git server refuses {{ $labels.culprit }} of workspace {{ $labels.workspace }}"
           runbook_url: docs/how-to/runbooks.md#oahrepositoryrefuses
           dashboard_url: /d/oah-overview?viewPanel=48083&var-cluster={{ $labels.cluster }}&var-deployment={{ $labels.oah_deployment }}
+      - alert: OahRepositoryUnavailable
+        expr: oah:problems{kind="repository_outage"}
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The git server of {{ $labels.culprit }} fails the runs of workspace {{ $labels.workspace }} ({{ $labels.cause }})"
+          runbook_url: docs/how-to/runbooks.md#oahrepositoryunavailable
+          dashboard_url: /d/oah-overview?viewPanel=48083&var-cluster={{ $labels.cluster }}&var-deployment={{ $labels.oah_deployment }}
       - alert: OahRunsSilent
         expr: oah:problems{kind="silent_runs"}
         for: 1m

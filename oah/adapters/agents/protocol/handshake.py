@@ -11,6 +11,7 @@ from oah.core.dialogue.protocol.fields import Json, get_object, get_text, get_va
 from oah.core.dialogue.protocol.rules import ProtocolRules
 from oah.core.dialogue.protocol.turn import INTERNAL_ERROR, RpcError
 from oah.core.model.providers.provider_error import ProviderError, classify_provider_error
+from oah.core.model.runs.error_owners import get_fault
 from oah.errors import AgentError
 from oah.ports.agent import RESUME_REFUSED, AgentKind, AgentSpec, ResumeInfo
 
@@ -72,7 +73,7 @@ class Handshake:
         if isinstance(error := self._wait(call), RpcError) and (error.code == INTERNAL_ERROR or error.code > 0):
             call = self._client.load_session(settings, replay=replay)
             cause = classify_provider_error(str(error), status=error.code if error.code > 0 else None)
-            code = cause.value if cause.transient else code
+            code = cause.value if get_fault(cause).is_transient else code
         self._require(call, f"resume {session_id}", code=code)
         return ResumeInfo(kind=AgentKind.RESUMED, session_ref=session_id, resumable=True)
 

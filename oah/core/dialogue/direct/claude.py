@@ -147,7 +147,9 @@ def convert_result(result: Json) -> Json | RpcError:
         return {"stopReason": "refusal"}
     if result.get("is_error"):
         status = result.get("api_error_status")
-        return RpcError(status if isinstance(status, int) else INTERNAL_ERROR, read_error(result))
+        kind = f"{get_text(result, 'api_error_code')} {get_text(result, 'api_error')}".strip()
+        data = {"errorKind": kind} if kind else None
+        return RpcError(status if isinstance(status, int) else INTERNAL_ERROR, read_error(result), data)
     return {"stopReason": "max_tokens" if result.get("stop_reason") == "max_tokens" else "end_turn"}
 
 

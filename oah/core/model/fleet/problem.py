@@ -15,6 +15,7 @@ class ProblemKind(StrEnum):
     REJECTED_KEY = "rejected_key"
     PROVIDER_OUTAGE = "provider_outage"
     REPOSITORY_CREDENTIAL = "repository_credential"
+    REPOSITORY_OUTAGE = "repository_outage"
     BROKEN_WORKER = "broken_worker"
     FAILING_POOL = "failing_pool"
     NO_WORKERS = "no_workers"

@@ -17,11 +17,6 @@ class ProviderError(StrEnum):
     CONTEXT_TOO_LONG = "provider_context_too_long"
     OTHER = "provider_error"
 
-    @property
-    def transient(self) -> bool:
-        """Whether the same request may succeed later. Only these errors are retried by default."""
-        return self in (ProviderError.RATE_LIMIT, ProviderError.UNAVAILABLE)
-
 
 @dataclass(frozen=True, slots=True)
 class ProviderFailure:
@@ -32,15 +27,21 @@ class ProviderFailure:
 
 
 _SEARCHED_CHARACTERS = 4096
+_KIND_ERRORS = {
+    "org_disabled_credential": ProviderError.AUTHENTICATION,
+    "organization_on_hold": ProviderError.AUTHENTICATION,
+    "usage_limit_reached": ProviderError.QUOTA,
+}
+"""Structured codes of providers and programs that say more than the status with which they come."""
 _CONTEXT = re.compile(
     r"context ?(length|window)|(prompt|input|context) ([ia]s )?too (long|large)|input token count.{0,40}exceeds"
 )
 _QUOTA = re.compile(
-    r"insufficient quota|credit balance|billing error|out of credits|usage ?limit|spend(ing)? limit|hit your \w* ?limit"
-    r"|quota exceeded\. check your plan|daily (\w+ )?quota|per ?day|terminalquota"
+    r"insufficient quota|credit balance|billing error|out of credits|usage ?limit|spend(ing)? limit"
+    r"|hit your (\w+ ){0,2}limit|quota exceeded\. check your plan|daily (\w+ )?quota|per ?day|terminalquota"
     r"|(?<!thinking )(?<!token )(?<!retry )budget ?(has been )?exceeded|(exceeded|crossed) ?budget|insufficient credits"
 )
-_STOPPED = re.compile(r"content filter|max output tokens")
+_STOPPED = re.compile(r"content (filter|policy)|max output tokens")
 _STATUS = re.compile(r"(?:^|(?:status|code|error|http)\W{0,4})([45]\d\d)(?![\w.]\d|\w)")
 _STATUS_ERRORS = {
     401: ProviderError.AUTHENTICATION,
@@ -73,9 +74,11 @@ def classify_provider_error(message: str, *, status: int | None = None, kind: st
     Args:
         message: The provider's or the program's error text.
         status: The HTTP status. If None, it is taken from the message where possible.
-        kind: The program's own error type, such as `authentication_failed`.
+        kind: The structured codes of the provider or the program, such as `authentication_failed`, between spaces.
     """
-    text = re.sub(r"[_-]", " ", f"{message[:_SEARCHED_CHARACTERS]} {kind}".lower())
+    if known := next(filter(None, map(_KIND_ERRORS.get, kind.split())), None):
+        return known
+    text = _normalize(message) + " " + _normalize(kind)
     if _CONTEXT.search(text):
         return ProviderError.CONTEXT_TOO_LONG
     if _QUOTA.search(text.replace("not your usage limit", "")):  # Sent with status 429, but a retry does not help.
@@ -86,3 +89,12 @@ def classify_provider_error(message: str, *, status: int | None = None, kind: st
         status = int(match[1])
     by_phrase = (error for error, pattern in _PHRASES.items() if pattern.search(text))
     return _STATUS_ERRORS.get(status or 0) or next(by_phrase, ProviderError.OTHER)
+
+
+def is_about_content(message: str) -> bool:
+    """Return whether a provider has refused or stopped one conversation, which says nothing about other requests."""
+    return _STOPPED.search(_normalize(message)) is not None
+
+
+def _normalize(text: str) -> str:
+    return re.sub(r"[_-]", " ", text[:_SEARCHED_CHARACTERS].lower())

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from oah.core.model.runs.error_owners import Owner, get_fault
 from oah.core.model.runs.report import DiffSummary
 from oah.core.model.runs.run import Run, RunKind, RunStatus, StopReason
 from oah.core.model.sessions.delegation import Child, ChildState, Merge
@@ -27,7 +28,7 @@ def describe_result(name: str, run: Run) -> str:
     lines = [f"{name} has finished."]
     if run.status is not RunStatus.COMPLETED:
         reason = f": {run.error.code}: {run.error.message}" if run.error else ""
-        lines = [f"{name} did not finish ({run.status}{reason}). To let it continue, delegate to it again."]
+        lines = [f"{name} did not finish ({run.status}{reason}). {_advise(run)}"]
     if (change := run.report.session_diff) is not None:
         lines.append(f"Its work so far: {_describe_change(change)}." + " Use apply to get it." * bool(change.files))
     lines += (f"Warning: {each}" for each in (*run.report.warnings, *(w.message for w in run.report.file_warnings)))
@@ -36,6 +37,20 @@ def describe_result(name: str, run: Run) -> str:
         if len(reply) > _MAX_REPLY_CHARACTERS:
             lines.append("[The reply was cut. Ask the child to write long results to a file.]")
     return "\n".join(lines)
+
+
+def _advise(run: Run) -> str:
+    """Tell a lead whether another task for the same child can succeed."""
+    fault = get_fault(run.error.code) if run.error else None
+    if fault is None or fault.owner in (Owner.TASK, Owner.WORKER):
+        return "To let it continue, delegate to it again."
+    if fault.is_transient:
+        return "An outside service failed, not the task. Delegate to it again later."
+    if fault.owner is Owner.CALLER:
+        return "The same request would fail again. Correct it, or tell the user if a setting has to change."
+    if fault.is_credential:
+        return "An outside service refuses the account, so delegating again would fail too. Tell the user."
+    return "An outside service failed. Delegate to it once more, and tell the user if it fails in the same way."
 
 
 def describe_deadlock(deadlock: Deadlock) -> str:

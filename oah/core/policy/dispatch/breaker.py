@@ -182,9 +182,6 @@ def _follow_trials(breaker: Breaker, state: Trying, seen: Observation, now: date
 # A worker's own program. Failed runs only raise the suspicion, because their sessions' settings can cause the same
 # errors. The proof is a start without those settings, which also serves as the trial.
 
-START_ERRORS = frozenset({"program_not_found", "spawn_failed", "agent_not_ready"})
-"""Errors of a program that has not got its input."""
-GIT_ERRORS = frozenset({"repository_failed", "worktree_failed"})
 MAX_MOVES = 10
 MAX_SINGLE_USE_MOVES = 3
 """Lower, because each move uses up a pod, and the next pod may have the same image."""

@@ -8,22 +8,29 @@ import re
 from collections.abc import Iterable, Sequence
 
 from oah.core.model.dispatch.breaker import Breaker, Circuit, CircuitKind
-from oah.core.model.providers.provider_error import ProviderError
+from oah.core.model.providers.provider_error import ProviderError, is_about_content
 from oah.core.model.providers.provider_rules import ProviderRules
+from oah.core.model.runs.error_owners import get_fault
 from oah.core.model.sessions.session import Session
 from oah.core.policy.providers.resolution import resolve_provider
 from oah.errors import InvalidRequest
 
-CIRCUIT_OF_ERROR: dict[str, CircuitKind] = {
-    ProviderError.AUTHENTICATION: CircuitKind.PROVIDER,
-    ProviderError.QUOTA: CircuitKind.PROVIDER,
-    ProviderError.UNAVAILABLE: CircuitKind.PROVIDER,
-    "repository_authentication": CircuitKind.REPOSITORY,
-}
-"""The only errors that a breaker counts. A rate limit has its own wait, and any other error may be the task's."""
 # If a profile does not declare its provider's variables, the session's secrets and these names stand for them.
 _ACCESS_NAME = re.compile(r"(KEY|TOKEN|BASE_URL|API_BASE|ENDPOINT)$")
 _KEY_NAME = re.compile(r"(API_KEY|AUTH_TOKEN)$")
+
+
+def find_failed_system(code: str, message: str, *, has_input: bool, has_response: bool) -> CircuitKind | None:
+    """Return the outside system against which a failed attempt counts.
+
+    An error without a code of its own counts only if the task cannot have caused it. For a git server, that is before
+    the agent has its input. For a provider, it is before the model's first response, as with a rejected model.
+    """
+    fault = get_fault(code)
+    if not fault.is_catch_all:
+        return fault.circuit
+    has_begun = has_input if fault.circuit is CircuitKind.REPOSITORY else has_response or is_about_content(message)
+    return None if has_begun else fault.circuit
 
 
 def find_provider_circuit(session: Session, rules: ProviderRules) -> Circuit:
@@ -75,12 +82,17 @@ def describe_fault(breaker: Breaker) -> str:
     """Return a clause that names a breaker's cause."""
     circuit = breaker.circuit
     credential = f"the secret {' or '.join(circuit.secrets)}" if circuit.secrets else "the sessions' credential"
-    if circuit.kind is CircuitKind.REPOSITORY:
-        return f"the git server of {circuit.subject} rejects {credential}"
-    if breaker.code == ProviderError.UNAVAILABLE:
-        return f"the model provider of {circuit.subject} is unavailable"
-    verb = "has no quota left for" if breaker.code == ProviderError.QUOTA else "rejects"
-    return f"the model provider of {circuit.subject} {verb} {credential}"
+    system = "git server" if circuit.kind is CircuitKind.REPOSITORY else "model provider"
+    fault = get_fault(breaker.code)
+    if breaker.code == ProviderError.QUOTA:
+        effect = f"has no quota left for {credential}"
+    elif breaker.code == ProviderError.RATE_LIMIT:
+        effect = f"limits the rate of {credential}"
+    elif fault.is_credential:
+        effect = f"rejects {credential}"
+    else:
+        effect = "is unavailable" if fault.is_transient else f"fails the requests with {breaker.code}"
+    return f"the {system} of {circuit.subject} {effect}"
 
 
 def _list_secrets(session: Session, variables: Iterable[str]) -> list[str]:

@@ -14,8 +14,9 @@ from oah.core.model.fleet.problem import Problem, ProblemKind
 from oah.core.model.fleet.worker import WorkerReport, describe_pressure
 from oah.core.model.ids import RunId, WorkspaceId
 from oah.core.model.providers.provider_error import ProviderError
+from oah.core.model.runs.error_owners import Owner, get_fault
 from oah.core.policy.dispatch.circuits import describe_fault
-from oah.core.policy.monitoring.failure_rates import WINDOW, PoolOutcomes, is_platform_fault
+from oah.core.policy.monitoring.failure_rates import WINDOW, PoolOutcomes
 
 SILENCE = timedelta(minutes=10)
 """A running run without output, a step or a progress report for this long is silent."""
@@ -53,8 +54,8 @@ class Endings:
 
     @property
     def may_be_workers_fault(self) -> bool:
-        """Whether a broken worker can cause this ending."""
-        return self.code is not None and (self.lacked_command or is_platform_fault(self.code))
+        """Whether a broken worker can cause this ending. A missing tool also fails a caller's setup command."""
+        return self.code is not None and (self.lacked_command or get_fault(self.code).owner is not Owner.TASK)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -109,12 +110,13 @@ def describe_breaker(found: OpenBreaker) -> Problem:
     circuit = breaker.circuit
     failed = max(breaker.failures - found.retries, 0)
     filters = ["--workspace", found.workspace, "--error-code", breaker.code]
+    is_credential = get_fault(breaker.code).is_credential
     if circuit.kind is CircuitKind.REPOSITORY:
-        kind = ProblemKind.REPOSITORY_CREDENTIAL
+        kind = ProblemKind.REPOSITORY_CREDENTIAL if is_credential else ProblemKind.REPOSITORY_OUTAGE
     else:
-        kind = ProblemKind.PROVIDER_OUTAGE if breaker.code == ProviderError.UNAVAILABLE else ProblemKind.REJECTED_KEY
+        kind = ProblemKind.REJECTED_KEY if is_credential else ProblemKind.PROVIDER_OUTAGE
         filters += ["--agent", circuit.subject]
-    secrets = () if kind is ProblemKind.PROVIDER_OUTAGE else circuit.secrets
+    secrets = circuit.secrets if is_credential else ()
     cures = [format_command("secret", "set", name, "--workspace", found.workspace) for name in secrets]
     if len(cures) != 1 or breaker.code == ProviderError.QUOTA:  # Of several secrets, one may be healthy.
         cures = [format_command("resume", "breaker", circuit.id)]
@@ -184,7 +186,8 @@ def find_failures(
         errors = _count_errors(rest)
         outcomes = PoolOutcomes(pool, sum(each.runs for each in rest), errors)
         if outcomes.is_failing or errors.total() >= max(_MIN_POOL_RUNS, _NEARLY_ALL * outcomes.finished):
-            code = next(code for code, _ in errors.most_common() if is_platform_fault(code) or not outcomes.is_failing)
+            ranked = (code for code, _ in errors.most_common())
+            code = next(code for code in ranked if get_fault(code).is_platform or not outcomes.is_failing)
             failed = [each for each in rest if each.code == code]
             yield _describe_pool(outcomes, code, failed, list_failure_times(pool, code))
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from enum import StrEnum
 
+from oah.core.model.runs.error_owners import get_fault
 from oah.core.model.runs.run import RunStatus
-from oah.core.policy.monitoring.failure_rates import is_platform_fault
 
 WAIT_BOUNDS = (0.1, 0.5, 1.0, 5.0, 15.0, 30.0, 60.0, 300.0, 1800.0, 7200.0)
 """The upper bounds of the wait histogram, in seconds. Stored totals are named after them, so never change one."""
@@ -48,7 +48,7 @@ class Endings:
         """The outcome under which the runs are counted."""
         if self.status in (RunStatus.COMPLETED, RunStatus.CANCELLED):
             return RunOutcome(self.status)
-        return RunOutcome.PLATFORM_FAILED if is_platform_fault(self.error_code or "") else RunOutcome.TASK_FAILED
+        return RunOutcome.PLATFORM_FAILED if get_fault(self.error_code).is_platform else RunOutcome.TASK_FAILED
 
     def list_additions(self) -> dict[str, float]:
         """Return the amount to add to each of the pool's totals."""

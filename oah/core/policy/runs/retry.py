@@ -15,6 +15,7 @@ from enum import StrEnum
 from typing import TypeVar
 
 from oah.core.model.providers.provider_error import ProviderError
+from oah.core.model.runs.error_owners import get_fault, list_codes
 from oah.core.model.runs.retry import MAX_RETRIES, NON_RETRYABLE_CODES, RetryOptions
 from oah.core.model.runs.run import RunStatus
 from oah.core.model.runs.timeout import TimeoutReason
@@ -23,7 +24,7 @@ T = TypeVar("T")
 OPT_IN_RETRY_CODES = frozenset(
     {
         *(reason.value for reason in TimeoutReason if reason.value not in NON_RETRYABLE_CODES),
-        *(error.value for error in ProviderError if not error.transient),
+        *(error.value for error in ProviderError if not get_fault(error).is_transient),
         "spawn_too_large",
         "input_too_large",
         "input_rejected",
@@ -45,7 +46,7 @@ PUBLISH_PACED = "publish_paced"
 UNATTENDED_RETRIES = {
     "max_retries": 10,
     "retry": {
-        "on": ["repository_unreachable", "provider_unavailable", "provider_rate_limit"],
+        "on": list_codes(lambda fault: fault.is_transient),
         "initial_seconds": 5,
         "factor": 2,
         "max_seconds": 300,

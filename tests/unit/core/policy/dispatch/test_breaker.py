@@ -13,9 +13,9 @@ from oah.core.model.providers.provider_rules import ProviderRules
 from oah.core.policy.dispatch import breaker as policy
 from oah.core.policy.dispatch.breaker import Admission, Candidate, Observation, PendingRun, TrialProgress, Withdrawal
 from oah.core.policy.dispatch.circuits import (
-    CIRCUIT_OF_ERROR,
     covers_session,
     describe_fault,
+    find_failed_system,
     find_provider_circuit,
     find_repository_circuit,
 )
@@ -200,7 +200,7 @@ def test_healthy_day_with_a_third_of_the_tasks_failing_opens_no_breaker():
     codes = random.Random(1).choices([None, "provider_unavailable", *own], [665, 2, *[55.5] * 6], k=8640)
     breaker = None
     for number, code in enumerate(codes):
-        if code in CIRCUIT_OF_ERROR:
+        if code and find_failed_system(code, "", has_input=True, has_response=True):
             breaker = fail(f"s{number}", breaker=breaker, second=10 * number, code=code)
         elif code is None and breaker and policy.is_disproved(breaker, breaker.circuit, at(10 * number - 120)):
             breaker = None
