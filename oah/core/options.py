@@ -20,6 +20,8 @@ CHANGEABLE_OPTIONS = ("model", "effort", "permissions", "allowed_hosts")
 """The session options that can change between runs."""
 INHERITED_HOSTS = "inherited_hosts"
 """A stored session option that is not part of the API. It is true if a parent's list limited `allowed_hosts`."""
+ANCESTORS = "ancestors"
+"""A stored session option that is not part of the API. It limits the `cwd` of a child. See `Ancestor`."""
 NEEDS_RELEASE = "needs_release"
 """A stored session option that is not part of the API. It is true if the session works on an outsider's issue."""
 AUTOMATIC_REVIEW = "automatic_review"

@@ -8,6 +8,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal, Protocol, TypeAlias
 
+from oah.core.options import SessionOptions
+
 Mechanism: TypeAlias = Literal["root namespaces", "user namespaces", "Landlock"]
 
 
@@ -36,6 +38,12 @@ class Sandbox(Protocol):
 
     def hides(self, path: Path) -> bool:
         """Return whether the sandbox hides a resolved path from a session that does not own it."""
+
+    def authorize_session(self, cwd: str, workspace_id: str, session_id: str, options: SessionOptions) -> Path:
+        """Like `authorize_cwd`, but also refuse a child a directory that its parent cannot reach.
+
+        Use this to build the sandbox of a session's program.
+        """
 
     def confinement(self, own: Sequence[Path]) -> Confinement | None:
         """Describe a sandbox that includes the resolved paths `own`. Return None if this host cannot isolate."""

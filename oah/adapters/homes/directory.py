@@ -94,7 +94,7 @@ class DirectoryHomes:
         config, previous = self._directories, session.home
         trees = SessionTrees(config, self._starting_blobs, session, rules)
         if session.cwd is not None and config.sandbox is not None:
-            config.sandbox.authorize_cwd(session.cwd, session.workspace_id, session.id)
+            config.sandbox.authorize_session(session.cwd, session.workspace_id, session.id, session.options)
         # A private TMPDIR is a mount of its own, and not every sandbox can rename its files into a project.
         tmp = config.temporary_directory(session.id) if session.cwd is None else None
         try:

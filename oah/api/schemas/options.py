@@ -8,6 +8,7 @@ from typing import Any, cast
 from oah.core.model.repositories.repository import decode_repository
 from oah.core.model.runs.run import Run, RunStatus
 from oah.core.options import (
+    ANCESTORS,
     AUTOMATIC_REVIEW,
     CHANGE,
     DELEGATED,
@@ -18,7 +19,7 @@ from oah.core.options import (
     SessionOptions,
 )
 
-_INTERNAL = frozenset({AUTOMATIC_REVIEW, CHANGE, DELEGATED, INHERITED_HOSTS, NEEDS_RELEASE})
+_INTERNAL = frozenset({ANCESTORS, AUTOMATIC_REVIEW, CHANGE, DELEGATED, INHERITED_HOSTS, NEEDS_RELEASE})
 
 
 def session_option_fields(options: SessionOptions) -> SessionOptions:

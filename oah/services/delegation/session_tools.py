@@ -13,7 +13,8 @@ from oah.core.model.runs.run import Run, RunStatus
 from oah.core.model.sessions.delegation import LEAD, Child, Delegated, find_lead, read_delegated
 from oah.core.model.sessions.session import SessionState
 from oah.core.policy.delegation import texts
-from oah.core.policy.delegation.inheritance import derive_child, find_level, follow_lead
+from oah.core.policy.delegation.child_fields import derive_delegate
+from oah.core.policy.delegation.inheritance import find_level, follow_lead
 from oah.core.policy.delegation.tools import Offer, offer_to_child, offer_to_lead
 from oah.core.policy.delegation.waits import Deadlock, News, NothingToAwait
 from oah.core.specs.run import RunSpec
@@ -49,13 +50,11 @@ class SessionTools(Tools):
         if isinstance(answer, Pending):
             return answer
         agent = settings.get("agent", self._own.options["delegate_to"][0])
-        child = derive_child(
-            self._own,
+        child = derive_delegate(
+            self._scope.describe_parent(self._services.rules),
             SessionId(self._services.ids.new("ses")),
             Delegated(lead=self._own.id, name=name, files=answer["files"]),
             agent=agent,
-            run_id=self._fence.run_id,
-            rules=self._services.rules,
         )
         self._give_task(self._store.delegation.add_child(self._lead, name, child, self._scope.parent), task)
         place = "on a copy of your files" if answer["files"] else "without your files, which are in no git repository"

@@ -9,22 +9,16 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
-from typing import cast
 
-from oah.core.model.access import actor
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.runs.run import Run
-from oah.core.model.sessions.session import Session, secret_names
-from oah.core.options import INHERITED_HOSTS, SessionOptions
+from oah.core.model.sessions.session import Session
 from oah.core.policy.access import admission
-from oah.core.policy.delegation.inheritance import inherit_provider, limit_permissions
-from oah.core.policy.isolation.hosts import require_within
+from oah.core.policy.delegation.child_fields import Parent, derive_child, derive_child_run
 from oah.core.policy.runs import children
-from oah.core.policy.sessions.agent_options import child_permissions
-from oah.core.policy.sessions.project_config import inherit_source
 from oah.core.specs.run import RunSpec
 from oah.core.specs.session import SessionSpec
-from oah.errors import Forbidden, NotFound
+from oah.errors import NotFound
 from oah.ports.clock import Clock, Ids
 from oah.ports.store.protocol import RunFence, RunStore, Store
 from oah.ports.store.sessions.children import ParentAttempt
@@ -78,14 +72,22 @@ class ParentScope:
 
         Raises `Forbidden`, `NotFound`, `InvalidRequest` or `Conflict` (`own_session`).
         """
-        parent = children.resolve_parent(RunId(spec.parent_run_id) if spec.parent_run_id else None, self.fence.run_id)
-        spec = spec.model_copy(update={"parent_run_id": parent})
-        if spec.publish is not None:
-            raise Forbidden("a child run cannot publish", code="child_repository")
-        children.validate_child_run(spec.effective_class, spec.on_busy)
+        parent = self.fence.run_id
+        spec = derive_child_run(spec, parent)
         self._get_accessible_session(session_id)
         key = admission.validate_idempotency_key(key)
         return spec, None if key is None else _scope_idempotency_key(parent, key)
+
+    def describe_parent(self, rules: admission.Rules) -> Parent:
+        """Return the limits on this run's child sessions."""
+        repository = read_repository(self.store.repositories, self.own)
+        return Parent(
+            session=self.own,
+            run_id=self.fence.run_id,
+            reach=self.rules.reach,
+            setup_hosts=() if repository is None else repository.setup_hosts,
+            rules=rules,
+        )
 
     def create_session(
         self,
@@ -102,17 +104,7 @@ class ParentScope:
         Raises `Forbidden`, or any error from validating and storing the session.
         """
         lane = self.own.lane
-        for name in spec.delegate_to:
-            self.rules.reach.check(replace(lane, profile=name), lane)
         spec = spec.model_copy(update={"agent": spec.agent or lane.profile, "pool": spec.pool or lane.pool})
-        if permissions := child_permissions(spec.permissions, self.own.options):
-            spec = spec.model_copy(update={"permissions": permissions})
-        inherited = self.own.options.get("allowed_hosts")
-        require_within(spec.allowed_hosts, inherited, owner="the parent's session")
-        if inherited is not None and spec.repository is not None and spec.repository.setup_hosts:
-            repository = read_repository(self.store.repositories, self.own)
-            limit = [*inherited, *(() if repository is None else repository.setup_hosts)]
-            require_within(spec.repository.setup_hosts, limit, owner="the parent's session")
         session = sessions.prepare(
             self.store,
             clock,
@@ -122,23 +114,10 @@ class ParentScope:
             agents=agents,
             rules=rules,
             use_defaults=False,
-            by=actor.of_run(self.fence.run_id),
         )
-        self.rules.reach.check(session.lane, lane)
-        worktree = None if spec.worktree is None else session.worktree
-        children.validate_child_repository(session, self.own)
-        children.validate_child_session(secret_names(session), worktree, self.own, wake=spec.wake)
-        if session.worktree is not None and not children.has_repository(session.worktree, self.own):
+        if spec.worktree is None and not _shares_worktree(session, self.own):
             session = replace(session, worktree=None)  # drop the workspace's default worktree
-        session = inherit_provider(limit_permissions(session, self.own, rules), self.own, rules)
-        agent = session.lane.profile
-        with_source = inherit_source(
-            session, self.own, rules.agent_options.get(agent), has_model=agent in rules.providers
-        )
-        session = replace(session, parent_run_id=self.fence.run_id, options=with_source)
-        if inherited is not None:
-            options = {"allowed_hosts": inherited, **session.options, INHERITED_HOSTS: True}
-            session = replace(session, options=cast(SessionOptions, options))
+        session = derive_child(session, self.describe_parent(rules))
         if admission.validate_idempotency_key(key) is not None:
             session = replace(session, id=SessionId(f"ses_{_digest(self.fence.run_id, str(key))[:26]}"))
         return self.store.child_runs.open_child_session(session, self.parent)
@@ -155,6 +134,10 @@ def get_child_run(store: RunStore, parent: RunId, run_id: RunId) -> Run:
     if run.parent_run_id != parent:
         raise NotFound(f"run {run_id} not found")
     return run
+
+
+def _shares_worktree(child: Session, parent: Session) -> bool:
+    return child.worktree is not None and parent.worktree is not None and child.worktree.repo == parent.worktree.repo
 
 
 def _scope_idempotency_key(run_id: RunId, key: str) -> str:

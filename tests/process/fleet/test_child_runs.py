@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 import shutil
 import tempfile
@@ -9,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from oah.client import Client
 from oah.testing.fleet import Fleet
 from tests.support.plugins.warm import warm
 from tests.support.source import ROOT
@@ -38,4 +40,19 @@ def test_a_child_runs_in_the_slot_of_the_run_that_waits_for_it(tmp_path: Path) -
         assert (below["state"], below["parent_run_id"]) == ("closed", done["id"])
         event_types = [event.type for event in client.stream(done["id"], after=0) if event.type != "run.output"]
         assert event_types == ["run.queued", "run.started", "run.waiting_tool", "run.resumed", "run.completed"]
+        check_child_stays_within_its_parents_reach(client)
     shutil.rmtree(directory, ignore_errors=True)
+
+
+def check_child_stays_within_its_parents_reach(client: Client) -> None:
+    other = client.execute("echo private > n.txt; pwd", session=client.create_session("shell"), timeout=60)
+    parent = client.create_session("shell", max_processes=500)
+    request = """curl -fsS -H "Authorization: Bearer $OAH_RUN_KEY" $OAH_API_URL/v1/sessions --json '{"cwd": "'%s'"}'"""
+    outcomes = []
+    for cwd in (other["output"].strip(), "$PWD"):
+        created = client.execute(f"echo shared > n.txt; {request % cwd}", session=parent, timeout=60, check=True)
+        child = json.loads(created["output"])
+        assert child["max_processes"] == 500
+        result = client.execute("cat n.txt", session=child, timeout=60)
+        outcomes.append(result["error"]["code"] if result["error"] else result["output"].strip())
+    assert outcomes == ["cwd_forbidden", "shared"]

@@ -1,5 +1,6 @@
 """Sandbox rules, the working directory check, and hosts that cannot isolate."""
 
+from contextlib import nullcontext
 from dataclasses import replace
 
 import pytest
@@ -7,6 +8,7 @@ import pytest
 from oah.bootstrap.isolation import sandbox
 from oah.cli.doctor.execution import examine_isolation
 from oah.cli.doctor.findings import Level
+from oah.core.options import ANCESTORS
 from oah.core.policy.isolation.sandbox import PathPolicy
 from oah.errors import AgentError, InvalidRequest
 from oah.settings import Settings
@@ -48,6 +50,36 @@ def test_cwd_in_foreign_data_is_refused(authorize, cwd):
 )
 def test_permitted_cwd_exposes_at_most_one_session_directory(authorize, tmp_path, cwd, needed):
     assert authorize(cwd) == tmp_path / needed
+
+
+@pytest.mark.parametrize(
+    ("cwd", "ancestors", "is_allowed"),
+    [
+        ("d/work/sibling", {}, True),
+        ("d/work/sibling", {"parent": None}, False),
+        ("d/homes/a/sibling", {"parent": None}, False),
+        ("d/work/parent/link", {"parent": None}, False),
+        ("d/work/sibling", {"parent": "project"}, False),
+        ("d/work/sibling", {"parent": "d"}, False),
+        ("d/work/parent/src", {"parent": None}, True),
+        ("d/homes/a/parent", {"parent": None}, True),
+        ("d/work/own", {"parent": None}, True),
+        ("project", {"parent": None}, True),
+        ("d/work/sibling/src", {"parent": "d/work/sibling"}, True),
+        ("d/homes/a/sibling", {"parent": "d/work/sibling"}, False),
+        ("d/work/sibling", {"parent": "d/work/sibling", "sibling": None}, True),
+        ("d/work/sibling", {"parent": None, "sibling": None}, False),
+        ("d/work/sibling", {"parent": "d/work/parent/link", "top": None}, False),
+    ],
+)
+def test_child_works_only_where_its_parent_can(tmp_path, cwd, ancestors, is_allowed):
+    for name in ("homes/a/sibling", "homes/a/parent", "work/sibling", "work/parent"):
+        (tmp_path / "d" / name).mkdir(parents=True)
+    (tmp_path / "d/work/parent/link").symlink_to("../sibling")
+    built = sandbox.build_sandbox(Settings(data_dir=tmp_path / "d"))
+    options = {ANCESTORS: [{"id": name, "cwd": own and f"{tmp_path}/{own}"} for name, own in ancestors.items()]}
+    with nullcontext() if is_allowed else pytest.raises(AgentError, match="hidden from the parent"):
+        built.authorize_session(f"{tmp_path}/{cwd}", "a", "own", options)
 
 
 def test_database_and_socket_outside_the_data_directory_are_hidden(tmp_path):

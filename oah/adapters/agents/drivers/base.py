@@ -201,7 +201,7 @@ class PtyAgent:
         spec, sandbox = self.spec, self.context.sandbox
         if sandbox is None:
             return None
-        cwd = sandbox.authorize_cwd(spec.cwd, spec.workspace_id, spec.session_id)
+        cwd = sandbox.authorize_session(spec.cwd, spec.workspace_id, spec.session_id, spec.options)
         home, scratch, *tmp = (
             Path(session_roots.resolve(each)) for each in (spec.home, self.scratch, spec.tmp) if each
         )

@@ -63,7 +63,7 @@ def _build_access_check(spec: AgentSpec, sandbox: Sandbox) -> Callable[[str], bo
     # Of the directories that a session could choose as its `cwd`, its sandbox shows only the chosen one.
     chosen = None
     with suppress(AgentError, OSError, ValueError):
-        chosen = sandbox.authorize_cwd(spec.cwd, spec.workspace_id, spec.session_id)
+        chosen = sandbox.authorize_session(spec.cwd, spec.workspace_id, spec.session_id, spec.options)
 
     def may_access(path: str) -> bool:
         try:

@@ -6,9 +6,8 @@ from dataclasses import replace
 from fnmatch import fnmatchcase
 from typing import Any, cast, get_args
 
-from oah.core.model.access.actor import of_run
 from oah.core.model.dispatch.lane import Lane
-from oah.core.model.ids import RunId, SessionId
+from oah.core.model.ids import SessionId
 from oah.core.model.messaging.message import WakeMode
 from oah.core.model.providers.provider_rules import ProviderRules
 from oah.core.model.sessions.delegation import Delegated
@@ -33,11 +32,11 @@ def derive_session(source: Session, session_id: SessionId, *, by: str | None) ->
     return replace(detached, id=session_id, options=cast(SessionOptions, options), actor=by)
 
 
-def derive_child(
-    lead: Session, session_id: SessionId, delegated: Delegated, *, agent: str, run_id: RunId, rules: Rules
+def request_delegate(
+    lead: Session, session_id: SessionId, delegated: Delegated, *, agent: str, rules: Rules
 ) -> Session:
-    """Return a lead's child. It has a directory of its own, and can neither publish nor delegate."""
-    child = derive_session(lead, session_id, by=of_run(run_id))
+    """Return the child that a lead requests. It has a directory of its own, and can neither publish nor delegate."""
+    child = derive_session(lead, session_id, by=None)
     if agent != lead.lane.profile:
         child = switch_agent(child, agent, rules)
     options: dict[str, Any] = {**child.options, DELEGATED: delegated, "messages_from": "related"}
@@ -46,9 +45,8 @@ def derive_child(
     return replace(
         child,
         options=cast(SessionOptions, options),
-        parent_run_id=run_id,
         title=delegated["name"],
-        wake=WakeMode.EAGER,
+        wake=WakeMode.LAZY,
         cwd=None,
         worktree=None,
         labels={name: value for name, value in lead.labels.items() if not name.startswith("oah.")},

@@ -1,23 +1,18 @@
 """Limit the child runs and sessions that an agent can create.
 
-Agents are untrusted, so a child gets no more access than its parent. It uses the same agent and pool unless the
-deployment allows others, only the parent's secrets and repository, and the `subagent` class. The workspace's quotas,
-rate limits and caps also apply.
+`oah.core.policy.delegation.child_fields` limits the fields of each child. The workspace's quotas, rate limits and caps
+also apply.
 
 The limits are exact under concurrent requests, because children are counted under the lock of the parent's session.
 """
 
 from __future__ import annotations
 
-from collections.abc import Set
 from dataclasses import dataclass
 
 from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import RunId
-from oah.core.model.messaging.message import WakeMode
-from oah.core.model.runs.run import OnBusy, RunClass
-from oah.core.model.sessions.session import Session, secret_names
-from oah.core.model.storage.home import Worktree
+from oah.core.model.sessions.session import Session
 from oah.errors import Conflict, Forbidden, LimitReached, RequestError
 
 ANY = "*"
@@ -106,18 +101,6 @@ def resolve_parent(requested: str | None, own: RunId) -> RunId:
     return own
 
 
-def validate_child_run(run_class: RunClass, on_busy: OnBusy) -> None:
-    """Validate the options of a run submitted by an agent.
-
-    Raises:
-        Forbidden: With code `child_class` or `child_steer`.
-    """
-    if run_class is not RunClass.SUBAGENT:
-        raise Forbidden(f"runs started by an agent must have class {RunClass.SUBAGENT}", code="child_class")
-    if on_busy is OnBusy.STEER:
-        raise Forbidden("a run key cannot steer another run", code="child_steer", hint="use on_busy=enqueue")
-
-
 def can_submit_to(session: Session, own: Session, run_id: RunId) -> bool:
     """Return whether the run may submit to a session. If not, callers must not reveal that it exists.
 
@@ -131,43 +114,3 @@ def can_submit_to(session: Session, own: Session, run_id: RunId) -> bool:
             hint="open a separate session for the child",
         )
     return session.parent_run_id == run_id
-
-
-def validate_child_session(
-    secrets: Set[str], worktree: Worktree | None, own: Session, *, wake: WakeMode = WakeMode.LAZY
-) -> None:
-    """Validate the options of a session created by an agent.
-
-    The session may use only the parent's secrets and repository. Eager wakes are forbidden because no run covers
-    a wake that an unrelated agent causes.
-
-    Raises:
-        Forbidden: With code `child_secret`, `child_worktree` or `child_wake`.
-    """
-    if wake is not WakeMode.LAZY:
-        raise Forbidden(
-            "a session opened by an agent must use wake mode lazy",
-            code="child_wake",
-            hint="submit a run to start its agent",
-        )
-    if others := secrets - secret_names(own):
-        raise Forbidden(f"the parent's session has no access to secret {min(others)}", code="child_secret")
-    if worktree is not None and not has_repository(worktree, own):
-        raise Forbidden("the parent's session is not a worktree of that repository", code="child_worktree")
-
-
-def validate_child_repository(child: Session, own: Session) -> None:
-    """Let a child session read only its parent's repository. Raises Forbidden (`child_repository`)."""
-    wanted, allowed = child.repository, own.repository
-    if wanted is None:
-        return
-    same = allowed is not None and wanted.url == allowed.url and wanted.secrets <= allowed.secrets
-    if not same or "auto_publish" in child.options:
-        raise Forbidden(
-            "a child session may only check out its parent's repository, and cannot publish", code="child_repository"
-        )
-
-
-def has_repository(worktree: Worktree, own: Session) -> bool:
-    """Return whether the parent session uses this repository. This is required even for the workspace's default."""
-    return own.worktree is not None and worktree.repo == own.worktree.repo

@@ -17,6 +17,8 @@ from pathlib import Path
 from oah.adapters.agents.host.sandbox import session_roots
 from oah.adapters.agents.host.sandbox.launcher import NESTING_PROBE
 from oah.adapters.agents.host.sandbox.launcher_pool import Command, LauncherPool, StartFailed
+from oah.core.model.sessions.ancestors import Ancestor, read_ancestors
+from oah.core.options import SessionOptions
 from oah.core.policy.isolation.sandbox import PathPolicy, list_exceptions, single_out
 from oah.errors import AgentError, Unavailable
 from oah.ports.sandbox import Confinement, Mechanism
@@ -71,6 +73,31 @@ class KernelSandbox:
 
     def hides(self, path: Path) -> bool:
         return self.mechanism is not None and self._read_policy().hides(str(path))
+
+    def authorize_session(self, cwd: str, workspace_id: str, session_id: str, options: SessionOptions) -> Path:
+        needed = self.authorize_cwd(cwd, workspace_id, session_id)
+        if needed == Path("/") or self._is_directory_of(needed, session_id, workspace_id):
+            return needed
+        for ancestor in read_ancestors(options):
+            if self._is_directory_of(needed, ancestor["id"], workspace_id):
+                break
+            if not self._works_in(ancestor, needed, workspace_id):
+                raise AgentError(
+                    f"the working directory {cwd} is hidden from the parent's session",
+                    code="cwd_forbidden",
+                    hint="choose the parent's own directory, or omit cwd",
+                )
+        return needed
+
+    def _is_directory_of(self, directory: Path, session_id: str, workspace_id: str) -> bool:
+        roots = (*self.work, *(root / workspace_id for root in self.homes))
+        return directory.name == session_id and directory.parent in roots
+
+    def _works_in(self, ancestor: Ancestor, directory: Path, workspace_id: str) -> bool:
+        with contextlib.suppress(AgentError):
+            if ancestor["cwd"] is not None:
+                return self.authorize_cwd(ancestor["cwd"], workspace_id, ancestor["id"]) == directory
+        return False
 
     def confinement(self, own: Sequence[Path]) -> Confinement | None:
         policy = self._read_policy()

@@ -9,14 +9,15 @@ from oah.core.model.dispatch.lane import Lane
 from oah.core.model.providers.provider_rules import ProviderKind, ProviderRules
 from oah.core.model.sessions.session import Session, SessionState
 from oah.core.policy.access.admission import Rules
+from oah.core.policy.delegation.child_fields import Parent, derive_delegate
 from oah.core.policy.delegation.inheritance import (
-    derive_child,
     derive_session,
     follow_lead,
     inherit_provider,
     limit_permissions,
 )
 from oah.core.policy.providers.caller import EXPORTED_ENDPOINTS
+from oah.core.policy.runs.children import ChildAllowlist
 from oah.errors import Forbidden, InvalidRequest
 
 LEVELS = frozenset(f"permissions={each}" for each in ("read_only", "ask", "edit", "all"))
@@ -78,9 +79,9 @@ def test_key_is_inherited_only_with_its_endpoint(child, added):
 
 
 def derive(lead, agent):
-    return derive_child(
-        lead, "ses_2", {"lead": lead.id, "name": "a", "files": None}, agent=agent, run_id="r", rules=RULES
-    )
+    lead = replace(lead, options={**lead.options, "delegate_to": [agent]})
+    parent = Parent(session=lead, run_id="r", reach=ChildAllowlist(), setup_hosts=(), rules=RULES)
+    return derive_delegate(parent, "ses_2", {"lead": lead.id, "name": "a", "files": None}, agent=agent)
 
 
 def test_leads_child_keeps_the_settings_that_fit_its_agent():

@@ -9,8 +9,6 @@ import pytest
 
 from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
-from oah.core.model.messaging.message import WakeMode
-from oah.core.model.runs.run import OnBusy, RunClass
 from oah.core.model.sessions.session import Session, SessionState
 from oah.core.model.storage.home import Worktree
 from oah.core.policy.runs import children
@@ -57,17 +55,6 @@ def test_parent_must_be_calling_run() -> None:
     assert caught.value.code == "not_its_child"
 
 
-@pytest.mark.parametrize("run_class", [RunClass.INTERACTIVE, RunClass.BACKGROUND])
-def test_children_require_subagent_class_and_cannot_steer(run_class: RunClass) -> None:
-    children.validate_child_run(RunClass.SUBAGENT, OnBusy.INTERRUPT)
-    with pytest.raises(Forbidden) as caught:
-        children.validate_child_run(run_class, OnBusy.ENQUEUE)
-    assert caught.value.code == "child_class"
-    with pytest.raises(Forbidden) as caught:
-        children.validate_child_run(RunClass.SUBAGENT, OnBusy.STEER)
-    assert caught.value.code == "child_steer"
-
-
 def test_run_may_submit_only_to_child_sessions() -> None:
     with pytest.raises(Conflict) as caught:
         children.can_submit_to(OWN, OWN, RUN)
@@ -90,46 +77,3 @@ def test_other_agents_and_pools_require_allowlist() -> None:
     with pytest.raises(Forbidden):
         named.check(Lane("far", "python"), own)
     ChildAllowlist(frozenset({"*"}), frozenset({"*"})).check(Lane("anywhere", "anything"), own)
-
-
-def test_child_is_limited_to_parent_secrets_and_repository() -> None:
-    children.validate_child_session({"git"}, Worktree(repo="/src/app", ref="topic"), OWN)
-    with pytest.raises(Forbidden) as caught:
-        children.validate_child_session({"prod"}, None, OWN)
-    assert caught.value.code == "child_secret"
-    for own in (OWN, replace(OWN, worktree=None)):
-        with pytest.raises(Forbidden) as caught:
-            children.validate_child_session(set(), Worktree(repo="/src/other"), own)
-        assert caught.value.code == "child_worktree"
-
-
-def test_child_session_cannot_wake_eagerly() -> None:
-    with pytest.raises(Forbidden) as refused:
-        children.validate_child_session(set(), None, OWN, wake=WakeMode.EAGER)
-    assert refused.value.code == "child_wake"
-
-
-SHOP = {"url": "https://git.test/shop.git", "secret": "git"}
-
-
-@pytest.mark.parametrize(
-    "options", [{}, {"repository": SHOP}, {"repository": {"url": SHOP["url"]}}], ids=["none", "same", "no secret"]
-)
-def test_child_may_read_its_parents_repository(options) -> None:
-    parent = replace(OWN, options={"repository": SHOP})
-    assert children.validate_child_repository(replace(OWN, options=options), parent) is None
-
-
-@pytest.mark.parametrize(
-    ("options", "parent"),
-    [
-        ({"repository": SHOP}, {}),
-        ({"repository": SHOP | {"url": "https://git.test/other.git"}}, {"repository": SHOP}),
-        ({"repository": SHOP | {"secret": "other"}}, {"repository": SHOP}),
-        ({"repository": SHOP, "auto_publish": {}}, {"repository": SHOP}),
-    ],
-)
-def test_child_gets_no_other_repository_or_secret_and_cannot_publish(options, parent) -> None:
-    with pytest.raises(Forbidden) as refused:
-        children.validate_child_repository(replace(OWN, options=options), replace(OWN, options=parent))
-    assert refused.value.code == "child_repository"
