@@ -20,10 +20,12 @@ class OahError(Exception):
         code: Stable, machine-readable error code.
         retryable: Whether the same call may succeed later.
         hint: Suggested fix for the user, if any.
+        run_id: The run for which a client was waiting, if any.
     """
 
     code = "error"
     retryable = False
+    run_id: str | None = None
 
     def __init__(self, message: str, *, code: str | None = None, hint: str | None = None) -> None:
         super().__init__(message)

@@ -6,7 +6,7 @@ Start with `Client` or `AsyncClient`. Methods return dicts whose types are in `d
 
 from typing import TYPE_CHECKING
 
-from oah.client.callbacks import Refusal
+from oah.client.callbacks import Refusal, ask_in_terminal
 from oah.client.client import Client, Event, SubmitItem
 from oah.client.keyed_session import KeyedSession
 from oah.client.own_run import OwnRun
@@ -37,6 +37,7 @@ __all__ = [
     "OwnRun",
     "Refusal",
     "SubmitItem",
+    "ask_in_terminal",
     "documents",
     "events",
     "verify_webhook",

@@ -15,7 +15,7 @@ import httpx
 
 from oah.client.bridge import await_, run_bridged
 from oah.client.connections import Connect, ConnectionPool, Pools, SharedTransport
-from oah.client.sse import TIMEOUT_MESSAGE
+from oah.client.patience import TIMEOUT_MESSAGE
 from oah.client.transport import Transport, WebSocket
 
 if TYPE_CHECKING:

@@ -13,7 +13,7 @@ import json
 import os
 import time
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
-from contextlib import ExitStack, closing, contextmanager, nullcontext, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from datetime import datetime, timedelta
 from functools import partial
 from inspect import signature
@@ -37,6 +37,7 @@ from oah.client.endpoint import read_text
 from oah.client.jobs import JobCalls
 from oah.client.keyed_session import KeyedSession
 from oah.client.mailboxes import MailboxCalls
+from oah.client.patience import TIMEOUT_MESSAGE, Budget, compute_deadline, use_budget, waiting_for
 from oah.client.pauses import PauseCalls
 from oah.client.pools import PoolCalls
 from oah.client.repositories import RepositoryCalls
@@ -44,7 +45,7 @@ from oah.client.results import ResultCalls
 from oah.client.schedules import ScheduleCalls
 from oah.client.sent_requests import SentRequests
 from oah.client.sessions import SessionCalls
-from oah.client.sse import RUN_END_EVENTS, TIMEOUT_MESSAGE, Event, SseFrame, decode_event, follow_frames
+from oah.client.sse import RUN_END_EVENTS, Event, SseFrame, decode_event, follow_frames
 from oah.client.steps import StepCalls
 from oah.client.terminal import TerminalCalls
 from oah.client.transport import Json, Transport
@@ -53,7 +54,7 @@ from oah.client.workers import WorkerCalls
 from oah.core import documents
 from oah.core.documents.events import AnyEvent
 from oah.core.options import RunOptions, SessionOptions
-from oah.errors import InvalidRequest, NotFound, OahError, RunFailed
+from oah.errors import InvalidRequest, NotFound, OahError, RunFailed, Unavailable
 
 __all__ = ["Client", "Event", "SubmitItem", "TERMINAL"]
 
@@ -267,6 +268,9 @@ class Client(
         that repeats another's `idempotency_key` leaves that call's run alone. Use `submit` for work that outlives the
         caller.
 
+        Once the run is accepted, the call outlasts an outage of the API until `timeout`, or else for 90 seconds. An
+        outage never cancels the run. Each later error names the run, and an `OahError` has its `run_id`.
+
         Args:
             prompt: Text to send to the agent, or the `Path` of a file that contains it.
             agent: Agent profile for a new session, which is closed afterwards.
@@ -276,8 +280,10 @@ class Client(
             check: Raise an error unless the run completes successfully.
             on_text: Called with each piece of live output. With `AsyncClient`, each callback may be async.
             on_question: Called with each `documents.Question`. It returns an answer such as `"yes"`, a `Refusal`, or
-                None to leave the question open. Without it, the run waits for an answer from elsewhere.
-            on_restart: Called without arguments when the run starts again, and may repeat its text so far.
+                None to leave the question open. Without it, the run waits for an answer from elsewhere. After an
+                answer that is not valid, it is called again, up to three times in all.
+            on_restart: Called without arguments when the text so far is void, because the run starts again or
+                corrects its reply.
             **options: Options of `submit`, and for a new session also those of `create_session`. Pass the
                 session's metadata as `session_metadata`.
 
@@ -288,30 +294,31 @@ class Client(
             RunFailed: With `check`, if the run did not complete. It has `code`, `run_id` and `output`.
             InvalidRequest: If both `agent` and `session` are given, or neither and there is no default agent.
             TimeoutError: If the timeout expires.
+            Unavailable: If the API stays unreachable. An accepted run continues.
         """
         if agent is not None and session is not None:
             raise InvalidRequest("pass either agent or session, not both")
         arguments: dict[str, Any] = dict(options)
-        key = options.get("idempotency_key")
+        owns_run = not options.get("idempotency_key")
+        key = arguments["idempotency_key"] = options.get("idempotency_key") or new_idempotency_key()
         with ExitStack() as cleanup:
-            owns_run = not key
             if session is None:
                 session = created = self.create_session(agent, idempotency_key=key, **pop_session_arguments(arguments))
-                cleanup.callback(lambda: _try_cleanup(self.close_session, created, cancel=owns_run))
+                cleanup.push(lambda _, error, __: self._close_own_session(created, error, owns_run=owns_run))
             sent = SentRequests()
             try:
-                with sent.track():
-                    run = self.submit(session, prompt, **arguments)
+                run = self._submit_until_certain(partial(self.submit, session, prompt, **arguments), sent, timeout)
             finally:
                 owns_run = owns_run or sent.in_doubt > 0  # A try without a response may have created the run.
             owns_run = owns_run or not run["replayed"]
-            with self._cancel_on_error(run) if owns_run else nullcontext():
+            deadline = _compute_deadline(timeout)
+            with self._end_wait(run, owns_run=owns_run), waiting_for(run["id"], deadline):
                 if on_text or on_question or on_restart:
                     callbacks = Callbacks(
                         on_text=on_text,
                         on_restart=on_restart,
                         on_question=on_question,
-                        deadline=_compute_deadline(timeout),
+                        deadline=deadline,
                         resolve=self._api.resolve,
                         read_run=partial(self.run, run),
                         send_input=partial(self.send_input, run),
@@ -319,7 +326,7 @@ class Client(
                     self._follow_with(callbacks, run)
                 else:
                     self.wait(run, timeout=timeout)
-            result = self._read_whole_result(run)
+                result = self._read_whole_result(run)
         if check and result["status"] != "completed":
             error = result["error"] or {"code": result["status"], "message": result["status"]}
             failure = RunFailed(f"run {result['id']} did not complete: {error['message']}", code=error["code"])
@@ -327,18 +334,41 @@ class Client(
             raise failure
         return result
 
+    def _submit_until_certain(
+        self, submit: Callable[[], documents.SubmitReceipt], sent: SentRequests, timeout: timedelta | float | None
+    ) -> documents.SubmitReceipt:
+        """Submit a run. If a try may have created it, outlast the outage as for an accepted run."""
+        with sent.track():
+            try:
+                return submit()
+            except Unavailable:
+                if not sent.in_doubt:
+                    raise
+            with use_budget(Budget(_compute_deadline(timeout))):
+                return submit()
+
+    def _close_own_session(self, session: Ref, error: BaseException | None, *, owns_run: bool) -> None:
+        """Close the session that `execute` has created. A failure must not hide the result or the original error."""
+        with suppress(OahError):
+            self.close_session(session, cancel=owns_run and not isinstance(error, Unavailable))
+
     @contextmanager
-    def _cancel_on_error(self, run: documents.SubmitReceipt) -> Iterator[None]:
+    def _end_wait(self, run: documents.SubmitReceipt, *, owns_run: bool) -> Iterator[None]:
+        """Cancel the caller's own run after any error except an outage, and name the run in a timeout."""
         try:
             yield
+        except Unavailable:
+            raise
         except BaseException as error:
+            is_cancelled = False
             with suppress(OahError):
-                if (
-                    self.cancel(run)["result"] != "too_late"
-                    and isinstance(error, TimeoutError)
-                    and error.args == (TIMEOUT_MESSAGE,)
-                ):
-                    error.args = (f"run {run['id']} did not finish in time, so its cancellation was requested",)
+                is_cancelled = owns_run and self.cancel(run)["result"] != "too_late"
+            if isinstance(error, TimeoutError) and error.args == (TIMEOUT_MESSAGE,):
+                error.args = (
+                    f"run {run['id']} did not finish in time, so its cancellation was requested"
+                    if is_cancelled
+                    else f"run {run['id']}: {TIMEOUT_MESSAGE}",
+                )
             raise
 
     def _follow_with(self, callbacks: Callbacks, run: Ref) -> None:
@@ -417,10 +447,11 @@ class Client(
         path = f"/v1/runs/{quote_id(run_id)}"
         run = self._fetch(documents.RunDetail, "GET", path, params={"wait_seconds": poll}, patience=poll)
         last = None
-        while run["status"] not in TERMINAL:
-            for frame in self._follow(run, last, deadline):
-                last = decode_event(frame).number
-            run = self.run(run)
+        with waiting_for(run["id"], deadline):
+            while run["status"] not in TERMINAL:
+                for frame in self._follow(run, last, deadline):
+                    last = decode_event(frame).number
+                run = self.run(run)
         return run
 
     def stream(
@@ -682,19 +713,13 @@ def pop_session_arguments(arguments: dict[str, Any]) -> dict[str, Any]:
     return session
 
 
-def _try_cleanup(action: Callable[..., object], *args: Any, **kwargs: Any) -> None:
-    """Run a cleanup request whose failure must not hide the result or the original error."""
-    with suppress(OahError):
-        action(*args, **kwargs)
-
-
 def new_idempotency_key() -> str:
     """Generate a random idempotency key."""
     return os.urandom(16).hex()
 
 
 def _compute_deadline(timeout: timedelta | float | None) -> float | None:
-    return None if timeout is None else time.monotonic() + (to_seconds(timeout) or 0.0)
+    return compute_deadline(to_seconds(timeout))
 
 
 def _encode_submit_item(item: SubmitItem) -> Json:

@@ -9,20 +9,17 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import Any
 
+from oah.client.patience import TIMEOUT_MESSAGE, Budget, Outage
 from oah.client.transport import Transport, compute_retry_delay
 from oah.errors import Unavailable
 
 READ_TIMEOUT = 45.0
 """Seconds of silence after which a connection counts as dead: three missed 15-second keep-alives."""
 
-MAX_RECONNECTS = 20
-"""Consecutive connections without an event before the stream gives up, about 90 seconds in total."""
-
 STABLE_SECONDS = 5.0
 
 RUN_END_EVENTS = frozenset({"run.completed", "run.failed", "run.cancelled", "run.timed_out"})
 RESET = "reset"
-TIMEOUT_MESSAGE = "timed out while waiting for events; nothing was cancelled"
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,7 +27,7 @@ class Event:
     """A run or session event.
 
     `number` is its sequence number within the session. The type `reset` means that events up to `number` were deleted.
-    `restarts` means that the run is queued again, and may repeat its text.
+    `restarts` means that the run's text so far is void, because the run starts again or corrects its reply.
     """
 
     number: int
@@ -64,31 +61,31 @@ def follow_frames(
     """Yield the frames after a position, reconnecting as needed.
 
     The stream ends when the server returns 204 or closes after an event type in `ends`. `deadline` is a
-    `time.monotonic` value. Raises `TimeoutError`, `NotFound`, or `Unavailable` after repeated connection failures.
+    `time.monotonic` value. Raises `TimeoutError`, `NotFound`, or without a deadline `Unavailable` after a long outage.
     """
     last, name = after, ""
-    empty_connections = 0
+    outage: Outage | None = None
+    failures = 0
     while True:
-        requested_delay, opened_at = 0.0, time.monotonic()
+        opened_at = time.monotonic()
         try:
             for frame in _read(api, path, last, deadline, params or {}):
-                empty_connections = 0
-                last, name = frame.id or last, frame.name
-                yield frame
+                if frame is not None or time.monotonic() - opened_at >= STABLE_SECONDS:
+                    outage, failures = None, 0
+                if frame is not None:
+                    last, name = frame.id or last, frame.name
+                    yield frame
             if name in ends:
                 return
             _require_stable(opened_at)
-            empty_connections = 0
+            outage, failures = None, 0
         except _StreamExhausted:
             return
         except Unavailable as failure:
-            requested_delay = failure.retry_after.total_seconds()
-            if empty_connections >= MAX_RECONNECTS:
-                raise
-        _check_deadline(deadline)
-        empty_connections += 1
-        if empty_connections > 1:
-            api.sleep(_clamp_to_deadline(max(compute_retry_delay(empty_connections), requested_delay), deadline))
+            outage = outage or Outage(Budget(deadline))
+            failures += 1
+            pause = 0.0 if failures == 1 else max(compute_retry_delay(failures), failure.retry_after.total_seconds())
+            api.sleep(outage.plan_pause(failure, pause))
         _check_deadline(deadline)
 
 
@@ -104,10 +101,6 @@ class _StreamExhausted(Exception):
     """The server returned 204 because all events were already sent."""
 
 
-def _clamp_to_deadline(seconds: float, deadline: float | None) -> float:
-    return seconds if deadline is None else max(0.0, min(seconds, deadline - time.monotonic()))
-
-
 def _check_deadline(deadline: float | None) -> None:
     if deadline is not None and time.monotonic() >= deadline:
         raise TimeoutError(TIMEOUT_MESSAGE)
@@ -115,8 +108,8 @@ def _check_deadline(deadline: float | None) -> None:
 
 def _read(
     api: Transport, path: str, last: str | None, deadline: float | None, query: Mapping[str, Any]
-) -> Iterator[SseFrame]:
-    """Yield the frames of one connection."""
+) -> Iterator[SseFrame | None]:
+    """Yield the frames of one connection, and None for each keep-alive."""
     timeout, params = READ_TIMEOUT, dict(query)
     if deadline is not None:  # Request frequent keep-alives so that an idle stream meets the deadline.
         timeout, params["keep_alive"] = min(READ_TIMEOUT, max(0.05, deadline - time.monotonic())), 1
@@ -126,15 +119,14 @@ def _read(
         yield from _parse(lines, deadline)
 
 
-def _parse(lines: Iterator[str], deadline: float | None) -> Iterator[SseFrame]:
+def _parse(lines: Iterator[str], deadline: float | None) -> Iterator[SseFrame | None]:
     name, position, data = "message", "", list[str]()
     for line in lines:
         _check_deadline(deadline)
         field_name, _, value = line.partition(":")
         value = value.removeprefix(" ")
         if not line:
-            if data:
-                yield SseFrame(name, position, "\n".join(data))
+            yield SseFrame(name, position, "\n".join(data)) if data else None
             name, position, data = "message", "", []
         elif field_name == "event":
             name = value

@@ -8,6 +8,7 @@ from typing import Any
 
 from oah.client.base import ClientBase, omit_none, quote_id, to_seconds
 from oah.client.encoding import Ref
+from oah.client.patience import get_budget
 from oah.core import documents
 
 
@@ -135,7 +136,9 @@ class StepCalls(ClientBase):
             Unavailable: `worker_silent` if the worker did not respond. No input was sent.
         """
         body = {"input": text, **omit_none(question=question, reason=reason or None)}
-        return self._fetch(documents.InputReceipt, "POST", f"/v1/runs/{quote_id(run_id)}/input", body=body, once=True)
+        # A question takes only one answer. A caller that waits for the run ignores the conflict that a repeat causes.
+        once = question is None or get_budget() is None
+        return self._fetch(documents.InputReceipt, "POST", f"/v1/runs/{quote_id(run_id)}/input", body=body, once=once)
 
     def steps(self, run_id: Ref) -> list[documents.Step]:
         """List a run's steps.

@@ -2,7 +2,7 @@
 
 Most requests are idempotent, including submits, which carry a key. They are retried after connection errors, timeouts,
 502, 503 and 504, using `Retry-After` or exponential backoff with jitter. Other requests are retried only if the server
-certainly did not process them.
+certainly did not process them. While a caller waits for a run, `oah.client.patience` replaces the number of retries.
 """
 
 from __future__ import annotations
@@ -25,6 +25,7 @@ import httpx
 from oah.client.connections import Connect, Pools, ProcessPools, SharedTransport
 from oah.client.encoding import encode_body, encode_query
 from oah.client.endpoint import is_loopback, resolve_endpoint
+from oah.client.patience import Outage, get_budget
 from oah.client.sent_requests import get_sent_requests
 from oah.core.parsing.masking import mask_text, mask_url
 from oah.core.parsing.retry_after import parse_retry_after
@@ -210,22 +211,22 @@ class Transport:
         content, own_headers = _encode_request(body, headers or {})
         all_headers = {**self._headers, **own_headers}
         sent = get_sent_requests()
+        budget = get_budget()
+        outage: Outage | None = None
         tries = 0
         while True:
             tries += 1
+            timeout = patience + (self._timeout if budget is None else budget.limit_request(self._timeout))
             failure: OahError
             wait: float | None = None
             sent.in_doubt += 1
             try:
                 with self._pools.current().borrow() as http:
-                    response = http.request(
-                        method, url, content=content, headers=all_headers, timeout=self._timeout + patience
-                    )
+                    response = http.request(method, url, content=content, headers=all_headers, timeout=timeout)
             except httpx.TransportError as error:
                 failure = self.connection_error(error)
                 had_no_effect = isinstance(error, NEVER_SENT)
-                if once and not had_no_effect:
-                    raise failure from error
+                failure.__cause__ = error
             else:
                 if response.status_code not in RETRYABLE_STATUSES:
                     sent.in_doubt -= 1
@@ -235,9 +236,13 @@ class Transport:
                 wait = _read_wait(response)
             if had_no_effect:
                 sent.in_doubt -= 1
-            if tries > self._retries or (once and not had_no_effect):
+            if (once and not had_no_effect) or (budget is None and tries > self._retries):
                 raise failure
-            self.sleep(compute_retry_delay(tries, retry_after=wait))
+            pause = compute_retry_delay(tries, retry_after=wait)
+            if budget is not None:
+                outage = outage or Outage(budget)
+                pause = outage.plan_pause(failure, pause)
+            self.sleep(pause)
 
     def _require_success(self, response: httpx.Response) -> httpx.Response:
         if not response.is_success:
@@ -340,4 +345,4 @@ def compute_retry_delay(tries: int, *, retry_after: float | None = None) -> floa
     """Return a jittered retry delay in seconds, from the server's `Retry-After` or exponential backoff."""
     if retry_after is not None:
         return min(retry_after, MAX_RETRY_AFTER_SECONDS) * random.uniform(1.0, 1.25)
-    return float(min(MAX_BACKOFF_SECONDS, INITIAL_BACKOFF_SECONDS * 2 ** (tries - 1)) * random.uniform(0.5, 1.0))
+    return float(min(MAX_BACKOFF_SECONDS, INITIAL_BACKOFF_SECONDS * 2 ** min(tries - 1, 16)) * random.uniform(0.5, 1.0))

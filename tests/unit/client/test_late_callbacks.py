@@ -7,7 +7,7 @@ import pytest
 
 from oah.client.async_transport import _finish_by
 from oah.client.callbacks import Callbacks
-from oah.client.sse import TIMEOUT_MESSAGE
+from oah.client.patience import TIMEOUT_MESSAGE
 
 
 def test_approval_after_the_timeout_is_not_sent():

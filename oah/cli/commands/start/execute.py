@@ -32,7 +32,7 @@ from oah.cli.spec_options import Spec, run_options, session_options, to_submit_a
 from oah.cli.task_choice import show_id
 from oah.cli.unsaved_files import warn_about_unsaved_files
 from oah.cli.waiting import report_waiting
-from oah.errors import NotFound, OahError
+from oah.errors import NotFound, OahError, Unavailable
 from oah.runtime.gc_tuning import freeze_gc, pause_gc
 
 if TYPE_CHECKING:
@@ -268,6 +268,8 @@ def _converse(
     after: int | None = None,
 ) -> _Outcome:
     """Follow a run from the event after `after`, and then run the reason for each refused request."""
+    from oah.client.patience import waiting_for
+
     client = server.client
     spec = {name: value for name, value in options.run_spec.items() if name not in _FIRST_PROMPT_FIELDS}
     while True:
@@ -286,11 +288,12 @@ def _converse(
         lead = LeadFollower(client, follower) if "delegate_to" in session else None
         if options.follow:
             interrupted = False
-            with report_waiting(client, run_id, queued_only=True):
+            with report_waiting(client, run_id, queued_only=True), waiting_for(run_id):
                 (lead or follower).follow(after=after)
         else:
             interrupted = _follow_or_cancel(client, run_id, lead or follower, after=after)
-        run = _collect_result(client, run_id)
+        with waiting_for(run_id):
+            run = _collect_result(client, run_id)
         if lead is not None:
             lead.finish(run, quiet=not options.shows_progress)
         if interrupted or follower.refusal is None:
@@ -351,8 +354,9 @@ def _hang_up(_number: int, _frame: object) -> None:
 def _close_session(client: Client, session: documents.Session, service: Service | None) -> None:
     """Close the session. A reopened one may have got prompts from elsewhere, which keep it open."""
     keeps_agent = service is not None and service.keeps_agent
+    cancel = not session["event_seq"] and not isinstance(sys.exception(), Unavailable)  # An outage cancels no run.
     try:
-        closed = client.close_session(session["id"], cancel=not session["event_seq"], keep_agent=keeps_agent)
+        closed = client.close_session(session["id"], cancel=cancel, keep_agent=keeps_agent)
         warn_about_unsaved_files(closed)
     except OahError as error:
         if error.code != "session_busy":
@@ -363,7 +367,9 @@ def _follow_or_cancel(
     client: Client, run_id: str, follower: RunFollower | LeadFollower, *, after: int | None = None
 ) -> bool:
     """Follow the run to its end, and return whether the user interrupted it."""
-    with report_waiting(client, run_id, queued_only=True), contextlib.suppress(KeyboardInterrupt):
+    from oah.client.patience import waiting_for
+
+    with report_waiting(client, run_id, queued_only=True), contextlib.suppress(KeyboardInterrupt), waiting_for(run_id):
         follower.follow(after=after)
         return False
     try:

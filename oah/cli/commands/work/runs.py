@@ -135,6 +135,7 @@ def submit(
     With --by-key, the run goes to the open session that has the key SESSION, which is created if there is none.
     """
     from oah.client import KeyedSession
+    from oah.client.patience import compute_deadline, waiting_for
 
     if follow and as_json:
         raise click.UsageError("--follow and --json cannot be used together; use --wait --json")
@@ -149,11 +150,14 @@ def submit(
         else:
             click.echo(accepted["id"])
         return
-    with report_waiting(client, accepted["id"]):
+    with (
+        report_waiting(client, accepted["id"]),
+        waiting_for(accepted["id"], compute_deadline(wait_timeout)),
+    ):
         if follow:
             _print_output(client.stream(accepted["id"], timeout=wait_timeout))
         ended = client.wait(accepted["id"], timeout=wait_timeout)
-    result = client.result(accepted["id"])
+        result = client.result(accepted["id"])
     if as_json:
         emit_json({**ended, "output": result.get("output"), "exit_code": result.get("exit_code")})
     elif not follow:
