@@ -169,6 +169,7 @@ class TurnRequest:
 
     Attributes:
         command: Allow input that the program treats as a slash command. Otherwise it is rejected.
+        may_expand_paths: The program may read the files that the input names, as if its user had typed it there.
         timeout: Maximum duration of this attempt, or None for no limit.
         deadline_in: Time remaining until the run's deadline.
         idle: Maximum time without progress, or None for the profile's default.
@@ -194,6 +195,7 @@ class TurnRequest:
     attempt: int
     input: str
     command: bool = False
+    may_expand_paths: bool = False
     timeout: timedelta | None = None
     deadline_in: timedelta | None = None
     idle: timedelta | None = None

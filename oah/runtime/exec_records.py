@@ -63,9 +63,13 @@ class ExecRecords:
         (self._directory / f"{run_id}.typed").touch()
 
     def mark_attended(self, session_id: str) -> None:
-        """Record for a rollback to 0.7.0 that a person has started a session. Raises OSError."""
+        """Record that a person has started a session in a terminal. Raises OSError."""
         self._directory.mkdir(mode=0o700, exist_ok=True)
         write_atomic(self._directory / f"{session_id}.attended", "each typed run has its own record\n")
+
+    def is_started_by_person(self, session_id: str) -> bool:
+        """Return whether `mark_attended` has recorded the session."""
+        return os.path.exists(f"{self._directory}/{session_id}.attended")
 
     def is_attended(self, session_id: str, run_id: str) -> bool:
         """Return whether a person has typed a run's command in a terminal.

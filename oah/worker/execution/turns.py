@@ -83,7 +83,9 @@ class TurnRunner:
         )
         match turn:
             case Prompt():
-                return request(turn=turn_key(run), options=options, command=run.allows_command)
+                is_own = run.parent_run_id is None and self.records.is_started_by_person(run.session_id)
+                command = run.allows_command
+                return request(turn=turn_key(run), options=options, command=command, may_expand_paths=command or is_own)
             case Continue():
                 return request(turn=turn_key(run), options=options, continues=True, approval=turn.approval)
             case Message(message=message):

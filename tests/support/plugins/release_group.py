@@ -26,6 +26,8 @@ MOVED = (
     "system/agents/test_conformance.py::*",
     "system/agents/test_daily_work.py::*",
     "system/agents/test_run_endings.py::*",
+    # Claude Code keeps a prompt with its own switch, and one with an escaped path.
+    "system/agents/test_prompt_text.py::*",
     # The journeys of the two ACP adapters stay with the direct profiles.
     "system/agents/*claude-code-acp*",
     "system/agents/*codex-acp*",
@@ -228,6 +230,8 @@ KEPT = (
         f"system/agents/test_daily_work.py::*[claude-code-direct:{cell}]"
         for cell in ("allow_rule", "deny_rule", "output_limit", "output_schema", "plan_mode", "questions")
     ),
+    "system/agents/test_prompt_text.py::*[claude-code-direct]",
+    "system/agents/test_prompt_text.py::test_prompt_*[claude-code-headless]",
     "system/agents/test_daily_work.py::*[codex-direct:mcp_server]",
     "system/agents/test_run_endings.py::*[claude-code-direct:subagent_during_reply]",
     "system/agents/test_run_endings.py::*[claude-code-direct:stray_turn]",

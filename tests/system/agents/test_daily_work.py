@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from oah.adapters.agents.drivers.coding_agent import BACKGROUND_WARNING
+from oah.adapters.agents.drivers.prompt_paths import ESCAPED_WARNING
 from oah.adapters.mock_model import TOKENS, Response
 from oah.core.dialogue.turn_log import REFUSAL_WARNING
 from tests.support import eventually
@@ -174,6 +175,9 @@ def verify_odd_prompts(stack, agent):
         run = session.complete(prompt)
         if agent == "claude-code" and "\t" in prompt:
             assert "tabs" in run["warnings"][0]
+        elif "@build" in prompt and not is_codex(agent) and agent != "claude-code-direct":
+            assert run["warnings"] == [ESCAPED_WARNING]
+            assert stack.model.requests_containing(prompt.replace("@", "\\@"))
         else:
             assert stack.model.requests_containing(prompt)
     image = session.repository / "shot.png"

@@ -36,6 +36,8 @@ from oah.errors import AgentError
 class AcpClient:
     """Implements `Client` for ACP itself."""
 
+    takes_literal_text = False
+
     def __init__(self, directory: Path, *, uid: int | None) -> None:
         """Create the pipes in `directory`. Raises OSError."""
         self.session_id = ""
@@ -93,7 +95,7 @@ class AcpClient:
         """Name the conversation."""
         return self._call("session/set_title", schema.SetSessionTitleRequest(session_id=self.session_id, title=title))
 
-    def prompt(self, text: str, files: Sequence[Json] = ()) -> Call:
+    def prompt(self, text: str, files: Sequence[Json] = (), *, is_literal: bool = True) -> Call:
         """Start a turn. The response arrives when it ends."""
         return self._call("session/prompt", self._build_prompt(text, files))
 

@@ -41,6 +41,7 @@ class DirectClient(ABC):
 
     def __init__(self, connection: LineConnection, warn: Callable[[str], None]) -> None:
         self.session_id = ""
+        self.takes_literal_text = False
         self._connection = connection
         self._warn = warn
         self._turn = Call({})

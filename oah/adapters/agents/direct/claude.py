@@ -8,9 +8,11 @@ from collections.abc import Callable, Sequence
 from oah.adapters.agents.direct.base import CAPABILITIES, DirectClient, OnResponse, complete
 from oah.adapters.agents.direct.connection import LineConnection
 from oah.adapters.agents.protocol.interface import Call
+from oah.core.dialogue.config.versions import is_older
 from oah.core.dialogue.direct import claude
 from oah.core.dialogue.direct.claude_permissions import Site
 from oah.core.dialogue.direct.content import build_form
+from oah.core.dialogue.input.mentions import has_mention
 from oah.core.dialogue.protocol.fields import Json, get_list, get_object, get_text
 from oah.core.dialogue.protocol.steps import SUBAGENT_FIELD
 from oah.core.dialogue.protocol.turn import RpcError
@@ -19,6 +21,8 @@ from oah.core.dialogue.user_configuration import OWN_MODE
 STATE_EVENTS_ENV = {"CLAUDE_CODE_EMIT_SESSION_STATE_EVENTS": "1"}
 _NO_STATE_WARNING = "the program does not report when it is idle, so the run may have ended before its subagents"
 _NO_CONVERSATION = "No conversation found"
+_LITERAL_TEXT_VERSION = "2.1.248"
+"""Earlier versions ignore `client_composed`."""
 _UNAUTHORIZED = 401
 _KEY_RETRIES = 5
 """The program would retry a rejected key for minutes. These retries take about 20 seconds, enough to renew a login."""
@@ -60,8 +64,12 @@ class ClaudeClient(DirectClient):
 
     def initialize(self, *, subagents: bool) -> Call:
         """See `Client`."""
-        self._control("initialize", self._settings, complete(self._startup, lambda _: CAPABILITIES))
+        self._control("initialize", self._settings, complete(self._startup, self._read_capabilities))
         return self._startup
+
+    def _read_capabilities(self, response: Json) -> Json:
+        self.takes_literal_text = not is_older(get_text(response, "claude_code_version"), _LITERAL_TEXT_VERSION)
+        return CAPABILITIES
 
     def new_session(self, settings: Json) -> Call:
         """See `Client`."""
@@ -85,19 +93,19 @@ class ClaudeClient(DirectClient):
         self._control("rename_session", {"title": title}, complete(call))
         return call
 
-    def prompt(self, text: str, files: Sequence[Json] = ()) -> Call:
+    def prompt(self, text: str, files: Sequence[Json] = (), *, is_literal: bool = True) -> Call:
         """See `Client`."""
         self._turn = Call()
         self._result = self._rejection = None
         self._queued_inputs.clear()
-        self._send_input([{"type": "text", "text": text}, *map(claude.convert_file, files)])
+        self._send_input(text, files, is_literal=is_literal)
         return self._turn
 
     def steer(self, text: str) -> Call:
         """See `Client`."""
         if self._turn.response is not None:
             return Call({})
-        self._queued_inputs.add(self._send_input([{"type": "text", "text": text}]))
+        self._queued_inputs.add(self._send_input(text, (), is_literal=True))
         return Call({"outcome": "injected"})
 
     def cancel(self) -> None:
@@ -113,9 +121,12 @@ class ClaudeClient(DirectClient):
         self._queued_inputs.clear()
         self._control("interrupt", {"cancel_queued": True}, end_turn)
 
-    def _send_input(self, content: list[Json]) -> str:
+    def _send_input(self, text: str, files: Sequence[Json], *, is_literal: bool) -> str:
         key = str(uuid.uuid4())
-        self._connection.send({"type": "user", "uuid": key, "message": {"role": "user", "content": content}})
+        content = [{"type": "text", "text": text}, *map(claude.convert_file, files)]
+        # The switch can also delay the program's own reminders until the first tool call, so only a mention gets it.
+        switch = {"client_composed": True} if is_literal and has_mention(text) else {}
+        self._connection.send({"type": "user", "uuid": key, "message": {"role": "user", "content": content}, **switch})
         return key
 
     def _control(self, subtype: str, fields: Json, on_response: OnResponse) -> None:

@@ -109,7 +109,7 @@ class CodexClient(DirectClient):
         """See `Client`."""
         return self._call("thread/name/set", {"threadId": self.session_id, "name": title})
 
-    def prompt(self, text: str, files: Sequence[Json] = ()) -> Call:
+    def prompt(self, text: str, files: Sequence[Json] = (), *, is_literal: bool = True) -> Call:
         """See `Client`."""
         turn = self._turn = Call()
 

@@ -7,6 +7,7 @@ import os
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
+from datetime import timedelta
 from pathlib import Path
 
 from oah.adapters.agents.drivers.agent_files import session_arguments
@@ -14,6 +15,7 @@ from oah.adapters.agents.drivers.attachments import AttachedFile
 from oah.adapters.agents.drivers.base import DriverContext, PtyAgent
 from oah.adapters.agents.drivers.checkout_config import ignore_checkout
 from oah.adapters.agents.drivers.instruction_updates import InstructionUpdates
+from oah.adapters.agents.drivers.prompt_paths import PromptPaths
 from oah.adapters.agents.drivers.provider_launch import add_provider
 from oah.adapters.agents.drivers.settings_keys import isolate_from_settings
 from oah.adapters.agents.drivers.stray_turns import StrayTurns
@@ -28,6 +30,7 @@ from oah.core.model.providers.usage import Usage
 from oah.core.parsing.structured_output import format_instruction
 from oah.errors import AgentError
 from oah.ports.agent import AgentSpec, TurnRequest, TurnResult, TurnStatus
+from oah.ports.store.fleet.commands import InputDelivery
 
 _MISSING_LOG_WARNING = (
     "the program's log has no record of this turn, so its steps and tokens are missing; "
@@ -64,6 +67,7 @@ class CodingAgent(PtyAgent):
         self.launch.add(profile.options.title, spec.conversation_title)
         self._mount_points: list[Path] = []
         self._instructions = InstructionUpdates(spec)
+        self._prompt_paths = PromptPaths(spec, profile)
         self.stray_turns = StrayTurns(spec, context.telemetry, self.measure_usage)
         self.tool_hook = ToolHook(spec, self.scratch)
         if spec.deny_patterns or (self.signal_rules and f"{{scratch}}/{TOOL_LOG}" in self.signal_rules.extra_files):
@@ -96,13 +100,25 @@ class CodingAgent(PtyAgent):
                 raise AgentError(f"cannot pass the settings to the agent: {error}", code="spawn_failed") from error
 
     def extend_prompt(self, request: TurnRequest, files: Sequence[AttachedFile] = ()) -> TurnRequest:
-        """Add changed instructions, references to the files, and the request for structured output."""
+        """Add changed instructions, references to the files, and the request for structured output.
+
+        Every turn's text passes through here, so this also keeps the program from expanding the paths in it.
+        """
         if self.profile.options.instructions is not None:
             request = self._instructions.begin_turn(request, is_resumed=self.conversation.is_resuming)
         parts = [self.profile.options.attachments.replace("{value}", str(file.path)) for file in files]
+        protect = str if request.may_expand_paths else self.protect_text
         if "output_schema" in request.options:
-            parts.append(format_instruction(request.options["output_schema"]))
-        return replace(request, input="\n\n".join([request.input, *parts]))
+            parts.append(protect(format_instruction(request.options["output_schema"])))
+        return replace(request, input="\n\n".join([protect(request.input), *parts]))
+
+    def protect_text(self, text: str) -> str:
+        """Return a text in which no path makes the program read a file, or else warn in the run."""
+        return self._prompt_paths.protect(text)
+
+    def steer(self, text: str, timeout: timedelta, *, is_answer: bool = False) -> InputDelivery:
+        """Send text to the running turn. Its paths stay text."""
+        return super().steer(self.protect_text(text), timeout, is_answer=is_answer)
 
     def begin_logged_turn(self, request: TurnRequest, prompt: str) -> SignalReader | None:
         """Save a checkpoint before the prompt is sent, and return a reader if the profile describes a log."""
@@ -120,7 +136,11 @@ class CodingAgent(PtyAgent):
 
         Call this before finishing.
         """
-        logged = (*self.launch.warnings, *(signals.log.warnings if signals else ()))
+        logged = (
+            *self.launch.warnings,
+            *self._prompt_paths.take_warnings(),
+            *(signals.log.warnings if signals else ()),
+        )
         return (UNENFORCED_WARNING, *logged) if used_tools and self.tool_hook.leaves_rules_unenforced else logged
 
     def price_usage(self, reported: Usage, log: TurnLog | None) -> Usage:

@@ -289,7 +289,7 @@ class ProtocolAgent(CodingAgent):
         monitor = self.create_monitor(process, request, control)
         self._turn = ProtocolTurn(
             self._client,
-            self._client.prompt(request.input, blocks),
+            self._client.prompt(request.input, blocks, is_literal=not request.may_expand_paths),
             TurnState(self._rules, command=request.command),
             activity=self._activity,
             on_update=self._observe,
@@ -305,6 +305,10 @@ class ProtocolAgent(CodingAgent):
         )
         request.delivered(InjectionOutcome.CONFIRMED)
         return self._drive(self._turn, monitor, control)
+
+    def protect_text(self, text: str) -> str:
+        """Leave the text unchanged if the program has its own switch."""
+        return text if self._client.takes_literal_text else super().protect_text(text)
 
     def _begin_checkpoint(self, request: TurnRequest) -> TurnRequest:
         """Mark the start of the turn, unless it continues an earlier one."""

@@ -48,6 +48,8 @@ class Client(Protocol):
     """
 
     session_id: str
+    takes_literal_text: bool
+    """Whether the program can be told not to expand the paths in a text. It is known after `initialize`."""
 
     def initialize(self, *, subagents: bool) -> Call:
         """Negotiate the protocol."""
@@ -67,11 +69,11 @@ class Client(Protocol):
     def set_title(self, title: str) -> Call:
         """Name the conversation."""
 
-    def prompt(self, text: str, files: Sequence[Json] = ()) -> Call:
-        """Start a turn. The response arrives when it ends."""
+    def prompt(self, text: str, files: Sequence[Json] = (), *, is_literal: bool = True) -> Call:
+        """Start a turn. The response arrives when it ends. `is_literal` needs `takes_literal_text`."""
 
     def steer(self, text: str) -> Call:
-        """Add text to the running turn, without ever starting another turn."""
+        """Add literal text to the running turn, without ever starting another turn."""
 
     def cancel(self) -> None:
         """Ask the program to end the running turn."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any, Self
+from typing import Any, Literal, Self
 
 from pydantic import Field, model_validator
 
@@ -136,6 +136,9 @@ class OptionsTable(Schema):
     """The level to which the program's behaviour amounts if a session sets none. It limits the session's children."""
     attachments: str = ""
     """Text that refers the model to the file `{value}`. ACP needs no entry."""
+    mentions: Literal["checked", "escape", "warn"] = "warn"
+    """How to treat `@path` in a prompt. `checked`: the program reads no file that its own tool would need an approval
+    for. `escape`: it does, unless a backslash precedes the `@`. `warn`: the run gets a warning."""
     output_schema: bool = False
     """The program passes a prompt of several lines to a model. ACP needs no entry."""
     tool_hook: LaunchTable | None = None
@@ -169,6 +172,7 @@ class OptionsTable(Schema):
             "project_files",
             "default_permissions",
             "approve_apply",
+            "mentions",
         }
         names = {name for name, value in self if value} - internal
         names |= {"project_config"} if self.ignore_project else set()

@@ -1,0 +1,54 @@
+"""Keep a path in a prompt from making the program read a file outside its permission checks."""
+
+from __future__ import annotations
+
+import os
+from collections import deque
+from functools import cache
+
+from oah.core.dialogue.config.profile import Kind, Profile
+from oah.core.dialogue.input import mentions
+from oah.core.dialogue.input.injection import sanitize_input
+from oah.ports.agent import AgentSpec
+
+ESCAPED_WARNING = (
+    "the text names a file with @, so OAH put a backslash before it; the agent can read the file with its own tool"
+)
+UNCHECKED_WARNING = "the text names a file with @, which this program may have read without an approval or a deny rule"
+IMAGE_WARNING = "a line ends with an image's path, which this program may have read without an approval or a deny rule"
+
+
+class PromptPaths:
+    """Applies a profile's `options.mentions` to each text for one agent. Thread-safe."""
+
+    def __init__(self, spec: AgentSpec, profile: Profile) -> None:
+        self._spec = spec
+        self._profile = profile
+        self._warnings: deque[str] = deque()
+
+    def protect(self, text: str) -> str:
+        """Return the text to send, and record a warning if it differs or if the program may still read a file."""
+        if not self._profile.has_model:
+            return text
+        # A terminal gets no control characters, and their removal can join a mention.
+        sent = text if self._profile.kind is Kind.ACP else sanitize_input(text)
+        if self._profile.kind is Kind.SCREEN and mentions.has_image_path(sent):
+            self._warnings.append(IMAGE_WARNING)
+        handling = self._profile.options.mentions
+        offsets = [] if handling == "checked" else mentions.find_file_mentions(sent, cache(self._list_names))
+        if not offsets:
+            return text
+        self._warnings.append(ESCAPED_WARNING if handling == "escape" else UNCHECKED_WARNING)
+        return mentions.escape_mentions(sent, offsets) if handling == "escape" else text
+
+    def take_warnings(self) -> tuple[str, ...]:
+        """Return and forget the recorded warnings."""
+        return tuple(dict.fromkeys(self._warnings.popleft() for _ in range(len(self._warnings))))
+
+    def _list_names(self, directory: str) -> frozenset[str] | None:
+        try:
+            return frozenset(
+                map(mentions.normalize_name, os.listdir(os.path.join(self._spec.start_directory, directory)))
+            )
+        except OSError:
+            return None
