@@ -1,6 +1,7 @@
 """Check and upgrade the database schema.
 
-Every process checks the schema at startup, so Alembic is imported only when an upgrade is needed.
+Every process checks the schema at startup, so Alembic is imported only when an upgrade is needed. A new SQLite
+database needs none, because it starts from a ready schema.
 
 A release also runs on a newer schema, unless `oah_schema_compatibility` names a later release as the oldest that can
 use it. A migration that breaks older releases must raise that value.
@@ -30,6 +31,8 @@ if TYPE_CHECKING:
     from alembic.config import Config
 
 MIGRATIONS = Path(__file__).with_name("migrations")
+READY_SQLITE_SCHEMA = MIGRATIONS / "sqlite.sql"
+STATEMENT_END = ";\n\n"
 VERSION_TABLE = "oah_schema_revision"
 _RELEASED_VERSION_TABLES = ("oah_schema_version", "alembic_version")
 _LOCK_RETRIES = 5
@@ -76,8 +79,11 @@ def _name_blocker(database: Database, error: Unavailable) -> None:
 
 def _migrate_once(database: Database) -> None:
     with database.migration_transaction() as connection:
+        if database.dialect == "sqlite" and _read_current_revision(connection) is None:
+            for statement in READY_SQLITE_SCHEMA.read_text(encoding="utf-8").split(STATEMENT_END):
+                connection.exec_driver_sql(statement)
         if not check_schema_current(connection):
-            _upgrade(connection)
+            run_migrations(connection)
 
 
 def check_schema_current(connection: Connection) -> bool:
@@ -137,7 +143,8 @@ def _read_current_revision(connection: Connection) -> str | None:
     return None if found is None else str(found)
 
 
-def _upgrade(connection: Connection) -> None:
+def run_migrations(connection: Connection) -> None:
+    """Apply the migrations that the database lacks."""
     from alembic import command  # noqa: PLC0415
 
     configuration = alembic_configuration()

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
 import warnings
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
@@ -15,9 +17,10 @@ from alembic.migration import MigrationContext
 from alembic.script import ScriptDirectory
 from sqlalchemy import text
 
+from docs.generators import sqlite_schema
 from oah import __version__
 from oah.adapters.sql.lookup_indexes import LOOKUP_INDEXES
-from oah.adapters.sql.migrate import alembic_configuration, list_revisions
+from oah.adapters.sql.migrate import READY_SQLITE_SCHEMA, alembic_configuration, list_revisions
 from oah.adapters.sql.schema.runs import metadata
 from oah.adapters.sql.store import open_store
 from oah.core.model.ids import ClaimToken, RunId, SessionId, WorkerId
@@ -202,6 +205,26 @@ def test_migration_preserves_existing_runs(empty_url: str) -> None:
     assert [step.name for step in store.runs.list_steps(RunId("over"))] == ["noted", "run.requeued"]
     store_driver.audit()
     store.close()
+
+
+def test_ready_sqlite_schema_is_the_result_of_the_migrations() -> None:
+    """Alembic orders the constraints of a rebuilt table at random, so the lines of each statement are sorted."""
+
+    def normalize(schema: str) -> list[list[str]]:
+        return [sorted(line.strip(", \t") for line in each.splitlines()) for each in schema.split(";")]
+
+    assert normalize(READY_SQLITE_SCHEMA.read_text()) == normalize(sqlite_schema.render()), "run `make reference`"
+
+
+def test_new_sqlite_database_needs_no_alembic(tmp_path: Path) -> None:
+    program = f"""
+import sys
+from oah.adapters.sql.store import open_store
+store = open_store("sqlite:///{tmp_path}/oah.db")
+store.migrate()
+print([each.name for each in store.access.list_workspaces()], "alembic" in sys.modules)
+"""
+    assert subprocess.check_output([sys.executable, "-c", program], text=True) == "['default'] False\n"
 
 
 def test_migration_filenames_match_revisions() -> None:

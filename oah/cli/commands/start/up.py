@@ -19,7 +19,6 @@ from oah.cli.supervisor.instance_lock import instance_lock
 from oah.cli.supervisor.stack import (
     free_port,
     is_port_in_use,
-    key_path,
     plan_from_settings,
     require_port,
 )
@@ -87,9 +86,8 @@ def validate_secrets_key(settings: Settings) -> None:
 
 
 def prepare_data_dir(settings: Settings) -> None:
-    """Create the database and the key for secrets on the first start. Raises Conflict for a malformed key."""
+    """Create the data directory and the key for secrets on the first start. Raises Conflict for a malformed key."""
     validate_secrets_key(settings)
-    _create_default_database(settings)
     _create_secrets_key(settings)
 
 
@@ -113,29 +111,27 @@ def _configure(settings: Settings, *, workers: WorkerRange, slots: int | None, g
     )
 
 
-def _create_default_database(settings: Settings) -> None:
-    """Create the schema on the first start, so that no long-lived process has to load the migration tools."""
-    if settings.database_url is not None or key_path(settings.data_dir).exists():
-        return
-    from oah.bootstrap.resources import open_database
-
-    with suppress(OahError), closing(open_database(settings)) as store:  # The children retry and report errors.
-        store.migrate()
-
-
 def _create_secrets_key(settings: Settings) -> None:
     """Create the key file unless stored secrets need the lost one. The API reports those."""
     from oah.adapters.system.cipher import KEY_FILE, create_key_file
 
     if settings.secrets_key is not None or (settings.data_dir / KEY_FILE).exists():
         return
+    from oah.bootstrap.isolation.hardening import secure_data_dir
+
+    secure_data_dir(settings)
+    is_new = settings.database_url is None and not (settings.data_dir / "oah.db").exists()
+    if is_new or not _has_unreadable_secrets(settings):
+        create_key_file(settings.data_dir)
+
+
+def _has_unreadable_secrets(settings: Settings) -> bool:
     from oah.bootstrap.access.secrets_key import list_unreadable_secrets
     from oah.bootstrap.resources import open_database
 
     with suppress(OahError), closing(open_database(settings)) as store:  # The schema may not exist yet.
-        if list_unreadable_secrets(settings, store):
-            return
-    create_key_file(settings.data_dir)
+        return bool(list_unreadable_secrets(settings, store))
+    return False
 
 
 def _runs_relay(settings: Settings) -> bool:
