@@ -17,6 +17,7 @@ from oah.core.dialogue.config.profile import Profile
 from oah.core.dialogue.config.versions import is_older
 from oah.files import locks
 from oah.files.atomic import write_atomic
+from oah.runtime.project_data import projects_directory
 
 if TYPE_CHECKING:
     from oah.bootstrap.sessions.agent_check import AgentCheckReport
@@ -27,9 +28,16 @@ _CONCURRENCY = 2
 _log = logging.getLogger("oah.bootstrap.program_gate")  # Log filters may use this released name.
 
 
+def locate_program_memory(data_dir: Path) -> Path:
+    """Return the directory for the facts about programs. The sandbox hides it, so no agent can forge a pass."""
+    projects = projects_directory()
+    return projects / ".programs" if data_dir.parent == projects else data_dir
+
+
 class ProgramGate:
     """Thread-safe checks of the programs on `path`. Versions and passed checks are remembered in `data_dir`.
 
+    The projects in a user's state directory run the same programs, so they share one memory.
     `on_check` is called before a check that starts the program.
     """
 
@@ -38,8 +46,9 @@ class ProgramGate:
     ) -> None:
         self._path = path
         self._on_check = on_check
-        self._passes = data_dir / "checked-programs"
-        self._probe = VersionProbe(path, memory=data_dir / "programs.json")
+        memory = locate_program_memory(data_dir)
+        self._passes = memory / "checked-programs"
+        self._probe = VersionProbe(path, memory=memory / "programs.json")
         self._probe_slots = threading.Semaphore(_CONCURRENCY)
         self._check_slots = threading.Semaphore(_CONCURRENCY)
 

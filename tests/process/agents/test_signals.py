@@ -11,6 +11,7 @@ from oah.adapters.mock_model import mock_model
 from oah.bootstrap.sessions.agent_check import AgentCheckOptions, run_agent_check
 from oah.bootstrap.sessions.program_gate import ProgramGate
 from oah.core.dialogue.config.profile import Profile
+from oah.runtime.project_data import projects_directory
 from oah.testing.fleet import Fleet
 from oah.worker.profile_checks import PENDING
 from tests.support.harnesses.terminals import bench
@@ -71,6 +72,14 @@ def find_fault(profile: Profile, directory: Path) -> str | None:
 def test_new_version_that_behaves_is_served_and_checked_once(tmp_path: Path) -> None:
     profile = install(tmp_path)
     assert [find_fault(profile, tmp_path) for _ in range(2)] == [None, None]
+    assert (tmp_path / "logger-agent.starts").read_text() == "x"
+
+
+def test_projects_of_one_user_share_a_check(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+    profile = install(tmp_path)
+    for project in ("first", "second"):
+        assert ProgramGate(path=str(tmp_path), data_dir=projects_directory() / project).find_fault(profile) is None
     assert (tmp_path / "logger-agent.starts").read_text() == "x"
 
 
