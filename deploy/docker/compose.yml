@@ -21,7 +21,7 @@ x-oah: &oah
 services:
   postgres:
     image: postgres:16
-    environment: {POSTGRES_USER: oah, POSTGRES_PASSWORD: oah, POSTGRES_DB: oah}
+    environment: {POSTGRES_USER: oah, POSTGRES_PASSWORD: oah, POSTGRES_DB: oah, POSTGRES_INITDB_ARGS: --lc-collate=C}
     volumes: [postgres:/var/lib/postgresql/data]
     healthcheck: {test: [CMD, pg_isready, -U, oah], interval: 2s, retries: 30}
   redis:

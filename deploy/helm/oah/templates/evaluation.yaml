@@ -76,6 +76,7 @@ spec:
           env:
             - {name: PGDATA, value: /data/postgres}
             - {name: POSTGRES_USER, value: oah}
+            - {name: POSTGRES_INITDB_ARGS, value: --lc-collate=C}
             - {name: POSTGRES_PASSWORD, valueFrom: {secretKeyRef: {name: {{ $name }}-stores, key: password}}}
           {{- else }}
           image: {{ $of.valkeyImage }}
