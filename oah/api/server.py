@@ -92,6 +92,7 @@ class Server(ThreadComponent):
             log_config=None,
             access_log=False,
             lifespan="on",
+            http="h11",  # uvicorn would prefer httptools if it is installed, which accepts headers of any size.
             server_header=False,
             timeout_keep_alive=30,
             timeout_graceful_shutdown=5,
