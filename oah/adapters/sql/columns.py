@@ -10,15 +10,28 @@ from __future__ import annotations
 import json
 from collections.abc import Collection
 from datetime import UTC, datetime, timedelta
-from typing import Any
+from typing import Any, Self
 
-from sqlalchemy import ARRAY, JSON, BigInteger, ColumnElement, Connection, Dialect, any_, func, literal, select
+from sqlalchemy import (
+    ARRAY,
+    JSON,
+    BigInteger,
+    Boolean,
+    ColumnElement,
+    Connection,
+    Dialect,
+    any_,
+    bindparam,
+    func,
+    literal,
+    select,
+)
 from sqlalchemy.dialects.postgresql import JSONB, TIMESTAMP
 from sqlalchemy.ext.compiler import compiles
 from sqlalchemy.sql.compiler import SQLCompiler
 from sqlalchemy.sql.expression import FunctionElement
 from sqlalchemy.sql.selectable import TableValuedAlias
-from sqlalchemy.types import TypeDecorator, TypeEngine
+from sqlalchemy.types import NullType, TypeDecorator, TypeEngine
 
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 EARLIEST = datetime.min.replace(tzinfo=UTC)
@@ -125,6 +138,44 @@ def in_values(connection: Connection, column: ColumnElement[Any], values: Collec
     if connection.dialect.name == "postgresql":
         return column == any_(literal(sorted(values), ARRAY(column.type)))
     return column.in_(select(value_rows(connection, column, values).c.value))
+
+
+class _ValueList(TypeDecorator[Collection[Any]]):
+    """Parameter type for a list of texts or numbers: an array on PostgreSQL, and JSON on SQLite."""
+
+    impl = NullType
+    cache_ok = True
+
+    def process_bind_param(self, value: Collection[Any] | None, dialect: Dialect) -> Any:
+        """Convert the values to the form that the dialect's `is_among` reads."""
+        values = list(value or ())
+        return values if dialect.name == "postgresql" else json.dumps(values)
+
+
+class is_among(FunctionElement[bool]):  # noqa: N801
+    """SQL condition for a constant statement: the column has one of the values in the parameter `name`."""
+
+    type = Boolean()
+    inherit_cache = True
+
+    def __init__(self, column: ColumnElement[Any], name: str) -> None:
+        super().__init__(column, bindparam(name, type_=_ValueList()))
+
+    def self_group(self, against: Any = None) -> Self:
+        """Return the condition unchanged. SQLAlchemy would compare it with 1 on SQLite, which rules out the index."""
+        return self
+
+
+@compiles(is_among, "postgresql")
+def _among_postgresql(element: is_among, compiler: SQLCompiler, **kw: Any) -> str:
+    column, values = (compiler.process(each, **kw) for each in element.clauses)
+    return f"{column} = ANY({values})"
+
+
+@compiles(is_among, "sqlite")
+def _among_sqlite(element: is_among, compiler: SQLCompiler, **kw: Any) -> str:
+    column, values = (compiler.process(each, **kw) for each in element.clauses)
+    return f"{column} IN (SELECT value FROM json_each({values}))"
 
 
 def value_rows(connection: Connection, column: ColumnElement[Any], values: Collection[Any]) -> TableValuedAlias:

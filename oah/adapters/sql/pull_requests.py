@@ -43,7 +43,7 @@ def record_opening(transaction: Transaction, fence: RunFence, url: str) -> None:
         workspace_id=session.workspace_id,
         repository=repository,
         number=number,
-        actor=find_responsible_actor(transaction.connection, fence.run_id) or actors.UNKNOWN,
+        actor=find_responsible_actor(transaction.hot, fence.run_id) or actors.UNKNOWN,
         opened_on=read_today(transaction.connection),
         state="open",
     )

@@ -74,6 +74,8 @@ from oah.errors import InvalidRequest
 from oah.ports.store.protocol import Store
 from oah.ports.telemetry import NullTelemetry, Telemetry
 
+_NOW = select(now())
+
 
 class SqlStore:
     """Implementation of the `Store` port on one SQL database."""
@@ -157,7 +159,7 @@ class SqlStore:
     def now(self) -> float:
         """Return the database time in seconds since the Unix epoch."""
         with self._database.read() as connection:
-            timestamp = connection.execute(select(now())).scalar_one()
+            timestamp = connection.execute(_NOW).scalar_one()
         return to_us(timestamp) / 1_000_000
 
     def server_info(self) -> dict[str, str]:

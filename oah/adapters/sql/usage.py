@@ -5,32 +5,75 @@ Locks are taken in this order: sessions, usage rows by key, budgets by workspace
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import asdict, replace
 from datetime import date, timedelta
 from typing import Any
 
-from sqlalchemy import Connection, delete, exists, func, select, update
+from sqlalchemy import bindparam, delete, exists, func, select, update
 
 from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
-from oah.adapters.sql.columns import MICROSECOND, age_us, now, now_plus_us
-from oah.adapters.sql.db.rows import decode_description, session_from_row
+from oah.adapters.sql.columns import MICROSECOND, age_us, is_among, now, now_plus_us
+from oah.adapters.sql.db.constant import Statement
+from oah.adapters.sql.db.portable import UPDATE_RUN, UPDATE_SESSION
+from oah.adapters.sql.db.rows import decode_description, session_from_row, to_datetime, to_optional_datetime
+from oah.adapters.sql.db.statements import Statements
 from oah.adapters.sql.db.text import sanitize_json
-from oah.adapters.sql.db.transaction import Repository, Transaction
+from oah.adapters.sql.db.transaction import HotTransaction, Repository
 from oah.adapters.sql.db.usage_metrics import RecordedUsage
 from oah.adapters.sql.pull_requests import count_outcomes
+from oah.adapters.sql.runs.fences import UPDATE_ATTEMPT
 from oah.adapters.sql.schema.results import budgets, provider_holds, workspace_usage
-from oah.adapters.sql.schema.runs import run_attempts, runs, sessions, workspaces
-from oah.adapters.sql.workspace_usage import add_to_today, sum_by_actor, sum_by_agent, sum_by_repository, sum_reviews
+from oah.adapters.sql.schema.runs import run_attempts, runs, workspaces
+from oah.adapters.sql.workspace_usage import (
+    Spending,
+    add_spending,
+    defer_sums_by_agent,
+    resolve_actors,
+    sum_by_actor,
+    sum_by_repository,
+    sum_reviews,
+)
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.providers.budget import Budget, BudgetPeriod, BudgetStatus
 from oah.core.model.providers.usage import UNKNOWN_USAGE, RepositoryUsage, ReviewCounts, Usage, UsageChange, sum_usage
 from oah.core.model.providers.usage_limit import UsageLimit
-from oah.core.model.runs.report import report_from_dict, usage_from_dict
-from oah.ports.store.types import RunFence, Settlement
+from oah.core.model.runs.report import RunReport, report_from_dict, usage_from_dict
+from oah.ports.store.types import RunFence
 
 HOLD_MESSAGE = "hold_message"
 """The key in an attempt's `usage` for the provider's explanation of `held_until`."""
+
+_OF_WORKSPACE = budgets.c.workspace_id == bindparam("workspace")
+_BUDGET = select(budgets, now().label("now")).where(_OF_WORKSPACE)
+_READ_BUDGET = Statement(_BUDGET)
+_LOCK_BUDGET = Statement(_BUDGET.with_for_update())
+_UPDATE_BUDGET = Statement(update(budgets).where(_OF_WORKSPACE))
+_READ_ATTEMPT = Statement(
+    select(
+        runs.c.report,
+        runs.c.actor,
+        now().label("now"),
+        select(run_attempts.c.attempt).filter_by(run_id=runs.c.id, attempt=bindparam("number")).label("attempt"),
+        select(run_attempts.c.usage).filter_by(run_id=runs.c.id, attempt=bindparam("number")).label("usage"),
+        select(workspaces.c.name).filter_by(id=runs.c.workspace_id).label("workspace"),
+        select(budgets.c.period).filter_by(workspace_id=runs.c.workspace_id).label("budget_period"),
+    ).where(runs.c.id == bindparam("run"))
+)
+_RUN_USAGE = select(runs.c.id, runs.c.report["usage"].label("usage"))
+_READ_RUN_LIMITS = Statement(
+    _RUN_USAGE.add_columns(
+        runs.c.parent_run_id,
+        runs.c.options["max_tokens"].as_float().label("max_tokens"),
+        runs.c.options["max_cost_usd"].as_float().label("max_cost_usd"),
+    ).where(runs.c.id == bindparam("run"))
+)
+_READ_CHILD_USAGE = Statement(
+    _RUN_USAGE.where(is_among(runs.c.parent_run_id, "parents"), runs.c.parent_run_id.is_not(None))
+)
+_READ_KEY_HOLD = Statement(
+    select(age_us(provider_holds.c.held_until).label("age")).where(provider_holds.c.key_digest == bindparam("digest"))
+)
 
 
 class UsageRepository(Repository):
@@ -41,7 +84,8 @@ class UsageRepository(Repository):
     ) -> Mapping[str, Usage]:
         """Return the totals per agent profile between two UTC days, both included."""
         with self._database.read() as connection:
-            return sum_by_agent(connection, workspace_id, since or date.min, until or date.max)
+            sql = self._database.statements(connection)
+            return defer_sums_by_agent(sql, workspace_id, since or date.min, until or date.max)()
 
     def usage_by_actor(
         self, workspace_id: WorkspaceId, *, since: date | None = None, until: date | None = None
@@ -82,8 +126,9 @@ class UsageRepository(Repository):
     def get_budget(self, workspace_id: WorkspaceId) -> BudgetStatus | None:
         """Return the workspace's budget, or None if it has none."""
         with self._database.read() as connection:
-            row = connection.execute(_select_budget(workspace_id)).first()
-            return None if row is None else _read_status(connection, row)
+            sql = self._database.statements(connection)
+            rows = sql.execute(_READ_BUDGET, workspace=workspace_id)()
+            return _defer_status(sql, rows[0])() if rows else None
 
     def set_budget(self, workspace_id: WorkspaceId, budget: Budget | None, *, by: str) -> BudgetStatus | None:
         """Replace or remove the budget, and write an audit entry."""
@@ -98,28 +143,25 @@ class UsageRepository(Repository):
             action = "workspace.budget_removed" if budget is None else "workspace.budget_set"
             entry = build_audit_entry(by, action, workspace_id, {**values, "workspace_id": workspace_id})
             write_audit_entries(connection, [entry])
-            return _enforce_budget(connection, workspace_id)
+            return _enforce_budgets(transaction.hot, [workspace_id]).get(workspace_id)
 
     def record_usage(self, fence: RunFence, total: Usage, model: str = "") -> None:
         """See ports.store.results.UsageStore."""
-        with self._transaction([fence.session_id]) as transaction:
-            record_attempt_usage(transaction, fence, total, model)
+        with self._hot_transaction([fence.session_id]) as transaction:
+            AttemptLedger(transaction, [fence]).record_usage(fence, total, model)
 
     def list_limits(self, run_id: RunId, workspace_id: WorkspaceId) -> list[UsageLimit]:
         """See ports.store.results.UsageStore."""
-        line = select(runs.c.id, runs.c.parent_run_id).where(runs.c.id == run_id).cte("line", recursive=True)
-        line = line.union(select(runs.c.id, runs.c.parent_run_id).join(line, runs.c.id == line.c.parent_run_id))
-        options = (runs.c.options["max_tokens"].as_float(), runs.c.options["max_cost_usd"].as_float())
-        with self._database.read() as connection:
-            self._database.prefer_index_scans(connection)
-            rows = connection.execute(select(runs.c.id, *options).join(line, runs.c.id == line.c.id)).all()
+        with self._database.lookup() as sql:
+            budget = sql.execute(_READ_BUDGET, workspace=workspace_id)
             limits = [
-                UsageLimit(owner, tokens and int(tokens), cost, _sum_tree(connection, owner))
-                for owner, tokens, cost in rows
-                if tokens or cost
+                UsageLimit(run.id, run.max_tokens and int(run.max_tokens), run.max_cost_usd, _sum_tree(sql, run))
+                for run in _read_lineage(sql, run_id)
+                if run.max_tokens or run.max_cost_usd
             ]
-            if row := connection.execute(_select_budget(workspace_id).where(budgets.c.stop_active_runs)).first():
-                limits.append(UsageLimit(None, row.max_tokens, row.max_cost_usd, _read_status(connection, row).used))
+            for row in budget():
+                if row.stop_active_runs:
+                    limits.append(UsageLimit(None, row.max_tokens, row.max_cost_usd, _defer_status(sql, row)().used))
         return limits
 
     def has_limited_run(self, session_id: SessionId) -> bool:
@@ -145,9 +187,9 @@ class UsageRepository(Repository):
 
     def find_key_hold(self, digest: str) -> timedelta:
         """See ports.store.results.UsageStore."""
-        statement = select(age_us(provider_holds.c.held_until)).where(provider_holds.c.key_digest == digest)
-        with self._database.read() as connection:
-            return timedelta(microseconds=max(-(connection.execute(statement).scalar() or 0), 0))
+        with self._database.lookup() as sql:
+            ages = [row.age for row in sql.execute(_READ_KEY_HOLD, digest=digest)()]
+        return timedelta(microseconds=-min([0, *ages]))
 
     def mark_held(self, fence: RunFence, wait: timedelta, message: str = "") -> None:
         """See ports.store.results.UsageStore."""
@@ -159,95 +201,117 @@ class UsageRepository(Repository):
             transaction.connection.execute(update(run_attempts).filter_by(**key).values(held_until=until, usage=usage))
 
 
-def record_attempt_usage(transaction: Transaction, fence: RunFence, total: Usage, model: str = "") -> None:
-    """Count what an unsettled attempt has used beyond its recorded usage. The session must be locked."""
-    connection, is_run = transaction.connection, runs.c.id == fence.run_id
-    change = _advance_attempt(connection, fence, total)
-    if change.added:
-        report = decode_description(connection.execute(select(runs.c.report).where(is_run)).scalar())
-        usage = asdict(change.apply_to(usage_from_dict(report.get("usage"))))
-        connection.execute(update(runs).where(is_run).values(report={**report, "usage": usage}))
-        _add_to_totals(transaction, [(fence, change)], model)
+class AttemptLedger:
+    """Counts the usage of attempts whose sessions the transaction has locked. A repeated total counts nothing.
 
+    Create it before the transaction's first result is needed, so that its reads share that round trip.
+    """
 
-def record_reports(transaction: Transaction, settled: Sequence[Settlement]) -> None:
-    """Add the reports of attempts that this transaction settled, without the usage that is already recorded."""
-    connection, spent = transaction.connection, []
-    for settlement in settled:
-        report, is_run = settlement.outcome.report, runs.c.id == settlement.fence.run_id
-        if not report:
-            continue
-        change = _advance_attempt(connection, settlement.fence, report.usage) if report.usage else UsageChange()
-        earlier = report_from_dict(connection.execute(select(runs.c.report).where(is_run)).scalar())
-        merged = replace(earlier.followed_by(report), usage=change.apply_to(earlier.usage))
-        connection.execute(update(runs).where(is_run).values(report=sanitize_json(merged.to_dict())))
+    def __init__(self, transaction: HotTransaction, fences: Iterable[RunFence]) -> None:
+        self._transaction = transaction
+        self._sql = transaction.hot
+        self._reads = {each: self._sql.execute(_READ_ATTEMPT, run=each.run_id, number=each.attempt) for each in fences}
+
+    def record_usage(self, fence: RunFence, total: Usage, model: str = "") -> None:
+        """Count the part of an unsettled attempt's total that exceeds its recorded usage."""
+        row = self._find_row(fence)
+        if row is None:
+            return
+        change = self._advance_attempt(fence, row, total)
         if change.added:
-            spent.append((settlement.fence, change))
-    _add_to_totals(transaction, spent)
+            report = decode_description(row.report)
+            usage = asdict(change.apply_to(usage_from_dict(report.get("usage"))))
+            self._sql.execute(UPDATE_RUN, run=fence.run_id, report={**report, "usage": usage})
+            self._add_to_totals({fence: (row, change)}, model)
+
+    def record_reports(self, reports: Mapping[RunFence, RunReport]) -> None:
+        """Add the reports of attempts that the transaction has settled, without the usage that is already recorded."""
+        spent = {}
+        for fence, report in reports.items():
+            row = self._find_row(fence)
+            if row is None:
+                continue
+            change = self._advance_attempt(fence, row, report.usage) if report.usage else UsageChange()
+            earlier = report_from_dict(decode_description(row.report))
+            merged = replace(earlier.followed_by(report), usage=change.apply_to(earlier.usage))
+            self._sql.execute(UPDATE_RUN, run=fence.run_id, report=sanitize_json(merged.to_dict()))
+            if change.added:
+                spent[fence] = (row, change)
+        if spent:
+            self._add_to_totals(spent)
+
+    def _find_row(self, fence: RunFence) -> Any:
+        return next(iter(self._reads[fence]()), None)
+
+    def _advance_attempt(self, fence: RunFence, row: Any, total: Usage) -> UsageChange:
+        """Raise an attempt's recorded usage to `total`, and return the difference."""
+        if row.attempt is None:
+            return UsageChange()
+        stored = decode_description(row.usage)
+        recorded = usage_from_dict(stored)
+        total = recorded.at_least(total)
+        if total != recorded:
+            self._sql.execute(UPDATE_ATTEMPT, run=fence.run_id, number=fence.attempt, usage={**stored, **asdict(total)})
+        return UsageChange(total.since(recorded), total.count_unpriced() - recorded.count_unpriced())
+
+    def _add_to_totals(self, spent: Mapping[RunFence, tuple[Any, UsageChange]], model: str = "") -> None:
+        """Add usage to its sessions and workspaces, and update their budgets. Rows that workers share come last."""
+        actors = resolve_actors(self._sql, {fence.run_id: row.actor for fence, (row, _) in spent.items()})
+        spendings, budgeted = [], set()
+        for fence, (row, change) in spent.items():
+            session = session_from_row(self._transaction.sessions[fence.session_id])
+            self._sql.execute(UPDATE_SESSION, session=session.id, usage=asdict(change.apply_to(session.usage)))
+            spendings.append(Spending(session, actors[fence.run_id], to_datetime(row.now).date(), change))
+            used_model = model or session.options.get("model") or "default"
+            recorded = RecordedUsage(row.workspace, session.lane.profile, used_model, change.added)
+            self._transaction.recorded_usage.append(recorded)
+            if row.budget_period is not None:
+                budgeted.add(session.workspace_id)
+        add_spending(self._sql, spendings)
+        _enforce_budgets(self._sql, budgeted)
 
 
-def _advance_attempt(connection: Connection, fence: RunFence, total: Usage) -> UsageChange:
-    """Raise an attempt's recorded usage to `total`, and return the difference. The session must be locked."""
-    key = {"run_id": fence.run_id, "attempt": fence.attempt}
-    row = connection.execute(select(run_attempts.c.usage).filter_by(**key)).first()
-    if row is None:
-        return UsageChange()
-    stored = decode_description(row.usage)
-    recorded = usage_from_dict(stored)
-    total = recorded.at_least(total)
-    if total != recorded:
-        connection.execute(update(run_attempts).filter_by(**key).values(usage={**stored, **asdict(total)}))
-    return UsageChange(total.since(recorded), total.count_unpriced() - recorded.count_unpriced())
+def _read_lineage(sql: Statements, run_id: RunId) -> list[Any]:
+    """Return the limits and the usage of a run and of its ancestors."""
+    lineage: dict[str, Any] = {}
+    rows = sql.execute(_READ_RUN_LIMITS, run=run_id)()
+    while rows and rows[0].id not in lineage:
+        [run] = rows
+        lineage[run.id] = run
+        rows = [] if run.parent_run_id is None else sql.execute(_READ_RUN_LIMITS, run=run.parent_run_id)()
+    return list(lineage.values())
 
 
-def _sum_tree(connection: Connection, run_id: RunId) -> Usage:
-    """Add up the usage of a run and all its descendants."""
-    tree = select(runs.c.id).where(runs.c.id == run_id).cte("tree", recursive=True)
-    tree = tree.union(select(runs.c.id).join(tree, runs.c.parent_run_id == tree.c.id))
-    found = connection.scalars(select(runs.c.report["usage"]).join(tree, runs.c.id == tree.c.id))
-    return sum(map(usage_from_dict, found), UNKNOWN_USAGE)
+def _sum_tree(sql: Statements, root: Any) -> Usage:
+    """Add up the usage of a run and all its descendants, with one query for each level."""
+    tree = {root.id: root}
+    level = [root]
+    while level:
+        children = sql.execute(_READ_CHILD_USAGE, parents=[run.id for run in level])()
+        level = [run for run in children if run.id not in tree]
+        tree |= {run.id: run for run in level}
+    return sum((usage_from_dict(decode_description(run.usage)) for run in tree.values()), UNKNOWN_USAGE)
 
 
 def _after(wait: timedelta) -> Any:
     return now_plus_us(wait // MICROSECOND)
 
 
-def _add_to_totals(transaction: Transaction, spent: Sequence[tuple[RunFence, UsageChange]], model: str = "") -> None:
-    """Add usage to its sessions and workspaces, and update their budgets."""
-    connection = transaction.connection
-    changes = [(session_from_row(transaction.sessions[fence.session_id]), fence, change) for fence, change in spent]
-    changes.sort(key=lambda each: (each[0].workspace_id, each[0].lane.profile))
-    for session, fence, change in changes:
-        agent = session.lane.profile
-        connection.execute(
-            update(sessions).filter_by(id=session.id).values(usage=asdict(change.apply_to(session.usage)))
-        )
-        add_to_today(transaction, session, change, fence.run_id)
-        workspace = connection.execute(select(workspaces.c.name).filter_by(id=session.workspace_id)).scalar_one()
-        used_model = model or session.options.get("model") or "default"
-        transaction.recorded_usage.append(RecordedUsage(workspace, agent, used_model, change.added))
-    for workspace_id in sorted({session.workspace_id for session, *_ in changes}):
-        _enforce_budget(connection, workspace_id)
+def _enforce_budgets(sql: Statements, workspace_ids: Collection[WorkspaceId]) -> dict[WorkspaceId, BudgetStatus]:
+    """Update `exhausted_until`. A row is locked before its sum is read, so concurrent settles see each other."""
+    rows = sql.execute_many(_LOCK_BUDGET, [{"workspace": each} for each in sorted(workspace_ids)])()
+    reads = [_defer_status(sql, row) for row in rows]
+    statuses = {}
+    for row, read in zip(rows, reads, strict=True):
+        status = statuses[row.workspace_id] = read()
+        until = status.resets_at if status.exhausted else None
+        if until != to_optional_datetime(row.exhausted_until):
+            sql.execute(_UPDATE_BUDGET, workspace=row.workspace_id, exhausted_until=until)
+    return statuses
 
 
-def _enforce_budget(connection: Connection, workspace_id: WorkspaceId) -> BudgetStatus | None:
-    """Update `exhausted_until`. The row is locked before the sum is read, so concurrent settles see each other."""
-    row = connection.execute(_select_budget(workspace_id).with_for_update()).first()
-    if row is None:
-        return None
-    status = _read_status(connection, row)
-    until = status.resets_at if status.exhausted else None
-    if until != row.exhausted_until:
-        connection.execute(update(budgets).where(budgets.c.workspace_id == workspace_id).values(exhausted_until=until))
-    return status
-
-
-def _select_budget(workspace_id: WorkspaceId) -> Any:
-    return select(budgets, now().label("now")).where(budgets.c.workspace_id == workspace_id)
-
-
-def _read_status(connection: Connection, row: Any) -> BudgetStatus:
-    budget = Budget(BudgetPeriod(row.period), row.max_tokens, row.max_cost_usd, row.stop_active_runs)
-    start, end = budget.period.bounds(row.now)
-    by_agent = sum_by_agent(connection, row.workspace_id, start.date(), date.max)
-    return BudgetStatus(budget, sum_usage(by_agent.values()), end)
+def _defer_status(sql: Statements, row: Any) -> Callable[[], BudgetStatus]:
+    budget = Budget(BudgetPeriod(row.period), row.max_tokens, row.max_cost_usd, bool(row.stop_active_runs))
+    start, end = budget.period.bounds(to_datetime(row.now))
+    by_agent = defer_sums_by_agent(sql, row.workspace_id, start.date(), date.max)
+    return lambda: BudgetStatus(budget, sum_usage(by_agent().values()), end)

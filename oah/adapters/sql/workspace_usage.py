@@ -6,13 +6,18 @@ releases that do not know these rows never add them to a total.
 
 from __future__ import annotations
 
-from dataclasses import asdict
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import UTC, date, datetime
+from functools import partial
+from typing import Any, NamedTuple
 
-from sqlalchemy import BigInteger, Connection, Table, and_, case, cast, func, select
+from sqlalchemy import BigInteger, Connection, Insert, Select, Table, bindparam, case, cast, func, select
 
-from oah.adapters.sql.columns import now
-from oah.adapters.sql.db.transaction import Transaction
+from oah.adapters.sql.columns import is_among, now
+from oah.adapters.sql.db.constant import Statement
+from oah.adapters.sql.db.statements import Statements
+from oah.adapters.sql.db.transaction import Transaction, build_upsert
 from oah.adapters.sql.schema.results import actor_usage, repository_usage, review_totals, workspace_usage
 from oah.adapters.sql.schema.runs import runs
 from oah.core.model.access.actor import UNKNOWN, find_run
@@ -28,34 +33,92 @@ AMOUNTS = ("input_tokens", "output_tokens", "cached_tokens", "cost_usd")
 _COMPANION = "{}/unpriced"
 
 
+def _build_increment(table: Table, dialect: str) -> Insert:
+    """Build a statement that adds to the amounts of a row. An amount that is null or left out stays unchanged."""
+    row = build_upsert(dialect, table)
+    sums = {
+        column.name: func.coalesce(column + row.excluded[column.name], column, row.excluded[column.name])
+        for column in table.c
+        if not column.primary_key
+    }
+    return row.on_conflict_do_update(index_elements=list(table.primary_key), set_=sums)
+
+
+def _select_agent_sums() -> Select[*tuple[Any, ...]]:
+    c = workspace_usage.c
+    companion = workspace_usage.alias("companion").c
+    in_companion = select(companion.input_tokens).where(
+        companion.workspace_id == bindparam("companion"), companion.day == c.day, companion.agent == c.agent
+    )
+    tokens = func.coalesce(c.input_tokens, 0) + func.coalesce(c.output_tokens, 0)
+    unpriced = case((c.cost_usd.is_(None), tokens), else_=func.coalesce(in_companion.scalar_subquery(), 0))
+    sums = [cast(func.sum(c[name]), c[name].type).label(name) for name in AMOUNTS]
+    return (
+        select(c.agent, *sums, cast(func.sum(unpriced), BigInteger).label("unpriced"))
+        .where(c.workspace_id == bindparam("workspace"), c.day.between(bindparam("since"), bindparam("until")))
+        .group_by(c.agent)
+        .order_by(c.agent)
+    )
+
+
+_ADD_TO_WORKSPACE = Statement(partial(_build_increment, workspace_usage))
+_ADD_TO_ACTOR = Statement(partial(_build_increment, actor_usage))
+_ADD_TO_REPOSITORY = Statement(partial(_build_increment, repository_usage))
+_ADD_REVIEW = Statement(partial(_build_increment, review_totals))
+_SUM_BY_AGENT = Statement(lambda _: _select_agent_sums())
+_READ_ACTORS = Statement(select(runs.c.id, runs.c.actor).where(is_among(runs.c.id, "runs")))
+
+
+class Spending(NamedTuple):
+    """A change to the usage of a session, on a UTC day of the database's clock."""
+
+    session: Session
+    actor: str | None
+    day: date
+    change: UsageChange
+
+
 def read_today(connection: Connection) -> date:
     """Return the database's current UTC day."""
     timestamp: datetime = connection.execute(select(now())).scalar_one()
     return timestamp.astimezone(UTC).date()
 
 
-def add_to_today(transaction: Transaction, session: Session, change: UsageChange, run_id: RunId) -> None:
-    """Add a run's usage to the totals of the database's current day."""
-    today = read_today(transaction.connection)
-    key = {"workspace_id": session.workspace_id, "day": today, "agent": session.lane.profile}
-    known = {name: value for name, value in asdict(change.added).items() if name in AMOUNTS and value is not None}
-    _add_to_row(transaction, workspace_usage, key, known)
+def add_spending(sql: Statements, spent: Iterable[Spending]) -> None:
+    """Add usage to the daily totals, with one statement for each affected row.
+
+    All releases lock an agent's row in `workspace_usage` before its other rows, and such rows in the order of
+    workspace and agent.
+    """
+    sums: defaultdict[tuple[Statement, tuple[tuple[str, object], ...]], Counter[str]] = defaultdict(Counter)
+    for spending in sorted(spent, key=lambda each: (each.session.workspace_id, each.session.lane.profile, each.day)):
+        for statement, key, amounts in _list_increments(spending):
+            sums[statement, tuple(key.items())].update(amounts)
+    for (statement, key_items), total in sums.items():
+        sql.execute(statement, **dict(key_items), **(dict.fromkeys(AMOUNTS) | dict(total)))
+
+
+def _list_increments(spending: Spending) -> Iterator[tuple[Statement, dict[str, object], dict[str, Any]]]:
+    session, actor, day, change = spending
+    key = {"workspace_id": session.workspace_id, "day": day, "agent": session.lane.profile}
+    known = {name: value for name in AMOUNTS if (value := getattr(change.added, name)) is not None}
+    yield _ADD_TO_WORKSPACE, key, known
     if change.unpriced_tokens:
         companion = {**key, "workspace_id": _COMPANION.format(session.workspace_id)}
-        _add_to_row(transaction, workspace_usage, companion, {"input_tokens": change.unpriced_tokens})
+        yield _ADD_TO_WORKSPACE, companion, {"input_tokens": change.unpriced_tokens}
     amounts = {**known, "unpriced_tokens": change.unpriced_tokens}
-    if actor := find_responsible_actor(transaction.connection, run_id):
-        _add_to_row(transaction, actor_usage, {**key, "actor": actor}, amounts)
+    if actor:
+        yield _ADD_TO_ACTOR, {**key, "actor": actor}, amounts
     if session.repository is not None:
         part = {**key, "repository": name_repository(session.repository), "actor": actor or UNKNOWN}
-        _add_to_row(transaction, repository_usage, part, amounts)
+        yield _ADD_TO_REPOSITORY, part, amounts
 
 
 def add_review(transaction: Transaction, workspace_id: WorkspaceId, repository: str, tally: ReviewTally) -> None:
     """Add a completed review to the totals of the database's current day."""
     key = {"workspace_id": workspace_id, "day": read_today(transaction.connection), "repository": repository}
-    amounts: dict[str, float] = {"reviews": 1, "findings": tally.findings, "fixed": tally.fixed}
-    _add_to_row(transaction, review_totals, {**key, "actor": tally.actor or UNKNOWN}, amounts)
+    amounts = {"reviews": 1, "findings": tally.findings, "fixed": tally.fixed}
+    transaction.hot.execute(_ADD_REVIEW, **key, actor=tally.actor or UNKNOWN, **amounts)
 
 
 def sum_reviews(
@@ -75,16 +138,22 @@ def name_repository(repository: GitRepository) -> str:
     return repository.name or repository.url
 
 
-def find_responsible_actor(connection: Connection, run_id: RunId) -> str | None:
-    """Return a run's actor. A run that an agent has submitted counts for the actor of that agent's run."""
-    actor: str | None = None
-    for _ in range(MAX_TREE_DEPTH + 1):
-        actor = connection.scalar(select(runs.c.actor).where(runs.c.id == run_id))
-        parent = find_run(actor)
-        if parent is None:
+def find_responsible_actor(sql: Statements, run_id: RunId) -> str | None:
+    """Return the actor for whom a run's usage counts."""
+    actors = dict(sql.execute(_READ_ACTORS, runs=[run_id])())
+    return resolve_actors(sql, actors).get(run_id)
+
+
+def resolve_actors(sql: Statements, actors: Mapping[RunId, str | None]) -> dict[RunId, str | None]:
+    """Take the actors of runs, and replace each agent's run with the actor of that run. Each level costs one query."""
+    resolved = dict(actors)
+    for _ in range(MAX_TREE_DEPTH):
+        parents = {run_id: parent for run_id, actor in resolved.items() if (parent := find_run(actor)) is not None}
+        if not parents:
             break
-        run_id = parent
-    return actor
+        above = dict(sql.execute(_READ_ACTORS, runs=set(parents.values()))())
+        resolved |= {run_id: above.get(parent) for run_id, parent in parents.items()}
+    return resolved
 
 
 def sum_by_actor(
@@ -113,28 +182,10 @@ def sum_by_repository(
     return {row.repository: usage_from_dict(row._asdict()).with_unpriced(row.unpriced_tokens) for row in rows}
 
 
-def sum_by_agent(connection: Connection, workspace_id: WorkspaceId, since: date, until: date) -> dict[str, Usage]:
-    """Return the totals between two days, both included."""
-    c = workspace_usage.c
-    companion = workspace_usage.alias("companion")
-    matches = and_(
-        companion.c.workspace_id == _COMPANION.format(workspace_id),
-        companion.c.day == c.day,
-        companion.c.agent == c.agent,
-    )
-    tokens = func.coalesce(c.input_tokens, 0) + func.coalesce(c.output_tokens, 0)
-    unpriced = case((c.cost_usd.is_(None), tokens), else_=func.coalesce(companion.c.input_tokens, 0))
-    sums = [cast(func.sum(c[name]), c[name].type).label(name) for name in AMOUNTS]
-    statement = (
-        select(c.agent, *sums, cast(func.sum(unpriced), BigInteger).label("unpriced"))
-        .select_from(workspace_usage.outerjoin(companion, matches))
-        .where(c.workspace_id == workspace_id, c.day.between(since, until))
-    )
-    rows = connection.execute(statement.group_by(c.agent).order_by(c.agent))
-    return {row.agent: usage_from_dict(row._asdict()).with_unpriced(row.unpriced) for row in rows}
-
-
-def _add_to_row(transaction: Transaction, table: Table, key: dict[str, object], amounts: dict[str, float]) -> None:
-    row = transaction.upsert(table).values(**key, **amounts)
-    sums = {name: func.coalesce(table.c[name], 0) + row.excluded[name] for name in amounts}
-    transaction.connection.execute(row.on_conflict_do_update(index_elements=list(key), set_=sums))
+def defer_sums_by_agent(
+    sql: Statements, workspace_id: WorkspaceId, since: date, until: date
+) -> Callable[[], dict[str, Usage]]:
+    """Return a function that gets each agent's totals between two days, both included."""
+    companion = _COMPANION.format(workspace_id)
+    rows = sql.execute(_SUM_BY_AGENT, workspace=workspace_id, companion=companion, since=since, until=until)
+    return lambda: {row.agent: usage_from_dict(row._asdict()).with_unpriced(row.unpriced) for row in rows()}

@@ -2,6 +2,7 @@
 
 import threading
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from datetime import timedelta
 from types import SimpleNamespace
@@ -11,16 +12,26 @@ from psycopg.pq import TransactionStatus
 
 from oah.adapters.redis.connection import RedisConnection
 from oah.adapters.sql.postgres.connections import BoundedConnection
+from oah.adapters.sql.store import open_store
+from oah.core.model.access.workspace import DEFAULT_WORKSPACE
 from oah.core.model.dispatch.lane import Lane
-from oah.core.model.runs.run import Outcome, ReadyClass, RunStatus
+from oah.core.model.providers.budget import Budget, BudgetPeriod
+from oah.core.model.providers.usage import Usage
+from oah.core.model.runs.report import RunReport
+from oah.core.model.runs.run import Outcome, ReadyClass, RunError, RunStatus
+from oah.core.model.runs.step import StepKind, StepOutcome, StepReport
 from oah.ports.broker.types import ClaimRequest
-from oah.ports.store.protocol import Settlement, StartClaim
+from oah.ports.store.protocol import OutputChunk, Settlement, StartClaim
+from oah.ports.store.runs.questions import NewQuestion
+from oah.ports.store.runs.results import AgentStep
+from oah.ports.store.runs.steps import RunCaller
+from oah.ports.store.types import RetryPlan
 from oah.services.dispatch.claim import ClaimSessions
 from oah.services.dispatch.settle import SettledSession, SettleRuns
 from oah.settings import AuthMode
 from tests.support import eventually
 from tests.support.harnesses.api import EPOCH, WORKER, deploy
-from tests.support.harnesses.store_driver import StoreDriver
+from tests.support.harnesses.store_driver import StoreDriver, fence_of
 
 
 @pytest.fixture
@@ -91,6 +102,83 @@ def test_batch_costs_the_round_trips_of_one_run(api):
     expected = {"submit": {"sql": 2}, "start": {"redis": 1, "sql": 2}, "settle": {"sql": 2, "redis": 1}}
     assert run_batch(api, sessions[:1]) == expected
     assert run_batch(api, sessions) == expected
+
+
+def run_turns(driver, sessions):
+    """Take an agent's turn in each session through a retry, and return the SQL round trips by stage."""
+    store, stages = driver.store, {}
+    usage = Usage(input_tokens=100, output_tokens=10, cost_usd=0.5)
+
+    def measure(stage, call, *args, **kwargs):
+        with round_trips() as counts:
+            result = call(*args, **kwargs)
+        stages[stage] = counts["sql"]
+        return result
+
+    def report_steps(call_id, outcome):
+        return [AgentStep(fence, StepReport(call_id, StepKind.TOOL, "Bash", outcome)) for fence in fences]
+
+    driver.send(*map(driver.new, sessions))
+    fences = [fence_of(each) for each in driver.try_start(*map(driver.claim, sessions))]
+    failure = Outcome(RunStatus.FAILED, error=RunError("agent_failed", ""), report=RunReport(usage=usage))
+    retries = [Settlement(fence, failure, retry=RetryPlan(timedelta(0), 1)) for fence in fences]
+    assert {each.status for each in measure("retry", store.attempts.settle, retries)} == {RunStatus.QUEUED}
+    driver.behind.query("UPDATE sessions SET holds = '{}', held = 0")
+
+    fences = [fence_of(each) for each in driver.try_start(*map(driver.claim, sessions))]
+    measure("text", store.attempts.append_output, [OutputChunk(fence, "text") for fence in fences])
+    measure("step start", store.agent_steps.record, report_steps("a", None))
+    measure("step end", store.agent_steps.record, report_steps("a", StepOutcome.COMPLETED) + report_steps("b", None))
+    measure("limits", store.usage.list_limits, fences[0].run_id, DEFAULT_WORKSPACE)
+    measure("metered request", store.usage.record_usage, fences[0], Usage(input_tokens=1))
+    measure("checkpoint", store.conversations.record_checkpoint, fences[0], None, Usage(input_tokens=2))
+    measure("automatic answer", store.questions.record_auto_answer, fences[0], {})
+    questions = [NewQuestion(fence, "key", "why", {}) for fence in fences]
+    asked = measure("question", store.questions.record_questions, questions)
+    waits = [(fence, each.number) for fence, each in zip(fences, asked, strict=True)]
+    for fence, number in waits:
+        store.questions.answer_question(RunCaller(fence.run_id, None), number, "yes")
+    assert all(measure("resume", store.questions.resume_answered, "w.1", waits))
+    assert measure("stream", store.events.list_events_since, dict.fromkeys(sessions, 0), limit=1_000)
+    success = Outcome(RunStatus.COMPLETED, report=RunReport(usage=usage))
+    results = measure("settle", store.attempts.settle, [Settlement(fence, success) for fence in fences])
+    assert {each.status for each in results} == {RunStatus.COMPLETED}
+    return stages
+
+
+@pytest.mark.parametrize("has_budget", [False, True])
+def test_turns_of_a_batch_cost_the_round_trips_of_one_turn(postgres_url, has_budget):
+    with closing(open_store(postgres_url)) as store:
+        driver = StoreDriver(store, postgres_url)
+        sessions = [driver.session(f"s{n}") for n in range(8)]
+        if has_budget:
+            store.usage.set_budget(DEFAULT_WORKSPACE, Budget(BudgetPeriod.DAY, 10**9, None), by="test")
+        with_usage = 4 if has_budget else 2  # A budget's row is locked, and then its usage is added up.
+        expected = {
+            **dict.fromkeys(("limits", "stream"), 1),
+            **dict.fromkeys(("text", "step start", "step end", "automatic answer"), 2),
+            **dict.fromkeys(("metered request", "checkpoint", "settle"), with_usage),
+            "retry": with_usage + 4,
+            "question": 6,
+            "resume": 3,
+        }
+        assert run_turns(driver, sessions[:1]) == expected
+        assert run_turns(driver, sessions) == expected
+        assert store.usage.usage_by_agent(DEFAULT_WORKSPACE)["shell"].input_tokens == 9 * 2 * 100
+
+
+def test_blocked_viewers_leave_the_connections_of_dispatch_free(postgres_url):
+    waiting = "SELECT count(*) FROM pg_locks WHERE relation = 'run_events'::regclass AND NOT granted"
+    with closing(open_store(postgres_url, dispatch_pool=1)) as store, ThreadPoolExecutor(4) as viewers:
+        driver = StoreDriver(store, postgres_url)
+        run = driver.submit(driver.session())
+        with driver.behind.connect() as query:
+            query("BEGIN")
+            query("LOCK TABLE run_events")
+            reads = [viewers.submit(driver.events) for _ in range(4)]
+            eventually(lambda: query(waiting) == [(2,)])
+            assert driver.run(run.id).status is RunStatus.QUEUED
+        assert [read.result() for read in reads] == [["run.queued"]] * 4
 
 
 def test_batch_looks_up_unknown_sessions_together(api, postgres_url):

@@ -55,11 +55,9 @@ def hot(sessions: list[str], runs: list[str]) -> dict[str, tuple[str, dict[str, 
     new |= {"input": ["x"] * n, "metadata": ["{}"] * n, "max_retries": [0] * n, "data": ["{}"] * n}
     new |= {"order_mode": ["strict"] * n, "priority": [0] * n}
     return {
-        "lock": (execution.LOCK, {"sessions": sessions}),
         "lock_only": (execution.LOCK_ONLY, {"sessions": sessions}),
         "start": (execution.START, start),
         "not_started": (execution.NOT_STARTED, {"sessions": sessions}),
-        "read_run": (execution.READ_RUN, {"run": "".join(runs[:1])}),
         "settle": (execution.SETTLE, settle),
         "output": (execution.OUTPUT, output),
         "look": (execution.QUEUE_STATE, {"sessions": sessions}),

@@ -21,6 +21,7 @@ from oah.adapters.sql.monitoring import wait_reasons
 from oah.adapters.sql.recovery import queued_sessions
 from oah.adapters.sql.sqlite import connections, execution, submit
 from oah.adapters.sql.sqlite import database as sqlite_database
+from oah.adapters.sql.sqlite.database import DIALECT
 from oah.adapters.sql.store import open_store
 from oah.core.model.ids import RunId, SessionId, WorkerId, WorkspaceId
 from oah.core.model.runs.run import RunStatus
@@ -245,7 +246,6 @@ def test_diagnostic_queries_avoid_table_scans(store_driver: StoreDriver) -> None
     """The owner table is exempt, since it has only one row per agent."""
     hour = timedelta(hours=1)
     statements = {
-        "facts": wait_reasons._select_wait_state([RunId("x"), RunId("y")]),
         "waiting": wait_reasons._select_long_waiting("sqlite", hour, None, 9),
         "waiting of a workspace": wait_reasons._select_long_waiting("sqlite", hour, WorkspaceId("w"), 9),
         "unheeded": wait_reasons._select_overdue_stops(hour, [], 9),
@@ -258,6 +258,11 @@ def test_diagnostic_queries_avoid_table_scans(store_driver: StoreDriver) -> None
             plan = [row[3] for row in connection.exec_driver_sql(f"EXPLAIN QUERY PLAN {words}")]
             walked = [step for step in plan if re.match(r"SCAN (runs|sessions|other|workspaces)\b", step)]
             assert not [step for step in walked if "USING INDEX" not in step], (name, plan)
+        facts = wait_reasons._select_wait_state().compile(dialect=DIALECT).construct_expanded_state({"runs": "[]"})
+        plan = [row[3] for row in connection.exec_driver_sql(f"EXPLAIN QUERY PLAN {facts.statement}", facts.parameters)]
+        assert not [
+            step for step in plan if re.match(r"SCAN (runs|sessions|other|workspaces)\b(?!.*USING INDEX)", step)
+        ]
     assert "ix_runs_dispatched" in _plan(store_driver, statements["waiting"])
     assert "ux_runs_active" in _plan(store_driver, statements["unheeded"])
     assert "ix_sessions_held" in _plan(store_driver, statements["unkillable"])

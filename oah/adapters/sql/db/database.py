@@ -1,8 +1,8 @@
 """The interface that each SQL dialect provides to the repositories.
 
-`hot` runs dialect-specific statements, while `write` and `read` run SQLAlchemy Core. Each opens one transaction, which
-commits when the block ends and rolls back if it raises. Driver exceptions are translated to OAH errors. A connection
-failure during COMMIT raises `InDoubt`.
+`hot` runs constant statements, which are prepared and batched. `write` and `read` run any SQLAlchemy Core statement.
+Each opens one transaction, which commits when the block ends and rolls back if it raises. Driver exceptions are
+translated to OAH errors. A connection failure during COMMIT raises `InDoubt`.
 """
 
 from __future__ import annotations
@@ -63,6 +63,10 @@ class Database(ABC):
     @abstractmethod
     def lookup(self) -> AbstractContextManager[Statements]:
         """Provide the hot-path statements that only read. Each may see a different snapshot."""
+
+    def stream(self) -> AbstractContextManager[Statements]:
+        """Provide the statements of `lookup` on connections that submits, dispatch and renewals never wait for."""
+        return self.lookup()
 
     @abstractmethod
     def write(self) -> AbstractContextManager[Connection]:

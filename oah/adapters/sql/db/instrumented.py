@@ -34,6 +34,10 @@ class InstrumentedDatabase(Database):
         """Provide the hot-path queries, timed with the label `read`."""
         return self._timed("read", self._database.lookup())
 
+    def stream(self) -> AbstractContextManager[Statements]:
+        """Provide the queries of streams, timed with the label `read`."""
+        return self._timed("read", self._database.stream())
+
     def write(self) -> AbstractContextManager[Connection]:
         """Open a write transaction, timed with the label `write`."""
         return self._timed("write", self._database.write())

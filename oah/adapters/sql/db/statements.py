@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple, Protocol
 
+from oah.adapters.sql.db.constant import Rows, Statement, Values
 from oah.adapters.sql.db.decoding import decode_or, row_decoder
 from oah.adapters.sql.db.rows import decode_holds, decode_json
 from oah.core.model.dispatch.lane import Lane
@@ -149,14 +150,14 @@ class ActiveRow(NamedTuple):
 
 
 class CommandRow(NamedTuple):
-    """A command that sends text to an active run. `data` is JSON."""
+    """A command that sends text to an active run."""
 
     worker_id: str
     kind: str
     given_by: str
     run_id: str
     attempt: int
-    data: str
+    data: Values
     request_id: str
 
 
@@ -284,6 +285,14 @@ def build_queue_state(
 class Statements(Protocol):
     """Hot-path statements within an open transaction. Session IDs must be sorted and unique."""
 
+    def execute(self, statement: Statement, /, **values: Any) -> Rows:
+        """Execute a constant statement, at the latest when the next result is needed or the transaction commits."""
+        ...
+
+    def execute_many(self, statement: Statement, batch: Sequence[Values]) -> Rows:
+        """Execute a statement for each set of values, in order and in one round trip. The result has all their rows."""
+        ...
+
     def lock(self, sessions: Sequence[str]) -> dict[str, Sequence[Any]]:
         """Lock sessions in ID order and return the existing rows, with values in `SESSION_COLUMNS` order."""
         ...
@@ -337,7 +346,7 @@ class Statements(Protocol):
         """Request a stop of an active run, keeping any earlier cancel request. `void` applies either way."""
         ...
 
-    def append_event(self, session: str, number: int, run: str, attempt: int, kind: str, data: str) -> None:
+    def append_event(self, session: str, number: int, run: str, attempt: int, kind: str, data: Values) -> None:
         """Append an event with a number assigned by the caller, and increment the session's event counter."""
         ...
 

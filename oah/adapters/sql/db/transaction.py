@@ -1,23 +1,27 @@
-"""Base class and write transaction shared by the SQL repositories.
+"""Base class and write transactions shared by the SQL repositories.
 
-`Transaction` runs SQLAlchemy Core statements and the dialect-specific hot-path statements in one transaction, and
-provides the operations that most session changes need.
+`HotTransaction` runs only constant statements, so PostgreSQL gets them prepared and in batches. It provides the
+operations that most session changes need. `Transaction` also has a connection for any SQLAlchemy Core statement, and
+sends each statement at once. Work that every turn of an agent causes belongs in a `HotTransaction`.
 """
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from datetime import UTC
+from functools import cached_property
 from itertools import count
 from typing import Any, NamedTuple
 
-from sqlalchemy import ColumnElement, Connection, Table, bindparam, func, insert, select, update
+from sqlalchemy import ColumnElement, Connection, Insert, Table, bindparam, func, insert, select, update
 from sqlalchemy.dialects import postgresql, sqlite
 
 from oah.adapters.sql.columns import now
+from oah.adapters.sql.db.constant import Statement
 from oah.adapters.sql.db.database import Database
+from oah.adapters.sql.db.portable import COUNT_EVENTS, LOCK_SESSIONS
+from oah.adapters.sql.db.rows import to_datetime
 from oah.adapters.sql.db.statements import SessionQueueState, Statements
 from oah.adapters.sql.db.usage_metrics import RecordedUsage, count_usage
 from oah.adapters.sql.schema.runs import run_events, run_steps, sessions, workspace_counters
@@ -27,6 +31,35 @@ from oah.core.policy.webhooks.delivery import is_webhook_event
 from oah.errors import NotFound
 from oah.ports.store.protocol import RunTransitionResult
 from oah.ports.telemetry import Telemetry
+
+
+def build_upsert(dialect: str, table: Table) -> postgresql.Insert | sqlite.Insert:
+    """Return an INSERT that supports ON CONFLICT in the dialect."""
+    return postgresql.insert(table) if dialect == "postgresql" else sqlite.insert(table)
+
+
+def _build_counter_change(dialect: str) -> Insert:
+    counter = build_upsert(dialect, workspace_counters)
+    total = workspace_counters.c.queued + counter.excluded.queued
+    return counter.on_conflict_do_update(index_elements=["workspace_id", "part"], set_={"queued": total})
+
+
+_LAST_EVENT = select(sessions.c.event_seq).filter_by(id=bindparam("session")).scalar_subquery()
+_LAST_STEP = select(func.coalesce(func.max(run_steps.c.number), 0)).where(run_steps.c.run_id == bindparam("run"))
+_THE_SESSION = update(sessions).filter_by(id=bindparam("session"))
+
+NEXT_STEP_NUMBER = _LAST_STEP.scalar_subquery() + 1
+"""The number for a new step of the run in the parameter `run`."""
+_READ_CLOCK = Statement(select(now().label("now")))
+_APPEND_EVENT = Statement(insert(run_events).values(number=_LAST_EVENT - bindparam("later"), at=now()).inline())
+_APPEND_STEP = Statement(insert(run_steps).values(number=NEXT_STEP_NUMBER, at=now()).inline())
+_TAKE_POSITIONS = Statement(
+    _THE_SESSION.values(next_position=sessions.c.next_position + bindparam("count")).returning(
+        sessions.c.id, sessions.c.next_position
+    )
+)
+_COUNT_IN_SESSION = Statement(_THE_SESSION.values(queued_count=sessions.c.queued_count + bindparam("change")))
+_COUNT_IN_WORKSPACE = Statement(_build_counter_change)
 
 
 def pick_columns(table: Table, names: Sequence[str]) -> list[ColumnElement[Any]]:
@@ -68,6 +101,18 @@ class Repository:
             transaction = Transaction(self._database, connection, sorted(set(sessions_to_lock)))
             yield transaction
             transaction.write_counts()
+        self._count_committed(transaction)
+
+    @contextmanager
+    def _hot_transaction(self, sessions_to_lock: Iterable[SessionId] = ()) -> Iterator[HotTransaction]:
+        """Open a transaction for constant statements. The session locks are sent with its first statements."""
+        with self._database.hot() as sql:
+            transaction = HotTransaction(sql, self._database.part, sorted(set(sessions_to_lock)))
+            yield transaction
+            transaction.write_counts()
+        self._count_committed(transaction)
+
+    def _count_committed(self, transaction: HotTransaction) -> None:
         for (kind, action), total in transaction.dead_letter_counts.items():
             self._telemetry.count("oah_dead_letters_total", total, kind=kind, what=action)
         for status, run_class in transaction.ended_runs:
@@ -76,16 +121,13 @@ class Repository:
             count_usage(self._telemetry, recorded)
 
 
-class Transaction:
-    """A write transaction on locked sessions."""
+class HotTransaction:
+    """A write transaction of constant statements on locked sessions."""
 
-    def __init__(self, database: Database, connection: Connection, ids: Sequence[SessionId]) -> None:
-        self.connection = connection
-        self.hot: Statements = database.statements(connection)
-        self._counter_shard = database.part
-        self._insert = postgresql.insert if database.dialect == "postgresql" else sqlite.insert
-        self.sessions: Mapping[str, Sequence[Any]] = self.hot.lock(ids) if ids else {}
-        """Locked session rows by ID, with values in `SESSION_COLUMNS` order."""
+    def __init__(self, sql: Statements, counter_shard: int, ids: Sequence[SessionId]) -> None:
+        self.hot = sql
+        self._counter_shard = counter_shard
+        self._locked = sql.execute(LOCK_SESSIONS, sessions=ids) if ids else list[Any]
         self.dead_letter_counts: Counter[tuple[str, str]] = Counter()
         """Dead letter counts by kind and action, reported to telemetry after the commit."""
         self.ended_runs: list[tuple[RunStatus, str]] = []
@@ -95,9 +137,10 @@ class Transaction:
         self.queued_deltas: Counter[WorkspaceId] = Counter()
         """Changes to the workspaces' queued-run counters, written just before the commit."""
 
-    def savepoint(self) -> Savepoint:
-        """Start a savepoint."""
-        return Savepoint(self)
+    @cached_property
+    def sessions(self) -> Mapping[str, Sequence[Any]]:
+        """The session rows at the time of the lock, by ID, with values in `SESSION_COLUMNS` order."""
+        return {row.id: row for row in self._locked()}
 
     def read_queue_state(self, session_id: SessionId) -> SessionQueueState:
         """Return the session's queue state as seen by this transaction, or raise `NotFound`."""
@@ -108,12 +151,8 @@ class Transaction:
 
     def now_iso(self) -> str:
         """Return the database time as an ISO 8601 string, for use in JSON columns."""
-        timestamp = self.connection.execute(select(now())).scalar_one()
-        return timestamp.astimezone(UTC).isoformat(timespec="microseconds")
-
-    def insert_or_ignore(self, table: Table, **row: Any) -> None:
-        """Insert a row unless it conflicts with an existing one."""
-        self.connection.execute(self._insert(table).values(**row).on_conflict_do_nothing())
+        [row] = self.hot.execute(_READ_CLOCK)()
+        return to_datetime(row.now).isoformat(timespec="microseconds")
 
     def append_event(
         self,
@@ -128,31 +167,35 @@ class Transaction:
         return self.append_events([NewEvent(session_id, kind, run_id, attempt, data or {})])[0]
 
     def append_events(self, events: Sequence[NewEvent]) -> list[int]:
-        """Append events as `append_event` does, with one insert for all."""
-        if not events:
-            return []
-        numbers = [last + 1 for last in self._allocate("event_seq", [event.session_id for event in events])]
-        numbered = list(zip(events, numbers, strict=True))
-        rows = [{**event._asdict(), "data": dict(event.data), "number": number} for event, number in numbered]
-        self.connection.execute(insert(run_events).values(at=now()), rows)
-        if notified := [(event.session_id, n) for event, n in numbered if is_webhook_event(event.type, event.data)]:
-            self.hot.enqueue_webhook_deliveries(notified)
-        return numbers
+        """Append events as `append_event` does, in one batch."""
+        return self.defer_events(events)()
+
+    def defer_events(self, events: Sequence[NewEvent]) -> Callable[[], list[int]]:
+        """Append events, and return a function that gets their numbers. After the commit, it costs no round trip."""
+        totals = Counter(event.session_id for event in events)
+        counted = self.hot.execute_many(COUNT_EVENTS, [{"session": each, "count": n} for each, n in totals.items()])
+        rows: list[dict[str, Any]] = []
+        for event in events:
+            totals[event.session_id] -= 1
+            place = {"session": event.session_id, "later": totals[event.session_id]}
+            rows.append({**event._asdict(), "data": dict(event.data), **place})
+        self.hot.execute_many(_APPEND_EVENT, rows)
+
+        def list_numbers() -> list[int]:
+            last = dict(counted())
+            return [last[row["session"]] - row["later"] for row in rows]
+
+        if notified := [index for index, event in enumerate(events) if is_webhook_event(event.type, event.data)]:
+            numbers = list_numbers()
+            self.hot.enqueue_webhook_deliveries([(events[index].session_id, numbers[index]) for index in notified])
+        return list_numbers
 
     def allocate_positions(self, session_ids: Sequence[SessionId]) -> list[int]:
         """Allocate one queue position for each occurrence of a locked session."""
-        return self._allocate("next_position", session_ids)
-
-    def _allocate(self, counter: str, session_ids: Sequence[SessionId]) -> list[int]:
-        """Increment a session counter once per occurrence, and return its value before each increment."""
-        column, values, by_amount = sessions.c[counter], {}, defaultdict(list)
-        for session_id, amount in Counter(session_ids).items():
-            by_amount[amount].append(session_id)
-        for amount, ids in by_amount.items():
-            statement = update(sessions).where(sessions.c.id.in_(ids)).values({column: column + amount})
-            for session_id, value in self.connection.execute(statement.returning(sessions.c.id, column)):
-                values[session_id] = count(value - amount)
-        return [next(values[session_id]) for session_id in session_ids]
+        totals = Counter(session_ids)
+        taken = self.hot.execute_many(_TAKE_POSITIONS, [{"session": each, "count": n} for each, n in totals.items()])
+        positions = {row.id: count(row.next_position - totals[row.id]) for row in taken()}
+        return [next(positions[session_id]) for session_id in session_ids]
 
     def append_step(self, run_id: RunId, attempt: int, kind: str, name: str, data: Mapping[str, Any]) -> None:
         """Append a step of a run whose session is locked."""
@@ -160,42 +203,47 @@ class Transaction:
 
     def append_steps(self, steps: Sequence[NewStepRow]) -> None:
         """Append one step to each of several runs whose sessions are locked."""
-        of_run = run_steps.c.run_id == bindparam("numbered_run")
-        number = select(func.coalesce(func.max(run_steps.c.number), 0) + 1).where(of_run).scalar_subquery()
-        rows = [{**step._asdict(), "data": dict(step.data), "numbered_run": step.run_id} for step in steps]
-        self.connection.execute(insert(run_steps).values(number=number, at=now()).inline(), rows)
-
-    def upsert(self, table: Table) -> Any:
-        """Return a dialect-specific INSERT that supports ON CONFLICT."""
-        return self._insert(table)
+        rows = [{**step._asdict(), "data": dict(step.data), "run": step.run_id} for step in steps]
+        self.hot.execute_many(_APPEND_STEP, rows)
 
     def adjust_queued_count(self, session_id: SessionId, workspace_id: WorkspaceId, change: int) -> None:
         """Adjust the queued-run count of a locked session now, and that of its workspace at the commit."""
         self.adjust_queued_counts({(session_id, workspace_id): change})
 
     def adjust_queued_counts(self, changes: Mapping[tuple[SessionId, WorkspaceId], int]) -> None:
-        """Adjust the counts of several sessions, with one statement for each distinct change."""
-        by_change = defaultdict(list)
-        for (session_id, workspace_id), change in changes.items():
-            by_change[change].append(session_id)
+        """Adjust the counts of several sessions in one batch."""
+        for (_, workspace_id), change in changes.items():
             self.queued_deltas[workspace_id] += change
-        for change, ids in by_change.items():
-            self.connection.execute(
-                update(sessions).where(sessions.c.id.in_(ids)).values(queued_count=sessions.c.queued_count + change)
-            )
+        rows = [{"session": session_id, "change": change} for (session_id, _), change in changes.items()]
+        self.hot.execute_many(_COUNT_IN_SESSION, rows)
 
     def write_counts(self) -> None:
         """Write the counter changes in workspace ID order, as all writers do to avoid deadlocks."""
-        for workspace_id, change in sorted(self.queued_deltas.items()):
-            counter = self._insert(workspace_counters).values(
-                workspace_id=workspace_id, part=self._counter_shard, queued=change
-            )
-            self.connection.execute(
-                counter.on_conflict_do_update(
-                    index_elements=["workspace_id", "part"],
-                    set_={"queued": workspace_counters.c.queued + counter.excluded.queued},
-                )
-            )
+        rows = [
+            {"workspace_id": workspace_id, "part": self._counter_shard, "queued": change}
+            for workspace_id, change in sorted(self.queued_deltas.items())
+        ]
+        self.hot.execute_many(_COUNT_IN_WORKSPACE, rows)
+
+
+class Transaction(HotTransaction):
+    """A write transaction on locked sessions that can run any statement."""
+
+    def __init__(self, database: Database, connection: Connection, ids: Sequence[SessionId]) -> None:
+        super().__init__(database.statements(connection), database.part, ids)
+        self.connection = connection
+
+    def savepoint(self) -> Savepoint:
+        """Start a savepoint."""
+        return Savepoint(self)
+
+    def insert_or_ignore(self, table: Table, **row: Any) -> None:
+        """Insert a row unless it conflicts with an existing one."""
+        self.connection.execute(self.upsert(table).values(**row).on_conflict_do_nothing())
+
+    def upsert(self, table: Table) -> Any:
+        """Return a dialect-specific INSERT that supports ON CONFLICT."""
+        return build_upsert(self.connection.dialect.name, table)
 
 
 class Savepoint:

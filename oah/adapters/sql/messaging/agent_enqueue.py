@@ -6,7 +6,6 @@ deliver the message is created in that transaction too. Lock order: session rows
 
 from __future__ import annotations
 
-import json
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any
@@ -210,7 +209,7 @@ def steer_active_turn(transaction: Transaction, session: Session, row: Any, text
     if active is None or active.stopping or active.waiting or active.worker_id is None:
         return None
     sender = decode_sender(row.sender)
-    data = json.dumps({"text": text, "message_id": row.message_id, "sender": sender}, ensure_ascii=False)
+    data = {"text": text, "message_id": row.message_id, "sender": sender}
     command = CommandRow(
         active.worker_id, CommandKind.STEER, sender.get("by", ""), active.run_id, active.attempt, data, row.delivery_id
     )

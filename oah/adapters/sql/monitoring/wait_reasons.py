@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from datetime import timedelta
+from functools import cache
 from typing import Any
 
 from sqlalchemy import ColumnElement, Connection, Text, and_, func, literal, select, text, union_all
 
 from oah.adapters.sql.breakers.rows import find_holding_breakers
-from oah.adapters.sql.columns import MICROSECOND, age_us, now
+from oah.adapters.sql.columns import MICROSECOND, age_us, is_among, now
 from oah.adapters.sql.db.decoding import decode_readable, row_decoder
 from oah.adapters.sql.db.rows import decode_description, decode_holds, decode_object, to_optional_datetime
 from oah.adapters.sql.db.transaction import Repository
@@ -45,7 +46,7 @@ class WaitReasonRepository(Repository):
         if not runs:
             return {}
         with self._database.read() as connection:
-            rows = connection.execute(_select_wait_state(runs)).all()
+            rows = connection.execute(_select_wait_state(), {"runs": runs}).all()
             active = _count_running(connection, {row.workspace_id for row in rows if row.max_active_runs is not None})
             restrictions = read_pauses_and_caps(connection)
             breakers = find_holding_breakers(connection, {row.session_id for row in rows if row.holds})
@@ -95,7 +96,8 @@ class WaitReasonRepository(Repository):
         )
 
 
-def _select_wait_state(ids: Sequence[RunId]) -> Any:
+@cache
+def _select_wait_state() -> Any:
     """Build a query for each run's session and workspace, the active run and the eligible run ahead of it."""
     other = runs.alias("other")
 
@@ -159,7 +161,7 @@ def _select_wait_state(ids: Sequence[RunId]) -> Any:
                 workspaces, workspaces.c.id == runs.c.workspace_id
             )
         )
-        .where(runs.c.id.in_(ids), runs.c.status == RunStatus.QUEUED)
+        .where(is_among(runs.c.id, "runs"), runs.c.status == RunStatus.QUEUED)
     )
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Protocol
 
@@ -20,9 +20,13 @@ Arguments = Mapping[str, Any] | None
 class BatchCursor(Protocol):
     """Cursor for constant statements with `%(name)s` placeholders."""
 
-    def defer(self, statement: str, arguments: Arguments = None) -> Callable[[], list[Any]]:
-        """Execute a statement no later than the next one or the commit. Return a function that gets its rows."""
+    def defer_queries(self, queries: Sequence[Query]) -> Callable[[], list[Any]]:
+        """Execute queries no later than the next result or the commit. Return a function that gets all their rows."""
         ...
+
+    def defer(self, statement: str, arguments: Arguments = None) -> Callable[[], list[Any]]:
+        """Execute one statement as `defer_queries` does."""
+        return self.defer_queries([Query(statement, arguments)])
 
     def fetch(self, statement: str, arguments: Arguments = None) -> list[Any]:
         """Execute a statement and return its rows."""
@@ -35,11 +39,11 @@ class SharedCursor(BatchCursor):
     def __init__(self, connection: BoundedConnection) -> None:
         self._connection = connection
 
-    def defer(self, statement: str, arguments: Arguments = None) -> Callable[[], list[Any]]:
-        """Execute a statement now."""
-        query = Query(statement, arguments)
-        self._connection.exchange([query])
-        return lambda: query.rows or []
+    def defer_queries(self, queries: Sequence[Query]) -> Callable[[], list[Any]]:
+        """Execute queries now."""
+        if queries:
+            self._connection.exchange(queries)
+        return lambda: _join_rows(queries)
 
 
 class TransactionCursor(BatchCursor):
@@ -54,15 +58,14 @@ class TransactionCursor(BatchCursor):
         self._pooled: PoolProxiedConnection | None = None
         self._unsent: list[Query] = []
 
-    def defer(self, statement: str, arguments: Arguments = None) -> Callable[[], list[Any]]:
-        """Queue a statement."""
-        query = Query(statement, arguments)
-        self._unsent.append(query)
+    def defer_queries(self, queries: Sequence[Query]) -> Callable[[], list[Any]]:
+        """Queue queries."""
+        self._unsent += queries
 
         def rows() -> list[Any]:
-            if query.rows is None:
+            if queries and queries[-1].rows is None:
                 self._flush()
-            return query.rows or []
+            return _join_rows(queries)
 
         return rows
 
@@ -117,13 +120,15 @@ class TransactionCursor(BatchCursor):
 
 
 class LookupCursor(TransactionCursor):
-    """Runs each statement, which must not write, as a whole transaction in one round trip."""
+    """Runs the queued statements, which must not write, as a whole transaction in one round trip."""
 
-    def fetch(self, statement: str, arguments: Arguments = None) -> list[Any]:
-        """Execute a query and return its rows."""
-        rows = self.defer(statement, arguments)
+    def _flush(self) -> None:
         self.defer("ROLLBACK")
         try:
-            return rows()
+            super()._flush()
         finally:
             self.close()
+
+
+def _join_rows(queries: Sequence[Query]) -> list[Any]:
+    return [row for query in queries for row in query.rows or ()]

@@ -13,11 +13,11 @@ which no index supports, so that an index on the status cannot replace the prima
 
 from __future__ import annotations
 
-import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from typing import Any
 
-from oah.adapters.sql.db.rows import RUN_COLUMNS, SESSION_COLUMNS, join_columns
+from oah.adapters.sql.db.portable import LOCK_SESSIONS, PortableStatements
+from oah.adapters.sql.db.rows import RUN_COLUMNS, join_columns
 from oah.adapters.sql.db.statements import (
     ClaimRow,
     FencedRow,
@@ -33,9 +33,6 @@ from oah.core.policy.recovery.lost_runs import SUSPECT_AFTER_LOSSES
 LOCK_ONLY = "SELECT id FROM sessions WHERE id = ANY(%(sessions)s) ORDER BY id FOR NO KEY UPDATE"
 _ANY_PAUSE = "EXISTS (SELECT FROM pauses) OR EXISTS (SELECT FROM budgets WHERE exhausted_until > now())"
 _OPEN_BREAKERS = "SELECT workspace_id FROM breakers WHERE next_trial_at IS NOT NULL"
-LOCK = f"""
-SELECT {join_columns(SESSION_COLUMNS)} FROM sessions WHERE id = ANY(%(sessions)s) ORDER BY id FOR NO KEY UPDATE
-"""
 # An exhausted budget acts as a pause of its workspace.
 PAUSES = """
 SELECT kind, subject FROM pauses
@@ -179,17 +176,6 @@ UPDATE runs SET dispatched_epoch = %(epoch)s
 WHERE id = ANY(ARRAY(SELECT id FROM h WHERE status = 'queued' AND dispatched_epoch <> %(epoch)s))
 """
 
-HOLD = "UPDATE sessions SET holds = %(holds)s::jsonb, held = %(held)s WHERE id = %(session)s"
-
-READ_SESSION = f"SELECT {join_columns(SESSION_COLUMNS)} FROM sessions WHERE id = %(session)s"
-
-READ_RUNS = f"SELECT {join_columns(RUN_COLUMNS)} FROM runs WHERE id = ANY(%(runs)s)"
-
-READ_RUN = f"""
-SELECT {join_columns(RUN_COLUMNS)}, (SELECT seen_at FROM session_owners o
-  WHERE o.session_id = r.session_id AND o.claim_token = r.claim_token AND r.status IN ('running', 'waiting_tool'))
-FROM runs r WHERE id = %(run)s
-"""
 
 DROP_OWNERS = """
 DELETE FROM session_owners o USING unnest(%(sessions)s::text[], %(tokens)s::text[]) AS c(session_id, token)
@@ -200,17 +186,12 @@ RETURNING o.session_id
 """
 
 
-class PostgresExecution:
+class PostgresExecution(PortableStatements):
     """PostgreSQL statements for run execution."""
 
     _cursor: BatchCursor
     _part: int
     _may_have_webhooks: bool
-
-    def lock(self, sessions: Sequence[str]) -> dict[str, Sequence[Any]]:
-        """Lock sessions in ID order and return their latest row versions, even after a lock wait."""
-        rows = self._cursor.fetch(LOCK, {"sessions": list(sessions)})
-        return {row[0]: row for row in rows}
 
     def read_pauses(self) -> list[tuple[str, str]]:
         """Return all pauses."""
@@ -228,7 +209,7 @@ class PostgresExecution:
         self, worker: str, epoch: str, claims: Sequence[ClaimRow]
     ) -> tuple[dict[str, Sequence[Any]], list[StartRow]]:
         """Lock the sessions and, in the same round trip, start their runs unless one of them may be blocked."""
-        locked = self._cursor.defer(LOCK, {"sessions": [claim.session_id for claim in claims]})
+        locked = self.execute(LOCK_SESSIONS, sessions=[claim.session_id for claim in claims])
         started = self._start_eligible(worker, epoch, claims)
         return {row[0]: row for row in locked()}, started
 
@@ -270,23 +251,6 @@ class PostgresExecution:
     def mark_enqueued(self, runs: Sequence[str], epoch: str) -> None:
         """Mark queued runs as enqueued in this epoch, skipping locked rows."""
         self._cursor.defer(MARK_ENQUEUED, {"runs": list(runs), "epoch": epoch})
-
-    def set_holds(self, session: str, holds: Mapping[str, int | None]) -> None:
-        """Replace the holds of a locked session."""
-        arguments = {"session": session, "holds": json.dumps(holds), "held": 1 if holds else 0}
-        self._cursor.defer(HOLD, arguments)
-
-    def read_run(self, run: str) -> Sequence[Any] | None:
-        """Return a run's values in `RUN_COLUMNS` order, followed by its heartbeat."""
-        return next(iter(self._cursor.fetch(READ_RUN, {"run": run})), None)
-
-    def read_session(self, session: str) -> Sequence[Any] | None:
-        """Return a session's row without locking it."""
-        return next(iter(self._cursor.fetch(READ_SESSION, {"session": session})), None)
-
-    def read_runs(self, runs: Sequence[str]) -> dict[str, Sequence[Any]]:
-        """Return run rows by ID."""
-        return {row[0]: row for row in self._cursor.fetch(READ_RUNS, {"runs": list(runs)})}
 
     def drop_owners(self, worker: str, sessions: Sequence[tuple[str, str]]) -> set[str]:
         """Delete the owner rows that have no active run and return their session IDs."""

@@ -7,8 +7,6 @@ from typing import Any
 
 from oah.adapters.sql.db.statements import (
     SUBMIT_COLUMNS,
-    ActiveRow,
-    CommandRow,
     IdempotencyKeyRow,
     InsertedRun,
     ParentRow,
@@ -17,7 +15,7 @@ from oah.adapters.sql.db.statements import (
     submit_session_from_row,
 )
 from oah.adapters.sql.postgres.cursor import BatchCursor
-from oah.adapters.sql.schema.runs import CHILD, IS_ATTEMPT_TIMEOUT, LIVE_CHILD
+from oah.adapters.sql.schema.runs import CHILD, LIVE_CHILD
 from oah.core.policy.runs.children import MAX_TREE_DEPTH
 
 COUNT_QUEUED = """
@@ -46,10 +44,6 @@ FROM unnest(%(workspaces)s::text[], %(keys)s::text[]) AS c(workspace_id, key)
 JOIN idempotency_keys k ON k.workspace_id = c.workspace_id AND k.key = c.key
 """
 
-DROP_KEYS = """
-DELETE FROM idempotency_keys k USING unnest(%(workspaces)s::text[], %(keys)s::text[]) AS c(workspace_id, key)
-WHERE k.workspace_id = c.workspace_id AND k.key = c.key
-"""
 
 ENSURE_RATES = """
 INSERT INTO workspace_rates (workspace_id) SELECT c.id FROM unnest(%(workspaces)s::text[]) AS c(id) ORDER BY c.id
@@ -117,36 +111,6 @@ FROM d
 RETURNING id, created_at, due_at, deferred, start_by
 """
 
-ACTIVE_RUN = """
-SELECT id, attempt, worker_id, cancel_requested_at IS NOT NULL, voided, status = 'waiting_tool', parent_run_id FROM runs
-WHERE session_id = %(session)s AND status IN ('running', 'waiting_tool') LIMIT 1
-"""
-
-STOP_RUN = f"""
-WITH was AS MATERIALIZED (SELECT cancel_requested_at IS NULL OR {IS_ATTEMPT_TIMEOUT} AS free
-  FROM runs WHERE id = %(run)s)
-UPDATE runs SET cancel_requested_at = coalesce(cancel_requested_at, clock_timestamp()),
-  cancel_requested_by = CASE WHEN was.free THEN %(by)s ELSE cancel_requested_by END,
-  stop_reason = CASE WHEN was.free THEN %(reason)s ELSE stop_reason END, voided = voided OR %(void)s
-FROM was WHERE id = %(run)s
-"""
-
-APPEND_EVENT = """
-WITH s AS (UPDATE sessions SET event_seq = event_seq + 1 WHERE id = %(session)s)
-INSERT INTO run_events (session_id, number, run_id, attempt, type, data, at)
-VALUES (%(session)s, %(number)s, %(run)s, %(attempt)s, %(kind)s, %(data)s::jsonb, clock_timestamp())
-"""
-
-PUT_COMMAND = """
-INSERT INTO worker_commands (worker_id, kind, given_by, run_id, attempt, data, request_id, at)
-VALUES (%(worker_id)s, %(kind)s, %(given_by)s, %(run_id)s, %(attempt)s, %(data)s::jsonb, %(request_id)s,
-  clock_timestamp())
-"""
-
-STEER_TARGETS = """
-SELECT request_id, run_id FROM worker_commands WHERE request_id = ANY(%(requests)s) AND request_id IS NOT NULL
-"""
-
 
 class PostgresSubmit:
     """PostgreSQL statements for submitting runs."""
@@ -184,11 +148,6 @@ class PostgresSubmit:
         rows = self._cursor.fetch(EXISTING_KEYS, parameters)
         return {(row[0], row[1]): IdempotencyKeyRow(*row) for row in rows}
 
-    def release_keys(self, keys: Sequence[IdempotencyKeyRow]) -> None:
-        """Release the idempotency keys of rejected runs."""
-        parameters = {"workspaces": [key.workspace_id for key in keys], "keys": [key.key for key in keys]}
-        self._cursor.defer(DROP_KEYS, parameters)
-
     def lock_rates(self, workspaces: Sequence[str]) -> tuple[dict[str, int], int]:
         """Lock and read rate limit rows in ID order. Lock order: sessions, idempotency keys, rate limits, counters."""
         parameters = {"workspaces": list(workspaces)}
@@ -204,28 +163,6 @@ class PostgresSubmit:
         """Read parent runs and their child counts from a snapshot taken after the session locks."""
         rows = self._cursor.fetch(PARENTS, {"runs": list(runs)})
         return {row[0]: ParentRow(*row[1:]) for row in rows}
-
-    def active_run(self, session: str) -> ActiveRow | None:
-        """Return the session's active run, if any."""
-        rows = self._cursor.fetch(ACTIVE_RUN, {"session": session})
-        return ActiveRow(*rows[0]) if rows else None
-
-    def stop_run(self, run: str, by: str, reason: str, *, void: bool) -> None:
-        """Request a stop of a run whose session is locked."""
-        self._cursor.defer(STOP_RUN, {"run": run, "by": by, "reason": reason, "void": void})
-
-    def append_event(self, session: str, number: int, run: str, attempt: int, kind: str, data: str) -> None:
-        """Append an event with a preassigned number to a locked session."""
-        names = ("session", "number", "run", "attempt", "kind", "data")
-        self._cursor.defer(APPEND_EVENT, dict(zip(names, (session, number, run, attempt, kind, data), strict=True)))
-
-    def insert_command(self, command: CommandRow) -> None:
-        """Insert a worker command. The caller notifies the worker."""
-        self._cursor.defer(PUT_COMMAND, command._asdict())
-
-    def find_steer_targets(self, requests: Sequence[str]) -> dict[str, str]:
-        """Return the target run of each request that became a steer command."""
-        return dict(self._cursor.fetch(STEER_TARGETS, {"requests": list(requests)}))
 
     def insert_runs(self, runs: Sequence[RunRow]) -> Callable[[], dict[str, InsertedRun]]:
         """Insert runs and their events and update the session and workspace counters, in one statement."""

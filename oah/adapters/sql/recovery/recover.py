@@ -30,6 +30,8 @@ _SHUTDOWN = "shutdown"
 The row is inserted with `taken_at` set, so that no worker receives it as a command.
 """
 
+_NEWEST_EPOCH = select(dispatch_epochs.c.id).order_by(dispatch_epochs.c.number.desc()).limit(1)
+
 
 class RecoveryRepository(Repository):
     """Repository for the recovery and epoch writes of the leader and of starting workers."""
@@ -84,9 +86,8 @@ class RecoveryRepository(Repository):
 
     def current_epoch(self) -> EpochId | None:
         """Return the newest epoch, if any."""
-        statement = select(dispatch_epochs.c.id).order_by(dispatch_epochs.c.number.desc()).limit(1)
         with self._database.read() as connection:
-            newest = connection.execute(statement).scalar()
+            newest = connection.execute(_NEWEST_EPOCH).scalar()
         return None if newest is None else EpochId(newest)
 
     def mint_epoch(self, new: EpochId, *, over: EpochId | None) -> bool:

@@ -26,10 +26,10 @@ from oah.adapters.sql.db.statements import (
     Statements,
 )
 from oah.adapters.sql.db.text import sanitize_json, sanitize_optional_text, sanitize_text
-from oah.adapters.sql.db.transaction import Repository, Transaction, build_write_result, pick_columns
+from oah.adapters.sql.db.transaction import HotTransaction, Repository, Transaction, build_write_result, pick_columns
 from oah.adapters.sql.pauses import find_paused_sessions
 from oah.adapters.sql.runs import transitions
-from oah.adapters.sql.runs.retries import QueuedRetry, find_deferred_run, queue_retry
+from oah.adapters.sql.runs.retries import defer_due_time, queue_retries
 from oah.adapters.sql.runs.runs import find_fenced_run
 from oah.adapters.sql.runs.steps import find_open_question
 from oah.adapters.sql.runs.uploads import delete_written_uploads
@@ -41,7 +41,7 @@ from oah.adapters.sql.schema.runs import (
     session_owners,
     workspaces,
 )
-from oah.adapters.sql.usage import record_reports
+from oah.adapters.sql.usage import AttemptLedger
 from oah.core.model.ids import ClaimToken, EpochId, RunId, SessionId, WorkerId
 from oah.core.model.runs.run import Run, RunStatus, StartReason, StopReason
 from oah.core.model.sessions.session import HoldReason
@@ -65,6 +65,7 @@ from oah.ports.store.protocol import (
     StopRequest,
 )
 from oah.ports.store.runs.questions import TERMINAL_ACTOR
+from oah.ports.store.types import DeferredRun
 
 log = logging.getLogger(__name__)
 HOLDS_INDEX = SESSION_COLUMNS.index("holds")
@@ -154,50 +155,28 @@ class AttemptRepository(Repository):
         """
         if not settlements:
             return []
-        if any(
-            each.retry is not None or _must_merge_report(each) or each.outcome.uploads_saved for each in settlements
-        ):
-            return self._settle_or_retry(settlements)
-        with self._database.hot() as sql:
-            ids = sorted({settlement.fence.session_id for settlement in settlements})
-            sql.lock_only(ids)
-            done = _apply_settlements(sql, settlements)
+        ids = sorted({settlement.fence.session_id for settlement in settlements})
+        merged = [settlement for settlement in settlements if _must_merge_report(settlement)]
+        needs_sessions = bool(merged) or any(settlement.retry is not None for settlement in settlements)
+        with self._hot_transaction(ids if needs_sessions else ()) as transaction:
+            if not needs_sessions:
+                transaction.hot.lock_only(ids)
+            ledger = AttemptLedger(transaction, [settlement.fence for settlement in merged])
+            done, due = _retry_or_end(transaction, settlements)
             queue_states: dict[str, SessionQueueState] = {
                 each.fence.session_id: row.queue_state
                 for each, row in zip(settlements, done, strict=True)
                 if row.queue_state is not None and each.hold is None
             }
             if len(queue_states) < len(ids):
-                queue_states = sql.read_queue_states(ids)
-        return _build_write_results([settlement.fence.session_id for settlement in settlements], done, queue_states)
-
-    def _settle_or_retry(self, settlements: Sequence[Settlement]) -> list[RunTransitionResult]:
-        ids = sorted({settlement.fence.session_id for settlement in settlements})
-        with self._transaction(ids) as transaction:
-            retries: dict[int, QueuedRetry] = {}
-            for index, settlement in enumerate(settlements):
-                plan = settlement.retry
-                retried = (
-                    None
-                    if plan is None
-                    else queue_retry(transaction, settlement.fence, _build_settle_row(settlement), plan)
-                )
-                if retried is not None:
-                    retries[index] = retried
-            left = [settlement for index, settlement in enumerate(settlements) if index not in retries]
-            ended = iter(_apply_settlements(transaction.hot, left) if left else ())
-            done = [
-                FencedRow(RunStatus.QUEUED, retries[index].number) if index in retries else next(ended)
-                for index in range(len(settlements))
-            ]
+                queue_states = transaction.hot.read_queue_states(ids)
             applied = [each for each, row in zip(settlements, done, strict=True) if row.status is not None]
-            record_reports(transaction, [each for each in applied if _must_merge_report(each)])
             for settlement in applied:
                 if settlement.outcome.uploads_saved:
-                    delete_written_uploads(transaction.connection, settlement.fence.session_id)
-            queue_states = transaction.hot.read_queue_states(ids)
+                    delete_written_uploads(transaction.hot, settlement.fence.session_id)
+            ledger.record_reports({each.fence: each.outcome.report for each in applied if _must_merge_report(each)})
         results = _build_write_results([settlement.fence.session_id for settlement in settlements], done, queue_states)
-        return [replace(each, due=retries[n].due) if n in retries else each for n, each in enumerate(results)]
+        return [replace(each, due=due[index]) if index in due else each for index, each in enumerate(results)]
 
     def resolve_in_doubt_settle(self, settlements: Sequence[Settlement]) -> list[RunTransitionResult]:
         """Determine whether an in-doubt settle committed.
@@ -398,6 +377,22 @@ def _stop_from_signal(signal: RunSignal) -> StopRequest:
     return StopRequest(fence, StopReason(signal.reason or StopReason.CANCEL), signal.by or "")
 
 
+def _retry_or_end(
+    transaction: HotTransaction, settlements: Sequence[Settlement]
+) -> tuple[list[FencedRow], dict[int, DeferredRun | None]]:
+    """Queue the accepted retries, and end the other runs. Also return the retries' deferred runs, by position."""
+    requests = {each.fence: (_build_settle_row(each), each.retry) for each in settlements if each.retry is not None}
+    queued = queue_retries(transaction, requests)
+    retries = {index: queued.pop(each.fence) for index, each in enumerate(settlements) if each.fence in queued}
+    left = [settlement for index, settlement in enumerate(settlements) if index not in retries]
+    ended = iter(_apply_settlements(transaction.hot, left) if left else ())
+    done = [
+        FencedRow(RunStatus.QUEUED, retries[index].number) if index in retries else next(ended)
+        for index in range(len(settlements))
+    ]
+    return done, {index: retry.due for index, retry in retries.items()}
+
+
 def _apply_settlements(sql: Statements, settlements: Sequence[Settlement]) -> list[FencedRow]:
     """Settle runs under the fence, enqueue their webhook deliveries and apply any requested holds."""
     rows = [_build_settle_row(settlement) for settlement in settlements]
@@ -484,7 +479,7 @@ def _resolve_settle_outcome(transaction: Transaction, settlement: Settlement) ->
         voided=bool(row.voided),
     )
     if applied and settlement.retry is not None:
-        return replace(found, due=find_deferred_run(transaction, fence.session_id, fence.run_id))
+        return replace(found, due=defer_due_time(transaction, fence)())
     return found
 
 

@@ -5,16 +5,31 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from sqlalchemy import ColumnElement, Connection, Text, and_, case, cast, exists, false, func, or_, select
+from sqlalchemy import (
+    ColumnElement,
+    Connection,
+    Text,
+    and_,
+    case,
+    cast,
+    exists,
+    false,
+    func,
+    or_,
+    select,
+    text,
+)
 
-from oah.adapters.sql.columns import in_values
+from oah.adapters.sql.columns import in_values, is_among
+from oah.adapters.sql.db.constant import Statement
 from oah.adapters.sql.db.rows import SESSION_COLUMNS, session_from_row
+from oah.adapters.sql.db.statements import Statements
 from oah.adapters.sql.db.text import require_storable
 from oah.adapters.sql.db.transaction import Repository, pick_columns
 from oah.adapters.sql.runs.child_limits import require_active_parent
 from oah.adapters.sql.runs.sessions import insert_session
 from oah.adapters.sql.schema.delegation import delegations
-from oah.adapters.sql.schema.runs import WORKER_LOST, run_attempts, run_steps, runs, sessions
+from oah.adapters.sql.schema.runs import LIVE_CHILD, WORKER_LOST, run_attempts, run_steps, runs, sessions
 from oah.core.model.ids import RunId
 from oah.core.model.runs.run import StopReason
 from oah.core.model.runs.step import StepKind
@@ -25,6 +40,13 @@ from oah.ports.store.sessions.children import ParentAttempt
 LIVE = ("queued", "running", "waiting_tool")
 CASCADING_STOP_REASONS = (StopReason.CANCEL, StopReason.PARENT, StopReason.INTERRUPT, StopReason.ROLLBACK)
 """Stop reasons that cancel a run and its children. Timeouts do not cascade."""
+_child = runs.alias("child")
+_LIVE_CHILD_ELSEWHERE = select(_child.c.id).where(
+    _child.c.parent_run_id == runs.c.id, text(LIVE_CHILD), _child.c.session_id != runs.c.session_id
+)
+_READ_LIVE_CHILD = Statement(
+    select(runs.c.id, _LIVE_CHILD_ELSEWHERE.limit(1).label("child")).where(is_among(runs.c.id, "runs"))
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,23 +57,14 @@ class ChildToCancel:
     by: str
 
 
-def find_runs_with_live_children(connection: Connection, of: Sequence[RunId]) -> set[RunId]:
+def find_runs_with_live_children(sql: Statements, of: Sequence[RunId]) -> set[RunId]:
     """Return the given runs that have unfinished children in other sessions.
 
     A child in the parent's own session cannot start until the parent ends, so it does not count.
     """
-    child, parent = runs.alias("c"), runs.alias("p")
-    statement = (
-        select(child.c.parent_run_id)
-        .select_from(child.join(parent, parent.c.id == child.c.parent_run_id))
-        .where(
-            in_values(connection, child.c.parent_run_id, list(of)),
-            child.c.parent_run_id.is_not(None),
-            child.c.status.in_(LIVE),
-            child.c.session_id != parent.c.session_id,
-        )
-    )
-    return {RunId(row[0]) for row in connection.execute(statement.distinct())}
+    if not of:
+        return set()
+    return {RunId(row.id) for row in sql.execute(_READ_LIVE_CHILD, runs=of)() if row.child is not None}
 
 
 class ChildRunRepository(Repository):
@@ -95,8 +108,8 @@ class ChildRunRepository(Repository):
         """Return the given runs that have unfinished children in other sessions."""
         if not runs:
             return set()
-        with self._database.read() as connection:
-            return find_runs_with_live_children(connection, runs)
+        with self._database.lookup() as sql:
+            return find_runs_with_live_children(sql, runs)
 
 
 def find_children_to_cancel(connection: Connection, parents: Sequence[RunId]) -> list[ChildToCancel]:

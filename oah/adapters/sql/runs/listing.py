@@ -7,7 +7,8 @@ the newest rows of each workspace as candidates, and the caller sorts only those
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from functools import lru_cache
 from typing import Any
 
 from sqlalchemy import ColumnElement, FromClause, Select, Table, false, func, select, text, true, union_all
@@ -52,6 +53,13 @@ class PageCandidates:
 
     def of_runs(self, statuses: Collection[RunStatus], conditions: Sequence[Any]) -> ColumnElement[bool]:
         """Match the newest runs that meet the conditions, using the best index for each status."""
+        if conditions or self.cursor is not None:
+            return self._match_runs(statuses, conditions)
+        # Only the side of the limit matters, and the exact count would defeat the cache.
+        queued = MAX_SORTED_QUEUE + 1 if self.queued > MAX_SORTED_QUEUE else 0
+        return _match_first_page(replace(self, queued=queued), frozenset(statuses))
+
+    def _match_runs(self, statuses: Collection[RunStatus], conditions: Sequence[Any]) -> ColumnElement[bool]:
         if not statuses:
             return self.of(runs, conditions)
         return runs.c.id.in_(
@@ -109,3 +117,9 @@ class PageCandidates:
             return select(newest.subquery().c.id)
         rows = table.alias()  # SQLite has no LATERAL. An outer join fixes the join order.
         return select(rows.c.id).select_from(groups.outerjoin(rows, rows.c.id.in_(page)))
+
+
+@lru_cache(maxsize=256)
+def _match_first_page(candidates: PageCandidates, statuses: frozenset[RunStatus]) -> ColumnElement[bool]:
+    """Reuse the condition of an unfiltered first page. Consoles poll it, and building costs more than running it."""
+    return candidates._match_runs(statuses, ())

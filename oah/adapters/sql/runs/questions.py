@@ -6,42 +6,43 @@ A worker that is about to release the run sets `data.withdrawn`.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
-from typing import Any
-
-from sqlalchemy import select, update
+from typing import Any, TypeVar
 
 from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
-from oah.adapters.sql.columns import now
 from oah.adapters.sql.db.decoding import skip_unreadable
-from oah.adapters.sql.db.rows import STEP_COLUMNS, step_from_row
+from oah.adapters.sql.db.rows import step_from_row
 from oah.adapters.sql.db.text import require_storable, sanitize_text
-from oah.adapters.sql.db.transaction import Transaction, build_write_result, pick_columns
+from oah.adapters.sql.db.transaction import HotTransaction, NewEvent, build_write_result
 from oah.adapters.sql.runs import sleep, transitions
 from oah.adapters.sql.runs.attempts import MISSING_SESSION_STATE, release_attempt
 from oah.adapters.sql.runs.children import find_runs_with_live_children
-from oah.adapters.sql.runs.runs import find_fenced_run
+from oah.adapters.sql.runs.fences import is_active
+from oah.adapters.sql.runs.runs import find_fenced_run, find_fenced_runs
 from oah.adapters.sql.runs.steps import (
+    READ_STEP,
     StepRepository,
-    append_run_event,
+    defer_open_wait,
+    defer_step,
+    end_waits,
     find_open_question,
-    insert_step,
     record_activity,
     set_parked,
     update_step,
 )
-from oah.adapters.sql.schema.runs import run_steps
-from oah.adapters.sql.webhooks.outbox import enqueue_question
+from oah.adapters.sql.webhooks.outbox import enqueue_questions
 from oah.core.model.ids import RunId, SessionId, WorkerId
 from oah.core.model.runs.event import EventType
-from oah.core.model.runs.run import Run, RunStatus, Step
-from oah.core.model.runs.step import MESSAGE_WAIT, StepKind, StepOutcome
+from oah.core.model.runs.run import RunStatus, Step
+from oah.core.model.runs.step import MESSAGE_WAIT, StepKind
 from oah.core.model.storage.checkpoint import ASLEEP_KEY, CHECKPOINT_KEY, HOOKS_KEY
 from oah.errors import Conflict
 from oah.ports.store.runs.questions import TERMINAL_ACTOR, NewQuestion, RecordedQuestion, ResumedAnswer
 from oah.ports.store.runs.steps import NewStep, RunCaller
 from oah.ports.store.types import RunFence, RunTransitionResult
+
+T = TypeVar("T")
 
 
 class QuestionRepository(StepRepository):
@@ -51,23 +52,24 @@ class QuestionRepository(StepRepository):
         """Record questions in one transaction, deduplicating repeated calls by key."""
         if not questions:
             return []
-        with self._transaction(each.fence.session_id for each in questions) as transaction:
-            return [self._record_question(transaction, each) for each in questions]
+        with self._hot_transaction(each.fence.session_id for each in questions) as transaction:
+            batches = _split_at_repeats(questions, lambda each: each.fence.run_id)
+            return [recorded for batch in batches for recorded in self._record_questions(transaction, batch)]
 
-    def _record_question(self, transaction: Transaction, request: NewQuestion) -> RecordedQuestion:
-        fence = request.fence
-        run = find_fenced_run(transaction, fence)
-        if run is None:
-            self._telemetry.count("oah_writes_refused_total", write="wait")
-            queue_state = transaction.hot.read_queue_states([fence.session_id]).get(
-                fence.session_id, MISSING_SESSION_STATE
-            )
-            return RecordedQuestion(build_write_result(queue_state, applied=False))
-        number, event = _open_question(transaction, run, request)
-        queue_state = transaction.read_queue_state(fence.session_id)
-        return RecordedQuestion(
-            build_write_result(queue_state, applied=True, status=RunStatus.WAITING_TOOL, number=event), number
-        )
+    def _record_questions(self, transaction: HotTransaction, requests: Sequence[NewQuestion]) -> list[RecordedQuestion]:
+        opened = _open_questions(transaction, requests)
+        queue_states = transaction.hot.read_queue_states(sorted({each.fence.session_id for each in requests}))
+        recorded = []
+        for request in requests:
+            state = queue_states.get(request.fence.session_id, MISSING_SESSION_STATE)
+            if request.fence in opened:
+                step_number, event_number = opened[request.fence]
+                after = build_write_result(state, applied=True, status=RunStatus.WAITING_TOOL, number=event_number)
+                recorded.append(RecordedQuestion(after, step_number))
+            else:
+                self._telemetry.count("oah_writes_refused_total", write="wait")
+                recorded.append(RecordedQuestion(build_write_result(state, applied=False)))
+        return recorded
 
     def get_open_question(self, caller: RunCaller) -> Step | None:
         """Return the run's latest open wait step if it is a question."""
@@ -126,28 +128,34 @@ class QuestionRepository(StepRepository):
         """Resume runs whose waits have been satisfied, in one transaction."""
         if not waits:
             return []
-        with self._transaction(fence.session_id for fence, _ in waits) as transaction:
-            return [self._resume_answered(transaction, worker_id, *each) for each in waits]
+        with self._hot_transaction(fence.session_id for fence, _ in waits) as transaction:
+            batches = _split_at_repeats(waits, lambda wait: wait[0].run_id)
+            return [answer for batch in batches for answer in self._resume_answered(transaction, worker_id, batch)]
 
     def _resume_answered(
-        self, transaction: Transaction, worker_id: WorkerId, fence: RunFence, number: int
-    ) -> ResumedAnswer | None:
-        run = find_fenced_run(transaction, fence)
-        if run is None or run.worker_id != worker_id:
-            self._telemetry.count("oah_writes_refused_total", write="resume")
-            return None
-        step = _find_step(transaction, run, number)
-        answer_data = None if step is None else _find_answer(transaction, run, step)
-        if step is None or answer_data is None:
-            return None
-        resumed = ResumedAnswer(answer_data["text"], answer_data["by"], reason=answer_data.get("reason"))
-        if step.ended_at is not None:
-            return resumed if run.status is RunStatus.RUNNING else None
-        _end_waits(transaction, run)
-        record_activity(transaction, run)
-        set_parked(transaction, fence, parked=False)
-        data = {"by": answer_data["by"], "question": number, **_build_choice_data(step, answer_data["text"])}
-        return replace(resumed, event_number=transitions.resume(transaction, run, data))
+        self, transaction: HotTransaction, worker_id: WorkerId, waits: Sequence[tuple[RunFence, int]]
+    ) -> list[ResumedAnswer | None]:
+        reads = {fence: _defer_step_of_attempt(transaction, fence, number) for fence, number in waits}
+        fenced = find_fenced_runs(transaction, reads)
+        owned = {fence: run for fence, run in fenced.items() if run.worker_id == worker_id}
+        if refused := len(waits) - len(owned):
+            self._telemetry.count("oah_writes_refused_total", refused, write="resume")
+        steps = {fence: step for fence in owned if (step := reads[fence]()) is not None}
+        answers: dict[RunFence, ResumedAnswer] = {}
+        changes: dict[RunFence, transitions.RunTransition] = {}
+        for fence, answer in _find_answers(transaction, steps).items():
+            run, step = owned[fence], steps[fence]
+            if step.ended_at is None:
+                end_waits(transaction, run)
+                record_activity(transaction, run)
+                set_parked(transaction, fence, parked=False)
+                data = {"by": answer["by"], "question": step.number, **_build_choice_data(step, answer["text"])}
+                changes[fence] = transitions.RunTransition(run, data)
+            if step.ended_at is None or run.status is RunStatus.RUNNING:
+                answers[fence] = ResumedAnswer(answer["text"], answer["by"], reason=answer.get("reason"))
+        for fence, number in zip(changes, transitions.resume_all(transaction, list(changes.values())), strict=True):
+            answers[fence] = replace(answers[fence], event_number=number)
+        return [answers.get(fence) for fence, _ in waits]
 
     def record_sleep(
         self, fence: RunFence, number: int, call: str, *, has_hooks: bool = False, checkpoint: str = ""
@@ -155,7 +163,7 @@ class QuestionRepository(StepRepository):
         """See ports.store.questions.QuestionStore."""
         with self._transaction([fence.session_id]) as transaction:
             run = find_fenced_run(transaction, fence)
-            step = None if run is None else _find_step(transaction, run, number)
+            step = None if run is None else _defer_step_of_attempt(transaction, fence, number)()
             if run is None or step is None:
                 return build_write_result(MISSING_SESSION_STATE, applied=False)
             data = {**step.data, ASLEEP_KEY: call, HOOKS_KEY: has_hooks, CHECKPOINT_KEY: checkpoint}
@@ -192,56 +200,75 @@ class QuestionRepository(StepRepository):
 
     def record_auto_answer(self, fence: RunFence, data: Mapping[str, Any]) -> int:
         """Append an answer event and return its number, or 0 if the fence no longer matches."""
-        with self._transaction([fence.session_id]) as transaction:
-            run = find_fenced_run(transaction, fence)
-            return 0 if run is None else append_run_event(transaction, run, EventType.RUN_ANSWERED, data)
+        with self._hot_transaction([fence.session_id]) as transaction:
+            if not is_active(transaction, fence):
+                return 0
+            event = NewEvent(fence.session_id, EventType.RUN_ANSWERED, fence.run_id, fence.attempt, data)
+            numbers = transaction.defer_events([event])
+        return numbers()[0]
 
 
-def _open_question(transaction: Transaction, run: Run, request: NewQuestion) -> tuple[int, int]:
-    """Record a question and return its step and event numbers. The event number is 0 for a duplicate."""
-    before = find_open_question(transaction, run)
-    if before is not None and before.data.get("key") == request.key:
-        return before.number, 0
-    question = dict(request.question)
-    reason = sanitize_text(request.reason)
-    wait = NewStep(StepKind.WAIT, reason, data={"question": question, "key": request.key})
-    # Skip the step limit: a run that has used up its steps must not fail the worker's whole batch.
-    step = insert_step(transaction, run, wait, request.timeout, bounded=False)
-    set_parked(transaction, request.fence, parked=True)
+def _split_at_repeats(items: Sequence[T], run_of: Callable[[T], RunId]) -> Iterator[list[T]]:
+    """Split items into consecutive batches, so that no batch has two items of one run."""
+    batch: dict[RunId, T] = {}
+    for item in items:
+        if run_of(item) in batch:
+            yield list(batch.values())
+            batch = {}
+        batch[run_of(item)] = item
+    yield list(batch.values())
+
+
+def _open_questions(transaction: HotTransaction, requests: Sequence[NewQuestion]) -> dict[RunFence, tuple[int, int]]:
+    """Record the questions of active attempts, and return their step and event numbers. A duplicate has no event."""
+    open_waits = {request.fence: defer_open_wait(transaction, request.fence) for request in requests}
+    runs = find_fenced_runs(transaction, open_waits)
+    numbers: dict[RunFence, tuple[int, int]] = {}
+    inserted: dict[RunFence, Callable[[], Step]] = {}
+    for request in (each for each in requests if each.fence in runs):
+        before = open_waits[request.fence]()
+        if before is not None and "question" in before.data and before.data.get("key") == request.key:
+            numbers[request.fence] = (before.number, 0)
+            continue
+        data = {"question": dict(request.question), "key": request.key}
+        wait = NewStep(StepKind.WAIT, sanitize_text(request.reason), data=data)
+        # Skip the step limit: a run that has used up its steps must not fail the worker's whole batch.
+        inserted[request.fence] = defer_step(transaction, runs[request.fence], wait, request.timeout)
+        set_parked(transaction, request.fence, parked=True)
+    steps = {fence: read() for fence, read in inserted.items()}
+    changes = [transitions.RunTransition(runs[fence], _describe_question(step)) for fence, step in steps.items()]
+    events = dict(zip(steps, transitions.wait_all(transaction, changes), strict=True))
+    enqueue_questions(transaction, [(runs[fence], number) for fence, number in events.items()])
+    return numbers | {fence: (steps[fence].number, number) for fence, number in events.items()}
+
+
+def _describe_question(step: Step) -> dict[str, Any]:
+    """Return the data of a question's `run.waiting_tool` event."""
     deadline = None if step.deadline_at is None else step.deadline_at.isoformat()
-    data = {"reason": reason, "question": {**question, "number": step.number, "deadline": deadline}}
-    event_number = transitions.wait(transaction, run, data)
-    enqueue_question(transaction, run, event_number)
-    return step.number, event_number
+    return {"reason": step.name, "question": {**step.data["question"], "number": step.number, "deadline": deadline}}
 
 
-def _find_step(transaction: Transaction, run: Run, number: int) -> Step | None:
-    c = run_steps.c
-    conditions = (c.run_id == run.id, c.number == number, c.attempt == run.attempt)
-    row = transaction.connection.execute(select(*pick_columns(run_steps, STEP_COLUMNS)).where(*conditions)).first()
-    return None if row is None else step_from_row(row)
+def _defer_step_of_attempt(transaction: HotTransaction, fence: RunFence, number: int) -> Callable[[], Step | None]:
+    rows = transaction.hot.execute(READ_STEP, run=fence.run_id, step=number)
+    return lambda: next((step_from_row(row) for row in rows() if row.attempt == fence.attempt), None)
 
 
-def _find_answer(transaction: Transaction, run: Run, step: Step) -> dict[str, Any] | None:
-    """Return the step's answer, or an empty answer if it waits for children and all have ended."""
-    found: dict[str, Any] | None = step.data.get("answer")
-    awaits_children = "children" in step.data and MESSAGE_WAIT not in step.data
-    if found is None and awaits_children and not find_runs_with_live_children(transaction.connection, [run.id]):
-        return {"text": "", "by": "children"}
-    return found
+def _find_answers(transaction: HotTransaction, steps: Mapping[RunFence, Step]) -> dict[RunFence, Mapping[str, Any]]:
+    """Return the answers of wait steps. A wait for children that have all ended has an empty answer."""
+    answers = {fence: step.data["answer"] for fence, step in steps.items() if step.data.get("answer") is not None}
+    parents = [
+        fence
+        for fence, step in steps.items()
+        if fence not in answers and "children" in step.data and MESSAGE_WAIT not in step.data
+    ]
+    waiting = find_runs_with_live_children(transaction.hot, [fence.run_id for fence in parents])
+    return answers | {fence: {"text": "", "by": "children"} for fence in parents if fence.run_id not in waiting}
 
 
 def _format_already_answered(number: int, answer_data: Mapping[str, Any]) -> str:
     if answer_data.get("by") != TERMINAL_ACTOR:
         return f"question {number} has already been answered"
     return f"question {number} is no longer on screen: it was answered at the terminal or dismissed by the program"
-
-
-def _end_waits(transaction: Transaction, run: Run) -> None:
-    c = run_steps.c
-    waits = (c.run_id == run.id, c.attempt == run.attempt, c.kind == StepKind.WAIT.value, c.ended_at.is_(None))
-    ended = {"ended_at": now(), "outcome": StepOutcome.COMPLETED.value}
-    transaction.connection.execute(update(run_steps).where(*waits).values(**ended))
 
 
 def _build_choice_data(step: Step, answer: str) -> dict[str, Any]:

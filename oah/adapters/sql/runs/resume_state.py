@@ -12,14 +12,17 @@ from dataclasses import asdict, replace
 from datetime import datetime
 from typing import Any
 
-from sqlalchemy import Connection, select, update
+from sqlalchemy import Connection, bindparam, select, update
 
+from oah.adapters.sql.db.constant import Statement
+from oah.adapters.sql.db.portable import UPDATE_RUN, UPDATE_SESSION
 from oah.adapters.sql.db.rows import decode_description, session_from_row
 from oah.adapters.sql.db.text import sanitize_optional_text, sanitize_text
-from oah.adapters.sql.db.transaction import Repository, Transaction
+from oah.adapters.sql.db.transaction import NewEvent, Repository
+from oah.adapters.sql.runs.fences import UPDATE_ATTEMPT, is_active
 from oah.adapters.sql.runs.uploads import delete_written_uploads
-from oah.adapters.sql.schema.runs import run_attempts, run_steps, runs, session_owners, sessions
-from oah.adapters.sql.usage import record_attempt_usage
+from oah.adapters.sql.schema.runs import run_steps, runs, session_owners, sessions
+from oah.adapters.sql.usage import AttemptLedger
 from oah.core.model.ids import ClaimToken, RunId, SessionId
 from oah.core.model.providers.usage import Usage
 from oah.core.model.runs.event import EventType
@@ -29,6 +32,8 @@ from oah.core.model.storage.checkpoint import CONTINUED_STEP, Continuation
 from oah.core.model.storage.home import FileWarning, SessionHome
 from oah.ports.store.runs.resume_state import OpenedAgent
 from oah.ports.store.types import RunFence
+
+_READ_REPORT = Statement(select(runs.c.report).filter_by(id=bindparam("run")))
 
 
 class ConversationRepository(Repository):
@@ -56,8 +61,8 @@ class ConversationRepository(Repository):
     def record_agent_opened(self, fence: RunFence, agent: OpenedAgent) -> bool:
         """Record how the attempt's agent was launched, or return False if the fence no longer matches."""
         ref, reason = sanitize_optional_text(agent.session_ref), sanitize_optional_text(agent.reason)
-        with self._transaction([fence.session_id]) as transaction:
-            if not _is_active(transaction, fence):
+        with self._hot_transaction([fence.session_id]) as transaction:
+            if not is_active(transaction, fence):
                 return False
             # A fresh agent clears the old session reference even if the new one is not known yet.
             changes: dict[str, Any] = {} if ref is None and agent.agent != "fresh" else {"session_ref": ref}
@@ -65,17 +70,14 @@ class ConversationRepository(Repository):
             if home is not None:
                 changes["home"] = home
             if changes:
-                transaction.connection.execute(
-                    update(sessions).where(sessions.c.id == fence.session_id).values(**changes)
-                )
-            transaction.connection.execute(
-                update(run_attempts)
-                .where(run_attempts.c.run_id == fence.run_id, run_attempts.c.attempt == fence.attempt)
-                .values(
-                    agent=sanitize_text(agent.agent),
-                    agent_reason=reason,
-                    home=None if agent.home is None else str(agent.home.mode),
-                )
+                transaction.hot.execute(UPDATE_SESSION, session=fence.session_id, **changes)
+            transaction.hot.execute(
+                UPDATE_ATTEMPT,
+                run=fence.run_id,
+                number=fence.attempt,
+                agent=sanitize_text(agent.agent),
+                agent_reason=reason,
+                home=None if agent.home is None else str(agent.home.mode),
             )
             event_data = {
                 "agent": agent.agent,
@@ -84,12 +86,9 @@ class ConversationRepository(Repository):
                 "before": sanitize_optional_text(agent.before),
                 "home": None if home is None else {"mode": home["mode"], "host": home["host"]},
             }
-            transaction.append_event(
-                fence.session_id,
-                EventType.RUN_AGENT,
-                run_id=fence.run_id,
-                attempt=fence.attempt,
-                data={name: value for name, value in event_data.items() if value is not None},
+            data = {name: value for name, value in event_data.items() if value is not None}
+            transaction.defer_events(
+                [NewEvent(fence.session_id, EventType.RUN_AGENT, fence.run_id, fence.attempt, data)]
             )
         return True
 
@@ -97,16 +96,16 @@ class ConversationRepository(Repository):
         self, fence: RunFence, home: SessionHome, warnings: Sequence[FileWarning], *, pause: bool = False
     ) -> bool:
         """See ports.store.resume_state.ConversationStore."""
-        session_id, is_run = fence.session_id, runs.c.id == fence.run_id
-        with self._transaction([session_id]) as transaction:
-            if not _is_active(transaction, fence):
+        session_id = fence.session_id
+        with self._hot_transaction([session_id]) as transaction:
+            if not is_active(transaction, fence):
                 return False
-            connection = transaction.connection
-            connection.execute(update(sessions).where(sessions.c.id == session_id).values(home=home.to_dict()))
+            transaction.hot.execute(UPDATE_SESSION, session=session_id, home=home.to_dict())
             if warnings:
-                report = report_from_dict(connection.execute(select(runs.c.report).where(is_run)).scalar())
+                [row] = transaction.hot.execute(_READ_REPORT, run=fence.run_id)()
+                report = report_from_dict(decode_description(row.report))
                 report = replace(report, file_warnings=tuple(dict.fromkeys((*report.file_warnings, *warnings))))
-                connection.execute(update(runs).where(is_run).values(report=report.to_dict()))
+                transaction.hot.execute(UPDATE_RUN, run=fence.run_id, report=report.to_dict())
                 data = {"warnings": [asdict(each) for each in warnings]}
                 transaction.append_event(
                     session_id, EventType.RUN_FILES, run_id=fence.run_id, attempt=fence.attempt, data=data
@@ -120,16 +119,16 @@ class ConversationRepository(Repository):
         self, fence: RunFence, home: SessionHome | None, usage: Usage, *, uploads_saved: bool = False
     ) -> bool:
         """See ports.store.resume_state.ConversationStore."""
-        with self._transaction([fence.session_id]) as transaction:
-            if not _is_active(transaction, fence):
+        with self._hot_transaction([fence.session_id]) as transaction:
+            ledger = AttemptLedger(transaction, [fence] if usage else [])
+            if not is_active(transaction, fence):
                 return False
-            connection, is_session = transaction.connection, sessions.c.id == fence.session_id
             if home is not None:
-                connection.execute(update(sessions).where(is_session).values(home=home.to_dict()))
+                transaction.hot.execute(UPDATE_SESSION, session=fence.session_id, home=home.to_dict())
             if uploads_saved:
-                delete_written_uploads(connection, fence.session_id)
+                delete_written_uploads(transaction.hot, fence.session_id)
             if usage:
-                record_attempt_usage(transaction, fence, usage)
+                ledger.record_usage(fence, usage)
         return True
 
     def replace_idle_home(
@@ -157,8 +156,8 @@ class ConversationRepository(Repository):
         """See ports.store.resume_state.ConversationStore."""
         at = continuation.checkpoint_at
         data = {**asdict(continuation), "checkpoint_at": None if at is None else at.isoformat()}
-        with self._transaction([fence.session_id]) as transaction:
-            if not _is_active(transaction, fence):
+        with self._hot_transaction([fence.session_id]) as transaction:
+            if not is_active(transaction, fence):
                 return False
             transaction.append_step(fence.run_id, fence.attempt, "system", CONTINUED_STEP, data)
         return True
@@ -200,14 +199,3 @@ def read_continuations(connection: Connection, run_id: RunId) -> dict[int, Conti
                 unknown_steps=tuple(data["unknown_steps"]),
             )
     return found
-
-
-def _is_active(transaction: Transaction, fence: RunFence) -> bool:
-    statement = select(runs.c.id).where(
-        runs.c.id == fence.run_id,
-        runs.c.session_id == fence.session_id,
-        runs.c.attempt == fence.attempt,
-        runs.c.claim_token == fence.token,
-        runs.c.status.in_(("running", "waiting_tool")),
-    )
-    return transaction.connection.execute(statement).first() is not None

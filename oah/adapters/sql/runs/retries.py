@@ -8,24 +8,33 @@ deadline by the database clock. The attempt's outcome then becomes the run's fin
 from __future__ import annotations
 
 import json
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any
 
-from sqlalchemy import delete, select, update
+from sqlalchemy import bindparam, select
 
 from oah.adapters.sql.columns import MICROSECOND, age_us, from_us, now
+from oah.adapters.sql.db.constant import Statement
+from oah.adapters.sql.db.portable import UPDATE_SESSION
 from oah.adapters.sql.db.rows import session_from_row
 from oah.adapters.sql.db.statements import SettleRow
-from oah.adapters.sql.db.transaction import Transaction
+from oah.adapters.sql.db.transaction import HotTransaction, NewEvent
 from oah.adapters.sql.runs import transitions
-from oah.adapters.sql.runs.runs import find_fenced_run
-from oah.adapters.sql.schema.runs import ATTEMPT_TIMEOUT_REASONS, run_attempts, runs, session_owners, sessions
-from oah.core.model.ids import RunId, SessionId, WorkspaceId
+from oah.adapters.sql.runs.fences import DELETE_OWNER, UPDATE_ATTEMPT, UPDATE_OWNER
+from oah.adapters.sql.runs.runs import find_fenced_runs
+from oah.adapters.sql.schema.runs import ATTEMPT_TIMEOUT_REASONS, runs
 from oah.core.model.runs.event import EventType
 from oah.core.model.runs.run import OrderMode, ReadyClass, Run, StartReason
 from oah.core.model.sessions.session import HoldReason
 from oah.ports.store.types import DeferredRun, RetryPlan, RunFence
+
+_READ_DUE_TIME = Statement(
+    select(
+        runs.c.status, runs.c.deferred, runs.c["class"].label("run_class"), age_us(runs.c.due_at).label("age")
+    ).where(runs.c.id == bindparam("run"))
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,38 +45,57 @@ class QueuedRetry:
     due: DeferredRun | None
 
 
-def queue_retry(transaction: Transaction, fence: RunFence, row: SettleRow, plan: RetryPlan) -> QueuedRetry | None:
-    """Queue the run for another attempt, or return None without changes if the retry is rejected."""
-    run = find_fenced_run(transaction, fence)
-    if run is None:
-        return None
-    queue_state = transaction.read_queue_state(run.session_id)
-    due_us = queue_state.now_us + plan.delay // MICROSECOND
-    if not _can_retry(run, plan, due_us):
-        return None
-    strict = run.order_mode is OrderMode.STRICT
-    number = _requeue_run(transaction, run, row, plan, due_us)
-    _end_attempt(transaction, row, from_us(queue_state.now_us))  # the timestamp from which the delay counts
-    if strict:
-        transaction.hot.set_holds(run.session_id, {**queue_state.holds, HoldReason.BACKOFF.value: due_us})
-    return QueuedRetry(number, None if strict else find_deferred_run(transaction, row.session_id, row.run_id))
+def queue_retries(
+    transaction: HotTransaction, requests: Mapping[RunFence, tuple[SettleRow, RetryPlan]]
+) -> dict[RunFence, QueuedRetry]:
+    """Queue runs for another attempt, and return the accepted retries. A rejected retry changes nothing."""
+    if not requests:
+        return {}
+    active = find_fenced_runs(transaction, requests)
+    queue_states = transaction.hot.read_queue_states(sorted({fence.session_id for fence in requests}))
+    changes: dict[RunFence, transitions.RunTransition] = {}
+    announcements = []
+    for fence, run in active.items():
+        row, plan = requests[fence]
+        state = queue_states[run.session_id]
+        due_us = state.now_us + plan.delay // MICROSECOND
+        if not _can_retry(run, plan, due_us):
+            continue
+        announcements.append(_build_announcement(run, row, plan))
+        changes[fence] = _build_transition(run, row, plan, due_us)
+        _end_attempt(transaction, row, from_us(state.now_us))  # the timestamp from which the delay counts
+        if run.order_mode is OrderMode.STRICT:
+            transaction.hot.set_holds(run.session_id, {**state.holds, HoldReason.BACKOFF.value: due_us})
+    transaction.defer_events(announcements)
+    numbers = transitions.requeue(transaction, list(changes.values()), StartReason.RETRIED)
+    deferred = {
+        fence: defer_due_time(transaction, fence) for fence, each in changes.items() if each.columns["deferred"]
+    }
+    return {
+        fence: QueuedRetry(number, deferred[fence]() if fence in deferred else None)
+        for fence, number in zip(changes, numbers, strict=True)
+    }
 
 
-def find_deferred_run(transaction: Transaction, session_id: str, run_id: str) -> DeferredRun | None:
-    """Return the data needed to enqueue a deferred run in the broker, or None if it is not deferred."""
-    columns = (runs.c.workspace_id, runs.c["class"].label("run_class"), age_us(runs.c.due_at).label("age"))
-    statement = select(*columns).where(runs.c.id == run_id, runs.c.status == "queued", runs.c.deferred)
-    row = transaction.connection.execute(statement).first()
-    if row is None:
-        return None
-    return DeferredRun(
-        session_id=SessionId(session_id),
-        run_id=RunId(run_id),
-        lane=session_from_row(transaction.sessions[session_id]).lane,
-        workspace_id=WorkspaceId(row.workspace_id),
-        ready_class=ReadyClass(row.run_class),
-        due_in=timedelta(microseconds=max(0, -(row.age or 0))),
-    )
+def defer_due_time(transaction: HotTransaction, fence: RunFence) -> Callable[[], DeferredRun | None]:
+    """Return a function that gets the data for enqueuing a deferred run in the broker, or None for another run."""
+    rows = transaction.hot.execute(_READ_DUE_TIME, run=fence.run_id)
+
+    def describe() -> DeferredRun | None:
+        row = next((each for each in rows() if each.status == "queued" and each.deferred), None)
+        if row is None:
+            return None
+        session = session_from_row(transaction.sessions[fence.session_id])
+        return DeferredRun(
+            session_id=fence.session_id,
+            run_id=fence.run_id,
+            lane=session.lane,
+            workspace_id=session.workspace_id,
+            ready_class=ReadyClass(row.run_class),
+            due_in=timedelta(microseconds=max(0, -(row.age or 0))),
+        )
+
+    return describe
 
 
 def _can_retry(run: Run, plan: RetryPlan, due_us: int) -> bool:
@@ -78,7 +106,7 @@ def _can_retry(run: Run, plan: RetryPlan, due_us: int) -> bool:
     return run.deadline_at is None or run.deadline_at > from_us(due_us)
 
 
-def _requeue_run(transaction: Transaction, run: Run, row: SettleRow, plan: RetryPlan, due_us: int) -> int:
+def _build_announcement(run: Run, row: SettleRow, plan: RetryPlan) -> NewEvent:
     data = {
         **json.loads(row.data),
         "failed_attempts": run.failed_attempts + 1,
@@ -86,14 +114,17 @@ def _requeue_run(transaction: Transaction, run: Run, row: SettleRow, plan: Retry
         "delay_seconds": plan.delay.total_seconds(),
         "order": run.order_mode,
     }
-    transaction.append_event(run.session_id, EventType.RUN_RETRYING, run_id=run.id, attempt=run.attempt, data=data)
+    return NewEvent(run.session_id, EventType.RUN_RETRYING, run.id, run.attempt, data)
+
+
+def _build_transition(run: Run, row: SettleRow, plan: RetryPlan, due_us: int) -> transitions.RunTransition:
     deferred = run.order_mode is not OrderMode.STRICT
     columns: dict[str, Any] = {
         "start_by": None,
         "deferred": deferred,
         "due_at": from_us(due_us),
         "queued_at": now(),
-        "failed_attempts": runs.c.failed_attempts + 1,
+        "failed_attempts": run.failed_attempts + 1,
         "max_retries": plan.max_retries,
         "exit_code": row.exit_code,
         "error_code": row.error_code,
@@ -101,13 +132,11 @@ def _requeue_run(transaction: Transaction, run: Run, row: SettleRow, plan: Retry
     }
     if deferred:
         columns["dispatched_epoch"] = ""  # lets the relay enqueue the run if the settler does not
-    change = transitions.RunTransition(run, {"position": run.position, "retried": True})
-    return transitions.requeue(transaction, [change], StartReason.RETRIED, **columns)[0]
+    return transitions.RunTransition(run, {"position": run.position, "retried": True}, columns)
 
 
-def _end_attempt(transaction: Transaction, row: SettleRow, ended_at: datetime) -> None:
-    connection = transaction.connection
-    attempt = (run_attempts.c.run_id == row.run_id, run_attempts.c.attempt == row.attempt)
+def _end_attempt(transaction: HotTransaction, row: SettleRow, ended_at: datetime) -> None:
+    execute = transaction.hot.execute
     ended: dict[str, Any] = {
         "ended_at": ended_at,
         "outcome": row.status,
@@ -116,13 +145,12 @@ def _end_attempt(transaction: Transaction, row: SettleRow, ended_at: datetime) -
     }
     attempt_fields = {"agent_reason": row.agent_reason, "home": row.home_mode}
     ended.update({name: value for name, value in attempt_fields.items() if value is not None})
-    connection.execute(update(run_attempts).where(*attempt).values(**ended))
+    execute(UPDATE_ATTEMPT, run=row.run_id, number=row.attempt, **ended)
     session_fields = {"session_ref": row.session_ref, "home": None if row.home is None else json.loads(row.home)}
     changed = {name: value for name, value in session_fields.items() if value is not None}
     if changed:
-        connection.execute(update(sessions).where(sessions.c.id == row.session_id).values(**changed))
-    owner = (session_owners.c.session_id == row.session_id, session_owners.c.claim_token == row.token)
+        execute(UPDATE_SESSION, session=row.session_id, **changed)
     if row.keep_owner:
-        connection.execute(update(session_owners).where(*owner).values(parked=True))
+        execute(UPDATE_OWNER, session=row.session_id, token=row.token, parked=True)
     else:
-        connection.execute(delete(session_owners).where(*owner))
+        execute(DELETE_OWNER, session=row.session_id, token=row.token)

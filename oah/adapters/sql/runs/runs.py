@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
+from functools import cache
 from typing import Any
 
 from sqlalchemy import ColumnElement, Connection, Select, case, func, null, select, update
 
 from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
-from oah.adapters.sql.columns import in_values, now
+from oah.adapters.sql.columns import in_values, is_among, now
+from oah.adapters.sql.db.constant import Statement
 from oah.adapters.sql.db.pagination import fetch_page
 from oah.adapters.sql.db.rows import (
     ATTEMPT_COLUMNS,
@@ -22,7 +24,7 @@ from oah.adapters.sql.db.rows import (
 )
 from oah.adapters.sql.db.statements import Statements
 from oah.adapters.sql.db.text import require_storable
-from oah.adapters.sql.db.transaction import Repository, Transaction, build_write_result, pick_columns
+from oah.adapters.sql.db.transaction import HotTransaction, Repository, Transaction, build_write_result, pick_columns
 from oah.adapters.sql.runs import transitions
 from oah.adapters.sql.runs.list_filters import list_conditions
 from oah.adapters.sql.runs.listing import PageCandidates, select_queued_count
@@ -193,13 +195,20 @@ def load_runs(connection: Connection, *conditions: ColumnElement[bool]) -> list[
     return sorted(found, key=lambda run: (run.session_id, run.position))
 
 
-def find_fenced_run(transaction: Transaction, fence: RunFence) -> Run | None:
-    """Return the run if the fenced attempt is still active."""
-    for run in load_runs(transaction.connection, runs.c.id == fence.run_id):
-        current = (run.session_id, run.attempt, run.claim_token)
-        if run.status.active and current == (fence.session_id, fence.attempt, fence.token):
-            return run
-    return None
+def find_fenced_run(transaction: HotTransaction, fence: RunFence) -> Run | None:
+    """Return the run as `load_runs` does, if the fenced attempt is still active."""
+    return find_fenced_runs(transaction, [fence]).get(fence)
+
+
+def find_fenced_runs(transaction: HotTransaction, fences: Collection[RunFence]) -> dict[RunFence, Run]:
+    """Return the run of each fenced attempt that is still active."""
+    rows = transaction.hot.execute(_READ_FOR_TRANSITION, runs={fence.run_id for fence in fences})
+    active = {(run.session_id, run.id, run.attempt, run.claim_token): run for run in map(run_from_row, rows())}
+    return {
+        fence: run
+        for fence in fences
+        if (run := active.get((fence.session_id, fence.run_id, fence.attempt, fence.token))) and run.status.active
+    }
 
 
 EXCERPT_COLUMNS = tuple(
@@ -211,11 +220,13 @@ EXCERPT_COLUMNS = tuple(
     for column in pick_columns(runs, RUN_COLUMNS)
 )
 _TRANSITION_COLUMNS = tuple(
-    null() if name in ("options", "retry", "report") else column
+    (null() if name in ("options", "retry", "report") else column).label(name)
     for name, column in zip(RUN_COLUMNS, EXCERPT_COLUMNS, strict=True)
 )
+_READ_FOR_TRANSITION = Statement(select(*_TRANSITION_COLUMNS).where(is_among(runs.c.id, "runs")))
 
 
+@cache
 def _select_runs() -> Select[Any]:
     return select(*EXCERPT_COLUMNS, session_owners.c.seen_at).select_from(
         runs.outerjoin(

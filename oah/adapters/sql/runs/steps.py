@@ -2,19 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import timedelta
 from typing import Any
 
-from sqlalchemy import func, insert, select, update
+from sqlalchemy import BigInteger, bindparam, insert, select, update
 
 from oah.adapters.sql.columns import MICROSECOND, age_us, now, now_plus_us
+from oah.adapters.sql.db.constant import Statement
 from oah.adapters.sql.db.rows import STEP_COLUMNS, run_from_row, step_from_row
 from oah.adapters.sql.db.text import require_storable
-from oah.adapters.sql.db.transaction import Repository, Transaction, pick_columns
+from oah.adapters.sql.db.transaction import NEXT_STEP_NUMBER, HotTransaction, Repository, Transaction, pick_columns
 from oah.adapters.sql.runs import transitions
 from oah.adapters.sql.runs.children import find_runs_with_live_children
+from oah.adapters.sql.runs.fences import UPDATE_OWNER
 from oah.adapters.sql.schema.runs import run_events, run_steps, runs, session_owners, worker_commands
 from oah.core.model.ids import ClaimToken, RunId, SessionId, WorkerId
 from oah.core.model.runs.event import EventType
@@ -29,6 +31,33 @@ from oah.ports.store.runs.steps import MAX_STEPS_PER_RUN, MIN_PROGRESS_INTERVAL,
 ACTIVE = ("running", "waiting_tool")
 _RECENT_EVENTS = 32
 """The number of events in which the last progress is sought. A run can have very many."""
+
+_STEP_COLUMNS = pick_columns(run_steps, STEP_COLUMNS)
+_OF_RUN = run_steps.c.run_id == bindparam("run")
+_IS_STEP = (_OF_RUN, run_steps.c.number == bindparam("step"))
+_IS_OPEN_WAIT = (
+    _OF_RUN,
+    run_steps.c.attempt == bindparam("of_attempt"),
+    run_steps.c.kind == StepKind.WAIT.value,
+    run_steps.c.ended_at.is_(None),
+)
+
+UPDATE_STEP = Statement(update(run_steps).where(*_IS_STEP))
+READ_STEP = Statement(select(*_STEP_COLUMNS).where(*_IS_STEP))
+_READ_OPEN_WAIT = Statement(select(*_STEP_COLUMNS).where(*_IS_OPEN_WAIT).order_by(run_steps.c.number.desc()).limit(1))
+_END_WAITS = Statement(update(run_steps).where(*_IS_OPEN_WAIT).values(ended_at=now(), outcome=StepOutcome.COMPLETED))
+_INSERT_STEP = Statement(
+    insert(run_steps)
+    .values(number=NEXT_STEP_NUMBER, at=now(), deadline_at=now_plus_us(bindparam("timeout_us", type_=BigInteger)))
+    .returning(*_STEP_COLUMNS)
+)
+_LOCATE_RUN = Statement(select(runs.c.session_id, runs.c.workspace_id).filter_by(id=bindparam("run")))
+_READ_RECENT_EVENTS = Statement(
+    select(run_events.c.type, run_events.c.attempt, age_us(run_events.c.at).label("age"))
+    .where(run_events.c.run_id == bindparam("run"))
+    .order_by(run_events.c.number.desc())
+    .limit(_RECENT_EVENTS)
+)
 
 
 class StepRepository(Repository):
@@ -56,13 +85,13 @@ class StepRepository(Repository):
     def begin_step(self, caller: RunCaller, step: NewStep) -> Step:
         """Start a step. Step numbers continue across attempts and include system steps."""
         require_storable(name=step.name)
-        with self._fenced_run(caller) as (transaction, run):
+        with self._hot_fenced_run(caller) as (transaction, run):
             record_activity(transaction, run)
             return insert_step(transaction, run, step, step.timeout or select_step_timeout(run, step.kind))
 
     def end_step(self, caller: RunCaller, number: int, outcome: StepOutcome, data: Mapping[str, Any]) -> Step:
         """Finish a step. A step that has already ended keeps its outcome."""
-        with self._fenced_run(caller) as (transaction, run):
+        with self._hot_fenced_run(caller) as (transaction, run):
             record_activity(transaction, run)
             step = _get_step(transaction, run.id, number)
             if step.kind not in set(StepKind) or step.attempt != run.attempt:
@@ -74,7 +103,7 @@ class StepRepository(Repository):
 
     def record_progress(self, caller: RunCaller, data: Mapping[str, Any]) -> RunUpdateResult:
         """Append a progress event, unless the attempt has had one very recently."""
-        with self._fenced_run(caller) as (transaction, run):
+        with self._hot_fenced_run(caller) as (transaction, run):
             if _has_recent_progress(transaction, run):
                 return RunUpdateResult(run)
             record_activity(transaction, run)
@@ -88,7 +117,7 @@ class StepRepository(Repository):
         with self._fenced_run(caller, write="wait") as (transaction, run):
             if run.status is RunStatus.WAITING_TOOL:
                 return RunUpdateResult(run)
-            if children and not find_runs_with_live_children(transaction.connection, [run.id]):
+            if children and not find_runs_with_live_children(transaction.hot, [run.id]):
                 return RunUpdateResult(run)
             data = {"children": True} if children else {}
             number = begin_wait(transaction, run, reason, data, by=caller.by, timeout=timeout)
@@ -180,19 +209,34 @@ class StepRepository(Repository):
 
         If `active` is set, check the fence first.
         """
-        where = (runs.c.id == caller.run_id,)
-        with self._database.read() as connection:
-            row = connection.execute(select(runs.c.session_id, runs.c.workspace_id).where(*where)).first()
-        if row is None or (caller.workspace_id is not None and row.workspace_id != caller.workspace_id):
-            raise NotFound(f"run {caller.run_id} not found")
-        with self._transaction([SessionId(row.session_id)]) as transaction:
+        with self._transaction([self._find_session(caller)]) as transaction:
             run = read_run(transaction, caller.run_id)
-            if active and not matches_fence(run, caller.fence):
-                self._telemetry.count("oah_writes_refused_total", write=write)
-                if run.status.active:
-                    raise Conflict("this attempt of the run has ended", code="attempt_over")
-                raise Conflict(f"the run is {run.status}", code="run_not_active")
+            if active:
+                self._require_fence(run, caller, write)
             yield transaction, run
+
+    @contextmanager
+    def _hot_fenced_run(self, caller: RunCaller) -> Iterator[tuple[HotTransaction, Run]]:
+        """Yield an active run as `_fenced_run` does, in a transaction for constant statements."""
+        with self._hot_transaction([self._find_session(caller)]) as transaction:
+            run = read_run(transaction, caller.run_id)
+            self._require_fence(run, caller, "step")
+            yield transaction, run
+
+    def _find_session(self, caller: RunCaller) -> SessionId:
+        with self._database.lookup() as sql:
+            rows = sql.execute(_LOCATE_RUN, run=caller.run_id)()
+        if not rows or caller.workspace_id not in (None, rows[0].workspace_id):
+            raise NotFound(f"run {caller.run_id} not found")
+        return SessionId(rows[0].session_id)
+
+    def _require_fence(self, run: Run, caller: RunCaller, write: str) -> None:
+        if matches_fence(run, caller.fence):
+            return
+        self._telemetry.count("oah_writes_refused_total", write=write)
+        if run.status.active:
+            raise Conflict("this attempt of the run has ended", code="attempt_over")
+        raise Conflict(f"the run is {run.status}", code="run_not_active")
 
 
 def matches_fence(run: Run, fence: RunFence | None) -> bool:
@@ -231,11 +275,7 @@ def answer_child_wait(transaction: Transaction, run: Run, *, by: str) -> bool:
 
     The run then resumes when its worker has a free slot, even if the children are unfinished.
     """
-    c = run_steps.c
-    open_waits = (c.run_id == run.id, c.attempt == run.attempt, c.kind == StepKind.WAIT.value, c.ended_at.is_(None))
-    statement = select(*pick_columns(run_steps, STEP_COLUMNS)).where(*open_waits).order_by(c.number.desc()).limit(1)
-    row = transaction.connection.execute(statement).first() if run.status is RunStatus.WAITING_TOOL else None
-    step = None if row is None else step_from_row(row)
+    step = defer_open_wait(transaction, run)() if run.status is RunStatus.WAITING_TOOL else None
     if step is None or "children" not in step.data:
         return False
     answer = {"text": "", "by": by, "at": transaction.now_iso()}
@@ -243,10 +283,9 @@ def answer_child_wait(transaction: Transaction, run: Run, *, by: str) -> bool:
     return True
 
 
-def set_parked(transaction: Transaction, fence: RunFence, *, parked: bool) -> None:
+def set_parked(transaction: HotTransaction, fence: RunFence, *, parked: bool) -> None:
     """Set whether the owner holds the session without using a slot."""
-    owner = (session_owners.c.session_id == fence.session_id, session_owners.c.claim_token == fence.token)
-    transaction.connection.execute(update(session_owners).where(*owner).values(parked=parked))
+    transaction.hot.execute(UPDATE_OWNER, session=fence.session_id, token=fence.token, parked=parked)
 
 
 def _require_unparked(transaction: Transaction, run: Run) -> None:
@@ -262,16 +301,7 @@ def _resume(transaction: Transaction, run: Run, data: Mapping[str, Any]) -> RunU
     if run.status is RunStatus.RUNNING:
         return RunUpdateResult(run)
     record_activity(transaction, run)
-    transaction.connection.execute(
-        update(run_steps)
-        .where(
-            run_steps.c.run_id == run.id,
-            run_steps.c.attempt == run.attempt,
-            run_steps.c.kind == StepKind.WAIT.value,
-            run_steps.c.ended_at.is_(None),
-        )
-        .values(ended_at=now(), outcome=StepOutcome.COMPLETED.value)
-    )
+    end_waits(transaction, run)
     number = transitions.resume(transaction, run, data)
     return RunUpdateResult(read_run(transaction, run.id), number)
 
@@ -292,7 +322,7 @@ def _reopen_wait(transaction: Transaction, run: Run) -> RunUpdateResult:
     return RunUpdateResult(read_run(transaction, run.id), number)
 
 
-def read_run(transaction: Transaction, run_id: RunId) -> Run:
+def read_run(transaction: HotTransaction, run_id: RunId) -> Run:
     """Return the run as seen by this transaction, or raise `NotFound`."""
     found = transaction.hot.read_runs([run_id])
     if run_id not in found:
@@ -300,70 +330,71 @@ def read_run(transaction: Transaction, run_id: RunId) -> Run:
     return run_from_row(found[run_id])
 
 
-def insert_step(
-    transaction: Transaction, run: Run, step: NewStep, timeout: timedelta | None, *, bounded: bool = True
-) -> Step:
-    """Insert a step with the next number. If `bounded` is set, raises `LimitReached` at the step limit."""
-    last = select(func.coalesce(func.max(run_steps.c.number), 0)).where(run_steps.c.run_id == run.id)
-    number = int(transaction.connection.execute(last).scalar_one()) + 1
-    if bounded and number > MAX_STEPS_PER_RUN:
+def insert_step(transaction: HotTransaction, run: Run, step: NewStep, timeout: timedelta | None) -> Step:
+    """Insert a step with the next number. Raises `LimitReached` at the step limit, and the caller must roll back."""
+    inserted = defer_step(transaction, run, step, timeout)()
+    if inserted.number > MAX_STEPS_PER_RUN:
         raise LimitReached(f"a run may have at most {MAX_STEPS_PER_RUN} steps", code="too_many_steps")
-    transaction.connection.execute(
-        insert(run_steps).values(
-            run_id=run.id,
-            number=number,
-            attempt=run.attempt,
-            kind=step.kind.value,
-            name=step.name,
-            data=dict(step.data),
-            at=now(),
-            deadline_at=None if timeout is None else now_plus_us(timeout // MICROSECOND),
-        )
+    return inserted
+
+
+def defer_step(transaction: HotTransaction, run: Run, step: NewStep, timeout: timedelta | None) -> Callable[[], Step]:
+    """Insert a step with the next number, regardless of the step limit. Return a function that gets the step."""
+    rows = transaction.hot.execute(
+        _INSERT_STEP,
+        run=run.id,
+        run_id=run.id,
+        attempt=run.attempt,
+        kind=step.kind.value,
+        name=step.name,
+        data=dict(step.data),
+        timeout_us=None if timeout is None else timeout // MICROSECOND,
     )
-    return _get_step(transaction, run.id, number)
+    return lambda: step_from_row(rows()[0])
 
 
-def find_open_question(transaction: Transaction, run: Run) -> Step | None:
+def defer_open_wait(transaction: HotTransaction, attempt: Run | RunFence) -> Callable[[], Step | None]:
+    """Return a function that gets the attempt's latest open wait step."""
+    run_id = attempt.id if isinstance(attempt, Run) else attempt.run_id
+    rows = transaction.hot.execute(_READ_OPEN_WAIT, run=run_id, of_attempt=attempt.attempt)
+    return lambda: next(map(step_from_row, rows()), None)
+
+
+def find_open_question(transaction: HotTransaction, run: Run) -> Step | None:
     """Return the attempt's latest open wait step if it is a question."""
-    c = run_steps.c
-    waits = (c.run_id == run.id, c.attempt == run.attempt, c.kind == StepKind.WAIT.value, c.ended_at.is_(None))
-    statement = select(*pick_columns(run_steps, STEP_COLUMNS)).where(*waits).order_by(c.number.desc()).limit(1)
-    row = transaction.connection.execute(statement).first()
-    step = None if row is None else step_from_row(row)
+    step = defer_open_wait(transaction, run)()
     return step if step is not None and "question" in step.data else None
 
 
-def _get_step(transaction: Transaction, run_id: RunId, number: int) -> Step:
-    statement = select(*pick_columns(run_steps, STEP_COLUMNS)).where(
-        run_steps.c.run_id == run_id, run_steps.c.number == number
-    )
-    row = transaction.connection.execute(statement).first()
-    if row is None:
+def end_waits(transaction: HotTransaction, run: Run) -> None:
+    """Complete the attempt's open wait steps."""
+    transaction.hot.execute(_END_WAITS, run=run.id, of_attempt=run.attempt)
+
+
+def _get_step(transaction: HotTransaction, run_id: RunId, number: int) -> Step:
+    rows = transaction.hot.execute(READ_STEP, run=run_id, step=number)()
+    if not rows:
         raise NotFound(f"run {run_id} has no step {number}")
-    return step_from_row(row)
+    return step_from_row(rows[0])
 
 
-def update_step(transaction: Transaction, run_id: RunId, number: int, values: dict[str, Any]) -> None:
+def update_step(transaction: HotTransaction, run_id: RunId, number: int, values: dict[str, Any]) -> None:
     """Update the given columns of a step."""
-    conditions = (run_steps.c.run_id == run_id, run_steps.c.number == number)
-    transaction.connection.execute(update(run_steps).where(*conditions).values(**values))
+    transaction.hot.execute(UPDATE_STEP, run=run_id, step=number, **values)
 
 
-def record_activity(transaction: Transaction, run: Run) -> None:
+def record_activity(transaction: HotTransaction, run: Run) -> None:
     """Record activity by the run, which resets its idle timeout."""
-    owner = (session_owners.c.session_id == run.session_id, session_owners.c.claim_token == run.claim_token)
-    transaction.connection.execute(update(session_owners).where(*owner).values(heard_at=now()))
+    transaction.hot.execute(UPDATE_OWNER, session=run.session_id, token=run.claim_token, heard_at=now())
 
 
-def _has_recent_progress(transaction: Transaction, run: Run) -> bool:
-    c = run_events.c
-    latest = select(c.type, c.attempt, age_us(c.at)).where(c.run_id == run.id).order_by(c.number.desc())
+def _has_recent_progress(transaction: HotTransaction, run: Run) -> bool:
     return any(
         (kind, attempt) == (EventType.RUN_PROGRESS, run.attempt) and 0 <= age < MIN_PROGRESS_INTERVAL // MICROSECOND
-        for kind, attempt, age in transaction.connection.execute(latest.limit(_RECENT_EVENTS)).all()
+        for kind, attempt, age in transaction.hot.execute(_READ_RECENT_EVENTS, run=run.id)()
     )
 
 
-def append_run_event(transaction: Transaction, run: Run, kind: EventType, data: Mapping[str, Any]) -> int:
+def append_run_event(transaction: HotTransaction, run: Run, kind: EventType, data: Mapping[str, Any]) -> int:
     """Append an event for the run's current attempt and return its number."""
     return transaction.append_event(run.session_id, kind, run_id=run.id, attempt=run.attempt, data=data)

@@ -300,7 +300,7 @@ class SubmitBatch:
         self._sql.stop_run(active.run_id, new.by, reason, void=void)
         if void and not active.voided:
             state.number += 1
-            data = json.dumps({"by": new.by, "for": new.id})
+            data = {"by": new.by, "for": new.id}
             self._sql.append_event(
                 new.session_id, state.number, active.run_id, active.attempt, EventType.RUN_VOIDED, data
             )
@@ -309,7 +309,7 @@ class SubmitBatch:
 
     def _steer(self, new: NewRun, active: ActiveRow) -> AcceptedRun:
         """Queue the input as a steer command, using the submitted run's ID as the request ID."""
-        data = json.dumps({"text": new.input}, ensure_ascii=False)
+        data = {"text": new.input}
         worker = active.worker_id or ""
         command = CommandRow(worker, CommandKind.STEER, new.by, active.run_id, active.attempt, data, new.id)
         self._sql.insert_command(command)

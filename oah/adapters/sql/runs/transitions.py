@@ -11,10 +11,11 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from sqlalchemy import bindparam, or_, select, update
+from sqlalchemy import or_, select, update
 
 from oah.adapters.sql.columns import from_us, now
-from oah.adapters.sql.db.transaction import NewEvent, Transaction
+from oah.adapters.sql.db.portable import UPDATE_RUN
+from oah.adapters.sql.db.transaction import HotTransaction, NewEvent, Transaction
 from oah.adapters.sql.schema.runs import runs, sessions
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.runs.event import EventType
@@ -32,7 +33,7 @@ class RunTransition:
     Attributes:
         run: The run before the transition.
         data: Data of the transition's event.
-        columns: Plain values for this run's row. All changes of a transition must name the same columns.
+        columns: Values for this run's row.
     """
 
     run: Run
@@ -50,7 +51,7 @@ def end(transaction: Transaction, changes: Sequence[RunTransition], status: RunS
 
 
 def requeue(
-    transaction: Transaction, changes: Sequence[RunTransition], reason: StartReason, **columns: Any
+    transaction: HotTransaction, changes: Sequence[RunTransition], reason: StartReason, **columns: Any
 ) -> list[int]:
     """Return active or finished runs to the queue and return their event numbers."""
     kind = EventType.RUN_RELEASED if reason is StartReason.RELEASED else EventType.RUN_QUEUED
@@ -58,14 +59,24 @@ def requeue(
     return _apply(transaction, changes, RunStatus.QUEUED, kind, values)
 
 
-def wait(transaction: Transaction, run: Run, data: Mapping[str, Any]) -> int:
+def wait(transaction: HotTransaction, run: Run, data: Mapping[str, Any]) -> int:
     """Mark an active run as waiting, keeping its owner, and return the event number."""
-    return _apply(transaction, [RunTransition(run, data)], RunStatus.WAITING_TOOL, EventType.RUN_WAITING_TOOL, {})[0]
+    return wait_all(transaction, [RunTransition(run, data)])[0]
 
 
-def resume(transaction: Transaction, run: Run, data: Mapping[str, Any]) -> int:
+def wait_all(transaction: HotTransaction, changes: Sequence[RunTransition]) -> list[int]:
+    """Mark active runs as waiting, and return their event numbers."""
+    return _apply(transaction, changes, RunStatus.WAITING_TOOL, EventType.RUN_WAITING_TOOL, {})
+
+
+def resume(transaction: HotTransaction, run: Run, data: Mapping[str, Any]) -> int:
     """Mark a waiting run as running and return the event number."""
-    return _apply(transaction, [RunTransition(run, data)], RunStatus.RUNNING, EventType.RUN_RESUMED, {})[0]
+    return resume_all(transaction, [RunTransition(run, data)])[0]
+
+
+def resume_all(transaction: HotTransaction, changes: Sequence[RunTransition]) -> list[int]:
+    """Mark waiting runs as running, and return their event numbers."""
+    return _apply(transaction, changes, RunStatus.RUNNING, EventType.RUN_RESUMED, {})
 
 
 def request_stop(transaction: Transaction, run_id: RunId, *, by: str, reason: StopReason) -> None:
@@ -120,7 +131,7 @@ def clear_backoff(transaction: Transaction, session_id: SessionId) -> bool:
 
 
 def _apply(
-    transaction: Transaction,
+    transaction: HotTransaction,
     changes: Sequence[RunTransition],
     status: RunStatus,
     kind: EventType,
@@ -128,10 +139,8 @@ def _apply(
 ) -> list[int]:
     if not changes:
         return []
-    transaction.connection.execute(
-        update(runs).where(runs.c.id == bindparam("run_id")).values(status=status, **values),
-        [{"run_id": change.run.id, **change.columns} for change in changes],
-    )
+    rows = [{"run": change.run.id, "status": status, **values, **change.columns} for change in changes]
+    transaction.hot.execute_many(UPDATE_RUN, rows)
     deltas: Counter[tuple[SessionId, WorkspaceId]] = Counter()
     for run in (change.run for change in changes):
         deltas[run.session_id, run.workspace_id] += (status is RunStatus.QUEUED) - (run.status is RunStatus.QUEUED)

@@ -6,8 +6,10 @@ import secrets
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from sqlalchemy import Connection, delete, exists, func, insert, select, update
+from sqlalchemy import Connection, bindparam, delete, exists, func, insert, select, update
 
+from oah.adapters.sql.db.constant import Statement
+from oah.adapters.sql.db.statements import Statements
 from oah.adapters.sql.db.transaction import Repository
 from oah.adapters.sql.schema.results import session_uploads
 from oah.adapters.sql.schema.runs import sessions
@@ -17,6 +19,10 @@ from oah.errors import Conflict, PayloadTooLarge
 
 _c = session_uploads.c
 _PENDING = _c.written_to.is_(None)
+_OF_SESSION = _c.session_id == bindparam("session")
+_FLAG = update(sessions).filter_by(id=bindparam("session")).values(has_uploads=exists().where(_OF_SESSION))
+_UPDATE_FLAG = Statement(_FLAG)
+_DELETE_WRITTEN = Statement(delete(session_uploads).where(_OF_SESSION, ~_PENDING))
 
 
 class UploadRepository(Repository):
@@ -75,10 +81,10 @@ def add_upload(connection: Connection, session_id: SessionId, upload: Upload) ->
     _update_flag(connection, session_id)
 
 
-def delete_written_uploads(connection: Connection, session_id: SessionId) -> None:
+def delete_written_uploads(sql: Statements, session_id: SessionId) -> None:
     """Delete the uploads that have become part of a locked session's saved directory."""
-    connection.execute(delete(session_uploads).where(_c.session_id == session_id, ~_PENDING))
-    _update_flag(connection, session_id)
+    sql.execute(_DELETE_WRITTEN, session=session_id)
+    sql.execute(_UPDATE_FLAG, session=session_id)
 
 
 def _read_sizes(connection: Connection, session_id: SessionId, *conditions: Any) -> dict[str, int]:
@@ -99,5 +105,4 @@ def _check_fits(upload: Upload, others: Mapping[str, int]) -> None:
 
 
 def _update_flag(connection: Connection, session_id: SessionId) -> None:
-    any_left = exists().where(_c.session_id == session_id)
-    connection.execute(update(sessions).where(sessions.c.id == session_id).values(has_uploads=any_left))
+    connection.execute(_FLAG, {"session": session_id})

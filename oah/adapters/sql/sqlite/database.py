@@ -6,13 +6,15 @@ import sqlite3
 import threading
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from datetime import timedelta
 from typing import Any
 
 from sqlalchemy import Connection, create_engine, event
+from sqlalchemy.dialects import sqlite
 from sqlalchemy.pool import QueuePool
 
+from oah.adapters.sql.db.constant import Rows, Statement, Values
 from oah.adapters.sql.db.database import Database, MarkedOwners, RunSignal, commit_or_raise
 from oah.adapters.sql.db.decoding import load_json_or_text
 from oah.adapters.sql.db.errors import translate_sql_error, translate_sql_errors
@@ -31,6 +33,7 @@ from oah.adapters.sql.sqlite.submit import SqliteSubmit
 from oah.errors import Unavailable
 from oah.files import locks
 
+DIALECT = sqlite.dialect(paramstyle="named")
 MARK = """
 UPDATE session_owners SET seen_at = now_us() WHERE session_id = ? AND claim_token = ? AND worker_id = ?
 """
@@ -48,6 +51,14 @@ class SqliteStatements(SqliteSubmit, SqliteExecution, SqliteOutbox):
 
     def __init__(self, cursor: sqlite3.Cursor) -> None:
         self._cursor = cursor
+
+    def execute_many(self, statement: Statement, batch: Sequence[Values]) -> Rows:
+        """See `Statements`."""
+        rows = []
+        for values in batch:
+            compiled = statement.compile(DIALECT, values)
+            rows += compiled.name_columns(self._cursor.execute(compiled.text, compiled.encode(values)))
+        return lambda: rows
 
 
 class SqliteDatabase(Database):
@@ -125,8 +136,11 @@ class SqliteDatabase(Database):
     @contextmanager
     def lookup(self) -> Iterator[SqliteStatements]:
         """Provide the hot-path queries on a reader's connection."""
-        with self.read() as connection:
-            yield self.statements(connection)
+        with translate_sql_errors(), closing(self._readers.raw_connection()) as proxied:
+            connection = proxied.driver_connection
+            assert isinstance(connection, sqlite3.Connection)  # created by open_connection
+            with closing(connection.cursor()) as cursor:  # An unfinished query would keep its snapshot.
+                yield SqliteStatements(cursor)
 
     def statements(self, connection: Connection) -> SqliteStatements:
         """Return the hot-path statements bound to the connection's transaction."""

@@ -7,10 +7,11 @@ from __future__ import annotations
 
 import json
 import sqlite3
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from typing import Any, NamedTuple
 
-from oah.adapters.sql.db.rows import RUN_COLUMNS, SESSION_COLUMNS, join_columns
+from oah.adapters.sql.db.portable import PortableStatements
+from oah.adapters.sql.db.rows import RUN_COLUMNS, join_columns
 from oah.adapters.sql.db.statements import (
     ClaimRow,
     FencedRow,
@@ -24,7 +25,6 @@ from oah.adapters.sql.sqlite.connections import now_us
 from oah.adapters.sql.sqlite.submit import COUNT_WORKSPACE
 from oah.core.policy.recovery.lost_runs import SUSPECT_AFTER_LOSSES
 
-SESSION = f"SELECT {join_columns(SESSION_COLUMNS)} FROM sessions WHERE id = ?"
 OWNER = "SELECT worker_id, claim_token, parked, now_us() - seen_at FROM session_owners WHERE session_id = ?"
 ACTIVE = """
 SELECT worker_id, claim_token, now_us() - started_at FROM runs
@@ -64,11 +64,6 @@ FENCED = """
 SELECT cancel_requested_at IS NOT NULL, cancel_requested_by, stop_reason, voided FROM runs
 WHERE id = ? AND session_id = ? AND attempt = ? AND claim_token = ? AND status IN ('running', 'waiting_tool')
 """
-RUN_WITH_HEARTBEAT = f"""
-SELECT {join_columns(RUN_COLUMNS)}, (SELECT seen_at FROM session_owners o
-  WHERE o.session_id = r.session_id AND o.claim_token = r.claim_token AND r.status IN ('running', 'waiting_tool'))
-FROM runs r WHERE id = ?
-"""
 SAVE_REPORT = "UPDATE runs SET report = ? WHERE id = ?"
 SETTLE = """
 UPDATE runs SET status = ?, ended_at = ?, result = ?, result_blob = ?, exit_code = ?, error_code = ?, error_message = ?,
@@ -93,8 +88,6 @@ SELECT kind, subject FROM pauses
 UNION ALL SELECT 'workspace', workspace_id FROM budgets WHERE exhausted_until > now_us()
 """
 OPEN_BREAKERS = "SELECT workspace_id FROM breakers WHERE next_trial_at IS NOT NULL"
-HOLD = "UPDATE sessions SET holds = ?, held = ? WHERE id = ?"
-READ_RUN = f"SELECT {join_columns(RUN_COLUMNS)} FROM runs WHERE id = ?"
 DROP_OWNER = """
 DELETE FROM session_owners WHERE session_id = ? AND claim_token = ? AND worker_id = ?
   AND NOT EXISTS (SELECT 1 FROM runs a WHERE a.session_id = session_owners.session_id
@@ -116,15 +109,10 @@ class _StopState(NamedTuple):
         return {name: value for name, value in (("by", self.by), ("reason", self.reason)) if value is not None}
 
 
-class SqliteExecution:
+class SqliteExecution(PortableStatements):
     """SQLite statements for run execution."""
 
     _cursor: sqlite3.Cursor
-
-    def lock(self, sessions: Sequence[str]) -> dict[str, Sequence[Any]]:
-        """Read the session rows. The transaction already holds the write lock."""
-        rows = (self._fetch_one(SESSION, session) for session in sessions)
-        return {row[0]: row for row in rows if row is not None}
 
     def read_pauses(self) -> list[tuple[str, str]]:
         """Return the kind and subject of every pause."""
@@ -247,24 +235,6 @@ class SqliteExecution:
     def mark_enqueued(self, runs: Sequence[str], epoch: str) -> None:
         """Mark runs that are still queued as enqueued in this epoch."""
         self._cursor.executemany(MARK_ENQUEUED, [(epoch, run, epoch) for run in runs])
-
-    def set_holds(self, session: str, holds: Mapping[str, int | None]) -> None:
-        """Replace a session's holds."""
-        self._cursor.execute(HOLD, (json.dumps(holds), 1 if holds else 0, session))
-
-    def read_run(self, run: str) -> Sequence[Any] | None:
-        """Return a run's values in `RUN_COLUMNS` order, followed by its heartbeat."""
-        return next(iter(self._cursor.execute(RUN_WITH_HEARTBEAT, (run,)).fetchall()), None)
-
-    def read_session(self, session: str) -> Sequence[Any] | None:
-        """Return a session's row."""
-        row: Sequence[Any] | None = self._fetch_one(SESSION, session)
-        return row
-
-    def read_runs(self, runs: Sequence[str]) -> dict[str, Sequence[Any]]:
-        """Return run rows by ID."""
-        rows = (self._fetch_one(READ_RUN, run) for run in runs)
-        return {row[0]: row for row in rows if row is not None}
 
     def drop_owners(self, worker: str, sessions: Sequence[tuple[str, str]]) -> set[str]:
         """Delete the owner rows that have no active run and return their session IDs."""

@@ -10,8 +10,6 @@ from datetime import timedelta
 from oah.adapters.sql.columns import from_us, to_us
 from oah.adapters.sql.db.statements import (
     SUBMIT_COLUMNS,
-    ActiveRow,
-    CommandRow,
     IdempotencyKeyRow,
     InsertedRun,
     ParentRow,
@@ -19,7 +17,6 @@ from oah.adapters.sql.db.statements import (
     SubmitSession,
     submit_session_from_row,
 )
-from oah.adapters.sql.schema.runs import IS_ATTEMPT_TIMEOUT
 from oah.adapters.sql.sqlite.connections import now_us
 from oah.core.policy.runs.children import MAX_TREE_DEPTH
 
@@ -38,7 +35,6 @@ SAVE_RATE = """
 INSERT INTO workspace_rates (workspace_id, full_at) VALUES (?, ?)
 ON CONFLICT (workspace_id) DO UPDATE SET full_at = excluded.full_at
 """
-DROP_KEY = "DELETE FROM idempotency_keys WHERE workspace_id = ? AND key = ?"
 INSERT_RUN = """
 INSERT INTO runs (id, session_id, workspace_id, parent_run_id, position, class, class_rank, input, metadata, status,
   deferred, due_at, timeout_ms, deadline_at, max_retries, order_mode, start_by, idle_timeout_ms, step_timeout_ms,
@@ -73,27 +69,6 @@ SELECT r.id, r.attempt, r.claim_token, r.status IN ('running', 'waiting_tool'), 
   (SELECT count(*) FROM sessions s WHERE s.parent_run_id = r.id)
 FROM runs r WHERE r.id = ?
 """
-ACTIVE_RUN = """
-SELECT id, attempt, worker_id, cancel_requested_at IS NOT NULL, voided, status = 'waiting_tool', parent_run_id FROM runs
-WHERE session_id = ? AND status IN ('running', 'waiting_tool')
-"""
-STOP_RUN = f"""
-UPDATE runs SET cancel_requested_at = coalesce(cancel_requested_at, now_us()),
-  cancel_requested_by = CASE WHEN cancel_requested_at IS NULL OR {IS_ATTEMPT_TIMEOUT}
-    THEN ? ELSE cancel_requested_by END,
-  stop_reason = CASE WHEN cancel_requested_at IS NULL OR {IS_ATTEMPT_TIMEOUT}
-    THEN ? ELSE stop_reason END, voided = voided OR ?
-WHERE id = ?
-"""
-COUNT_EVENT = "UPDATE sessions SET event_seq = event_seq + 1 WHERE id = ?"
-APPEND_EVENT = """
-INSERT INTO run_events (session_id, number, run_id, attempt, type, data, at) VALUES (?, ?, ?, ?, ?, ?, now_us())
-"""
-PUT_COMMAND = """
-INSERT INTO worker_commands (worker_id, kind, given_by, run_id, attempt, data, request_id, at)
-VALUES (?, ?, ?, ?, ?, ?, ?, now_us())
-"""
-STEER_TARGET = "SELECT run_id FROM worker_commands WHERE request_id = ?"
 
 
 class SqliteSubmit:
@@ -120,10 +95,6 @@ class SqliteSubmit:
                 existing[(key.workspace_id, key.key)] = IdempotencyKeyRow(*row)
         return existing
 
-    def release_keys(self, keys: Sequence[IdempotencyKeyRow]) -> None:
-        """Release the idempotency keys of rejected runs."""
-        self._cursor.executemany(DROP_KEY, [key[:2] for key in keys])
-
     def lock_rates(self, workspaces: Sequence[str]) -> tuple[dict[str, int], int]:
         """Return each workspace's rate limit state and the current time, in microseconds."""
         rows = ((name, self._cursor.execute(RATE, (name,)).fetchone()) for name in workspaces)
@@ -137,31 +108,6 @@ class SqliteSubmit:
         """Read parent runs with their depth and child counts."""
         rows = [self._cursor.execute(PARENT, (run,)).fetchone() for run in runs]
         return {row[0]: ParentRow(row[1], row[2], bool(row[3]), bool(row[4]), *row[5:]) for row in rows if row}
-
-    def active_run(self, session: str) -> ActiveRow | None:
-        """Return the session's active run, if any."""
-        row = self._cursor.execute(ACTIVE_RUN, (session,)).fetchone()
-        if row is None:
-            return None
-        return ActiveRow(row[0], row[1], row[2], bool(row[3]), bool(row[4]), bool(row[5]), row[6])
-
-    def stop_run(self, run: str, by: str, reason: str, *, void: bool) -> None:
-        """Request a stop of an active run."""
-        self._cursor.execute(STOP_RUN, (by, reason, void, run))
-
-    def append_event(self, session: str, number: int, run: str, attempt: int, kind: str, data: str) -> None:
-        """Append an event with a preassigned number."""
-        self._cursor.execute(COUNT_EVENT, (session,))
-        self._cursor.execute(APPEND_EVENT, (session, number, run, attempt, kind, data))
-
-    def insert_command(self, command: CommandRow) -> None:
-        """Insert a worker command. The caller notifies the worker."""
-        self._cursor.execute(PUT_COMMAND, command)
-
-    def find_steer_targets(self, requests: Sequence[str]) -> dict[str, str]:
-        """Return the target run of each request that became a steer command."""
-        found = ((request, self._cursor.execute(STEER_TARGET, (request,)).fetchone()) for request in requests)
-        return {request: row[0] for request, row in found if row is not None}
 
     def insert_runs(self, runs: Sequence[RunRow]) -> Callable[[], dict[str, InsertedRun]]:
         """Insert runs and their events and update the session and workspace counters."""

@@ -1,0 +1,105 @@
+"""Write a hot-path statement once for both databases, and compile it once.
+
+A `Statement` wraps a SQLAlchemy Core statement whose variable parts are bind parameters. `Statements.execute` sends its
+text straight to the driver, so that PostgreSQL prepares and pipelines it like a hand-written statement. Its rows hold
+raw driver values, which `rows.py` converts.
+
+PostgreSQL may plan a statement while its tables are empty, and keep that plan. A statement should therefore read each
+table by the leading columns of one index, and use subqueries instead of joins. See `postgres/execution.py`.
+"""
+
+from __future__ import annotations
+
+import json
+from collections import namedtuple
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import lru_cache
+from typing import Any
+
+from sqlalchemy import JSON, BindParameter, ClauseElement, Delete, Dialect, Insert, Select, Update
+from sqlalchemy.sql.compiler import SQLCompiler
+
+from oah.adapters.sql.columns import now
+
+CoreStatement = Select[*tuple[Any, ...]] | Insert | Update | Delete
+Values = Mapping[str, Any]
+Rows = Callable[[], list[Any]]
+"""Returns a statement's rows as named tuples. The call sends the statement if it is still held back."""
+
+_NOW = now()
+
+
+class Statement:
+    """A constant statement. Create it once, as a module's constant.
+
+    Pass a function of the dialect's name if the statement needs a dialect's own construct, such as ON CONFLICT.
+
+    An INSERT or UPDATE also sets each column that is named among the values of an execution. Such a value may be
+    `now()` or a constant SQL expression.
+    """
+
+    def __init__(self, statement: CoreStatement | Callable[[str], CoreStatement]) -> None:
+        self._statement = statement
+
+    def build(self, dialect: str) -> CoreStatement:
+        """Return the Core statement for a dialect."""
+        return self._statement if isinstance(self._statement, ClauseElement) else self._statement(dialect)
+
+    def compile(self, dialect: Dialect, values: Values) -> CompiledStatement:
+        """Return the compiled form for values with these names."""
+        expressions = tuple(
+            (name, _NOW if isinstance(value, now) else value)
+            for name, value in values.items()
+            if isinstance(value, ClauseElement)
+        )
+        return _compile(self, dialect, tuple(values), expressions)
+
+
+class CompiledStatement:
+    """The text of a statement in one dialect, with the conversions of its parameters and rows."""
+
+    def __init__(self, statement: CoreStatement, dialect: Dialect, names: Sequence[str]) -> None:
+        compiled = statement.compile(dialect=dialect, column_keys=list(names))
+        assert isinstance(compiled, SQLCompiler)  # The statement is not DDL.
+        if compiled.post_compile_params:
+            raise TypeError(f"the text of a constant statement cannot depend on its values; use is_among: {compiled}")
+        self.text = compiled.string
+        self._constants: dict[str, Any] = {}
+        self._encoders: dict[str, Callable[[Any], Any] | None] = {}
+        for bind, name in compiled.bind_names.items():
+            encode = _find_encoder(bind, dialect)
+            if bind.required:
+                self._encoders[name] = encode
+            else:
+                self._constants[name] = bind.value if encode is None else encode(bind.value)
+        columns = list(map(str, statement.exported_columns.keys()))
+        row_type: Any = namedtuple("Row", columns, rename=True)  # type: ignore[misc]
+        self._make_row = row_type._make
+
+    def encode(self, values: Values) -> dict[str, Any]:
+        """Return the driver's parameters."""
+        parameters = self._constants.copy()
+        for name, encode in self._encoders.items():
+            parameters[name] = values[name] if encode is None else encode(values[name])
+        return parameters
+
+    def name_columns(self, rows: Iterable[Sequence[Any]]) -> list[Any]:
+        """Convert the driver's rows to named tuples."""
+        return list(map(self._make_row, rows))
+
+
+@lru_cache(maxsize=1_024)
+def _compile(
+    statement: Statement, dialect: Dialect, names: tuple[str, ...], expressions: tuple[tuple[str, Any], ...]
+) -> CompiledStatement:
+    core = statement.build(dialect.name)
+    if expressions:
+        assert isinstance(core, Insert | Update)  # Other statements set no columns.
+        core = core.values(dict(expressions))
+    return CompiledStatement(core, dialect, [name for name in names if name not in dict(expressions)])
+
+
+def _find_encoder(bind: BindParameter[Any], dialect: Dialect) -> Callable[[Any], Any] | None:
+    if isinstance(bind.type, JSON):
+        return json.dumps
+    return bind.type.dialect_impl(dialect).bind_processor(dialect)
