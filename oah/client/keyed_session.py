@@ -18,7 +18,9 @@ class KeyedSession:
         key: Your name for the conversation, such as `ticket-7`. It has up to 255 characters.
         agent: Name of the agent profile.
         metadata: JSON data to store with the session.
-        **options: Further arguments of `Client.create_session`. Like `agent`, they apply only to a new session.
+        update: Give an open session the settings that a new one would get, from the submitted run onwards. It keeps
+            its conversation and files.
+        **options: Further arguments of `Client.create_session`. Without `update`, they apply only to a new session.
     """
 
     def __init__(
@@ -27,11 +29,12 @@ class KeyedSession:
         agent: str | None = None,
         *,
         metadata: Mapping[str, Any] | None = None,
+        update: bool = False,
         **options: Unpack[SessionArguments],
     ) -> None:
         reject_unknown(options, SessionArguments.__optional_keys__)
         self.key = key
-        self.fields = with_ids(omit_none(key=key, agent=agent, metadata=metadata, **options))
+        self.fields = with_ids(omit_none(key=key, agent=agent, metadata=metadata, update=update or None, **options))
 
     def __repr__(self) -> str:
         return f"KeyedSession({self.key!r})"

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Any, Unpack
-from uuid import UUID
+from uuid import UUID, uuid4
 
 from oah.client.base import ClientBase, omit_none, quote_id, reject_unknown
 from oah.client.encoding import Ref
@@ -76,6 +76,7 @@ class SessionCalls(ClientBase):
         run_id: Ref | None = None,
         idempotency_key: str | UUID | None = None,
         snapshot: str | None = None,
+        rewind: bool = False,
     ) -> documents.Session:
         """Create a session with a copy of another session's settings, conversation and files.
 
@@ -84,16 +85,23 @@ class SessionCalls(ClientBase):
             run_id: Copy the state after this run. Defaults to the latest.
             idempotency_key: Key that makes repeated requests return the first fork.
             snapshot: In place of `run_id`, the snapshot that a warning about lost files names.
+            rewind: Move the session's key to the fork, and close the session. `run_id` then defaults to the latest
+                completed run. This drops a message that the provider rejects.
 
         Returns:
             The new session.
 
         Raises:
-            Conflict: `fork_unsupported` if the session has its own `cwd`, or `snapshot_unavailable`.
+            Conflict: `fork_unsupported` if the session has its own `cwd`, or `snapshot_unavailable`. With `rewind`,
+                `session_busy` if it has unfinished runs, or `session_key_taken`.
         """
-        path, body = f"/v1/sessions/{quote_id(session_id)}/fork", {} if run_id is None else {"run_id": quote_id(run_id)}
+        path = f"/v1/sessions/{quote_id(session_id)}/fork"
+        body: dict[str, object] = {} if run_id is None else {"run_id": quote_id(run_id)}
         if snapshot is not None:
             body["snapshot"] = snapshot
+        if rewind:
+            body["rewind"] = True
+            idempotency_key = idempotency_key or uuid4()
         headers = None if idempotency_key is None else {"idempotency-key": idempotency_key}
         return self._fetch(
             documents.Session, "POST", path, body=body, headers=headers, once=headers is None, patience=_FORK_SECONDS
@@ -174,14 +182,16 @@ class SessionCalls(ClientBase):
 
         Args:
             session_id: ID of the session.
-            **changes: New values for `title`, `labels`, `metadata`, `wake`, `model`, `effort`, `permissions` or
-                `allowed_hosts`. A new level ends `own_permissions`.
+            **changes: New values for `title`, `labels`, `metadata` or `wake`, or for the settings `model`, `effort`,
+                `instructions`, `permissions`, `env`, `mcp_servers`, `allowed_hosts`, `project_config`,
+                `max_memory_bytes`, `max_processes` or `messages_from`. None removes a setting. A new level ends
+                `own_permissions`.
 
         Returns:
             The updated session.
 
         Raises:
-            Conflict: `session_busy` if one of the last four would change while a run is active.
+            Conflict: `session_busy` if a setting would change while a run is active.
         """
         return self._fetch(documents.Session, "PATCH", f"/v1/sessions/{quote_id(session_id)}", body=changes)
 

@@ -16,8 +16,6 @@ AGENT_RUN_OPTIONS = ("attachments", "output_schema")
 """The run options that a profile must support."""
 MAX_ATTACHMENT_BYTES = 20 * 1024 * 1024
 """The limit for all attachments of a run together."""
-CHANGEABLE_OPTIONS = ("model", "effort", "permissions", "allowed_hosts")
-"""The session options that can change between runs."""
 INHERITED_HOSTS = "inherited_hosts"
 """A stored session option that is not part of the API. It is true if a parent's list limited `allowed_hosts`."""
 ANCESTORS = "ancestors"
@@ -33,6 +31,16 @@ CHANGE = "change"
 """A stored session option that is not part of the API. It marks the sessions that a named change has created."""
 DELEGATED = "delegated"
 """A stored session option that is not part of the API. It ties a child to its lead. See `Delegated`."""
+REWOUND_TO = "rewound_to"
+"""A stored session option that is not part of the API. It names the run after which a rewound session begins."""
+PENDING_SETTINGS = "queued_at"
+"""A stored run option that is not part of the API. It holds the settings that the session gets when the run starts.
+
+They may contain secrets. Release 0.8.0 shows unknown options in a run's document, so this one has the name of a
+field that overwrites it there.
+"""
+SUBMIT_WARNING = "submit_warning"
+"""A stored run option that is not part of the API. The worker adds its text to the run's warnings."""
 OWN_PERMISSIONS = "own_permissions"
 """A stored session option that only an update can set. It is true while `oah exec --permissions own` lasts."""
 

@@ -11,7 +11,7 @@ from oah.api.middleware.warnings import HEADER
 from oah.api.schemas.requests import SessionBody
 from oah.api.state import ApiState
 from oah.core.model.sessions.session import Session
-from oah.core.policy.sessions.keys import list_unapplied_fields
+from oah.core.policy.sessions.keys import explain_unapplied_fields
 from oah.errors import Forbidden
 from oah.services.access import workspaces
 from oah.services.runs import sessions
@@ -29,17 +29,26 @@ def build_keyed_sessions(state: ApiState, caller: Principal, body: SessionBody, 
         context.store,
         context.clock,
         context.ids,
-        body,
         workspace_id=workspace_id,
         agents=state.known_agents,
         rules=context.rules,
         by=caller.actor,
     )
-    return KeyedSessions(store=context.store.sessions, workspace_id=workspace_id, key=key, prepare=prepare)
+    update_idle = partial(
+        sessions.update, context.store, context.broker, rules=context.rules, by=caller.actor, only_if_idle=True
+    )
+    return KeyedSessions(
+        store=context.store.sessions,
+        workspace_id=workspace_id,
+        key=key,
+        spec=body,
+        rules=context.rules,
+        prepare=prepare,
+        update_idle=update_idle,
+    )
 
 
-def warn_of_unapplied_fields(response: Response, body: SessionBody, session: Session) -> None:
+def warn_of_unapplied_fields(state: ApiState, response: Response, body: SessionBody, session: Session) -> None:
     """Add a warning if the key's session has other settings than the request."""
-    if names := list_unapplied_fields(body, session):
-        text = f"the key's open session keeps its own {', '.join(names)}; update or close that session to change this"
+    if text := explain_unapplied_fields(body, session):
         response.raw_headers.append((HEADER, text.encode()))

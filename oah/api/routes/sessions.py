@@ -28,6 +28,7 @@ from oah.services.changes.table import read_sessions
 from oah.services.monitoring import wait_reasons
 from oah.services.runs import sessions
 from oah.services.runs.fork import ForkSession
+from oah.services.runs.rewind import RewindSession
 from oah.services.runs.session_providers import SessionProviders
 
 router = APIRouter(prefix="/v1/sessions", tags=["sessions"])
@@ -52,7 +53,7 @@ def create_session(body: SessionBody, api_state: ApiStateDep, caller: Caller, ke
         response = _created_response(api_state, session, replayed=outcome is KeyOutcome.REPLAYED)
         if outcome is KeyOutcome.FOUND:
             response.status_code = 200
-            warn_of_unapplied_fields(response, body, session)
+            warn_of_unapplied_fields(api_state, response, body, session)
         return response
     context, agents = api_state.context, api_state.known_agents
     if caller.fence is not None:
@@ -84,13 +85,19 @@ def fork_session(
 ) -> Response:
     """Create a session with this session's settings, and its conversation and files as they were after a run.
 
-    Returns 409 if the session has its own `cwd`, or if the run has no snapshot.
+    Returns 409 if the session has its own `cwd`, or if the run has no snapshot. With `rewind`, the fork takes over the
+    session's key, which needs a session without unfinished runs.
     """
     context = api_state.context
     fork = build_fork(api_state)
     run_id = None if body is None or body.run_id is None else RunId(body.run_id)
     source = get_visible_session(api_state, caller, session_id)
     sessions.require_pool(context.store.access, source.lane.pool, source.workspace_id)
+    if body is not None and body.rewind:
+        session, replayed = RewindSession(fork)(source, run_id, key, by=caller.actor)
+        if not replayed:
+            sessions.close_warm_agent(context.store.commands, context.broker, source.id, by=caller.actor)
+        return _created_response(api_state, session, replayed=replayed)
     session, replayed = fork(source, run_id, key, by=caller.actor, name=None if body is None else body.snapshot)
     return _created_response(api_state, session, replayed=replayed)
 
@@ -155,11 +162,12 @@ def get_session(session_id: PathId, api_state: ApiStateDep, caller: Caller) -> R
 
 @router.patch("/{session_id}", **returns(documents.Session), **needs_scope(Scope.RUN))
 def update_session(session_id: PathId, body: SessionChanges, api_state: ApiStateDep, caller: Caller) -> Response:
-    """Update a session's title, labels, metadata, wake mode, model, effort, permissions or allowed hosts.
+    """Update a session. Its conversation and files stay.
 
-    The last four apply from the next run, and null removes them. Changing them returns 409 while a run is active.
+    All fields but `title`, `labels`, `metadata` and `wake` are settings. They apply from the next run, and null removes
+    one. Changing a setting returns 409 while a run is active.
     """
-    changes = body.model_dump(exclude_unset=True)
+    changes = body.changes
     context = api_state.context
     found = context.store.sessions.get_session(SessionId(session_id), caller.workspace_id)
     session = sessions.update(context.store, context.broker, found, changes, rules=context.rules, by=caller.actor)

@@ -42,14 +42,17 @@ def submit_run(session_id: PathId, body: RunBody, request: Request, key: Idempot
     a child of that run and must use a session that the run created.
     """
     state, caller = get_state_and_caller(request)
-    return _submit_or_steer(state, _prepare(state, caller, body, SessionId(session_id), key))
+    return _submit_or_steer(
+        state, _prepare(state, caller, body, SessionId(session_id), key), steers=body.on_busy is OnBusy.STEER
+    )
 
 
 @router.post("/runs", **returns(documents.SubmitReceipt, 202), **needs_scope(Scope.RUN))
 def submit_keyed_run(body: KeyedRunBody, state: ApiStateDep, caller: Caller, key: IdempotencyKey = None) -> Response:
     """Submit a run to the open session that has a key, and create that session if there is none.
 
-    Concurrent requests with one key get the same session.
+    Concurrent requests with one key get the same session. With `session.update`, the request's settings apply from
+    this run onwards.
     """
     context = state.context
 
@@ -70,13 +73,15 @@ def submit_keyed_run(body: KeyedRunBody, state: ApiStateDep, caller: Caller, key
     if body.parent_run_id:
         validate_id(body.parent_run_id)
     keyed = build_keyed_sessions(state, caller, body.session, body.session.key)
-    session, response = keyed.submit(key, prepare_run, partial(_submit_or_steer, state))
-    warn_of_unapplied_fields(response, body.session, session)
+    commit = partial(_submit_or_steer, state, steers=body.on_busy is OnBusy.STEER)
+    session, response = keyed.submit(key, prepare_run, commit, update=body.session.update)
+    if not body.session.update:
+        warn_of_unapplied_fields(state, response, body.session, session)
     return response
 
 
-def _submit_or_steer(state: ApiState, new_run: NewRun) -> Response:
-    if new_run.on_busy is OnBusy.STEER:
+def _submit_or_steer(state: ApiState, new_run: NewRun, *, steers: bool) -> Response:
+    if steers:
         with state.reserve_steer():
             accepted, delivery = state.submitter.steer(new_run)
         return _accepted_response(accepted, {"run_id": accepted.run.id, "delivery": delivery or "queued"})

@@ -14,12 +14,16 @@ from oah.core.options import (
     DELEGATED,
     INHERITED_HOSTS,
     NEEDS_RELEASE,
+    PENDING_SETTINGS,
+    REWOUND_TO,
+    SUBMIT_WARNING,
     RepositoryOptions,
     RunOptions,
     SessionOptions,
 )
 
-_INTERNAL = frozenset({ANCESTORS, AUTOMATIC_REVIEW, CHANGE, DELEGATED, INHERITED_HOSTS, NEEDS_RELEASE})
+_INTERNAL = frozenset({ANCESTORS, AUTOMATIC_REVIEW, CHANGE, DELEGATED, INHERITED_HOSTS, NEEDS_RELEASE, REWOUND_TO})
+_INTERNAL_TO_RUNS = frozenset({PENDING_SETTINGS, SUBMIT_WARNING})
 
 
 def session_option_fields(options: SessionOptions) -> SessionOptions:
@@ -39,7 +43,9 @@ def session_option_fields(options: SessionOptions) -> SessionOptions:
 
 
 def run_option_fields(options: RunOptions) -> RunOptions:
-    """Omit the content of attachments."""
+    """Omit internal options and the content of attachments."""
+    if not _INTERNAL_TO_RUNS.isdisjoint(options):
+        options = cast(RunOptions, {name: value for name, value in options.items() if name not in _INTERNAL_TO_RUNS})
     if "attachments" not in options:
         return options
     return {**options, "attachments": [{"name": each["name"]} for each in options["attachments"]]}

@@ -4,22 +4,34 @@ from __future__ import annotations
 
 import re
 from datetime import timedelta
-from typing import Annotated, Any
+from typing import Annotated, Any, Self
 
 from fastapi import Path, Query
-from pydantic import AfterValidator, AwareDatetime, Field
+from pydantic import AfterValidator, AwareDatetime, Field, model_validator
 
 from oah.core.model.access.workspace import Scope
 from oah.core.model.fleet.drain import AtDeadline, DrainOptions
 from oah.core.model.ids import KeyId, SessionId
 from oah.core.model.messaging.message import WakeMode
-from oah.core.options import Permissions
+from oah.core.options import Permissions, ProjectConfig
 from oah.core.parsing.names import normalize_name
 from oah.core.policy.recovery.lost_runs import Strategy
 from oah.core.specs.base import Body, Number
 from oah.core.specs.hosts import HostList
+from oah.core.specs.repository import SecretRef
 from oah.core.specs.run import RunSpec
-from oah.core.specs.session import MODEL_PATTERN, Effort, SessionDefaults, SessionSpec, WorktreeBody
+from oah.core.specs.session import (
+    MODEL_PATTERN,
+    Effort,
+    Instructions,
+    McpServers,
+    MemoryLimit,
+    ProcessLimit,
+    Senders,
+    SessionDefaults,
+    SessionSpec,
+    WorktreeBody,
+)
 from oah.errors import InvalidRequest, NotFound
 
 _ID = re.compile(r"^[A-Za-z0-9][A-Za-z0-9._:-]{0,127}\Z")
@@ -79,9 +91,10 @@ class SessionBody(SessionSpec):
 
 
 class KeyedSessionBody(SessionBody):
-    """The open session that has `key`. The other fields apply only if it must be created."""
+    """The open session that has `key`. Without `update`, the other fields apply only if it must be created."""
 
     key: SessionKey = Field(description="Your name for the session while it is open.")
+    update: bool = Field(default=False, description="Give an open session these settings, from this run onwards.")
 
 
 def _check_snapshot_name(name: str) -> str:
@@ -99,6 +112,17 @@ class ForkBody(Body):
     snapshot: Annotated[str, AfterValidator(_check_snapshot_name)] | None = Field(
         default=None, description="In place of `run_id`, the snapshot that a warning about lost files names."
     )
+    rewind: bool = Field(
+        default=False,
+        description="Move the session's key to the fork, and close the session. `run_id` then defaults to the "
+        "latest completed run.",
+    )
+
+    @model_validator(mode="after")
+    def _check_rewind(self) -> Self:
+        if self.rewind and self.snapshot is not None:
+            raise ValueError("rewind takes a run_id, not a snapshot")
+        return self
 
 
 class SessionChanges(Body):
@@ -115,6 +139,21 @@ class SessionChanges(Body):
         default=False, description="Set by `oah exec --permissions own`. Any update of `permissions` clears it."
     )
     allowed_hosts: HostList | None = Field(default=None, description="The only hosts that the session may reach.")
+    instructions: Instructions | None = Field(default=None, description="Text to add to the system prompt.")
+    env: dict[str, str | SecretRef] | None = Field(default=None, description="Replaces all environment variables.")
+    mcp_servers: McpServers | None = Field(default=None, description="Replaces all MCP servers.")
+    project_config: ProjectConfig | None = Field(default=None, description="Source of the project's configuration.")
+    max_memory_bytes: MemoryLimit | None = Field(default=None, description="Limit on the memory of all processes.")
+    max_processes: ProcessLimit | None = Field(default=None, description="Limit on the number of processes.")
+    messages_from: Senders | None = Field(default=None, description="The agents that may message the session.")
+
+    @property
+    def changes(self) -> dict[str, Any]:
+        """The fields that were given, in their stored form."""
+        changes = self.model_dump(exclude_unset=True)
+        if "mcp_servers" in changes:
+            changes["mcp_servers"] = self.dump_fields(frozenset({"mcp_servers"})).get("mcp_servers") or None
+        return changes
 
 
 class RunBody(RunSpec):

@@ -18,6 +18,11 @@ from oah.core.specs.repository import RepositoryChoice, SecretRef
 Effort = Literal["low", "medium", "high", "xhigh", "max"]
 _AgentName = Annotated[str, Field(min_length=1, max_length=64)]
 MODEL_PATTERN = r"^[A-Za-z0-9][!-~]{0,255}$"
+Instructions = Annotated[str, Field(max_length=30_000)]
+McpServers = Annotated[dict[ServerName, McpServerBody], Field(max_length=50)]
+MemoryLimit = Annotated[int, Field(ge=2**20, le=2**50)]
+ProcessLimit = Annotated[int, Field(ge=1, le=2**22)]
+Senders = Literal["workspace", "related"]
 
 
 class WorktreeBody(Body):
@@ -43,18 +48,18 @@ class SessionSpec(Body):
     env: dict[str, str | SecretRef] = Field(default_factory=dict, description="Environment variables for the agent.")
     model: str | None = Field(default=None, pattern=MODEL_PATTERN, description="Name of the model.")
     effort: Effort | None = Field(default=None, description="Reasoning effort.")
-    instructions: str | None = Field(default=None, max_length=30_000, description="Text to add to the system prompt.")
+    instructions: Instructions | None = Field(default=None, description="Text to add to the system prompt.")
     permissions: Permissions | None = Field(default=None, description="What the agent may do without asking.")
-    mcp_servers: dict[ServerName, McpServerBody] = Field(default={}, max_length=50, description="MCP servers by name.")
+    mcp_servers: McpServers = Field(default={}, description="MCP servers by name.")
     project_config: ProjectConfig | None = Field(
         default=None,
         description="Source of the project's hooks, MCP servers, rules and instructions. Default: `checkout`.",
     )
-    max_memory_bytes: int | None = Field(
-        default=None, ge=2**20, le=2**50, description="Limit on the memory of all the session's processes."
+    max_memory_bytes: MemoryLimit | None = Field(
+        default=None, description="Limit on the memory of all the session's processes."
     )
-    max_processes: int | None = Field(
-        default=None, ge=1, le=2**22, description="Limit on the number of the session's processes."
+    max_processes: ProcessLimit | None = Field(
+        default=None, description="Limit on the number of the session's processes."
     )
     allowed_hosts: HostList | None = Field(
         default=None, description="The only hosts that the session may reach, besides its provider and OAH's API."
@@ -62,7 +67,7 @@ class SessionSpec(Body):
     delegate_to: list[_AgentName] = Field(
         default=[], max_length=10, description="Give the agent tools with which it delegates to these agents."
     )
-    messages_from: Literal["workspace", "related"] | None = Field(
+    messages_from: Senders | None = Field(
         default=None,
         description="`related` refuses agents other than the session's parents and children. Default: `workspace`.",
     )

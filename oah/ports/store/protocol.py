@@ -398,8 +398,35 @@ class SessionStore(Protocol):
         limit: int = 100,
     ) -> Page[Session]: ...
     def update_session(
-        self, session_id: SessionId, workspace_id: WorkspaceId | None, changes: Mapping[str, Any], *, by: str = "system"
-    ) -> Session: ...
+        self,
+        session_id: SessionId,
+        workspace_id: WorkspaceId | None,
+        changes: Mapping[str, Any],
+        *,
+        by: str = "system",
+        only_if_idle: bool = False,
+    ) -> Session:
+        """Update a session's columns. `options` are merged, and None removes one.
+
+        Raises Conflict `session_busy` if a setting would change while a run is active, or with `only_if_idle` queued.
+        """
+        ...
+
+    def apply_pending_settings(self, fence: RunFence) -> Session | None:
+        """Give a session the settings that its starting run carries, once. Return None if the attempt is fenced out."""
+        ...
+
+    def move_key(self, source: SessionId, key: str, new: Session, *, once: Idempotency | None, by: str) -> Session:
+        """Close a session and store `new` under its key, in one transaction. A repeated request gets its first result.
+
+        Raises Conflict `session_busy`, `session_key_taken` or `idempotency_conflict`.
+        """
+        ...
+
+    def is_submitted(self, workspace_id: WorkspaceId, idempotency_key: str) -> bool:
+        """Return whether a submit has used this idempotency key."""
+        ...
+
     def relocate_sessions(self, moves: PathMoves, *, place: str) -> list[Session]:
         """Update the directories of the sessions whose home is at `place` or nowhere yet, and return those sessions."""
         ...

@@ -14,9 +14,10 @@ from oah.core.model.sessions.delegation import LEAD, Child, Delegated, find_lead
 from oah.core.model.sessions.session import SessionState
 from oah.core.policy.delegation import texts
 from oah.core.policy.delegation.child_fields import derive_delegate
-from oah.core.policy.delegation.inheritance import find_level, follow_lead
+from oah.core.policy.delegation.inheritance import follow_lead
 from oah.core.policy.delegation.tools import Offer, offer_to_child, offer_to_lead
 from oah.core.policy.delegation.waits import Deadlock, News, NothingToAwait
+from oah.core.policy.sessions.settings import find_level
 from oah.core.specs.run import RunSpec
 from oah.errors import Conflict, Forbidden
 from oah.ports.store.delegation import Pending
@@ -78,7 +79,7 @@ class SessionTools(Tools):
         )
 
     def _prepare(self, child: Child) -> None:
-        """Reopen a child that was closed with its lead, and give it the lead's current level."""
+        """Reopen a child that was closed with its lead, and give it the lead's current settings."""
         services = self._services
         lead = self._store.sessions.get_session(SessionId(self._lead), self._workspace_id)
         if changes := follow_lead(child.session, lead, services.rules):

@@ -93,6 +93,13 @@ def attach_repository(store: RepositoryStore, session: Session, spec: SessionSpe
     return session
 
 
+def require_usable_secrets(store: RepositoryStore, session: Session) -> None:
+    """Raise `Forbidden` (`secret_reserved`) if a session's variables name a stored repository's credential."""
+    if secrets := secret_names(session):
+        stored = store.list_repositories(session.workspace_id)
+        check_credential_use((from_stored(GitRepository, each) for each in stored.values()), None, secrets)
+
+
 def _check_session_fields(requested: RepositorySpec) -> None:
     if name := next((name for name in STORED_FIELDS if getattr(requested, name) is not None), None):
         raise InvalidRequest(f"repository.{name} can be set only on a stored repository", hint="use `oah repo set`")

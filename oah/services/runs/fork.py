@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 
 from oah.core.model.ids import RunId, SessionId
@@ -36,30 +37,38 @@ class ForkSession:
         `name` selects a snapshot instead of a run.
         Raises NotFound, RequestError, or Conflict `fork_unsupported`, `run_not_finished` or `snapshot_unavailable`.
         """
-        if source.cwd is not None:
-            raise Conflict(
-                f"session {source.id} works in {source.cwd}, which OAH does not own and cannot copy",
-                code="fork_unsupported",
-                hint="create sessions that you want to fork with a worktree, or without a cwd",
-            )
+        require_own_directory(source)
         snapshot = self._choose_snapshot(source, run_id) if name is None else _locate_snapshot(source, run_id, name)
         request = {"fork": [source.id, name or run_id]}
-        fork = derive_session(source, SessionId(self.ids.new("ses")), by=by)
+        fork = self.derive(source, by=by)
+        stored = self.create(fork, source, snapshot, lambda copy: save(self.sessions, copy, key, request))
+        if run_id is None and name is None:
+            self.copy_uploads(source, stored)
+        return stored, stored.id != fork.id
+
+    def derive(self, source: Session, *, by: str | None) -> Session:
+        """Return an unsaved session with the settings of `source`."""
+        return derive_session(source, SessionId(self.ids.new("ses")), by=by)
+
+    def create(self, fork: Session, source: Session, snapshot: str, store: Callable[[Session], Session]) -> Session:
+        """Give a fork a copy of a snapshot of `source`, and store it. `store` may return an earlier session instead."""
         try:
-            stored = save(self.sessions, self._copy_files(source, fork, snapshot), key, request)
+            stored = store(self._copy_files(source, fork, snapshot))
         except OahError as error:
             if not isinstance(error, InDoubt):
                 self._discard(fork)
             raise
         if stored.id != fork.id:
             self._discard(fork)
-        if run_id is None and name is None and source.has_uploads:
-            self._copy_uploads(source, stored)
-        return stored, stored.id != fork.id
+        return stored
 
-    def _copy_uploads(self, source: Session, fork: Session) -> None:
+    def choose_earlier_snapshot(self, source: Session, run_id: RunId | None) -> str:
+        """Return the snapshot after a run, or without a run the state before the session's first one."""
+        return EMPTY_SNAPSHOT if run_id is None else self._choose_snapshot(source, run_id)
+
+    def copy_uploads(self, source: Session, fork: Session) -> None:
         """Copy the uploads that wait for a run. Until the fork has run, a repeated request completes a partial copy."""
-        if fork.home is not None and fork.home.place:
+        if not source.has_uploads or (fork.home is not None and fork.home.place):
             return
         present = self.uploads.pending_sizes(fork.id)
         for upload in self.uploads.missing_from(source.id, storage_id="").values():
@@ -112,6 +121,16 @@ class ForkSession:
     def _discard(self, fork: Session) -> None:
         with contextlib.suppress(OahError):
             self.snapshots.discard(fork.id)
+
+
+def require_own_directory(source: Session) -> None:
+    """Raise Conflict `fork_unsupported` if a session works in a directory of its caller."""
+    if source.cwd is not None:
+        raise Conflict(
+            f"session {source.id} works in {source.cwd}, which OAH does not own and cannot copy",
+            code="fork_unsupported",
+            hint="create sessions that you want to fork with a worktree, or without a cwd",
+        )
 
 
 def _locate_snapshot(source: Session, run_id: RunId | None, name: str) -> str:

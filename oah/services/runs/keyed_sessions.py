@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
-from typing import Any, TypeVar
+from dataclasses import dataclass, replace
+from typing import Any, TypeVar, cast
 
 from oah.core.model.ids import WorkspaceId
+from oah.core.model.runs.run import OnBusy
 from oah.core.model.sessions.session import Session
+from oah.core.options import PENDING_SETTINGS, SUBMIT_WARNING, RunOptions
 from oah.core.policy.access import admission
+from oah.core.policy.sessions.keys import explain_excess_rights, require_same_fixed_fields
+from oah.core.policy.sessions.settings import find_changes, read_settings, to_columns
+from oah.core.specs.session import SessionSpec
 from oah.errors import Conflict
 from oah.ports.store.protocol import NewRun, SessionStore
 from oah.ports.store.types import Idempotency, KeyOutcome
@@ -21,12 +26,21 @@ _MAX_REPEATS = 3
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class KeyedSessions:
-    """The sessions of one key. `prepare` builds an unsaved session, and is called only if the key has no open one."""
+    """The sessions of one key, for one request.
+
+    Attributes:
+        spec: The request's session fields.
+        prepare: Builds an unsaved session.
+        update_idle: Changes a session's settings. Raises `Conflict` (`session_busy`) if it has unfinished runs.
+    """
 
     store: SessionStore
     workspace_id: WorkspaceId
     key: str
-    prepare: Callable[[], Session]
+    spec: SessionSpec
+    rules: admission.Rules
+    prepare: Callable[[SessionSpec], Session]
+    update_idle: Callable[[Session, Mapping[str, Any]], Session]
 
     def open(self, idempotency_key: str | None, request: Mapping[str, Any]) -> tuple[Session, KeyOutcome]:
         """Return the key's open session, a new one, or the result of an earlier request with the idempotency key."""
@@ -35,27 +49,64 @@ class KeyedSessions:
             admission.validate_idempotency_key(idempotency_key)
             once = Idempotency(idempotency_key, hash_request(request))
         result = self.store.open_keyed_session(self.workspace_id, self.key, None, once)
-        return result or self._create(self.prepare(), once)
+        return result or self._create(self.prepare(self.spec), once)
 
     def submit(
-        self, idempotency_key: str | None, prepare_run: Callable[[Session], NewRun], commit: Callable[[NewRun], T]
+        self,
+        idempotency_key: str | None,
+        prepare_run: Callable[[Session], NewRun],
+        commit: Callable[[NewRun], T],
+        *,
+        update: bool,
     ) -> tuple[Session, T]:
-        """Submit a run to the key's session. If that closes meanwhile, the run goes to its successor."""
+        """Submit a run to the key's session. If that closes meanwhile, the run goes to its successor.
+
+        With `update`, the request's settings apply from this run onwards.
+        """
+        carry = self._carry_settings if update else self._carry_warning
         repeats = 0
         while True:
             session = self._choose_session(idempotency_key, prepare_run)
             try:
-                return session, commit(prepare_run(session))
+                return session, commit(carry(session, prepare_run(session)))
             except Conflict as error:
                 repeats += 1
                 if error.code != "session_closed" or repeats > _MAX_REPEATS:
                     raise
 
+    def _carry_warning(self, session: Session, run: NewRun) -> NewRun:
+        """Return the run with a warning if its session allows more than the request has asked for."""
+        warning = explain_excess_rights(self.spec, session, self.rules)
+        return run if warning is None else _with_option(run, SUBMIT_WARNING, warning)
+
+    def _carry_settings(self, session: Session, run: NewRun) -> NewRun:
+        """Return the run with the settings that a new session would get from the request.
+
+        The worker applies them when the run starts, so earlier runs keep theirs, and a concurrent request cannot
+        replace them. An idle session also gets them at once, because a worker of 0.8.0 ignores a run's settings.
+
+        Raises the errors of `prepare` and `update_idle`, or `Conflict` (`session_field_fixed`).
+        """
+        if run.idempotency_key and self.store.is_submitted(self.workspace_id, run.idempotency_key):
+            return run  # A repeated request must not undo a later update.
+        require_same_fixed_fields(self.spec, session)
+        lane = {"agent": session.lane.profile, "pool": session.lane.pool}
+        settings = read_settings(self.prepare(self.spec.model_copy(update=lane)))
+        if changes := find_changes(session, settings):
+            try:
+                self.update_idle(session, changes)
+            except Conflict as error:
+                if error.code != "session_busy":
+                    raise
+                if run.on_busy is OnBusy.STEER:  # The active run would act on the text with its old settings.
+                    run = replace(run, on_busy=OnBusy.ENQUEUE)
+        return _with_option(run, PENDING_SETTINGS, to_columns(settings))
+
     def _choose_session(self, idempotency_key: str | None, prepare_run: Callable[[Session], NewRun]) -> Session:
         admission.validate_idempotency_key(idempotency_key)
         found = self.store.find_keyed_session(self.workspace_id, self.key, idempotency_key=idempotency_key)
         if found is None:
-            new = self.prepare()
+            new = self.prepare(self.spec)
             prepare_run(new)  # An invalid run must not bind the key to a session that cannot serve it.
             return self._create(new, None)[0]
         if found.key != self.key:
@@ -66,3 +117,7 @@ class KeyedSessions:
         result = self.store.open_keyed_session(self.workspace_id, self.key, new, once)
         assert result is not None  # only a call without a new session finds none
         return result
+
+
+def _with_option(run: NewRun, name: str, value: object) -> NewRun:
+    return replace(run, options=cast(RunOptions, {**run.options, name: value}))

@@ -10,19 +10,20 @@ from datetime import timedelta
 from typing import Any
 
 from oah.core.model.dispatch.lane import Lane
+from oah.core.model.fields import SETTINGS
 from oah.core.model.ids import EpochId, RunId, SessionId, WorkspaceId
 from oah.core.model.messaging.message import WakeMode
 from oah.core.model.sessions.delegation import SERVER_NAME
 from oah.core.model.sessions.session import HoldReason, Session, SessionState
 from oah.core.model.storage.home import Worktree, is_valid_git_ref
-from oah.core.options import AUTOMATIC_REVIEW, CHANGEABLE_OPTIONS
+from oah.core.options import AUTOMATIC_REVIEW, OWN_PERMISSIONS
 from oah.core.policy.access import admission
 from oah.core.policy.delegation.inheritance import switch_agent
 from oah.core.policy.isolation.hosts import require_within
-from oah.core.policy.sessions import own_permissions
 from oah.core.policy.sessions.agent_options import require_support
 from oah.core.policy.sessions.defaults import PROBE_LABEL, apply_defaults
 from oah.core.policy.sessions.project_config import require_source
+from oah.core.policy.sessions.settings import apply_columns, to_columns
 from oah.core.specs.session import SessionSpec
 from oah.errors import Conflict, Forbidden, InvalidRequest, LeaseError, Unavailable
 from oah.ports.broker.protocol import Broker, HoldRequest
@@ -30,7 +31,7 @@ from oah.ports.clock import Clock, Ids
 from oah.ports.store.fleet.commands import CommandKind, CommandStore
 from oah.ports.store.protocol import AccessStore, SessionStore, Store
 from oah.services.dispatch.placement import SessionPlacement, force_ready_if_unheld
-from oah.services.repositories.definitions import apply_stored_fields, attach_repository
+from oah.services.repositories.definitions import apply_stored_fields, attach_repository, require_usable_secrets
 from oah.services.runs.cancel import announce
 
 DEFAULT_POOL = "default"
@@ -113,10 +114,14 @@ def prepare(
 
 
 def _check_delegates(session: Session, agents: Callable[[str], frozenset[str]] | None, rules: admission.Rules) -> None:
+    _require_free_server_name(session)
     for name in session.options.get("delegate_to", ()):
-        if SERVER_NAME in session.options.get("mcp_servers", ()):
-            raise InvalidRequest(f"delegate_to needs the MCP server name '{SERVER_NAME}'", hint="rename your server")
         switch_agent(session, _resolve_lane(SessionSpec(agent=name), agents).profile, rules)
+
+
+def _require_free_server_name(session: Session) -> None:
+    if session.options.get("delegate_to") and SERVER_NAME in session.options.get("mcp_servers", ()):
+        raise InvalidRequest(f"delegate_to needs the MCP server name '{SERVER_NAME}'", hint="rename your server")
 
 
 def require_pool(store: AccessStore, pool: str, workspace_id: WorkspaceId) -> None:
@@ -150,25 +155,50 @@ def check_worktree(worktree: Worktree) -> None:
 
 
 def update(
-    store: Store, broker: Broker, session: Session, changes: Mapping[str, Any], *, rules: admission.Rules, by: str
+    store: Store,
+    broker: Broker,
+    session: Session,
+    changes: Mapping[str, Any],
+    *,
+    rules: admission.Rules,
+    by: str,
+    only_if_idle: bool = False,
 ) -> Session:
-    """Update a session's editable fields.
+    """Update a session's changeable fields. None removes a setting.
 
-    Raises `NotFound`, `InvalidRequest`, `PayloadTooLarge`, or `Conflict` (`session_busy`) for an option of the agent.
+    Raises `NotFound`, `InvalidRequest`, `PayloadTooLarge` or `Forbidden`. Raises `Conflict` (`session_busy`) if a
+    setting would change while a run is active, or with `only_if_idle` also while one is queued.
     """
-    options = {name: value for name, value in changes.items() if name in CHANGEABLE_OPTIONS}
-    options |= own_permissions.plan_change(changes)
-    fields = validate_fields({name: value for name, value in changes.items() if name not in options}, rules)
-    if options:
-        agent, chosen = session.lane.profile, {name: value for name, value in options.items() if value is not None}
-        require_support(agent, chosen, rules.agent_options.get(agent))
-        if hosts := chosen.get("allowed_hosts"):
-            require_within(hosts, store.access.get_workspace(session.workspace_id).allowed_hosts, owner="the workspace")
-        fields["options"] = options
-    updated = store.sessions.update_session(session.id, session.workspace_id, fields, by=by)
-    if updated.options != session.options:  # A worker of 0.3.0 or earlier does not compare the options itself.
-        _close_warm_agent(store.commands, broker, session.id, by=by)
+    columns = to_columns(changes)
+    others = {name: value for name, value in changes.items() if name not in (*SETTINGS, OWN_PERMISSIONS)}
+    validate_fields(others, rules)
+    if columns:
+        _check_settings(store, session, columns, rules)
+    updated = store.sessions.update_session(
+        session.id, session.workspace_id, others | columns, by=by, only_if_idle=only_if_idle
+    )
+    # A worker of 0.3.0 or earlier does not compare the options itself, and one of 0.8.0 misses a removed variable.
+    if updated.options != session.options or updated.env != session.env:
+        close_warm_agent(store.commands, broker, session.id, by=by)
     return updated
+
+
+def _check_settings(store: Store, session: Session, columns: Mapping[str, Any], rules: admission.Rules) -> None:
+    """Apply the rules for a new session to the settings that an update names."""
+    after = apply_columns(session, columns)
+    chosen = {name: value for name, value in columns.get("options", {}).items() if value is not None}
+    agent = session.lane.profile
+    admission.validate_options(chosen, rules)
+    require_support(agent, chosen, rules.agent_options.get(agent))
+    if "project_config" in chosen:
+        require_source(agent, after.options, rules.agent_options.get(agent), has_model=agent in rules.providers)
+    if hosts := chosen.get("allowed_hosts"):
+        require_within(hosts, store.access.get_workspace(session.workspace_id).allowed_hosts, owner="the workspace")
+    if "mcp_servers" in chosen:
+        _require_free_server_name(after)
+    if "env" in columns:
+        admission.validate_environment(after.env, rules)
+        require_usable_secrets(store.repositories, after)
 
 
 def validate_fields(changes: Mapping[str, Any], rules: admission.Rules) -> dict[str, Any]:
@@ -212,14 +242,14 @@ def close(
     session = store.sessions.get_session(session_id, workspace_id)
     if session.state is SessionState.CLOSED:
         if not keep_agent:  # An earlier call may have kept it.
-            _close_warm_agent(store.commands, broker, session_id, by=by)
+            close_warm_agent(store.commands, broker, session_id, by=by)
         return session
     if cancelling:
         announce(store, broker, epoch, store.cancellations.cancel_session(session_id, by=by, children_of=children_of))
     else:
         store.sessions.close_session(session_id, workspace_id, by=by)
     if not keep_agent:
-        _close_warm_agent(store.commands, broker, session_id, by=by)
+        close_warm_agent(store.commands, broker, session_id, by=by)
     if "delegate_to" in session.options:
         close_children(store, broker, epoch, lead=session_id)
     return store.sessions.get_session(session_id, workspace_id)
@@ -244,7 +274,7 @@ def reopen(store: Store, session: Session, *, home_retention: timedelta | None, 
     return store.sessions.reopen_session(session.id, session.workspace_id, within=home_retention, by=by)
 
 
-def _close_warm_agent(store: CommandStore, broker: Broker, session_id: SessionId, *, by: str) -> None:
+def close_warm_agent(store: CommandStore, broker: Broker, session_id: SessionId, *, by: str) -> None:
     """Ask the worker to close the warm agent after the last run. The idle timeout is the fallback."""
     with contextlib.suppress(Unavailable, LeaseError):
         owner = store.send_session_command(session_id, CommandKind.CLOSE, by=by)

@@ -211,7 +211,8 @@ class AttemptAgent:
         before = self._given.access
         resumable = self.process.resume_info.resumable
         has_new_rules = resumable and before.deny_patterns != access.deny_patterns
-        if has_new_rules or _launch_settings(before) != _launch_settings(access):
+        has_lost_variable = not before.session.env.keys() <= access.session.env.keys()
+        if has_new_rules or has_lost_variable or _launch_settings(before) != _launch_settings(access):
             self.retire()
         elif changed := _find_changed_variables(before, access):
             if self._profile.reloads_env and all(value.isprintable() for value in changed.values()):

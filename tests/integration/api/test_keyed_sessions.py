@@ -11,7 +11,7 @@ from oah.adapters.sql.schema.runs import idempotency_keys, sessions
 from oah.cli.main import oah
 from oah.client import ApiWarning, Client, KeyedSession
 from oah.core.model.access.workspace import DEFAULT_WORKSPACE
-from oah.errors import Conflict, Forbidden, InvalidRequest
+from oah.errors import Conflict, Forbidden, InvalidRequest, NotFound
 from oah.services.access.run_keys import run_key
 from oah.services.runs import submit
 from tests.support.harnesses.bus import open_engine
@@ -138,6 +138,10 @@ def test_run_key_cannot_reach_a_keyed_session(shared_api, client, ticket):
             inside.create_session(key=ticket.key)
         with pytest.raises(Forbidden):
             inside.submit(ticket, "x")
+        with pytest.raises(Forbidden):
+            inside.update_session(started.session.id, env={"KEY": {"secret": "other"}})
+        with pytest.raises(Forbidden):
+            inside.fork_session(started.session.id, rewind=True)
 
 
 def test_commands_find_or_create_the_session(shared_api, client, ticket):
@@ -149,3 +153,71 @@ def test_commands_find_or_create_the_session(shared_api, client, ticket):
     assert invoke("session", "create", "--session-key", ticket.key).stdout.strip() == run["session_id"]
     assert run["session_id"] in invoke("session", "list", "--session-key", ticket.key).stdout
     assert "--agent cannot be combined" in invoke("run", "submit", run["session_id"], "x", "--agent", "exec").stderr
+    invoke("run", "submit", "--by-key", ticket.key, "x", "--update", "--max-processes", "9")
+    assert "--update cannot be combined" in invoke("run", "submit", run["session_id"], "x", "--update").stderr
+
+
+def test_update_changes_an_idle_session_at_once_and_a_repeat_does_not_undo_a_later_one(shared_api, client, ticket):
+    def submit_with(limit, once):
+        run = client.submit(
+            KeyedSession(ticket.key, "shell", update=True, max_processes=limit), "x", idempotency_key=once
+        )
+        if not run["replayed"]:
+            shared_api.work(run["session_id"])
+        return client.session(run["session_id"]).get("max_processes")
+
+    once = uuid4()
+    assert [submit_with(5, None), submit_with(6, once), submit_with(None, None), submit_with(6, once)] == [
+        5,
+        6,
+        None,
+        None,
+    ]
+
+
+def test_update_of_a_busy_session_waits_for_its_run(shared_api, client, ticket):
+    first = client.submit(ticket, "x")
+    updated = KeyedSession(ticket.key, update=True, env={"TOKEN": "hunter2"})
+    client.submit(updated, "y")
+    active = shared_api.start(first["session_id"])
+    steered = client.steer(updated, "z")
+    assert (steered["delivery"], client.session(first["session_id"])["env"]) == ("queued", {})
+    assert "hunter2" not in str(client.runs(session=first["session_id"]))
+    shared_api.settle(active)
+    fence = shared_api.fence(shared_api.start(first["session_id"]))
+    assert shared_api.store.sessions.apply_pending_settings(shared_api.fence(active)) is None
+    assert shared_api.store.sessions.apply_pending_settings(fence).env == {"TOKEN": "hunter2"}
+    assert shared_api.store.runs.get_run(fence.run_id, None).options == {}
+    [entry] = shared_api.client().audit(subject=first["session_id"], action="session.changed")
+    assert entry["data"]["env"] == {"from": [], "to": ["TOKEN"]}
+
+
+@pytest.mark.parametrize("fields", [{"agent": "exec"}, {"pool": "far"}, {"cwd": "/srv"}])
+def test_update_refuses_a_fixed_field(client, ticket, fields):
+    client.submit(ticket, "x")
+    with pytest.raises(Conflict, match=next(iter(fields))) as caught:
+        client.submit(KeyedSession(ticket.key, update=True, **fields), "x")
+    assert caught.value.code == "session_field_fixed"
+
+
+def test_rewind_moves_the_key_once_and_only_from_an_idle_session(shared_api, client, ticket):
+    old = client.submit(ticket, "x")["session_id"]
+    with pytest.raises(Conflict, match="queued run"):
+        client.fork_session(old, rewind=True)
+    shared_api.work(old)
+    once = uuid4()
+    new = client.fork_session(old, rewind=True, idempotency_key=once)
+    assert client.fork_session(old, rewind=True, idempotency_key=once)["id"] == new["id"]
+    assert (new["key"], client.session(old)["state"], len(client.runs(session=old))) == (ticket.key, "closed", 1)
+    with pytest.raises(Conflict, match=new["id"]):
+        client.fork_session(old, rewind=True)
+    assert client.submit(ticket, "y")["session_id"] == new["id"]
+
+
+def test_rewind_needs_a_key_and_a_run_under_that_key(shared_api, client, ticket):
+    foreign = client.submit(client.create_session("shell"), "x")
+    shared_api.work(foreign["session_id"])
+    with pytest.raises(InvalidRequest, match="no key"):
+        client.fork_session(foreign["session_id"], rewind=True)
+    with pytest.raises(NotFound, match="does not belong"):
+        client.fork_session(client.create_session("shell", key=ticket.key), run_id=foreign, rewind=True)

@@ -5,7 +5,8 @@ from typing import get_args
 import pytest
 from pydantic import BaseModel
 
-from oah.core.fields import RUN_FIELDS, SESSION_FIELDS
+from oah.api.schemas.requests import SessionChanges
+from oah.core.model.fields import RUN_FIELDS, SESSION_FIELDS, Update
 from oah.core.specs.run import RunSpec
 from oah.core.specs.session import SessionSpec
 
@@ -32,7 +33,7 @@ def list_nested_fields(annotation):
 
 @pytest.mark.parametrize(("spec", "table"), TABLES)
 def test_every_field_has_a_rule(spec, table):
-    assert table.keys() == spec.model_fields.keys(), "declare the field in oah/core/fields.py"
+    assert table.keys() == spec.model_fields.keys(), "declare the field in oah/core/model/fields.py"
 
 
 @pytest.mark.parametrize(("spec", "table"), TABLES)
@@ -40,3 +41,8 @@ def test_every_nested_field_is_known_to_name_a_path_or_not(spec, table):
     for name, field in spec.model_fields.items():
         paths = {each.removeprefix(f"{name}.") for each in table[name].paths if each != name}
         assert list_nested_fields(field.annotation) == paths | set(NESTED_WITHOUT_PATH.get(name, "").split()), name
+
+
+def test_update_takes_exactly_the_changeable_fields():
+    changeable = {name for name, rule in SESSION_FIELDS.items() if rule.update is not Update.FIXED}
+    assert SessionChanges.model_fields.keys() - {"own_permissions"} == changeable

@@ -11,7 +11,7 @@ from sqlalchemy import Connection, bindparam, func, insert, null, select, text, 
 
 from oah.adapters.sql.columns import MICROSECOND, from_us, in_values, now
 from oah.adapters.sql.db.pagination import fetch_page
-from oah.adapters.sql.db.plan_level import decode_options, encode_options
+from oah.adapters.sql.db.plan_level import encode_options
 from oah.adapters.sql.db.rows import SESSION_COLUMNS, session_from_row
 from oah.adapters.sql.db.text import encode_json, require_storable
 from oah.adapters.sql.db.transaction import Repository, Transaction, pick_columns
@@ -21,13 +21,14 @@ from oah.adapters.sql.runs.list_filters import list_conditions
 from oah.adapters.sql.runs.listing import PageCandidates
 from oah.adapters.sql.runs.session_audit import WORKSPACE_INDEX, audit_session, was_open
 from oah.adapters.sql.runs.session_keys import assign_key, locked_key, select_latest, select_submitted
+from oah.adapters.sql.runs.session_settings import apply_pending_settings, change_settings
 from oah.adapters.sql.schema.runs import ACTIVE, idempotency_keys, runs, sessions, workspaces
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.sessions.session import HoldReason, Session, SessionState
 from oah.core.model.storage.path_moves import PathMoves
 from oah.errors import Conflict, InvalidRequest, NotFound
 from oah.ports.store.protocol import Page
-from oah.ports.store.types import Idempotency, KeyOutcome, ListFilter, SessionOverview
+from oah.ports.store.types import Idempotency, KeyOutcome, ListFilter, RunFence, SessionOverview
 
 UPDATABLE_FIELDS = frozenset({"title", "labels", "metadata", "cwd", "env", "session_ref", "wake", "options"})
 
@@ -195,11 +196,18 @@ class SessionRepository(Repository):
         return relocated
 
     def update_session(
-        self, session_id: SessionId, workspace_id: WorkspaceId | None, changes: Mapping[str, Any], *, by: str = "system"
+        self,
+        session_id: SessionId,
+        workspace_id: WorkspaceId | None,
+        changes: Mapping[str, Any],
+        *,
+        by: str = "system",
+        only_if_idle: bool = False,
     ) -> Session:
         """Update the session fields listed in `UPDATABLE_FIELDS`. `options` are merged, and None removes one.
 
-        Raises `Conflict` with code `session_busy` if options would change while a run is active.
+        Raises `Conflict` with code `session_busy` if `options` or `env` would change while a run is active. With
+        `only_if_idle`, a queued run counts too.
         """
         if unknown := set(changes) - UPDATABLE_FIELDS:
             raise InvalidRequest(f"cannot update session fields: {', '.join(sorted(unknown))}")
@@ -210,12 +218,51 @@ class SessionRepository(Repository):
                 values[name] = dict(value)
             else:
                 require_storable(**{name: value})
+        settings: dict[str, Any] = {name: values.pop(name) for name in ("options", "env") if name in values}
         with self._locked_session(session_id, workspace_id) as transaction:
-            if "options" in values:
-                values["options"] = _merge_options(transaction, session_id, values["options"], by=by) or null()
+            if settings:
+                is_busy = _is_busy(transaction, session_id, counts_queued=only_if_idle)
+                change_settings(transaction, session_id, settings, is_busy=is_busy, by=by)
             if values:
                 transaction.connection.execute(update(sessions).where(sessions.c.id == session_id).values(**values))
             return _get_session(transaction.connection, session_id, workspace_id)
+
+    def apply_pending_settings(self, fence: RunFence) -> Session | None:
+        """Give a session the settings that its starting run carries, once. Return None if the attempt is fenced out."""
+        with self._transaction([fence.session_id]) as transaction:
+            if not apply_pending_settings(transaction, fence):
+                return None
+            return _get_session(transaction.connection, fence.session_id, None)
+
+    def move_key(self, source: SessionId, key: str, new: Session, *, once: Idempotency | None, by: str) -> Session:
+        """Close a session and store `new` under its key, in one transaction. A repeated request gets its first result.
+
+        Raises `Conflict` (`session_busy`, `session_key_taken` or `idempotency_conflict`).
+        """
+        workspace_id = new.workspace_id
+        with (
+            self._locked_session(source, workspace_id) as transaction,
+            locked_key(transaction, workspace_id, key) as holder,
+        ):
+            if once is not None and (earlier := _record_request(transaction, workspace_id, once, new.id)):
+                return _get_session(transaction.connection, earlier, workspace_id)
+            if holder not in (None, source):
+                message = f"the key {key!r} of session {source} now names the open session {holder}"
+                raise Conflict(message, code="session_key_taken", hint="rewind that session instead")
+            if _is_busy(transaction, source, counts_queued=True):
+                message = f"session {source} has an active or a queued run"
+                raise Conflict(message, code="session_busy", hint="wait for its runs, or cancel them")
+            if holder is not None:
+                transitions.close_session(transaction, source)
+            audit_session(transaction, source, "session.closed", by=by, data={"key_moved_to": new.id})
+            insert_session(transaction.connection, new)
+            assign_key(transaction, workspace_id, key, new.id)
+            return _get_session(transaction.connection, new.id, workspace_id)
+
+    def is_submitted(self, workspace_id: WorkspaceId, idempotency_key: str) -> bool:
+        """Return whether a submit has used this idempotency key."""
+        with self._database.read() as connection:
+            return connection.scalar(select_submitted(workspace_id, idempotency_key)) is not None
 
     def close_session(self, session_id: SessionId, workspace_id: WorkspaceId | None, *, by: str = "system") -> Session:
         """Close a session, or mark it `closing` while it still has runs.
@@ -336,23 +383,10 @@ def _take_key_back(transaction: Transaction, session: Session, key: str) -> None
         assign_key(transaction, session.workspace_id, key, session.id)
 
 
-def _merge_options(
-    transaction: Transaction, session_id: SessionId, changes: Mapping[str, Any], *, by: str
-) -> dict[str, Any]:
-    """Return the session's new options in their stored form, and audit those that differ."""
-    stored = transaction.connection.scalar(select(sessions.c.options).where(sessions.c.id == session_id)) or {}
-    stored = decode_options(stored)
-    merged = {name: value for name, value in {**stored, **changes}.items() if value is not None}
-    changed = {name: {"from": stored.get(name), "to": new} for name, new in changes.items() if new != stored.get(name)}
-    if merged != stored and transaction.hot.active_sessions([session_id]):
-        raise Conflict(
-            f"session {session_id} has an active run, which would keep its {' and '.join(changed)}",
-            code="session_busy",
-            hint="wait for the run, or cancel it",
-        )
-    if changed:
-        audit_session(transaction, session_id, "session.changed", by=by, data=changed)
-    return encode_options(merged)
+def _is_busy(transaction: Transaction, session_id: SessionId, *, counts_queued: bool) -> bool:
+    if counts_queued and session_from_row(transaction.sessions[session_id]).queued_count:
+        return True
+    return bool(transaction.hot.active_sessions([session_id]))
 
 
 _SESSION_BY_ID = select(*pick_columns(sessions, SESSION_COLUMNS)).where(sessions.c.id == bindparam("id"))

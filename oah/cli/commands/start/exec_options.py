@@ -10,8 +10,8 @@ import click
 
 from oah.cli.agent_arguments import LOCAL_ATTACHMENT
 from oah.cli.spec_options import Spec, SpecOption, reject_session_options
+from oah.core.model.fields import SETTING_OPTIONS
 from oah.core.model.sessions.user_environment import EnvironmentMode
-from oah.core.options import CHANGEABLE_OPTIONS
 
 OWN = "own"
 _SLASH_COMMAND = re.compile(r"/[\w:-]+(\s|$)")
@@ -83,9 +83,9 @@ class ExecOptions:
         if self.follow:
             self._validate_follow()
         elif self.resume:
-            reject_session_options("--no-cwd", allowed=(*CHANGEABLE_OPTIONS, "agent"), cause="--continue")
+            reject_session_options("--no-cwd", allowed=(*SETTING_OPTIONS, "agent"), cause="--continue")
         elif self.session is not None:
-            reject_session_options("--no-cwd", "--workspace", allowed=CHANGEABLE_OPTIONS)
+            reject_session_options("--no-cwd", "--workspace", allowed=SETTING_OPTIONS)
         if self.no_cwd + len(self.session_spec.keys() & {"cwd", "worktree", "repository"}) > 1:
             raise click.UsageError("pass only one of --cwd, --no-cwd, --worktree and --repo")
 

@@ -13,7 +13,7 @@ from oah.cli.arguments import omit_unset
 from oah.cli.connection import is_inside_run
 from oah.cli.errors import print_warning
 from oah.cli.output import format_cell
-from oah.core.options import CHANGEABLE_OPTIONS
+from oah.core.model.fields import SETTING_OPTIONS
 from oah.errors import Conflict, InvalidRequest, OahError
 from oah.runtime.project_data import find_checkout
 
@@ -34,7 +34,7 @@ def open_session(server: ExecServer, options: ExecOptions) -> tuple[documents.Se
     session = find_session(server, options)
     server.choose_environment(session, options, is_new=False)
     was_open = session["state"] == "open"
-    changes = {name: value for name, value in options.stored_spec.items() if name in CHANGEABLE_OPTIONS}
+    changes = {name: value for name, value in options.stored_spec.items() if name in SETTING_OPTIONS}
     if options.asks_for_own:
         del changes["permissions"]
     with ExitStack() as undo:

@@ -102,7 +102,8 @@ run.add_command(attach_run)
 @click.option("--wait-timeout", type=DURATION, help="Wait at most this long, then exit with 1. The run continues.")
 @click.option("--idempotency-key", help="Key that makes a repeated submit return the original run.")
 @run_options()
-@click.option("--by-key", is_flag=True, help="Treat SESSION as your own key. Session options apply if the key is new.")
+@click.option("--by-key", is_flag=True, help="Treat SESSION as your own key. Session options apply to a new key.")
+@click.option("--update", is_flag=True, help="With --by-key, give an open session these settings from this run on.")
 @session_options()
 @workspace_option
 @json_option
@@ -119,6 +120,7 @@ def submit(
     run_spec: Spec,
     session_spec: Spec,
     by_key: bool,
+    update: bool,
     workspace: str | None,
     file: str | None,
     wait_timeout: float | None,
@@ -140,9 +142,9 @@ def submit(
     if follow and as_json:
         raise click.UsageError("--follow and --json cannot be used together; use --wait --json")
     if not by_key:
-        reject_session_options("--workspace", cause="a session ID; use --by-key")
+        reject_session_options("--workspace", "--update", cause="a session ID; use --by-key")
     client = connection.client
-    session = KeyedSession(session_id, workspace=workspace, **session_spec) if by_key else session_id
+    session = KeyedSession(session_id, workspace=workspace, update=update, **session_spec) if by_key else session_id
     accepted = client.submit(session, read_input(text, file), **to_submit_arguments(run_spec), **omit_unset(**options))
     if not (wait or follow or wait_timeout is not None):
         if as_json:

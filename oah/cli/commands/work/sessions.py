@@ -90,6 +90,11 @@ def create(connection: Connection, /, *, session_spec: Spec, as_json: bool, **op
 @click.argument("session_id", metavar="SESSION")
 @click.option("--run", "run_id", metavar="RUN", help="Fork after this run. Default: the latest.")
 @click.option("--snapshot", metavar="NAME", help="Fork from the snapshot that a warning about lost files names.")
+@click.option(
+    "--rewind",
+    is_flag=True,
+    help="Move the session's key to the fork, and close the session. --run defaults to the latest completed run.",
+)
 @click.option("--idempotency-key", help="Key that makes a repeated request return the original fork.")
 @json_option
 @pass_connection

@@ -1,6 +1,6 @@
 """Derive a child session or run from its parent, one field at a time.
 
-Agents are untrusted, so a child gets no more access than its parent. `oah.core.fields` declares the rule for each
+Agents are untrusted, so a child gets no more access than its parent. `oah.core.model.fields` declares the rule for each
 field. Every field that is not free has a function here, which returns the child or raises Forbidden.
 """
 
@@ -11,8 +11,8 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Literal, cast
 
-from oah.core.fields import RUN_FIELDS, SESSION_FIELDS, ForChild
 from oah.core.model.access.actor import of_run
+from oah.core.model.fields import RUN_FIELDS, SESSION_FIELDS, ForChild
 from oah.core.model.ids import RunId, SessionId
 from oah.core.model.messaging.message import WakeMode
 from oah.core.model.runs.run import OnBusy, RunClass

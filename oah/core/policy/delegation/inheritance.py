@@ -12,22 +12,26 @@ from oah.core.model.messaging.message import WakeMode
 from oah.core.model.providers.provider_rules import ProviderRules
 from oah.core.model.sessions.delegation import Delegated
 from oah.core.model.sessions.session import EnvValue, Session
-from oah.core.options import DELEGATED, Permissions, SessionOptions
+from oah.core.options import DELEGATED, REWOUND_TO, Permissions, SessionOptions
 from oah.core.policy.access.admission import Rules
 from oah.core.policy.providers.caller import EXPORTED_ENDPOINTS
 from oah.core.policy.providers.resolution import resolve_provider
 from oah.core.policy.repositories.definitions import for_fork
 from oah.core.policy.sessions.own_permissions import remove_choice
 from oah.core.policy.sessions.project_config import require_source
+from oah.core.policy.sessions.settings import find_changes, find_level, read_settings
 from oah.errors import Forbidden
 
 _LEVELS: tuple[Permissions, ...] = get_args(Permissions)
 _ARGUMENTS = "OAH_AGENT_ARGS"
+_NOT_DERIVED = (DELEGATED, REWOUND_TO)
+_NOT_FOLLOWED = ("model", "effort", "permissions", "allowed_hosts", "messages_from")
+"""The settings that a child does not copy from its lead again. A worker applies the lead's current host list."""
 
 
 def derive_session(source: Session, session_id: SessionId, *, by: str | None) -> Session:
     """Return a session with the settings of `source`, but without its files, conversation, branch or parent."""
-    options = {name: value for name, value in remove_choice(for_fork(source)).items() if name != DELEGATED}
+    options = {name: value for name, value in remove_choice(for_fork(source)).items() if name not in _NOT_DERIVED}
     detached = replace(source, parent_run_id=None, checkout=None, home=None, session_ref=None)
     return replace(detached, id=session_id, options=cast(SessionOptions, options), actor=by)
 
@@ -72,15 +76,14 @@ def switch_agent(session: Session, agent: str, rules: Rules) -> Session:
     return replace(session, lane=Lane(session.lane.pool, agent), options=options, env=env)
 
 
-def follow_lead(child: Session, lead: Session, rules: Rules) -> dict[str, Permissions]:
-    """Return the change that gives a child its lead's current level, which a person can change between runs."""
-    level = switch_agent(lead, child.lane.profile, rules).options.get("permissions")
-    return {} if level is None or level == find_level(child, rules) else {"permissions": level}
-
-
-def find_level(session: Session, rules: Rules) -> Permissions:
-    """Return a session's effective permission level. An agent without levels, such as a shell, never asks."""
-    return session.options.get("permissions") or rules.default_permissions.get(session.lane.profile, "all")
+def follow_lead(child: Session, lead: Session, rules: Rules) -> dict[str, Any]:
+    """Return the changes that give a child its lead's current level and settings, which can change between runs."""
+    agent = child.lane.profile
+    switched = switch_agent(lead, agent, rules)
+    current = read_settings(lead if agent == lead.lane.profile else switched)
+    changes = find_changes(child, {name: value for name, value in current.items() if name not in _NOT_FOLLOWED})
+    level = switched.options.get("permissions")
+    return changes if level is None or level == find_level(child, rules) else {**changes, "permissions": level}
 
 
 def limit_permissions(child: Session, parent: Session, rules: Rules) -> Session:

@@ -2,8 +2,118 @@
 
 from __future__ import annotations
 
+import math
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+from functools import partial
+from typing import Literal, get_args
+
+from oah.core.model.fields import SETTINGS
+from oah.core.model.runs.run import RunError
 from oah.core.model.sessions.session import Session
+from oah.core.options import Permissions
+from oah.core.policy.access.admission import Rules
+from oah.core.policy.isolation import hosts
+from oah.core.policy.sessions.settings import find_level
 from oah.core.specs.session import SessionSpec
+from oah.errors import Conflict
+
+_LEVELS = get_args(Permissions)
+_REJECTIONS = ("provider_error", "provider_context_too_long")
+"""The errors that a prompt in the conversation can cause again in each later run."""
+
+
+def explain_unapplied_fields(spec: SessionSpec, session: Session) -> str | None:
+    """Return the warning for a request whose fields differ from those of the key's open session."""
+    names = list_unapplied_fields(spec, session)
+    if not names:
+        return None
+    remedy = "submit with `update`" if set(names) <= set(SETTINGS) else "close that session"
+    return f"the key's open session keeps its own {', '.join(names)}; {remedy} to change this"
+
+
+def require_same_fixed_fields(spec: SessionSpec, session: Session) -> None:
+    """Raise Conflict `session_field_fixed` if an update asks for a field that an open session cannot change."""
+    if names := [name for name in list_unapplied_fields(spec, session) if name not in SETTINGS]:
+        raise Conflict(
+            f"the key's open session {session.id} cannot change its {', '.join(names)}",
+            code="session_field_fixed",
+            hint="close that session to start a new conversation, or request the value that it has",
+        )
+
+
+def explain_excess_rights(spec: SessionSpec, session: Session, rules: Rules) -> str | None:
+    """Return the warning for a run whose session allows more than its request has asked for."""
+    names = [name for name, exceeds in EXCESS_RIGHTS.items() if exceeds(spec, session, rules)]
+    if not names:
+        return None
+    return (
+        f"the run had more rights than its request asked for, because the key's open session kept its own "
+        f"{', '.join(names)}; submit with `update` to apply the request's settings"
+    )
+
+
+def _has_higher_level(spec: SessionSpec, session: Session, rules: Rules) -> bool:
+    return spec.permissions is not None and _LEVELS.index(find_level(session, rules)) > _LEVELS.index(spec.permissions)
+
+
+def _reaches_more_hosts(spec: SessionSpec, session: Session, _: Rules) -> bool:
+    own = session.options.get("allowed_hosts")
+    if spec.allowed_hosts is None:
+        return False
+    requested = hosts.expand(spec.allowed_hosts)
+    return own is None or not all(hosts.allows(requested, *each) for each in hosts.expand(own))
+
+
+def _has_higher_limit(
+    name: Literal["max_memory_bytes", "max_processes"], spec: SessionSpec, session: Session, _: Rules
+) -> bool:
+    requested = spec.options.get(name)
+    return requested is not None and session.options.get(name, math.inf) > requested
+
+
+def _has_more_servers(spec: SessionSpec, session: Session, _: Rules) -> bool:
+    own = session.options.get("mcp_servers", {})
+    return "mcp_servers" in spec.model_fields_set and not own.keys() <= spec.mcp_servers.keys()
+
+
+def _has_other_secret(spec: SessionSpec, session: Session, _: Rules) -> bool:
+    """Further variables may come from the workspace's defaults, so only the requested ones count."""
+    requested = spec.environment
+    return any(not isinstance(own, str) and own != requested.get(name, own) for name, own in session.env.items())
+
+
+def _loads_checkout(spec: SessionSpec, session: Session, _: Rules) -> bool:
+    own = session.options.get("project_config", "checkout")
+    return spec.project_config not in (None, "checkout") and own not in (spec.project_config, "none")
+
+
+def _accepts_more_senders(spec: SessionSpec, session: Session, _: Rules) -> bool:
+    return spec.messages_from == "related" and session.options.get("messages_from") != "related"
+
+
+EXCESS_RIGHTS: Mapping[str, Callable[[SessionSpec, Session, Rules], bool]] = {
+    "permissions": _has_higher_level,
+    "allowed_hosts": _reaches_more_hosts,
+    "env": _has_other_secret,
+    "mcp_servers": _has_more_servers,
+    "project_config": _loads_checkout,
+    "max_memory_bytes": partial(_has_higher_limit, "max_memory_bytes"),
+    "max_processes": partial(_has_higher_limit, "max_processes"),
+    "messages_from": _accepts_more_senders,
+}
+"""For each setting that grants access, whether a session has more of it than a request has asked for."""
+
+
+def advise_rewind(error: RunError, session: Session) -> RunError:
+    """Name the call that takes a rejected prompt out of a key's conversation."""
+    if error.code not in _REJECTIONS or session.key is None or session.cwd is not None:
+        return error
+    advice = (
+        "if the provider rejects this prompt, later runs fail too until you drop it with "
+        f'`oah session fork {session.id} --rewind` or `fork_session("{session.id}", rewind=True)`'
+    )
+    return replace(error, message=f"{error.message}; {advice}")
 
 
 def list_unapplied_fields(spec: SessionSpec, session: Session) -> list[str]:

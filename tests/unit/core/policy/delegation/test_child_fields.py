@@ -5,8 +5,8 @@ from datetime import UTC, datetime
 
 import pytest
 
-from oah.core.fields import RUN_FIELDS, SESSION_FIELDS, ForChild
 from oah.core.model.dispatch.lane import Lane
+from oah.core.model.fields import RUN_FIELDS, SESSION_FIELDS, ForChild
 from oah.core.model.messaging.message import WakeMode
 from oah.core.model.sessions.ancestors import read_ancestors
 from oah.core.model.sessions.session import Session, SessionState

@@ -138,6 +138,14 @@ def test_child_follows_its_leads_current_level(level, agent, change):
     assert follow_lead(session(agent), session(permissions=level), RULES) == change
 
 
+def test_child_loses_the_secrets_and_servers_that_its_lead_has_lost():
+    lead = session(env={**PROVIDER, **ARGUMENTS}, permissions="ask", mcp_servers={"notes": {"command": "notes"}})
+    child = derive(lead, "asks")
+    assert follow_lead(child, lead, RULES) == {}
+    changes = follow_lead(child, session(permissions="ask", max_processes=9), RULES)
+    assert changes == {"env": {}, "mcp_servers": None, "max_processes": 9}
+
+
 def test_arguments_do_not_lift_a_parents_explicit_level():
     parent = session(env=ARGUMENTS, permissions="ask")
     assert limit_permissions(parent, parent, RULES) == parent

@@ -104,4 +104,6 @@ RUN_FIELDS: Mapping[str, FieldRule] = {
 }
 
 SETTINGS = tuple(name for name, rule in SESSION_FIELDS.items() if rule.update is Update.BETWEEN_RUNS)
-"""The session fields that can change between runs. All but `env` are stored as options."""
+"""The session fields that can change between runs."""
+SETTING_OPTIONS = tuple(name for name in SETTINGS if name != "env")
+"""The settings that are stored as options."""

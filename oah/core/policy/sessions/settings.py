@@ -1,0 +1,55 @@
+"""Read, compare and change the *settings* of a session, which are the fields that can change between runs."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Any, cast
+
+from oah.core.model.fields import SETTING_OPTIONS
+from oah.core.model.sessions.session import Session
+from oah.core.options import Permissions, SessionOptions
+from oah.core.policy.access.admission import Rules
+from oah.core.policy.sessions import own_permissions
+
+
+def read_settings(session: Session) -> dict[str, Any]:
+    """Return all settings of a session. An option that is not set is None."""
+    return {name: session.options.get(name) for name in SETTING_OPTIONS} | {"env": dict(session.env)}
+
+
+def find_level(session: Session, rules: Rules) -> Permissions:
+    """Return a session's effective permission level. An agent without levels, such as a shell, never asks."""
+    return session.options.get("permissions") or rules.default_permissions.get(session.lane.profile, "all")
+
+
+def find_changes(session: Session, settings: Mapping[str, Any]) -> dict[str, Any]:
+    """Return those of `settings` that differ from the session's own."""
+    own = read_settings(session)
+    return {name: value for name, value in settings.items() if value != own[name]}
+
+
+def to_columns(changes: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the changed settings as `SessionStore.update_session` takes them. Raises InvalidRequest."""
+    options = {name: changes[name] for name in SETTING_OPTIONS if name in changes}
+    options |= own_permissions.plan_change(changes)
+    columns: dict[str, Any] = {"options": options} if options else {}
+    if "env" in changes:
+        columns["env"] = changes["env"] or {}
+    return columns
+
+
+def apply_columns(session: Session, columns: Mapping[str, Any]) -> Session:
+    """Return the session as it would be after an update with the result of `to_columns`."""
+    merged = {**session.options, **columns.get("options", {})}
+    options = {name: value for name, value in merged.items() if value is not None}
+    return replace(session, env=columns.get("env", session.env), options=cast(SessionOptions, options))
+
+
+def describe_for_audit(name: str, value: Any) -> Any:
+    """Return a setting's value without the parts that may be secret or long."""
+    if value is None:
+        return None
+    if name in ("env", "mcp_servers"):
+        return sorted(value)
+    return f"{len(value)} characters" if name == "instructions" else value

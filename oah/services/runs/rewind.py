@@ -1,0 +1,63 @@
+"""Return a key's conversation to the end of an earlier run.
+
+The key moves to a fork, and its former session closes. That session keeps its runs, events and files.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import cast
+
+from oah.core.model.ids import RunId
+from oah.core.model.runs.run import RunStatus
+from oah.core.model.sessions.session import Session
+from oah.core.options import REWOUND_TO, SessionOptions
+from oah.core.policy.access import admission
+from oah.errors import InvalidRequest, NotFound
+from oah.ports.store.types import Idempotency, RunFilter
+from oah.services.runs.fork import ForkSession, require_own_directory
+from oah.services.runs.sessions import hash_request
+
+
+@dataclass(frozen=True, slots=True)
+class RewindSession:
+    """The fork has the session's current settings, and the conversation and files of the chosen run."""
+
+    fork: ForkSession
+
+    def __call__(self, session: Session, run_id: RunId | None, key: str | None, *, by: str) -> tuple[Session, bool]:
+        """Rewind to a run, by default the latest completed one. Return the fork, and whether `key` was used before.
+
+        Raises the errors of `ForkSession`, InvalidRequest, or Conflict `session_busy` or `session_key_taken`.
+        """
+        if session.key is None:
+            raise InvalidRequest(f"session {session.id} has no key to move", hint="fork it without rewind")
+        require_own_directory(session)
+        once = None
+        if key:
+            admission.validate_idempotency_key(key)
+            once = Idempotency(key, hash_request({"rewind": [session.id, run_id]}))
+        target = run_id or self._find_last_completed(session)
+        origin = session if target is None else self._find_origin(session, target)
+        new = self.fork.derive(session, by=by)
+        if target is not None:
+            new = replace(new, options=cast(SessionOptions, {**new.options, REWOUND_TO: target}))
+        store = partial(self.fork.sessions.move_key, session.id, session.key, once=once, by=by)
+        stored = self.fork.create(new, origin, self.fork.choose_earlier_snapshot(origin, target), store)
+        self.fork.copy_uploads(session, stored)
+        return stored, stored.id != new.id
+
+    def _find_last_completed(self, session: Session) -> RunId | None:
+        """A session that has completed no run since its own rewind returns to the same point."""
+        completed = RunFilter(session_id=session.id, status=(RunStatus.COMPLETED,), limit=1)
+        earlier = cast(RunId | None, session.options.get(REWOUND_TO))
+        return next((run.id for run in self.fork.runs.list_runs(completed).items), earlier)
+
+    def _find_origin(self, session: Session, run_id: RunId) -> Session:
+        """Return the session of a run. Before an earlier rewind, the key named another session."""
+        run = self.fork.runs.get_run(run_id, session.workspace_id)
+        origin = self.fork.sessions.get_session(run.session_id, session.workspace_id)
+        if (origin.key, origin.lane.profile, origin.cwd) != (session.key, session.lane.profile, None):
+            raise NotFound(f"run {run_id} does not belong to the conversation of session {session.id}")
+        return origin
