@@ -45,6 +45,7 @@ from oah.ports.telemetry import Telemetry
 from oah.ports.terminal import AgentHost
 from oah.ports.workdir import ChangeTracker, LocalDirectories
 from oah.services.recovery.recover import RecoverOwners
+from oah.worker.avoided_work import AvoidedWork
 from oah.worker.broken_profiles import BrokenProfiles
 from oah.worker.preflight import Preflight
 from oah.worker.profile_checks import ProfileChecks
@@ -189,6 +190,7 @@ class WorkerContext:
     """Profiles that this worker does not serve, each with the reason."""
     profile_checks: ProfileChecks = field(default_factory=ProfileChecks)
     broken_profiles: BrokenProfiles = field(default_factory=BrokenProfiles)
+    avoided: AvoidedWork = field(default_factory=AvoidedWork)
     find_start_fault: Callable[[str, str], str | None]
     """Given a profile and an error code, returns why that profile also fails without any session's settings."""
     rules: WorkerRules

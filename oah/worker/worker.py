@@ -56,6 +56,7 @@ from oah.worker.dispatch.notifier import Notifier
 from oah.worker.dispatch.settler import Settler
 from oah.worker.dispatch.warm_agent_evictor import WarmAgentEvictor
 from oah.worker.dispatch_loop import DispatchLoop
+from oah.worker.execution.avoider import Avoider
 from oah.worker.execution.breakers import Breakers
 from oah.worker.execution.checkpoints import export_checkpoint_age
 from oah.worker.execution.executor import AttemptExecutor
@@ -223,6 +224,16 @@ class Worker(ThreadComponent):
         container = context.container
         self._guard = None if container is None else ContainerGuard(context, container, self.table, self._warm_agents)
         self._program_breaker = ProgramBreaker(context, on_change=self._on_profile_checked)
+        self._avoider = Avoider(
+            context.worker_id,
+            context.place,
+            store=context.store.breakers,
+            broker=context.broker,
+            clock=context.clock,
+            avoided=context.avoided,
+            max_delay=context.rules.breaker_delay,
+            on_change=self._on_profile_checked,
+        )
         self._executor = AttemptExecutor(
             context,
             self.table,
@@ -235,7 +246,7 @@ class Worker(ThreadComponent):
             guard=self._guard,
             spares=self._spare_keeper,
             providers=self._providers,
-            breakers=Breakers(context, self._program_breaker),
+            breakers=Breakers(context, self._program_breaker, self._avoider),
             on_unsaved=self._unsaved.add,
             on_events=self._notifier.notify_events,
         )
@@ -296,7 +307,7 @@ class Worker(ThreadComponent):
             self._shutdown.drains,
             self._run_commands,
             rollout=self._rollout,
-            on_uncordon=self._program_breaker.request_check,
+            on_uncordon=self._on_uncordon,
             stopping=lambda: self._phase is WorkerState.STOPPING,
         )
 
@@ -345,7 +356,7 @@ class Worker(ThreadComponent):
             self._build_loop("disk", self._evictor.free_disk_space, second),
             self._build_loop("tidy", self._clean_homes, rules.cleanup),
             self._build_loop("unsaved", self._unsaved.retry, rules.heartbeat),
-            self._build_loop("programs", self._program_breaker, second),
+            self._build_loop("programs", self._review_faults, second),
             *self._build_check_loops(),
             *self._build_guard_loops(),
             *self._retirement_loops,
@@ -500,6 +511,14 @@ class Worker(ThreadComponent):
     def _resume_sole_session(self) -> None:
         if self._retirement is not None:
             self._retirement.resume_after_restart()
+
+    def _review_faults(self) -> None:
+        self._program_breaker()
+        self._avoider()
+
+    def _on_uncordon(self) -> None:
+        self._program_breaker.request_check()
+        self._avoider.reset()
 
     def _on_profile_checked(self) -> None:
         self.slot_scaler.shares.set_lanes((*self._context.served_lanes, *self._context.home_lanes))

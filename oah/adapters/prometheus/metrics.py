@@ -16,7 +16,7 @@ from enum import StrEnum
 from oah.core.model.changes.change import Result
 from oah.core.model.fleet.problem import ProblemKind
 from oah.core.model.providers.provider_error import ProviderError
-from oah.core.model.runs.error_owners import list_codes
+from oah.core.model.runs.error_owners import Owner, list_codes
 from oah.core.model.runs.question import DialogKind
 from oah.core.policy.maintenance.retention import RetentionKind, StorageKind
 from oah.core.policy.monitoring.totals import WAIT_BOUNDS, RunOutcome
@@ -201,7 +201,7 @@ _RUNS = (
     counter(
         "oah_runs_returned_total",
         "Failed attempts whose run a circuit breaker returned to the queue, by error code",
-        cause=of(*list_codes(lambda fault: fault.circuit or fault.needs)),
+        cause=of(*list_codes(lambda fault: fault.circuit or fault.owner is Owner.WORKER)),
     ),
     histogram(
         "oah_run_wait_seconds", "Time from a run becoming eligible to its start", _WAIT_BUCKETS, class_=_READY_CLASS

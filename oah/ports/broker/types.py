@@ -78,6 +78,8 @@ class ClaimRequest:
     """Whether the worker can accept a suspect session. It holds at most one."""
     resumes_only: bool = False
     """Among the worker's parked sessions, claim only those with pending work in class `resume`."""
+    avoided: tuple[tuple[Lane, WorkspaceId], ...] = ()
+    """The workspaces whose ready sessions the worker leaves to its peers, each with the lane in which it does so."""
 
 
 @record

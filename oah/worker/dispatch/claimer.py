@@ -265,6 +265,7 @@ class Claimer:
                 order=order,
                 suspect_place=can_take_suspect,
                 resumes_only=resumes_only,
+                avoided=self._context.avoided.claims,
             )
             self._in_flight = _InFlight(request, self._context.clock.boottime())
         in_flight = self._in_flight

@@ -8,16 +8,18 @@ from enum import Enum, auto
 
 from oah.core.model.dispatch.breaker import Circuit, CircuitKind, Failure
 from oah.core.model.providers.provider_rules import ProviderRules
-from oah.core.model.runs.error_owners import Need, get_fault
+from oah.core.model.runs.error_owners import Need, Owner, get_fault
 from oah.core.model.runs.run import Outcome, RunError, RunStatus
 from oah.core.model.runs.turn import Continue, Prompt, Turn
 from oah.core.model.sessions.session import Session
+from oah.core.model.storage.home import HomeMode
 from oah.core.policy.dispatch.breaker import Withdrawal, may_move
 from oah.core.policy.dispatch.circuits import find_failed_system, find_provider_circuit, find_repository_circuit
 from oah.errors import OahError
 from oah.ports.agent import TurnResult, TurnStatus
 from oah.ports.store.types import StartedRun
 from oah.worker.context import WorkerContext
+from oah.worker.execution.avoider import Avoider
 from oah.worker.execution.program_breaker import ProgramBreaker
 
 log = logging.getLogger(__name__)
@@ -53,6 +55,7 @@ class Breakers:
 
     context: WorkerContext
     programs: ProgramBreaker
+    avoider: Avoider
 
     def report(self, started: StartedRun, outcome: Outcome, reach: Reach) -> bool:
         """Return whether the run goes back to the queue. If a store is unavailable, the outcome stands."""
@@ -60,30 +63,53 @@ class Breakers:
             return False
         error = outcome.error if outcome.status is RunStatus.FAILED else None
         try:
-            if error and get_fault(error.code).needs and reach is not Reach.MODEL and self._move(started, error, reach):
-                return True
             self._record_success(started, outcome, reach)
-            return error is not None and self._record_failure(started, error, reach)
+            if error is None or not _may_be_hosts_fault(error, reach):
+                return error is not None and self._record_failure(started, error, reach)
+            is_moved = self._blame_worker(started, error, reach)
+            return self._record_failure(started, error, reach) if is_moved is None else is_moved
         except OahError as problem:
             log.warning("run %s: cannot update the circuit breakers: %s", started.run.id, problem)
             return False
 
-    def _move(self, started: StartedRun, error: RunError, reach: Reach) -> bool:
-        withdrawal = self.programs.examine(started.session.lane.profile, error)
-        if withdrawal is Withdrawal.NONE or reach is not Reach.NO_INPUT:
-            return False
+    def finish_return(self, started: StartedRun) -> None:
+        """Keep a released run from preferring a faulty worker's host. Call this after its files are saved."""
+        if self.context.avoided.claims or self.context.broken_profiles.entries:
+            try:
+                self.context.store.conversations.end_preferences([started.session.id])
+            except OahError as problem:
+                log.warning("run %s: cannot end its preference for this host: %s", started.run.id, problem)
+
+    def _blame_worker(self, started: StartedRun, error: RunError, reach: Reach) -> bool | None:
+        """Return None unless this worker leaves the work to its peers. Otherwise return whether the run moves."""
+        if get_fault(error.code).needs:
+            withdrawal = self.programs.examine(started.session.lane.profile, error)
+            if withdrawal is not Withdrawal.NONE:
+                return reach is Reach.NO_INPUT and self._move(started, withdrawal)
+        if reach is Reach.UNKNOWN or self.context.use is not None:  # A single-use worker has no streak.
+            return None
+        kind = _find_system(error, reach)
+        circuit = None if kind is None else self._find_circuit(started.session, kind)
+        return self.avoider.add_failure(
+            started,
+            error.code,
+            circuit.id if circuit else None,
+            lambda withdrawal: self._is_repeatable(started, reach) and self._move(started, withdrawal),
+        )
+
+    def _move(self, started: StartedRun, withdrawal: Withdrawal) -> bool:
         store = self.context.store
         home = store.sessions.get_session(started.session.id, None).home
+        if home is not None and home.mode is HomeMode.ARCHIVED:  # This attempt's files are saved before the run leaves.
+            home = started.session.home
         is_pinned = home is not None and home.pinned_location is not None
         earlier = [each.outcome for each in store.runs.list_attempts(started.run.id)[:-1]]
-        if not may_move(
-            started.run, earlier, withdrawal, is_pinned=is_pinned, is_single_use=self.context.use is not None
-        ):
-            return False
-        store.conversations.end_preferences([started.session.id])
-        return True
+        is_single_use = self.context.use is not None
+        return may_move(started.run, earlier, withdrawal, is_pinned=is_pinned, is_single_use=is_single_use)
 
     def _record_success(self, started: StartedRun, outcome: Outcome, reach: Reach) -> None:
+        if reach is Reach.MODEL or outcome.status is RunStatus.COMPLETED or _is_tasks_failure(outcome):
+            self.avoider.add_success(started)
         circuits = []
         if reach is Reach.MODEL and not (outcome.error and _find_system(outcome.error, reach) is CircuitKind.PROVIDER):
             circuits.append(self._find_circuit(started.session, CircuitKind.PROVIDER))
@@ -103,16 +129,19 @@ class Breakers:
         failure = Failure(
             circuit=circuit,
             session_id=started.session.id,
+            worker_id=self.context.worker_id,
             code=error.code,
             started_at=started.run.started_at,
-            is_repeatable=reach is Reach.NO_INPUT or (reach is Reach.NO_RESPONSE and self._may_repeat(started)),
+            is_repeatable=self._is_repeatable(started, reach),
             follows_work=follows_work,
             max_delay=self.context.rules.breaker_delay,
         )
         return self.context.store.breakers.record_failure(failure)
 
-    def _may_repeat(self, started: StartedRun) -> bool:
-        """Return whether the agent may get its input twice, which the recovery strategy `fail` rules out."""
+    def _is_repeatable(self, started: StartedRun, reach: Reach) -> bool:
+        """Return whether an attempt had no effect. Under the recovery strategy `fail`, no agent gets an input twice."""
+        if reach is not Reach.NO_RESPONSE:
+            return reach is Reach.NO_INPUT
         owners = self.context.store.owners.get_owners([started.session.id])
         return not any(map(self.context.recover.fails_lost_runs, owners))
 
@@ -121,6 +150,21 @@ class Breakers:
             return find_repository_circuit(session)
         profile = self.context.profile(session.lane.profile)
         return find_provider_circuit(session, profile.provider or ProviderRules()) if profile.has_model else None
+
+
+def _may_be_hosts_fault(error: RunError, reach: Reach) -> bool:
+    """Return whether a failure precedes the task's work, so that a broken host would explain it."""
+    fault = get_fault(error.code)
+    if reach is Reach.MODEL:
+        return False
+    is_start_failure = reach is Reach.NO_INPUT and fault.owner is Owner.WORKER
+    return is_start_failure or fault.needs is not None or _find_system(error, reach) is not None
+
+
+def _is_tasks_failure(outcome: Outcome) -> bool:
+    """Return whether the task has run and failed by itself, which shows that the worker can start it."""
+    is_failed = outcome.status is RunStatus.FAILED
+    return is_failed and outcome.error is not None and get_fault(outcome.error.code).owner is Owner.TASK
 
 
 def _find_system(error: RunError, reach: Reach) -> CircuitKind | None:

@@ -34,7 +34,7 @@ from oah.worker.execution.retries import RetryPlanner
 from oah.worker.execution.session_files import SessionHomes
 from oah.worker.execution.turn_control import AttemptControl
 from oah.worker.execution.turns import TurnRunner
-from oah.worker.state.assignments import Assignment, ExecutionResult
+from oah.worker.state.assignments import Assignment, ExecutionResult, ReleasedAttempt
 from oah.worker.state.lease_table import LeaseTable
 from oah.worker.state.warm_agents import WarmAgents
 
@@ -149,6 +149,8 @@ class AttemptExecutor:
         """Start or resume an attempt, and pass its result to the settler unless the lease was lost."""
         suspended = assignment.suspended
         result = self._start(assignment) if suspended is None else suspended.resume()
+        if isinstance(result, ReleasedAttempt):
+            self._services.breakers.finish_return(assignment.started)
         if result is not None:
             self._settler.queue_results(result)
 

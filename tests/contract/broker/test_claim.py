@@ -429,3 +429,11 @@ def test_restored_parked_session_can_resume(broker_driver: BrokerDriver) -> None
     assert broker_driver.view("waits").place is Placement.PARKED
     assert broker_driver.ensure("waits", cls=ReadyClass.RESUME).owner == W1
     assert [c.token for c in broker_driver.claim().sessions] == [token]
+
+
+def test_claim_leaves_an_avoided_workspace_to_other_workers(broker_driver: BrokerDriver) -> None:
+    for session, workspace in (("s1", "a"), ("s2", "b"), ("s3", "c")):
+        broker_driver.enqueue_run(session, ws=workspace)
+    reply = broker_driver.claim(want=5, avoided=((LANE, "a"), (Lane("gpu", "shell"), "b")))
+    assert ([each.session_id for each in reply.sessions], reply.more_left) == (["s2", "s3"], False)
+    assert [each.session_id for each in broker_driver.claim(W2, want=5).sessions] == ["s1"]

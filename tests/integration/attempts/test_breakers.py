@@ -93,6 +93,8 @@ def test_rejected_key_holds_only_its_workspace_until_the_secret_changes(site, ca
     assert [each["kind"] for each in find_problems(site.client)] == ["rejected_key"]
     assert invoke(site, cure, "good-dummy-key").exit_code == 0
     advance(site)
+    assert site.result(held[0])["status"] == "completed"
+    advance(site)
     assert [site.result(run)["status"] for run in held] == ["completed"] * 3
     assert [turn.request.run_id for turn in site.agent.turns[-3:]] == held
     assert find_problems(site.client) == []
@@ -221,11 +223,44 @@ def test_last_worker_fails_its_runs_instead_of_leaving_them_queued(site):
 
 
 def test_sessions_with_bad_settings_do_not_withdraw_a_worker(site):
-    _, worker, program = start_pair(site)
+    peer, worker, program = start_pair(site)
     program.fault = None
-    assert {site.result(run)["code"] for run in queue(site, 4, env={"BAD_FLAG": "1"})} == {"program_not_found"}
-    assert site.run()["status"] == "completed"
+    site.agent.default = failure("program_not_found")
+    runs = queue(site, 4, env={"BAD_FLAG": "1"})
+    eventually(lambda: worker.context.avoided.claims)
+    peer.broker.on()
+    assert {site.result(run)["code"] for run in runs} == {"program_not_found"}
+    eventually(lambda: not worker.context.avoided.claims and not worker.context.avoided.reports)
     assert not site.client.worker(worker.id)["withdrawn"]
+
+
+@pytest.mark.parametrize("code", ["provider_unavailable", "agent_not_ready"])
+def test_worker_that_alone_fails_a_workspace_leaves_it_to_a_peer_and_is_named(site, code):
+    peer, worker, program = start_pair(site, settings=ONE_SLOT)
+    program.fault = None
+    program.default = failure(code)
+    runs = queue(site, 8)
+    eventually(lambda: worker.context.avoided.claims)
+    assert find_problems(site.client) == []
+
+    program.default = []
+    site.client.create_workspace("shop")
+    assert site.result(queue(site, 1, workspace="shop")[0])["status"] == "completed"
+    program.default = failure(code)
+    peer.broker.on()
+    assert [site.result(run)["code"] for run in runs] == [code] * 2 + [None] * 6
+    assert find_problems(site.client) == []
+
+    peer.broker.broken |= {"claim", "wait"}
+    eventually(lambda: worker.skip(30) or not worker.context.avoided.claims, every=0.5)
+    eventually(lambda: queue(site, 1) and worker.context.avoided.claims, every=0.5)
+    [problem] = eventually(lambda: find_problems(site.client))
+    assert (problem["kind"], problem["culprit"], problem["cause"]) == ("broken_worker", worker.context.name, code)
+
+    program.default = []
+    for command in problem["commands"]:
+        assert invoke(site, command).exit_code == 0
+    eventually(lambda: not worker.context.avoided.reports)
 
 
 def test_broken_single_use_worker_is_spent_and_its_run_moves(site):

@@ -84,9 +84,10 @@ class BrokerDriver:
         order: Any = ORDER,
         suspect: bool = True,
         resumes_only: bool = False,
+        avoided: Any = (),
     ) -> ClaimReply:
         request = request or self.request()
-        claim_request = ClaimRequest(worker, request, lease, counter, want, order, suspect, resumes_only)
+        claim_request = ClaimRequest(worker, request, lease, counter, want, order, suspect, resumes_only, avoided)
         return self.broker.claim(self.epoch, claim_request)
 
     def take(self, session: str = S, worker: WorkerId = W1, *, ws: str = WS, lease: timedelta = LEASE) -> ClaimToken:

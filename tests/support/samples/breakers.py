@@ -22,6 +22,7 @@ def session_value(name="s", **fields):
 
 def failure_of(session, started_at, **fields):
     defaults = {"code": "provider_authentication", "is_repeatable": True, "follows_work": False, "max_delay": DELAY}
+    defaults["worker_id"] = "w.1"
     circuit = find_provider_circuit(session, RULES)
     return Failure(circuit=circuit, session_id=session.id, started_at=started_at, **defaults | fields)
 

@@ -1,6 +1,7 @@
 -- purpose: Atomically pop sessions, lease them to the worker under a token and count them against their caps.
 -- args: worker request lease_ms:int counter:int want:int suspect_place:flag resumes_only:flag
 -- each pick: lane class
+-- each avoided: lane workspace
 -- repeatable: yes, a repeated request returns the sessions it already claimed
 -- over maxmemory: no
 -- returns: OK | REBUILDING, 1 if more work remains, ms until the next due time or -1, ms since the last tick or -1,

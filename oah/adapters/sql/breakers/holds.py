@@ -7,11 +7,12 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
 
-from sqlalchemy import Connection, Select, exists, select, text, union_all, update
+from sqlalchemy import Connection, Select, case, exists, select, text, union_all, update
 
 from oah.adapters.sql.breakers.rows import (
     IS_HELD,
     IS_OPEN,
+    IS_PAUSED,
     read_breakers,
     update_breaker,
 )
@@ -32,7 +33,7 @@ _SAMPLED_SESSIONS = 1_000
 
 @dataclass(frozen=True, slots=True)
 class SessionWait:
-    """A session's unfinished runs, and the time at which a breaker first held it."""
+    """A session's unfinished runs, and the start of its holds after `policy.discount_unheld_time`."""
 
     session_id: SessionId
     runs: Sequence[policy.PendingRun]
@@ -42,10 +43,27 @@ class SessionWait:
 def read_wait(connection: Connection, session_id: SessionId, timestamp: datetime) -> SessionWait:
     """Read a session's wait. If it has not been held, the wait would begin at `timestamp`."""
     names = ("created_at", "queued_at", "due_at", "deferred", "attempt", "failed_attempts", "start_by", "deadline_at")
-    of_session = select(*pick_columns(runs, names)).where(runs.c.session_id == session_id)
+    of_session = select(*pick_columns(runs, (*names, "parent_run_id"))).where(runs.c.session_id == session_id)
     rows = connection.execute(union_all(of_session.where(text(QUEUED)), of_session.where(text(ACTIVE)))).all()
-    first = connection.scalar(select(breaker_holds.c.first_held_at).filter_by(session_id=session_id))
-    return SessionWait(session_id, [_pending_run_from_row(row) for row in rows], first or timestamp)
+    has_limited_ancestor = _has_limited_ancestor(connection, {row.parent_run_id for row in rows})
+    pending = [_pending_run_from_row(row, has_limited_ancestor=has_limited_ancestor) for row in rows]
+    hold = connection.execute(select(breaker_holds).filter_by(session_id=session_id)).first()
+    if hold is None:
+        return SessionWait(session_id, pending, timestamp)
+    released_at = hold.held_until or hold.held_at
+    first_held_at = policy.discount_unheld_time(pending, hold.first_held_at, released_at, timestamp)
+    return SessionWait(session_id, pending, first_held_at)
+
+
+def _has_limited_ancestor(connection: Connection, parent_ids: set[str | None]) -> bool:
+    """Return whether a delay of a child would use up the deadline or the timeout of a run that waits for it."""
+    while ids := parent_ids - {None}:
+        query = select(runs.c.parent_run_id, runs.c.deadline_at, runs.c.timeout_ms)
+        rows = connection.execute(query.where(runs.c.id.in_(ids), text(ACTIVE))).all()
+        if any(row.deadline_at or row.timeout_ms for row in rows):
+            return True
+        parent_ids = {row.parent_run_id for row in rows}
+    return False
 
 
 def describe_candidate(connection: Connection, breaker: Breaker, wait: SessionWait) -> policy.Candidate:
@@ -58,9 +76,10 @@ def describe_candidate(connection: Connection, breaker: Breaker, wait: SessionWa
 
 
 def select_unheld_sessions(workspace_ids: Collection[str]) -> Select[Any]:
-    """Build a query for the sessions that have an eligible run and no hold."""
+    """Build a query for the sessions that have an eligible run, and neither a hold nor a pause."""
     queued = select(runs.c.session_id).where(text(ELIGIBLE), runs.c.workspace_id.in_(workspace_ids))
-    return select(*pick_columns(sessions, SESSION_COLUMNS)).where(sessions.c.id.in_(queued), sessions.c.held == 0)
+    is_unheld = (sessions.c.id.in_(queued), sessions.c.held == 0, ~IS_PAUSED)
+    return select(*pick_columns(sessions, SESSION_COLUMNS)).where(*is_unheld)
 
 
 def apply_breakers(transaction: Transaction) -> list[SessionId]:
@@ -88,7 +107,8 @@ def lift_locked_holds(transaction: Transaction) -> None:
         holds = dict(states[row.session_id].holds)
         if holds.pop(HoldReason.BACKOFF.value, None) == to_us(row.held_until):
             transaction.hot.set_holds(row.session_id, holds)
-    connection.execute(update(breaker_holds).where(*of_sessions).values(held_until=None))
+    ended_at = case((IS_HELD, now()), else_=breaker_holds.c.held_until)
+    connection.execute(update(breaker_holds).where(*of_sessions).values(held_at=ended_at, held_until=None))
 
 
 def _has_other_sessions(connection: Connection, breaker: Breaker, session_id: SessionId) -> bool:
@@ -121,11 +141,12 @@ def _apply_to_session(
         values = {
             "breaker_id": breaker.circuit.id,
             "arrived_at": min(run.arrived_at for run in wait.runs),
+            "first_held_at": wait.first_held_at,
             "held_at": timestamp,
             "held_until": candidate.delay_end,
             "event_seq": session.event_seq,
         }
-        insert = transaction.upsert(breaker_holds).values(session_id=session.id, first_held_at=timestamp, **values)
+        insert = transaction.upsert(breaker_holds).values(session_id=session.id, **values)
         connection.execute(insert.on_conflict_do_update(index_elements=["session_id"], set_=values))
         transaction.hot.set_holds(session.id, {HoldReason.BACKOFF.value: to_us(candidate.delay_end)})
         return True
@@ -143,10 +164,10 @@ def _only_publishes(connection: Connection, session_id: SessionId) -> bool:
     return bool(options.get("publish", {}).get("skip_agent"))
 
 
-def _pending_run_from_row(row: Any) -> policy.PendingRun:
+def _pending_run_from_row(row: Any, *, has_limited_ancestor: bool) -> policy.PendingRun:
     if row.failed_attempts:  # A retry resets `queued_at`, but the delays of all attempts add up.
         arrived_at = row.created_at
     else:
         arrived_at = row.due_at if row.deferred else row.queued_at
     has_limit = row.deadline_at is not None or (row.start_by is not None and not row.attempt)
-    return policy.PendingRun(arrived_at=arrived_at, has_limit=has_limit)
+    return policy.PendingRun(arrived_at=arrived_at, has_limit=has_limit or has_limited_ancestor)

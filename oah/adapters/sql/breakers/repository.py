@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Sequence
+from dataclasses import replace
 from datetime import datetime
 from typing import Any
 
 from sqlalchemy import ColumnElement, Connection, delete, exists, or_, select, text, union_all
 
 from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
+from oah.adapters.sql.breakers.comparison import read_comparison
 from oah.adapters.sql.breakers.holds import (
     apply_breakers,
     describe_candidate,
@@ -20,6 +22,7 @@ from oah.adapters.sql.breakers.holds import (
 from oah.adapters.sql.breakers.rows import (
     IS_HELD,
     IS_OPEN,
+    IS_PAUSED,
     count_held_runs,
     encode_breaker,
     read_breakers,
@@ -38,6 +41,7 @@ from oah.core.model.ids import SessionId, WorkspaceId
 from oah.core.model.runs.step import StepKind
 from oah.core.model.sessions.session import HoldReason
 from oah.core.policy.dispatch import breaker as policy
+from oah.core.policy.dispatch.avoidance import Comparison, Streak
 from oah.core.policy.dispatch.circuits import covers_session
 from oah.errors import NotFound
 
@@ -59,7 +63,9 @@ class BreakerRepository(Repository):
             insert = transaction.upsert(breakers).values(first).on_conflict_do_nothing().returning(breakers.c.id)
             if connection.execute(insert).first() or (before := _lock(connection, failure.circuit.id)) is None:
                 return False
-            candidate = describe_candidate(connection, before, read_wait(connection, failure.session_id, timestamp))
+            counted = policy.add_failure(before, failure, timestamp, returns_run=False)
+            widened = replace(counted, max_delay=before.max_delay)
+            candidate = describe_candidate(connection, widened, read_wait(connection, failure.session_id, timestamp))
             returns_run = policy.may_return(before, failure, candidate, timestamp)
             after = policy.add_failure(before, failure, timestamp, returns_run=returns_run)
             update_breaker(connection, after)
@@ -77,6 +83,12 @@ class BreakerRepository(Repository):
                 breaker = _lock(connection, breaker_id)
                 if breaker is not None and policy.is_disproved(breaker, by_id[breaker_id], started_at):
                     _delete(connection, breaker, by=_ACTOR)
+
+    def compare_workers(self, streak: Streak) -> Comparison:
+        """Read how other workers have fared with the work that one worker keeps failing."""
+        with self._database.read() as connection:
+            self._database.prefer_index_scans(connection)
+            return read_comparison(connection, streak)
 
     def close_breaker(self, breaker_id: str, workspace_id: WorkspaceId | None, *, by: str) -> None:
         """End a breaker for an operator. Raises `NotFound`."""
@@ -116,7 +128,8 @@ class BreakerRepository(Repository):
         stays = exists().where(
             breakers.c.id == c.breaker_id, IS_OPEN, breakers.c.trial_session_id.is_distinct_from(c.session_id)
         )
-        is_due = c.held_until.is_not(None) & (~stays | ~IS_HELD | (c.event_seq != _read_session(sessions.c.event_seq)))
+        has_changed = (c.event_seq != _read_session(sessions.c.event_seq)) | _read_session(IS_PAUSED)
+        is_due = c.held_until.is_not(None) & (~stays | ~IS_HELD | has_changed)
         has_ended = c.held_until.is_(None) & (_read_session(sessions.c.queued_count) == 0) & ~_HAS_ACTIVE_RUN
         with self._database.write() as connection:
             connection.execute(delete(breaker_holds).where(has_ended | _read_session(sessions.c.id).is_(None)))

@@ -6,16 +6,30 @@ from collections.abc import Collection
 from dataclasses import asdict
 from typing import Any
 
-from sqlalchemy import ColumnElement, Connection, func, select, text, update
+from sqlalchemy import ColumnElement, Connection, case, exists, func, select, text, update
 
 from oah.adapters.sql.columns import MICROSECOND, now
 from oah.adapters.sql.db.decoding import decode_readable, row_decoder
-from oah.adapters.sql.schema.fleet import breaker_holds, breakers
+from oah.adapters.sql.schema.fleet import breaker_holds, breakers, pauses
 from oah.adapters.sql.schema.runs import QUEUED, runs, sessions
 from oah.core.model.dispatch.breaker import Breaker, Circuit, CircuitKind, Counting, Trying, Waiting
+from oah.core.model.dispatch.group import GroupKind
 
 IS_OPEN = breakers.c.next_trial_at.is_not(None)
 IS_HELD = breaker_holds.c.held_until > select(now()).scalar_subquery()
+IS_PAUSED = exists().where(
+    pauses.c.subject
+    == case(
+        {
+            GroupKind.ALL.value: "",
+            GroupKind.WORKSPACE.value: sessions.c.workspace_id,
+            GroupKind.POOL.value: sessions.c.pool,
+            GroupKind.PROFILE.value: sessions.c.agent,
+        },
+        value=pauses.c.kind,
+    )
+)
+"""Whether a pause applies to the enclosing query's session. A breaker does not hold such a session."""
 _PLAIN_FIELDS = ("code", "is_general", "follows_work", "failures", "since", "failed_at", "tried_at")
 
 
@@ -61,7 +75,8 @@ def encode_breaker(breaker: Breaker) -> dict[str, Any]:
     return {
         "id": circuit.pop("id"),
         "workspace_id": circuit.pop("workspace_id"),
-        "circuit": circuit,
+        # Release 0.8.0 ignores these two keys, and drops them when it writes. The breaker then covers more sessions.
+        "circuit": circuit | {"traits": sorted(breaker.circuit.traits), "sole_worker": breaker.sole_worker},
         "max_delay_us": breaker.max_delay // MICROSECOND,
         "session_ids": () if isinstance(state, Waiting) else state.sessions,
         "next_trial_at": None if isinstance(state, Counting) else state.until,
@@ -89,6 +104,7 @@ def _breaker_from_row(row: Any) -> Breaker:
         secrets=tuple(row.circuit["secrets"]),
         variables=tuple(row.circuit["variables"]),
         pushes=row.circuit["pushes"],
+        traits=frozenset(row.circuit.get("traits", ())),
     )
-    fields = {name: getattr(row, name) for name in _PLAIN_FIELDS}
+    fields = {name: getattr(row, name) for name in _PLAIN_FIELDS} | {"sole_worker": row.circuit.get("sole_worker")}
     return Breaker(circuit=circuit, state=state, max_delay=row.max_delay_us * MICROSECOND, **fields)

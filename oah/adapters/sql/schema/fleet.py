@@ -177,7 +177,8 @@ breakers = Table(
 
 # The sessions that a breaker has delayed. The delay itself is a `backoff` hold that ends at `held_until`, so it needs
 # no leader and earlier releases end it too. A lifted hold keeps its row, without `held_until`, until the session's runs
-# have ended. `event_seq` is the session's at the decision.
+# have ended. Its `held_at` is then the end of the hold. Each new hold moves `first_held_at` forward by the time in
+# between. `event_seq` is the session's at the decision.
 breaker_holds = Table(
     "breaker_holds",
     metadata,

@@ -2,7 +2,8 @@
 
 A *circuit* is something that several sessions of one workspace depend on: a model provider with one key, or a git
 server with one credential. Its *breaker* counts consecutive failures. While the breaker is open, those sessions wait,
-and one at a time starts as a *trial*. A worker's own program has a `WorkerFault` instead.
+and one at a time starts as a *trial*. A worker's own program has a `WorkerFault` instead, and
+failures that only one worker has lead to an `Avoidance`.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from enum import StrEnum
 
-from oah.core.model.ids import SessionId, WorkspaceId
+from oah.core.model.ids import SessionId, WorkerId, WorkspaceId
 
 
 class CircuitKind(StrEnum):
@@ -32,6 +33,8 @@ class Circuit:
         secrets: The names of the secrets with the credential.
         variables: The session's variables that `id` covers, so that a process without the profile can compute it.
         pushes: Whether the session's runs push to the repository.
+        traits: The session's ID and a digest of each of its variables, as `NAME=VALUE`. A breaker's circuit has the
+            traits that all its failed sessions share, and the breaker covers only sessions that have them too.
     """
 
     id: str
@@ -42,6 +45,7 @@ class Circuit:
     secrets: tuple[str, ...] = ()
     variables: tuple[str, ...] = ()
     pushes: bool = False
+    traits: frozenset[str] = frozenset()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -57,6 +61,7 @@ class Failure:
 
     circuit: Circuit
     session_id: SessionId
+    worker_id: WorkerId
     code: str
     started_at: datetime
     is_repeatable: bool
@@ -66,7 +71,7 @@ class Failure:
 
 @dataclass(frozen=True, slots=True)
 class Counting:
-    """The breaker is closed. These sessions have failed since the last success."""
+    """The breaker is closed. It lists the session of each of the latest failures since the last success."""
 
     sessions: tuple[SessionId, ...]
 
@@ -98,6 +103,7 @@ class Breaker:
         since: The time of the first failure.
         failed_at: The time of the last failure.
         tried_at: The latest start of a failed attempt. A secret that has changed since then is untried.
+        sole_worker: The worker of all failures, or None if several workers have failed.
     """
 
     circuit: Circuit
@@ -110,6 +116,7 @@ class Breaker:
     failed_at: datetime
     tried_at: datetime
     max_delay: timedelta
+    sole_worker: WorkerId | None = None
 
     @property
     def is_open(self) -> bool:
@@ -130,3 +137,22 @@ class WorkerFault:
     reason: str
     since: datetime
     runs: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Avoidance:
+    """A workspace's profile that a worker keeps failing, and therefore leaves to its peers.
+
+    Attributes:
+        workspace: The workspace's name.
+        runs: The number of attempts that have failed in a row.
+        is_confirmed: Whether a peer has succeeded between those failures, which shows that the worker is at fault.
+    """
+
+    workspace_id: WorkspaceId
+    workspace: str
+    profile: str
+    code: str
+    since: datetime
+    runs: int
+    is_confirmed: bool

@@ -16,14 +16,17 @@ from oah.core.model.dispatch.breaker import Breaker, Circuit, Counting, Failure,
 from oah.core.model.dispatch.lane import Lane
 from oah.core.model.fleet.worker import WorkerReport, WorkerState, WorkerUse
 from oah.core.model.ids import SessionId, WorkerId
+from oah.core.model.runs.error_owners import get_fault
 from oah.core.model.runs.run import Run
-from oah.core.policy.dispatch.circuits import covers
+from oah.core.policy.dispatch.circuits import find_sole_session, is_in_scope
 
-FAILED_SESSIONS = 3
-"""A breaker opens once this many sessions have failed, with no success in between."""
+FAILURES_TO_OPEN = 3
+"""A breaker opens once this many attempts have failed, with no success in between."""
 MEMORY = timedelta(minutes=15)
 """A breaker that delays no run is forgotten this long after its last failure."""
 FIRST_INTERVAL = timedelta(seconds=30)
+OPENING_INTERVAL = FIRST_INTERVAL / 2
+"""The interval of a breaker that has just opened. Its first trial starts at once, and a failure doubles this."""
 MAX_FREE_INTERVAL = timedelta(minutes=2)
 """The longest wait after a trial whose run has returned to the queue."""
 COSTLY_FACTOR = 4
@@ -33,7 +36,7 @@ TRIAL_PATIENCE = timedelta(minutes=5)
 
 def add_failure(breaker: Breaker | None, failure: Failure, now: datetime, *, returns_run: bool) -> Breaker:
     """Count a failure. `returns_run` is the result of `may_return`."""
-    if breaker is None or not (breaker.is_open or (breaker.code == failure.code and now - breaker.failed_at < MEMORY)):
+    if breaker is None or not (breaker.is_open or now - breaker.failed_at < MEMORY):
         return Breaker(
             circuit=failure.circuit,
             state=Counting((failure.session_id,)),
@@ -45,9 +48,12 @@ def add_failure(breaker: Breaker | None, failure: Failure, now: datetime, *, ret
             failed_at=now,
             tried_at=failure.started_at,
             max_delay=failure.max_delay,
+            sole_worker=failure.worker_id,
         )
     return replace(
         breaker,
+        circuit=replace(breaker.circuit, traits=breaker.circuit.traits & failure.circuit.traits),
+        sole_worker=breaker.sole_worker if breaker.sole_worker == failure.worker_id else None,
         state=_choose_state(breaker, failure, now, returns_run=returns_run),
         code=failure.code,
         is_general=breaker.is_general or failure.circuit.scope != breaker.circuit.scope,
@@ -64,28 +70,51 @@ def _choose_state(
 ) -> Counting | Waiting | Trying:
     state = breaker.state
     if isinstance(state, Counting):
-        sessions = tuple(dict.fromkeys((*state.sessions, failure.session_id)))
-        return Counting(sessions) if len(sessions) < FAILED_SESSIONS else Waiting(now + FIRST_INTERVAL, FIRST_INTERVAL)
+        sessions = (*state.sessions, failure.session_id)[-FAILURES_TO_OPEN:]
+        # A conversation that the provider refuses fails with the same code as an unknown model.
+        may_be_task = get_fault(failure.code).is_catch_all and find_sole_session(breaker) == failure.session_id
+        return Counting(sessions) if len(sessions) < FAILURES_TO_OPEN or may_be_task else Waiting(now, OPENING_INTERVAL)
     if failure.session_id not in breaker.trials:
         return state
-    if returns_run:
-        interval = min(2 * state.interval, MAX_FREE_INTERVAL)
-    else:
-        interval = min(COSTLY_FACTOR * state.interval, failure.max_delay)
+    interval = extend_interval(state.interval, failure.max_delay, is_free=returns_run)
     return Waiting(now + interval, interval)
 
 
+def extend_interval(interval: timedelta, max_delay: timedelta, *, is_free: bool) -> timedelta:
+    """Return the wait after a failed trial. `is_free` means that the trial's run has returned to the queue."""
+    if is_free:
+        return min(2 * interval, MAX_FREE_INTERVAL)
+    return min(COSTLY_FACTOR * max(interval, FIRST_INTERVAL), max_delay)
+
+
 def is_disproved(breaker: Breaker, circuit: Circuit, started_at: datetime) -> bool:
-    """Return whether a successful attempt ends a breaker. An older one may have used the circuit before the fault."""
-    return covers(breaker, circuit) and started_at >= breaker.since
+    """Return whether a successful attempt ends a breaker. An older one may have used the circuit before the fault.
+
+    The session needs none of the breaker's traits. Its success shows that the outside system works, so the failed
+    sessions would gain nothing by waiting.
+    """
+    return is_in_scope(breaker, circuit) and started_at >= breaker.since
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PendingRun:
-    """An unfinished run. `has_limit` means that a deadline or a start timeout applies to it."""
+    """An unfinished run. `has_limit` means that it has a deadline or a start timeout, or an ancestor has a limit."""
 
     arrived_at: datetime
     has_limit: bool = False
+
+
+def discount_unheld_time(
+    runs: Iterable[PendingRun], first_held_at: datetime, released_at: datetime, now: datetime
+) -> datetime:
+    """Return the start that a session's holds would have if they had lasted until now without a break.
+
+    Only time in a hold counts towards the longest delay. Waits for a slot, a cap or a pause do not. Neither do holds
+    that ended before the session's present runs arrived.
+    """
+    if all(run.arrived_at >= released_at for run in runs):
+        return now
+    return first_held_at + max(now - released_at, timedelta(0))
 
 
 def find_delay_end(runs: Iterable[PendingRun], first_held_at: datetime, max_delay: timedelta) -> datetime:
@@ -131,9 +160,11 @@ def begin_trial(breaker: Breaker, session_id: SessionId, now: datetime) -> Break
 
 
 def may_return(breaker: Breaker, failure: Failure, candidate: Candidate, now: datetime) -> bool:
-    """Return whether a failed trial's run goes back to the queue. A lone run fails, because its caller may wait."""
-    is_trial = failure.session_id in breaker.trials
-    return is_trial and failure.is_repeatable and not candidate.is_alone and candidate.delay_end > now
+    """Return whether a run that failed while the breaker was open goes back to the queue.
+
+    A lone run keeps its failure, because its caller may wait for it.
+    """
+    return breaker.is_open and failure.is_repeatable and not candidate.is_alone and candidate.delay_end > now
 
 
 class TrialProgress(Enum):
@@ -160,12 +191,20 @@ def advance(breaker: Breaker, seen: Observation, now: datetime) -> Breaker | Non
     """Close a breaker, which gives None, or start its next trial."""
     state = breaker.state
     if seen.secret_changed_at is not None and seen.secret_changed_at > breaker.tried_at:
-        return None
+        return _try_secret(breaker, seen, seen.secret_changed_at, now)
     if isinstance(state, Trying):
         return _follow_trials(breaker, state, seen, now)
     if seen.next_session is None or isinstance(state, Counting):
         return breaker if now - breaker.failed_at < MEMORY else None
     return begin_trial(breaker, seen.next_session, now) if now >= state.until or seen.held_runs == 1 else breaker
+
+
+def _try_secret(breaker: Breaker, seen: Observation, changed_at: datetime, now: datetime) -> Breaker | None:
+    """Start one trial for a secret that was set. It may have the same value as before, as after a periodic sync."""
+    if seen.next_session is None or isinstance(breaker.state, Counting):
+        return None
+    rearmed = replace(breaker, tried_at=changed_at, state=replace(breaker.state, interval=OPENING_INTERVAL))
+    return begin_trial(rearmed, seen.next_session, now)
 
 
 def _follow_trials(breaker: Breaker, state: Trying, seen: Observation, now: datetime) -> Breaker | None:
@@ -200,7 +239,7 @@ class Withdrawal(Enum):
 
 def choose_withdrawal(lane: Lane, own_id: WorkerId, place: str | None, workers: Iterable[WorkerReport]) -> Withdrawal:
     """Decide how much of a lane the healthy workers can take over. `place` identifies the broken worker's disk."""
-    places = {each.storage_id for each in workers if each.id != own_id and _is_healthy(each, lane)}
+    places = {each.storage_id for each in workers if each.id != own_id and is_healthy(each, lane)}
     if not places:
         return Withdrawal.NONE
     return Withdrawal.ALL if place in places else Withdrawal.PORTABLE
@@ -218,7 +257,8 @@ def may_move(
     return len(moves) < (MAX_SINGLE_USE_MOVES if is_single_use else MAX_MOVES)
 
 
-def _is_healthy(worker: WorkerReport, lane: Lane) -> bool:
+def is_healthy(worker: WorkerReport, lane: Lane) -> bool:
+    """Return whether a worker can take over a lane's runs from a broken peer, now or when it has a free slot."""
     if worker.cordoned or worker.draining or worker.state is WorkerState.STOPPING or worker.use is WorkerUse.SPENT:
         return False
     return worker.serves(lane) and lane.profile not in worker.faults and _PASSING_PRESSURE.issuperset(worker.pressure)

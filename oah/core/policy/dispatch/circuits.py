@@ -15,6 +15,9 @@ from oah.core.model.sessions.session import Session
 from oah.core.policy.providers.resolution import resolve_provider
 from oah.errors import InvalidRequest
 
+_MAX_NAMED_VARIABLES = 5
+_SESSION_TRAIT = "="
+"""Begins the trait with a session's ID. No variable has an empty name."""
 # If a profile does not declare its provider's variables, the session's secrets and these names stand for them.
 _ACCESS_NAME = re.compile(r"(KEY|TOKEN|BASE_URL|API_BASE|ENDPOINT)$")
 _KEY_NAME = re.compile(r"(API_KEY|AUTH_TOKEN)$")
@@ -60,14 +63,26 @@ def find_repository_circuit(session: Session) -> Circuit | None:
         scope=f"{session.lane.pool} {repository.url}",
         secrets=tuple(dict.fromkeys(filter(None, (repository.secret, repository.api_secret)))),
         pushes=bool(session.options.get("auto_publish")),
+        traits=frozenset({_SESSION_TRAIT + session.id}),  # Git runs without the session's variables.
     )
+
+
+def is_in_scope(breaker: Breaker, circuit: Circuit) -> bool:
+    """Return whether a session uses the outside system in the same way as a breaker's failed sessions."""
+    if breaker.follows_work and not circuit.pushes:
+        return False
+    return circuit.id == breaker.circuit.id and (breaker.is_general or circuit.scope == breaker.circuit.scope)
 
 
 def covers(breaker: Breaker, circuit: Circuit) -> bool:
     """Return whether a breaker's failures predict that of a session's circuit."""
-    if breaker.follows_work and not circuit.pushes:
-        return False
-    return circuit.id == breaker.circuit.id and (breaker.is_general or circuit.scope == breaker.circuit.scope)
+    return is_in_scope(breaker, circuit) and breaker.circuit.traits <= circuit.traits
+
+
+def find_sole_session(breaker: Breaker) -> str | None:
+    """Return the session of all of a breaker's failures, or None if several sessions have failed."""
+    ids = (each.removeprefix(_SESSION_TRAIT) for each in breaker.circuit.traits if each.startswith(_SESSION_TRAIT))
+    return next(ids, None)
 
 
 def covers_session(breaker: Breaker, session: Session) -> bool:
@@ -92,7 +107,16 @@ def describe_fault(breaker: Breaker) -> str:
         effect = f"rejects {credential}"
     else:
         effect = "is unavailable" if fault.is_transient else f"fails the requests with {breaker.code}"
-    return f"the {system} of {circuit.subject} {effect}"
+    return f"the {system} of {circuit.subject} {effect}{_describe_traits(breaker)}"
+
+
+def _describe_traits(breaker: Breaker) -> str:
+    """Name the session or the variables that the failures share, because they may be the real cause."""
+    if session_id := find_sole_session(breaker):
+        return f" (only session {session_id} has failed)"
+    shared = {each.partition("=")[0] for each in breaker.circuit.traits} - set(breaker.circuit.variables)
+    names = sorted(name for name in shared if not _KEY_NAME.search(name))
+    return f" (all failed sessions set {', '.join(names[:_MAX_NAMED_VARIABLES])})" if names else ""
 
 
 def _list_secrets(session: Session, variables: Iterable[str]) -> list[str]:
@@ -112,6 +136,9 @@ def _build_provider_circuit(session: Session, variables: Sequence[str], secrets:
         scope=f"{session.lane.pool} {session.options.get('model', '')}",
         secrets=tuple(dict.fromkeys(secrets)),
         variables=tuple(variables),
+        traits=frozenset(
+            {_SESSION_TRAIT + session.id, *(f"{name}={_digest(each)}" for name, each in session.env.items())}
+        ),
     )
 
 

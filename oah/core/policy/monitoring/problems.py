@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 
-from oah.core.model.dispatch.breaker import Breaker, CircuitKind
+from oah.core.model.dispatch.breaker import Avoidance, Breaker, CircuitKind
 from oah.core.model.dispatch.lane import Lane
 from oah.core.model.fleet.problem import Problem, ProblemKind
 from oah.core.model.fleet.worker import WorkerReport, describe_pressure
@@ -151,6 +151,7 @@ def find_worker_problems(workers: Iterable[WorkerReport]) -> Iterator[Problem]:
                 summary=f"worker {worker.name} cannot start {profile}, and {effect}: {fault.reason}",
                 commands=(format_command("worker", "uncordon", worker.name), _format_requeue(filters, fault.since)),
             )
+        yield from (_describe_avoidance(worker, each) for each in worker.avoidances if each.is_confirmed)
         if pressure := set(worker.pressure) - ({"load", "memory"} if worker.busy else set()):
             yield Problem(
                 kind=ProblemKind.WORKER_PRESSURE,
@@ -160,6 +161,27 @@ def find_worker_problems(workers: Iterable[WorkerReport]) -> Iterator[Problem]:
                 summary=f"worker {worker.name} accepts no runs: {describe_pressure(pressure)}",
                 commands=(format_command("worker", "show", worker.name),),
             )
+
+
+def _describe_avoidance(worker: WorkerReport, found: Avoidance) -> Problem:
+    filters = ["--worker", worker.name, "--workspace", found.workspace, "--agent", found.profile]
+    return Problem(
+        kind=ProblemKind.BROKEN_WORKER,
+        cause=found.code,
+        culprit=worker.name,
+        workspace=found.workspace,
+        pool=worker.pool,
+        since=found.since,
+        runs=found.runs,
+        summary=(
+            f"worker {worker.name} fails the runs of {found.profile} in workspace {found.workspace} with {found.code}. "
+            "Its peers do not, so they take those runs. Repair or replace the worker"
+        ),
+        commands=(
+            format_command("worker", "uncordon", worker.name),
+            _format_requeue([*filters, "--error-code", found.code], found.since),
+        ),
+    )
 
 
 def find_failures(
@@ -174,6 +196,7 @@ def find_failures(
     """
     explained = {(each.workspace, each.breaker.code) for each in breakers}
     faults = {(worker.name, fault.code) for worker in workers for fault in worker.faults.values()}
+    faults |= {(worker.name, each.code) for worker in workers for each in worker.avoidances if each.is_confirmed}
     serving = {each.name for each in workers if not (each.cordoned or each.draining)}
     pools: dict[str, list[Endings]] = defaultdict(list)
     for each in endings:

@@ -8,6 +8,7 @@ from typing import Protocol
 
 from oah.core.model.dispatch.breaker import Circuit, Failure
 from oah.core.model.ids import SessionId, WorkspaceId
+from oah.core.policy.dispatch.avoidance import Comparison, Streak
 
 
 class BreakerStore(Protocol):
@@ -19,6 +20,10 @@ class BreakerStore(Protocol):
 
     def record_success(self, circuits: Sequence[Circuit], started_at: datetime) -> None:
         """End the breakers that an attempt has disproved. Without one, this only reads."""
+        ...
+
+    def compare_workers(self, streak: Streak) -> Comparison:
+        """Read how other workers have fared with the work that one worker keeps failing."""
         ...
 
     def close_breaker(self, breaker_id: str, workspace_id: WorkspaceId | None, *, by: str) -> None:
@@ -36,7 +41,7 @@ class BreakerStore(Protocol):
     def lift_holds(self, *, limit: int) -> list[SessionId]:
         """Release the sessions that need a new decision, in the order of their runs' arrival.
 
-        That is the case if the breaker has closed, the session is its trial, or the session's queue has changed.
+        That is the case if the breaker has closed, or if the session is its trial, is paused or has a changed queue.
         """
         ...
 

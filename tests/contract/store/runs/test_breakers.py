@@ -1,18 +1,21 @@
 """Test how the store opens circuit breakers, holds their sessions and releases them."""
 
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
 import pytest
 
 from oah.adapters.blobs.directory import DirectoryBlobs
+from oah.core.model.dispatch.group import ALL
 from oah.core.model.runs.run import RunStatus
 from oah.core.model.sessions.session import HoldReason
+from oah.core.policy.dispatch.avoidance import Comparison, PeerResults, Streak
 from oah.errors import NotFound
 from oah.ports.store.protocol import RecoveryAction
 from oah.ports.store.types import SessionHeld, StartedRun
 from tests.support.harnesses.retention import DAY, age_all, prune
 from tests.support.harnesses.store_driver import fence_of
-from tests.support.samples.breakers import DELAY, failure_of, session_value
+from tests.support.samples.breakers import DELAY, LANE, failure_of, session_value
 
 
 class Incident:
@@ -72,7 +75,7 @@ def test_one_batch_holds_the_covered_session_and_starts_the_others(incident, dri
     assert isinstance(other, StartedRun)
     assert (held.reasons, driver.run(run.id).attempt) == ((HoldReason.BACKOFF,), 0)
     assert DELAY / 2 < held.until_in <= DELAY
-    assert driver.store.wait_reasons.get_wait_details([run.id])[run.id].breaker.circuit == incident.circuit
+    assert driver.store.wait_reasons.get_wait_details([run.id])[run.id].breaker.circuit.id == incident.circuit.id
     assert [each.held_runs for each in driver.store.problems.read_facts(None).breakers] == [2]
     assert not driver.store.problems.read_facts("shop").breakers
     assert incident.advance() == []
@@ -100,9 +103,16 @@ def test_runs_of_one_session_are_a_backlog(incident, driver):
     assert isinstance(incident.claim("trial")[0], SessionHeld)
 
 
-def test_trials_rotate_and_do_not_extend_the_delay(incident, driver):
+def spend_in_hold(driver, session, duration):
+    """Move the start of a session's hold, and the arrival of its runs, into the past."""
+    amount = duration // timedelta(microseconds=1) if driver.url.startswith("sqlite") else duration
+    for table, column in (("breaker_holds", "first_held_at"), ("runs", "queued_at")):
+        driver.behind.query(f"UPDATE {table} SET {column} = {column} - ? WHERE session_id = ?", amount, session)
+
+
+def test_trials_rotate_and_do_not_renew_the_delay(incident, driver):
     incident.hold("x")
-    holds = driver.store.sessions.get_session("x", None).holds
+    spend_in_hold(driver, "x", DELAY / 2)
     assert incident.fail(incident.trial)
     for returned, following in (("trial", "x"), ("x", "trial")) * 2:
         assert isinstance(incident.claim(returned)[0], SessionHeld)
@@ -111,7 +121,49 @@ def test_trials_rotate_and_do_not_extend_the_delay(incident, driver):
         started = driver.start(following)
         assert incident.advance() == []
         assert incident.fail(started)
-    assert driver.store.sessions.get_session("x", None).holds == holds
+    assert incident.claim("x")[0].until_in <= DELAY / 2
+
+
+def test_only_time_in_a_hold_counts_and_a_pause_ends_the_hold(incident, driver):
+    incident.hold("x")
+    spend_in_hold(driver, "x", DELAY / 3)
+    driver.store.pauses.pause_group(ALL, by="test")
+    assert incident.advance() == ["x"]
+    assert incident.breakers.hold_sessions(after=None, limit=9) == ([], None)
+    spend_in_hold(driver, "x", DAY)
+    amount = DAY // timedelta(microseconds=1) if driver.url.startswith("sqlite") else DAY
+    driver.behind.query("UPDATE breaker_holds SET held_at = held_at - ?", amount)
+    driver.store.pauses.resume_group(ALL, by="test")
+    assert DELAY / 3 < incident.claim("x")[0].until_in <= DELAY * 2 / 3
+
+
+@pytest.mark.parametrize(("parent", "reply"), [({}, SessionHeld), ({"timeout": timedelta(hours=1)}, StartedRun)])
+def test_child_is_not_held_into_its_parents_timeout(incident, driver, parent, reply):
+    incident.hold("x")
+    lead = incident.queue("lead", {"env": {}}, **parent)
+    driver.start("lead")
+    child = incident.queue("child")
+    driver.behind.query("UPDATE runs SET parent_run_id = ? WHERE id = ?", lead.id, child.id)
+    assert isinstance(incident.claim("child")[0], reply)
+
+
+def test_comparison_has_the_peers_results_and_the_urgent_runs(incident, driver):
+    since = driver.run("r0001").created_at
+    fields = {"workspace_id": "default", "lane": LANE, "code": "agent_failed", "since": since, "failures": 3}
+    incident.queue("moved", {"env": {}})
+    driver.settle(driver.start("moved", worker="peer.1"))
+    incident.queue("x")
+    streak = Streak(worker_id="w.1", circuit_id=incident.circuit.id, **fields)
+    assert incident.breakers.compare_workers(streak) == Comparison(
+        workspace="default",
+        peers={"peer.1": PeerResults(completed=1)},
+        has_waiting_run=True,
+        has_lone_run=True,
+    )
+    driver.submit("x", deadline_at=LIMITS["deadline_at"])
+    seen = incident.breakers.compare_workers(replace(streak, worker_id="peer.1"))
+    assert seen.peers == {"w.1": PeerResults(failed=3)}
+    assert (seen.is_shared_fault, seen.has_limited_run, seen.has_lone_run) == (True, True, False)
 
 
 def test_run_starts_once_its_delay_is_over(incident, driver):

@@ -49,18 +49,29 @@ local function take_next(lane, class, ws, at)
   return s
 end
 
+local avoided = {}
+for lane, ws in each_avoided() do avoided[lane .. ' ' .. ws] = true end
+
+-- Return the workspace whose turn it is and its virtual time, passing over those that the worker avoids.
+local function first_in_ring(lane, class)
+  local ring = call('ZRANGE', key_ring(lane, class), 0, avoided_count, 'WITHSCORES')
+  for n = 1, #ring, 2 do
+    if not avoided[lane .. ' ' .. ring[n]] then return ring[n], tonumber(ring[n + 1]) end
+  end
+end
+
 -- Claim sessions up to `limit`, giving up after 64 stale entries or capped workspaces. Return true if nothing claimable
 -- remains.
 local function take_ready(taken, lane, class, limit)
   local attempts = 64
   while #taken < limit and attempts > 0 do
-    local first = call('ZRANGE', key_ring(lane, class), 0, 0, 'WITHSCORES')
-    if not first[1] then return true end
+    local ws, at = first_in_ring(lane, class)
+    if not ws then return true end
     if full(lane) then
       wait_for_cap(lane)
       return true
     end
-    local s = take_next(lane, class, first[1], tonumber(first[2]))
+    local s = take_next(lane, class, ws, at)
     if s then taken[#taken + 1] = s else attempts = attempts - 1 end
   end
 end

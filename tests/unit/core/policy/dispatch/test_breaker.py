@@ -39,14 +39,16 @@ TRYING = policy.begin_trial(OPEN, "trial", at(30))
     [
         ("ab", {}, False),
         ("abc", {}, True),
-        ("aaab", {}, False),
-        ("abc", {"code": "provider_unavailable"}, False),
+        ("aaa", {}, True),
+        ("aaa", {"code": "provider_error"}, False),
+        ("aab", {"code": "provider_error"}, True),
+        ("abc", {"code": "provider_unavailable"}, True),
         ("abc", {"second": 899}, True),
         ("abc", {"second": 900}, False),
         ("abcd", {"second": 900, "code": "provider_unavailable"}, True),
     ],
 )
-def test_three_recent_sessions_with_one_cause_open_a_breaker(sessions, last, is_open):
+def test_three_recent_failures_open_a_breaker(sessions, last, is_open):
     breaker = fail(sessions[-1], breaker=fail(*sessions[:-1]), **last)
     assert breaker.is_open is is_open
 
@@ -68,6 +70,29 @@ def test_breaker_covers_only_what_has_failed(fields, in_scope, in_general):
     general = fail("d", breaker=OPEN, session={"options": {"model": "second"}})
     session = session_value("x", **fields)
     assert (covers_session(OPEN, session), covers_session(general, session)) == (in_scope, in_general)
+
+
+def test_breaker_holds_only_the_session_or_the_settings_that_its_failures_share():
+    proxy = {"env": session_value().env | {"HTTP_PROXY": "http://dead.example"}}
+    sessions = [session_value("a", **proxy), session_value("x", **proxy), session_value("y")]
+    one = fail("a", "a", "a", session=proxy)
+    alike = fail("b", breaker=one, session=proxy)
+    covered = [
+        [covers_session(breaker, each) for each in sessions] for breaker in (one, alike, fail("c", breaker=alike))
+    ]
+    assert covered == [[True, False, False], [True, True, False], [True, True, True]]
+    assert describe_fault(one).endswith("(only session a has failed)")
+    assert describe_fault(alike).endswith("(all failed sessions set HTTP_PROXY)")
+    assert policy.is_disproved(alike, find_provider_circuit(sessions[2], RULES), at(1))
+
+
+def test_breaker_knows_whether_one_worker_has_had_all_failures():
+    assert (OPEN.sole_worker, fail("d", breaker=OPEN, worker_id="other.1").sole_worker) == ("w.1", None)
+
+
+@pytest.mark.parametrize(("arrival", "start"), [(-9, 900), (50, 900), (100, 1000)])
+def test_time_between_holds_is_not_charged(arrival, start):
+    assert policy.discount_unheld_time([PendingRun(arrived_at=at(arrival))], at(0), at(100), at(1000)) == at(start)
 
 
 def test_repository_circuit_joins_one_tokens_repositories_and_spares_finished_clones():
@@ -124,11 +149,11 @@ def test_delay_ends_with_the_most_urgent_run_of_a_session(runs, end):
     ("breaker", "session", "end", "is_alone", "admission", "returns"),
     [
         (fail("a"), "x", 99, False, Admission.START, False),
-        (OPEN, "x", 99, False, Admission.HOLD, False),
+        (OPEN, "x", 99, False, Admission.HOLD, True),
         (OPEN, "x", 40, False, Admission.START, False),
         (OPEN, "x", 99, True, Admission.TRY, False),
         (TRYING, "x", 99, True, Admission.TRY, False),
-        (TRYING, "x", 99, False, Admission.HOLD, False),
+        (TRYING, "x", 99, False, Admission.HOLD, True),
         (TRYING, "trial", 99, False, Admission.TRY, True),
         (TRYING, "trial", 99, True, Admission.TRY, False),
         (TRYING, "trial", 40, False, Admission.TRY, False),
@@ -142,18 +167,21 @@ def test_admission_and_return(breaker, session, end, is_alone, admission, return
     assert not policy.may_return(breaker, replace(failure, is_repeatable=False), candidate, at(40))
 
 
+WAITING = fail("trial", breaker=TRYING, returns_run=True)
 BACKLOG = {"held_runs": 9, "next_session": "next"}
 
 
 @pytest.mark.parametrize(
     ("breaker", "seen", "second", "state"),
     [
-        (OPEN, BACKLOG, 29, Waiting),
-        (OPEN, BACKLOG, 30, Trying),
+        (OPEN, BACKLOG, 0, Trying),
+        (WAITING, BACKLOG, 29, Waiting),
+        (WAITING, BACKLOG, 30, Trying),
         (OPEN, BACKLOG, 1000, Trying),
-        (OPEN, {**BACKLOG, "held_runs": 1}, 1, Trying),
-        (OPEN, {**BACKLOG, "secret_changed_at": at(-1)}, 1, Waiting),
-        (OPEN, {**BACKLOG, "secret_changed_at": at(1)}, 1, None),
+        (WAITING, {**BACKLOG, "held_runs": 1}, 1, Trying),
+        (WAITING, {**BACKLOG, "secret_changed_at": at(-1)}, 1, Waiting),
+        (WAITING, {**BACKLOG, "secret_changed_at": at(1)}, 1, Trying),
+        (WAITING, {"secret_changed_at": at(1)}, 1, None),
         (fail("d", breaker=OPEN, second=2), {"secret_changed_at": at(1)}, 3, Waiting),
         (OPEN, {}, 899, Waiting),
         (OPEN, {}, 900, None),
@@ -167,6 +195,12 @@ BACKLOG = {"held_runs": 9, "next_session": "next"}
 def test_leader_advances_a_breaker(breaker, seen, second, state):
     after = policy.advance(breaker, Observation(**seen), at(second))
     assert (after and type(after.state)) is state
+
+
+def test_secret_that_was_set_gets_one_trial():
+    seen = Observation(**BACKLOG, trials={TrialProgress.PENDING}, secret_changed_at=at(1))
+    trying = policy.advance(WAITING, seen, at(2))
+    assert policy.advance(trying, seen, at(3)) == trying
 
 
 def test_slow_trial_gets_company():
@@ -185,7 +219,7 @@ def test_failure_of_another_run_leaves_the_trial_alone():
     assert fail("late", breaker=TRYING, second=31).state == TRYING.state
 
 
-@pytest.mark.parametrize(("returns_run", "trials"), [(False, 3), (True, 16)])
+@pytest.mark.parametrize(("returns_run", "trials"), [(False, 3), (True, 17)])
 def test_trials_that_cost_a_run_are_rare(returns_run, trials):
     breaker, count = OPEN, 0
     for second in range(1800):
@@ -260,7 +294,8 @@ def test_breaker_has_the_facts_of_its_latest_failure():
     first = fail("a", follows_work=True)
     assert (first.failures, first.is_general, first.max_delay) == (1, False, DELAY)
     opened = fail("b", "c", breaker=first, second=5)
-    state = Waiting(at(35), policy.FIRST_INTERVAL)
+    state = Waiting(at(5), policy.OPENING_INTERVAL)
+    first = replace(first, circuit=OPEN.circuit)
     assert opened == replace(first, state=state, failures=3, follows_work=False, failed_at=at(5), tried_at=at(5))
     changes = {"code": "provider_unavailable", "max_delay": 2 * DELAY}
     assert fail("d", breaker=opened, second=5, returns_run=True, **changes) == replace(opened, **changes)
@@ -268,22 +303,23 @@ def test_breaker_has_the_facts_of_its_latest_failure():
 
 def test_trial_without_a_result_keeps_the_interval():
     trying = policy.begin_trial(OPEN, "trial", at(30))
-    assert trying.state == Trying(at(330), policy.FIRST_INTERVAL, ("trial",))
+    assert trying.state == Trying(at(330), policy.OPENING_INTERVAL, ("trial",))
     after = policy.advance(trying, Observation(trials={TrialProgress.ENDED}), at(40))
-    assert after.state == Waiting(at(70), policy.FIRST_INTERVAL)
+    assert after.state == Waiting(at(55), policy.OPENING_INTERVAL)
 
 
 def test_circuit_does_not_depend_on_the_order_of_variables():
     """PostgreSQL reorders the keys of a stored session."""
     env = {"MY_BASE_URL": "https://a.example", "LOGIN": {"secret": "a"}, "TICKET": "1"}
-    breaker = replace(OPEN, circuit=find_provider_circuit(session_value(env=env), ProviderRules()))
+    circuit = find_provider_circuit(session_value(env=env), ProviderRules())
+    breaker = replace(OPEN, circuit=replace(circuit, traits=frozenset()))
     assert covers_session(breaker, session_value(env=dict(reversed(env.items()))))
     changes = ({"MY_BASE_URL": "https://b.example"}, {"LOGIN": {"secret": "b"}}, {"TICKET": "2"})
     assert [covers_session(breaker, session_value(env=env | each)) for each in changes] == [False, False, True]
 
 
 def test_unrelated_secret_does_not_take_a_session_out_of_its_circuit():
-    breaker = fail("a")
+    breaker = OPEN
     assert breaker.circuit.workspace_id == "default"
     assert covers_session(breaker, session_value(env={"KEY": {"secret": "model-key"}, "DB": {"secret": "db"}}))
 
@@ -295,7 +331,7 @@ def test_repository_breaker_covers_only_its_repository():
         )
         for path in "ab"
     )
-    breaker = replace(OPEN, circuit=find_repository_circuit(own))
+    breaker = replace(OPEN, circuit=replace(find_repository_circuit(own), traits=frozenset()))
     assert [covers_session(breaker, each) for each in (own, other, session_value())] == [True, False, False]
     assert breaker.circuit.workspace_id == "default"
     assert describe_fault(breaker) == "the git server of https://git.example/a rejects the secret git or api"
@@ -306,8 +342,10 @@ def test_repository_breaker_covers_only_its_repository():
     [
         ({"session": {"env": {}}}, "rejects the sessions' credential"),
         ({"code": ProviderError.QUOTA}, "has no quota left for the secret model-key"),
+        ({"code": ProviderError.RATE_LIMIT}, "limits the rate of the secret model-key"),
+        ({"code": ProviderError.OTHER}, "fails the requests with provider_error"),
         ({"code": ProviderError.UNAVAILABLE}, "is unavailable"),
     ],
 )
 def test_fault_names_its_cause(fields, fault):
-    assert describe_fault(fail("a", **fields)) == f"the model provider of coder {fault}"
+    assert describe_fault(fail("a", "b", **fields)) == f"the model provider of coder {fault}"
